@@ -30,8 +30,8 @@ ALSO = {
     "notebooks/*": ["project/test_notebooks.py"],
     "deploy/*": ["deploy/*"],
     "examples/*": ["e2e/examples/*"],
-    "core/*": ["sim/mutants/*", "sim/test_regressions.py"],
-    "core/quorker_core/jobs/*": ["e2e/upgrades/test_same_log.py", "sim/selftest/store/*"],
+    "core/*": ["sim/verification/mutants/*", "sim/test_regressions.py"],
+    "core/quorker_core/jobs/*": ["e2e/upgrades/test_same_log.py", "sim/cluster/store_fuzzer/*"],
     "tests/released/*": ["released/test_released.py"],
 }
 """Patterns of changed files, and patterns of tests that use these files without naming them."""

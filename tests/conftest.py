@@ -63,7 +63,7 @@ TESTS: Final = Path(__file__).parent
 LONGEST: Final = (
     "released/test_released.py",
     "jepsen_like/test_rehearsal.py",
-    "sim/mutants/test_catalogue.py",
+    "sim/verification/mutants/test_catalogue.py",
     "sim/scenarios/test_shipped.py",
     "project/test_command_guide.py",
     "project/test_simulation_guides.py",
@@ -71,7 +71,7 @@ LONGEST: Final = (
     "project/test_installed.py",
     "app/dashboard/test_browser_pages.py",
     "project/test_notebooks.py",
-    "sim/campaign/test_campaign.py",
+    "sim/runs/test_campaign.py",
 )
 """These start first. If a process started a long file last, the others would wait for it."""
 

@@ -7,7 +7,7 @@ the PATH or pyenv, or installed with micromamba if that is present. The environm
 To support a new version of Python:
 
 1. Add it to `SUPPORTED` in `tests/other_versions.py`, `CANDIDATES` in the `Makefile`, and
-   `VERSIONS` in `sim/quorker_sim/campaign/determinism.py`.
+   `VERSIONS` in `sim/quorker_sim/runs/determinism.py`.
 2. Run `make clean` and `make test PY=...`. If a pinned package has no wheel for the new version,
    give it a second line with a `python_version` marker in `constraints.txt`.
 3. Run `make test-newest`, which also checks the uses in `tests/project/private-apis.md`.

@@ -9,9 +9,9 @@ import pytest
 from quorker_core import self_checks
 from quorker_core.jobs.commands import catalogue as c
 from quorker_sim.cases.case import Case, Move, StoreKnobs
-from quorker_sim.mutants.catalogue import MUTANTS
-from quorker_sim.mutants.mutant import around, bug, planted
 from quorker_sim.runs.cluster import run_case
+from quorker_sim.verification.mutants.catalogue import MUTANTS
+from quorker_sim.verification.mutants.mutant import around, bug, planted
 from tests.support.lone_store import LoneStore
 
 

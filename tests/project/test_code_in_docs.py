@@ -19,7 +19,7 @@ import pytest
 from quorker.members.loopback_addresses import free_addresses
 from quorker_core.raft.log import RaftLog
 from quorker_jepsen_like.commands import COMMAND_SCRIPT
-from quorker_sim.mutants.mutant import Mutant, always, bug, instead, planted
+from quorker_sim.verification.mutants.mutant import Mutant, always, bug, instead, planted
 
 ROOT = Path(__file__).resolve().parents[2]
 BLOCK = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)

@@ -17,7 +17,10 @@ from tests.support import manual
 
 ROOT = Path(__file__).resolve().parents[2]
 DOCUMENTS = [ROOT / "README.md", *manual.PAGES_AND_DECISIONS]
-LISTS = [*sorted((ROOT / "tests").glob("*.toml")), ROOT / "sim/quorker_sim/guarantees/table.toml"]
+LISTS = [
+    *sorted((ROOT / "tests").glob("*.toml")),
+    ROOT / "sim/quorker_sim/verification/guarantees/table.toml",
+]
 NAMED_TEST = re.compile(r"[`\"](tests/(?:\w+/)*test_\w+\.py)(?:::(\w+))?[`\"]")
 LINK = re.compile(r"\]\(([\w./-]+?)(?:#[\w-]+)?\)")
 ARCHITECTURE = ROOT / "docs/internals/architecture.md"

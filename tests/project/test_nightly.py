@@ -10,7 +10,7 @@ import pytest
 import yaml
 
 from quorker.cli.sim.verify import FIRST_MAX
-from quorker_sim.guarantees.schedule import CASES_OFFSET
+from quorker_sim.verification.guarantees.schedule import CASES_OFFSET
 
 pytestmark = pytest.mark.slow
 

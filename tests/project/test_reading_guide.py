@@ -11,7 +11,7 @@ import pytest
 
 from quorker_core.raft import replication
 from quorker_sim.cases.scenario import load, shipped
-from quorker_sim.oracles.checks import Oracles
+from quorker_sim.cluster.oracles.checks import Oracles
 from quorker_sim.runs.cluster import run_case
 
 ROOT = Path(__file__).parents[2]
@@ -66,8 +66,8 @@ def test_functions_of_the_three_drivers_exist():
         "Driver": "transport/quorker_transport/member/driver.py",
         "LogWriter": "transport/quorker_transport/member/log_writer.py",
         "Replica": "core/quorker_core/member/replica.py",
-        "MemberHost": "sim/quorker_sim/members/host.py",
-        "SimNode": "sim/quorker_sim/members/node.py",
+        "MemberHost": "sim/quorker_sim/cluster/members/host.py",
+        "SimNode": "sim/quorker_sim/cluster/members/node.py",
     }
     table = re.search(r"^\| What a driver does.*?\n\n", GUIDE, re.MULTILINE | re.DOTALL)[0]
     for name in re.findall(r"`([\w.]+)`", table):

@@ -20,16 +20,16 @@ from quorker_core.wire.roster import Roster
 from quorker_sim.cases.case import Case, DiskKnobs, Fault, FaultKind, Op, OpKind, Target, at_level
 from quorker_sim.cases.expansion import JOBS, LONG_JOBS, expand_plain
 from quorker_sim.cases.scenario import load
-from quorker_sim.members.host import MemberHost
-from quorker_sim.members.member_node import MemberNode
-from quorker_sim.mutants.cases import forwarded_reads
-from quorker_sim.mutants.mutant import always, around, before, bug, instead, planted
-from quorker_sim.oracles.checks import Oracles
-from quorker_sim.oracles.job_checks import JobOracles
-from quorker_sim.oracles.owed_jobs import OwedJobs
+from quorker_sim.cluster.members.host import MemberHost
+from quorker_sim.cluster.members.member_node import MemberNode
+from quorker_sim.cluster.model import limits, storage_api, tenants
+from quorker_sim.cluster.oracles.checks import Oracles
+from quorker_sim.cluster.oracles.job_checks import JobOracles
+from quorker_sim.cluster.oracles.owed_jobs import OwedJobs
 from quorker_sim.runs.client_cluster import ClientCluster
 from quorker_sim.runs.cluster import run_case
-from quorker_sim.selftest.model import limits, storage_api, tenants
+from quorker_sim.verification.mutants.cases import forwarded_reads
+from quorker_sim.verification.mutants.mutant import always, around, before, bug, instead, planted
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import MILLION
 
@@ -98,7 +98,7 @@ MISTAKES = {
     ],
     "lender-outlives-its-worker": [instead("quorker.worker.backlog.GrantedJob", "lose_lease", always(None))],
     "disk-lost-before-the-first-election": [instead(Roster, "met", ())],
-    "slow-disk-is-not-stuck": [instead("quorker_sim.disks.disk", "WRITE_MAX_NS", 3_600_000 * MS)],
+    "slow-disk-is-not-stuck": [instead("quorker_sim.cluster.disks.disk", "WRITE_MAX_NS", 3_600_000 * MS)],
     "leader-dies-between-sending-and-writing": [
         instead(JobOracles, "on_made", always(None)),
         before(MemberHost, "_persist", lambda node, record: made(node.jobs, record, node.world.kernel.now)),

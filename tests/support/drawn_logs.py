@@ -8,7 +8,7 @@ from quorker_core.jobs.records.limits import DEFAULT_LIMITS
 from quorker_core.jobs.store import JobStore
 from quorker_sim.cases.expansion import STORE
 from quorker_sim.cases.store_moves import store_case
-from quorker_sim.selftest.store.traffic import applied_log
+from quorker_sim.cluster.store_fuzzer.traffic import applied_log
 from tests.support.lone_store import LoneStore
 
 

@@ -1,7 +1,7 @@
 """Redirects imports of old module names, such as `quorker.app.handles.tasks`, to today's modules.
 
 Type checkers do not run this finder, so the old names that typed programs import also exist as
-small files in `app/` and `core/`.
+small files in `app/` and `core/`, and as stubs in `sim/quorker_sim-stubs/`.
 """
 
 from __future__ import annotations
@@ -62,13 +62,30 @@ MODULES: Final = {
     "quorker.transport.storage": "quorker_transport.hangfire_api",
     "quorker.typed_values": "quorker.values.typed_values",
     "quorker.unsupported": "quorker.runtime.unsupported",
+    "quorker_sim.campaign": "quorker_sim.runs",
+    "quorker_sim.clients": "quorker_sim.cluster.clients",
     "quorker_sim.custom": "quorker_sim.framework",
-    "quorker_sim.exhaustive": "quorker_sim.selftest.exhaustive",
+    "quorker_sim.disks": "quorker_sim.cluster.disks",
+    "quorker_sim.exhaustive": "quorker_sim.verification.exhaustive",
+    "quorker_sim.experiments.failure_story": "quorker_sim.runs.failure_story",
+    "quorker_sim.experiments.narration": "quorker_sim.stories.narration",
+    "quorker_sim.faults": "quorker_sim.cluster.faults",
+    "quorker_sim.guarantees": "quorker_sim.verification.guarantees",
     "quorker_sim.linearizability": "quorker_sim.framework.linearizability",
-    "quorker_sim.model": "quorker_sim.selftest.model",
+    "quorker_sim.members": "quorker_sim.cluster.members",
+    "quorker_sim.model": "quorker_sim.cluster.model",
+    "quorker_sim.mutants": "quorker_sim.verification.mutants",
+    "quorker_sim.network": "quorker_sim.cluster.network",
+    "quorker_sim.oracles": "quorker_sim.cluster.oracles",
+    "quorker_sim.pictures": "quorker_sim.stories.pictures",
+    "quorker_sim.protocol": "quorker_sim.framework.protocol",
     "quorker_sim.real.programs": "quorker_sim.framework.programs",
-    "quorker_sim.score": "quorker_sim.selftest.score",
-    "quorker_sim.store": "quorker_sim.selftest.store",
+    "quorker_sim.recordings": "quorker_sim.stories.recordings",
+    "quorker_sim.score": "quorker_sim.verification.score",
+    "quorker_sim.selftest": "quorker_sim.verification",
+    "quorker_sim.selftest.model": "quorker_sim.cluster.model",
+    "quorker_sim.selftest.store": "quorker_sim.cluster.store_fuzzer",
+    "quorker_sim.store": "quorker_sim.cluster.store_fuzzer",
     **{
         f"{_PROGRAMS}.{name}": f"{_PROGRAMS}.{folder}.{name}"
         for folder, names in _FOLDERS_OF_PROGRAMS.items()
@@ -125,9 +142,11 @@ class FormerNames:
 
 def _has_own_file(fullname: str, path: Sequence[str] | None) -> bool:
     """Return whether the old module name still has a file of its own. Files in the folder of a
-    renamed parent package do not count."""
+    renamed parent package do not count. Nor does a folder in which a move has left only
+    bytecode."""
     parent = fullname.rpartition(".")[0]
-    return sys.modules[parent].__name__ == parent and PathFinder.find_spec(fullname, path) is not None
+    found = PathFinder.find_spec(fullname, path) if sys.modules[parent].__name__ == parent else None
+    return found is not None and found.has_location
 
 
 def install() -> None:

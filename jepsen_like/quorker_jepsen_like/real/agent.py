@@ -26,7 +26,7 @@ from quorker_core.packing import Decoded, packb, unpackb
 from quorker_core.session_terms import Resolve
 from quorker_sim.cases.case import Op
 from quorker_sim.cases.data import Table, from_table
-from quorker_sim.clients.job_requests import STRANGE
+from quorker_sim.cluster.clients.job_requests import STRANGE
 from quorker_sim.real.fetches import hold_fetch
 from quorker_transport.connection import Connection, Consistency, QueryResult
 from quorker_transport.hangfire_api.transaction import LeasedJob

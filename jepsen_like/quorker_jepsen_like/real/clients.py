@@ -36,7 +36,7 @@ from quorker_jepsen_like.real.pace import Stopwatch, TimeScale
 from quorker_jepsen_like.recorded_tasks import recorded_app
 from quorker_sim.cases.case import Case, Op, OpKind
 from quorker_sim.cases.real_stack import OF_MEMBERSHIP, timing_of
-from quorker_sim.clients.ordering import RETRIES
+from quorker_sim.cluster.clients.ordering import RETRIES
 from quorker_sim.framework.linearizability.histories import HistoryLine, LineKind
 from quorker_sim.stories.calls import FAILED, OK, SKIPPED, UNKNOWN, CallRecord
 from quorker_sim.world.kernel import MS, SECOND

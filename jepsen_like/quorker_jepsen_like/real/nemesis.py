@@ -30,8 +30,8 @@ from quorker_sim.cases.case import Case, Fault, FaultKind, Op, OpKind, Target, b
 from quorker_sim.cases.fault_rules import length_of, struck_client
 from quorker_sim.cases.fault_table import OF_CLIENTS, OF_NO_MEMBER
 from quorker_sim.cases.real_stack import OF_MEMBERSHIP
-from quorker_sim.faults.damage import DAMAGE
-from quorker_sim.faults.network import PARTITIONS, links_cut_by, swizzled
+from quorker_sim.cluster.faults.damage import DAMAGE
+from quorker_sim.cluster.faults.network import PARTITIONS, links_cut_by, swizzled
 from quorker_sim.real.faults import SYNC_WAIT_SECONDS
 from quorker_sim.world.clock import STOPPED_PPM
 from quorker_sim.world.kernel import MS, US

@@ -18,8 +18,8 @@ from quorker_jepsen_like.links import Proxies
 from quorker_jepsen_like.real.clients import DEFINITE_SECONDS, ScenarioClient, ScenarioWorkload
 from quorker_jepsen_like.real.pace import Stopwatch, TimeScale
 from quorker_sim.cases.case import HOUR_MS, Case, Op, OpKind
-from quorker_sim.clients.job_requests import BRIEF_MS, KEPT, STRANGE
-from quorker_sim.selftest.model.strange import MALFORMED
+from quorker_sim.cluster.clients.job_requests import BRIEF_MS, KEPT, STRANGE
+from quorker_sim.cluster.model.strange import MALFORMED
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
 from quorker_transport.clock import wall_ms

@@ -15,7 +15,7 @@ from quorker_sim.cases.case import RunReport
 from quorker_sim.cases.oracle_names import ORACLES, consequences_of
 from quorker_sim.world.violation import plain_name
 
-TABLE: Final = Path(__file__).parents[1] / "guarantees" / "table.toml"
+TABLE: Final = Path(__file__).parents[1] / "verification" / "guarantees" / "table.toml"
 
 
 @cache

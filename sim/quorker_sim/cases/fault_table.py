@@ -1,8 +1,8 @@
 """Describes each kind of fault in one row: its effect, its words, its unit and what it can strike.
 
 Scenario files, `inject`, all engines, the stories and `quorker sim keys` read this table, and it
-generates the table of docs/reference/faults.md. `tests/sim/faults/test_matrix.py` tries each row
-on each kind of code that the row names.
+generates the table of docs/reference/faults.md. `tests/sim/cluster/faults/test_matrix.py` tries
+each row on each kind of code that the row names.
 """
 
 from __future__ import annotations

@@ -1,4 +1,5 @@
-"""Expands a seed into the moves of a run in which the job store runs alone (`selftest.store`).
+"""Expands a seed into the moves of a run in which the job store runs alone
+(`cluster.store_fuzzer`).
 
 Each seed turns on some features of the store, and some of their commands (swarm testing). Each name
 draws its moves from its own stream, so a new command adds moves and changes no others.

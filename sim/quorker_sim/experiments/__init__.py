@@ -1,2 +1,5 @@
-"""Provides runs to inspect from a notebook or prompt, experiments over many runs, and their
-figures."""
+"""Provides runs to explore in a notebook or at a prompt, and the playground in the browser.
+
+`experiment` is `quorker_sim.run`, which can show the cluster at any instant, and `widgets` adds
+sliders. `lease_skew` measures many runs, and `figures` plots such measurements.
+"""

@@ -32,14 +32,14 @@ from quorker_sim.cases.case import (
     RaftKnobs,
     Target,
 )
-from quorker_sim.members.member_node import MemberNode
-from quorker_sim.members.world import SimWorld
-from quorker_sim.mutants.mutant import Original, around
-from quorker_sim.network.connection import SimConnection
-from quorker_sim.oracles.beliefs import Beliefs, Believer
+from quorker_sim.cluster.members.member_node import MemberNode
+from quorker_sim.cluster.members.world import SimWorld
+from quorker_sim.cluster.network.connection import SimConnection
+from quorker_sim.cluster.oracles.beliefs import Beliefs, Believer
 from quorker_sim.runs.jobs_cluster import JobsCluster
 from quorker_sim.runs.reports import collection_paused
 from quorker_sim.stories.trace import Trace
+from quorker_sim.verification.mutants.mutant import Original, around
 from quorker_sim.world.clock import EPOCH_MS
 from quorker_sim.world.kernel import MS
 

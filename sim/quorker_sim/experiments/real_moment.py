@@ -15,8 +15,8 @@ from quorker_core.errors import CorruptionError
 from quorker_core.jobs.store import JobStore
 from quorker_core.raft.messages import HardState, SnapshotMeta
 from quorker_sim.cases.case import Case
-from quorker_sim.disks.crash_states import ForgetfulFileSystem, Image
-from quorker_sim.disks.disk import DurableLog
+from quorker_sim.cluster.disks.crash_states import ForgetfulFileSystem, Image
+from quorker_sim.cluster.disks.disk import DurableLog
 from quorker_sim.experiments.views import ClusterAtInstant, NodeView, view_of_core, view_of_disk
 from quorker_sim.real.cluster import RealCluster
 from quorker_sim.stories.trace import Trace

@@ -16,8 +16,8 @@ from quorker_sim.cases.fault_table import OF_CLIENTS
 from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.real_stack import profile_of, timing_of
 from quorker_sim.experiments.experiment import Run, run
-from quorker_sim.pictures.canvas import Picture
 from quorker_sim.stories.diagram import page_of
+from quorker_sim.stories.pictures.canvas import Picture
 from quorker_sim.world.kernel import MS
 
 Widget: TypeAlias = Any  # ipywidgets has no type annotations.

@@ -12,4 +12,7 @@ and `steering` applies the options of pytest.
 `simulation` is the entry point: it draws cases, searches for a failure and shrinks it. Each request
 and each custom fault is an item of the case, so shrinking, replay tokens and scenario files treat
 them like the built-in ones.
+
+`races` finds races between the requests of a web application. `protocol` is the older interface to
+`Hosts`.
 """

@@ -7,8 +7,8 @@ from abc import abstractmethod
 from simpy.events import ProcessGenerator
 
 from quorker_sim.cases.case import Fault
+from quorker_sim.cluster.members.host import HostT
 from quorker_sim.framework.timeline import Timeline
-from quorker_sim.members.host import HostT
 from quorker_sim.runs.phases import Phases
 from quorker_sim.world.kernel import SECOND
 from quorker_sim.world.violation import budget_spent

@@ -16,9 +16,9 @@ from quorker_core.errors import InvalidInput, NotApplied, Unknown
 from quorker_core.member.state_machine import StateMachine
 from quorker_core.packing import UserValue
 from quorker_sim.cases.case import Case, Fault, JobsKnobs
+from quorker_sim.cluster.oracles.machine_journal import Journal
 from quorker_sim.framework.evidence import Evidence
 from quorker_sim.framework.injection import Duration, Injection
-from quorker_sim.oracles.machine_journal import Journal
 from quorker_sim.stories.story import NOTHING, RUN, Detail, EventKind, Story
 from quorker_sim.stories.words import value_words
 from quorker_sim.world.kernel import MS, SimKernel

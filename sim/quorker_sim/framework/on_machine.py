@@ -18,13 +18,13 @@ from quorker_sim.cases.case import Case, Fault, FaultKind, RunReport
 from quorker_sim.cases.expansion import JOBS, expand
 from quorker_sim.cases.limits import ONLY_OF_HOSTS
 from quorker_sim.cases.real_stack import OF_MEMBERSHIP
+from quorker_sim.cluster.members.host import leader_of
+from quorker_sim.cluster.members.machine_node import MachineNode
 from quorker_sim.framework.director import Part
 from quorker_sim.framework.fast_stage import FastStage
 from quorker_sim.framework.handles import ClientCall, Done, SimulatedCluster
 from quorker_sim.framework.subjects import Subject
 from quorker_sim.framework.timeline import Resolve, Timeline
-from quorker_sim.members.host import leader_of
-from quorker_sim.members.machine_node import MachineNode
 from quorker_sim.runs.machine_cluster import MachineCluster
 from quorker_sim.runs.reports import report_of
 from quorker_sim.stories.trace import Trace

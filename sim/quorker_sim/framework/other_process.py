@@ -16,11 +16,11 @@ from typing import Final
 
 from quorker_core import packing
 from quorker_core.packing import Decoded
-from quorker_sim.campaign.interpreter import ChildFailed, Interpreter, ask, has_fixed_hash_seed
 from quorker_sim.cases.case import RunReport
 from quorker_sim.cases.replay import case_of, token_of
-from quorker_sim.oracles.machine_journal import Journal, host_all
-from quorker_sim.oracles.machines import Outcome, call_words, is_same_state
+from quorker_sim.cluster.oracles.machine_journal import Journal, host_all
+from quorker_sim.cluster.oracles.machines import Outcome, call_words, is_same_state
+from quorker_sim.runs.interpreter import ChildFailed, Interpreter, ask, has_fixed_hash_seed
 from quorker_sim.runs.reports import report_of_simulation
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.violation import Violation

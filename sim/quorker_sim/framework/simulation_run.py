@@ -10,21 +10,21 @@ from itertools import zip_longest
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from quorker_sim.campaign.failures import CaseFailure
-from quorker_sim.campaign.shrink import NothingToShrink, describe, shrink
 from quorker_sim.cases.case import (
     Case,
     RunReport,
 )
 from quorker_sim.cases.replay import file_line, replay_line, token_of
 from quorker_sim.cases.scenario import save
+from quorker_sim.cluster.oracles.machine_journal import Journal
 from quorker_sim.framework.handles import ClientCall
 from quorker_sim.framework.steering import STEERING
-from quorker_sim.oracles.machine_journal import Journal
-from quorker_sim.pictures.methods import Pictures
+from quorker_sim.runs.failures import CaseFailure
 from quorker_sim.runs.reports import consequences_in
+from quorker_sim.runs.shrink import NothingToShrink, describe, shrink
 from quorker_sim.stories.calls import experience
 from quorker_sim.stories.outline import full_outline
+from quorker_sim.stories.pictures.methods import Pictures
 from quorker_sim.stories.story import RUN, EventKind, Story, line_of
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.violation import Violation

@@ -10,4 +10,7 @@ and `faults` breaks them. `commands` performs the operations of the case, and `w
 `checks` feeds the oracles that the simpy runs have too. `cluster` leads through the phases: chaos,
 recovery and, if the case asks for it, the restore of one of the `backups` and a second recovery.
 `wiretap` decodes the connections of runs that record a story, and `hangs` ends a run that hangs.
+
+`application` tests a real App, and users' simulations do not load it. Its jobs store the module
+names of their values and errors, so moving this package would change every saved run.
 """

@@ -24,13 +24,13 @@ from quorker_core.member.backup import Backup, open_backup, read_backup
 from quorker_core.member.changes import table_in
 from quorker_core.member.restore import CLOCK_ORIGIN_WT
 from quorker_core.wire.handshake import cluster_id_of
-from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.deployment import DATA_DIR, Deployment, address_of
 from quorker_sim.real.devices import Process
 from quorker_sim.real.workload import BackupContents, TakenBackup
 from quorker_sim.stories.words import record_words
 from quorker_sim.world.phrases import listed
 from quorker_sim.world.randomness import Stream
+from quorker_sim.world.violation import Violation
 from quorker_transport.client.client import Client
 from quorker_transport.history.backup import new_database, read_history_file
 from quorker_transport.history.sqlite import FILE

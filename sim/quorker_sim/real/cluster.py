@@ -8,11 +8,11 @@ from contextlib import contextmanager
 import trio
 
 from quorker_sim.cases.fault_rules import length_of
-from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.commands import CommandWorkload
 from quorker_sim.real.loop import JumpingClock
 from quorker_sim.real.stack import RealStack
 from quorker_sim.world.kernel import SECOND
+from quorker_sim.world.violation import Violation
 
 
 class RealCluster(RealStack):

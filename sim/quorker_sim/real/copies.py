@@ -19,7 +19,6 @@ from quorker_core.member.backup import Backup, BackupEncoder
 from quorker_core.member.log_time import batch_in
 from quorker_core.member.restore import first_position
 from quorker_core.raft.messages import Entry
-from quorker_sim.oracles.checks import Violation
 from quorker_sim.real import workload
 from quorker_sim.real.backups import LOST, open_bytes, restore_history
 from quorker_sim.real.deployment import Deployment
@@ -27,6 +26,7 @@ from quorker_sim.real.devices import Directory
 from quorker_sim.real.workload import BackupContents
 from quorker_sim.world.phrases import listed
 from quorker_sim.world.randomness import Stream
+from quorker_sim.world.violation import Violation
 from quorker_transport.client.client import Client
 from quorker_transport.history.sqlite import FILE
 from quorker_transport.machine import REAL, running_on

@@ -19,15 +19,15 @@ from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import AppendResponse, Entry, Message, VoteResponse
 from quorker_core.wire.requests import PeerMessage, SnapshotBegin, SnapshotChunk, SnapshotResult
 from quorker_sim.cases.case import FaultKind
-from quorker_sim.disks.crash_states import UNLIMITED
-from quorker_sim.disks.file_disk import FINAL_FSYNC, SERVED
-from quorker_sim.oracles.checks import Violation, has_a_say
+from quorker_sim.cluster.disks.crash_states import UNLIMITED
+from quorker_sim.cluster.disks.file_disk import FINAL_FSYNC, SERVED
+from quorker_sim.cluster.oracles.checks import has_a_say
 from quorker_sim.real.loop import JumpingClock
 from quorker_sim.real.member_process import MemberProcess
 from quorker_sim.real.small_limits import CLAIM_ENTRIES
 from quorker_sim.stories.words import message_words
 from quorker_sim.world.kernel import MS
-from quorker_sim.world.violation import About
+from quorker_sim.world.violation import About, Violation
 from quorker_transport.directory import snapshot_sender
 from quorker_transport.member.identity import announced
 from quorker_transport.member.node import Node

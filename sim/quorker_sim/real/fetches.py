@@ -10,7 +10,7 @@ import trio
 from quorker_core.errors import OperationError
 from quorker_core.session_terms import Resolve
 from quorker_sim.cases.case import Op
-from quorker_sim.clients.scripts import OFFERED, POLL_MS, settlement
+from quorker_sim.cluster.clients.scripts import OFFERED, POLL_MS, settlement
 from quorker_transport.connection import Connection
 from quorker_transport.hangfire_api.records import LeaseLost
 from quorker_transport.hangfire_api.storage import StorageConnection

@@ -17,9 +17,9 @@ import trio
 from trio.lowlevel import Task
 
 from quorker_sim.cases.case import DURATION_MAX_NS
-from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.devices import Site
 from quorker_sim.world.kernel import SECOND
+from quorker_sim.world.violation import Violation
 from quorker_transport.assumptions import assumption
 
 RECOVERIES: Final = 10  # A run waits for its setup, two recoveries, and the audits after them.

@@ -17,14 +17,14 @@ from quorker_core.member.replica import Replica
 from quorker_core.raft.messages import NOBODY
 from quorker_core.raft.roles import Leader
 from quorker_sim.cases.case import FaultKind
-from quorker_sim.oracles.checks import Violation
-from quorker_sim.oracles.lease_times import ROUNDING_MS, fastest_ppm
+from quorker_sim.cluster.oracles.lease_times import ROUNDING_MS, fastest_ppm
 from quorker_sim.real.devices import Site
 from quorker_sim.real.phrase import Phrase
 from quorker_sim.stories.ledger import fetch_of
 from quorker_sim.world.kernel import SECOND
 from quorker_sim.world.phrases import instant_words
 from quorker_sim.world.randomness import MILLION
+from quorker_sim.world.violation import Violation
 from quorker_transport.member.driver import BUSY_PUMPS
 from quorker_transport.member.node import Node
 

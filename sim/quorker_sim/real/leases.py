@@ -21,8 +21,7 @@ from quorker_sim.cases.case import Case, FaultKind, JobsKnobs
 from quorker_sim.cases.fault_table import OF_CLIENTS
 from quorker_sim.cases.lease_situations import Stake
 from quorker_sim.cases.lease_trials import has_one_failure_at_most
-from quorker_sim.oracles.beliefs import TIMED_OUT, Beliefs
-from quorker_sim.oracles.checks import Violation
+from quorker_sim.cluster.oracles.beliefs import TIMED_OUT, Beliefs
 from quorker_sim.real.devices import Process, Site
 from quorker_sim.real.lease_bounds import LeaderDelays, LocalDeadlines, fetch_ends, lease_ends
 from quorker_sim.real.leftovers import Leftovers, OpenCalls
@@ -31,7 +30,7 @@ from quorker_sim.real.situations import Situations
 from quorker_sim.stories.story import LOG
 from quorker_sim.world.kernel import MS, SECOND
 from quorker_sim.world.randomness import MILLION
-from quorker_sim.world.violation import About
+from quorker_sim.world.violation import About, Violation
 from quorker_transport.connection import Connection
 from quorker_transport.member.node import Node
 

@@ -11,13 +11,14 @@ from quorker_core.member.log_time import batch_in, founding_in, level_in
 from quorker_core.member.replica import Replica
 from quorker_core.raft.core import Raft
 from quorker_core.raft.messages import ConfState, Entry
-from quorker_sim.oracles.checks import FIRST, Violation
-from quorker_sim.oracles.general.checks import GeneralChecks
-from quorker_sim.oracles.store_invariants import require_applied, require_invariants
+from quorker_sim.cluster.oracles.checks import FIRST
+from quorker_sim.cluster.oracles.general.checks import GeneralChecks
+from quorker_sim.cluster.oracles.store_invariants import require_applied, require_invariants
 from quorker_sim.real.devices import Site
 from quorker_sim.stories.facts import IN_SNAPSHOT
 from quorker_sim.stories.story import EventKind
 from quorker_sim.stories.words import conf_words, entry_words
+from quorker_sim.world.violation import Violation
 
 RELOAD_EVERY: Final = 64  # the average number of log entries between two checks of a snapshot
 OnEntry: TypeAlias = Callable[[int, Entry, ApplyResult | None], None]

@@ -6,9 +6,9 @@ from collections.abc import Iterator
 from typing import Final
 
 from quorker_core.member.changes import Action, MemberChange, table_in
-from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.deployment import Deployment, address_of
 from quorker_sim.stories.words import record_words
+from quorker_sim.world.violation import Violation
 
 AS_ASKED: Final = "members change as asked"
 UNUSED: Final = 99  # an id that no member has

@@ -14,13 +14,13 @@ from typing import Final
 
 from quorker_core.disk.identity import IDENT
 from quorker_core.errors import CorruptionError, IdentityMismatch, QuorkerError
-from quorker_sim.disks.crash_states import Image
-from quorker_sim.disks.file_disk import REDUNDANT
-from quorker_sim.faults.damage import FilesAtRest
-from quorker_sim.oracles.checks import Violation
+from quorker_sim.cluster.disks.crash_states import Image
+from quorker_sim.cluster.disks.file_disk import REDUNDANT
+from quorker_sim.cluster.faults.damage import FilesAtRest
 from quorker_sim.real.devices import Computer, Directory, Harm, Process, Site
 from quorker_sim.stories.story import EventKind
 from quorker_sim.stories.words import record_words
+from quorker_sim.world.violation import Violation
 from quorker_transport.history.sqlite import FILE
 
 RESTART_SECONDS: Final = 0.1

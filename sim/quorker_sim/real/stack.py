@@ -16,8 +16,7 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.wire.recording import read_recording
 from quorker_sim.cases.case import Case, Fault, JobsKnobs, by_time
 from quorker_sim.cases.long_work import waiting_ns
-from quorker_sim.oracles.checks import Violation
-from quorker_sim.oracles.store_invariants import require_invariants
+from quorker_sim.cluster.oracles.store_invariants import require_invariants
 from quorker_sim.real.deployment import RECORDING_MEMBER, Deployment
 from quorker_sim.real.devices import Site
 from quorker_sim.real.faults import Strike
@@ -25,12 +24,12 @@ from quorker_sim.real.loop import JumpingClock, run_loop
 from quorker_sim.real.operator import Operator
 from quorker_sim.real.phrase import Phrase
 from quorker_sim.real.small_limits import small_limits
-from quorker_sim.recordings.replay import replay
+from quorker_sim.stories.recordings.replay import replay
 from quorker_sim.stories.story import RUN, EventKind
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import SECOND
 from quorker_sim.world.phrases import listed
-from quorker_sim.world.violation import About
+from quorker_sim.world.violation import About, Violation
 
 POLL_SECONDS: Final = 0.07
 Deploy: TypeAlias = Callable[[Site, JobsKnobs], Deployment]

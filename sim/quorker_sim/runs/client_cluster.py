@@ -13,11 +13,11 @@ from quorker_core.raft.core import Raft
 from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.case import ClockKnobs, Fault, FaultKind, JobsKnobs, Op
 from quorker_sim.cases.fault_rules import struck_client
-from quorker_sim.clients.session_client import Dialer, SessionClient
-from quorker_sim.faults.network import End, Strike, missed
-from quorker_sim.members.host import MemberHost, leader_of
-from quorker_sim.members.member_node import MemberNode
-from quorker_sim.members.membership import CHANGES, planned
+from quorker_sim.cluster.clients.session_client import Dialer, SessionClient
+from quorker_sim.cluster.faults.network import End, Strike, missed
+from quorker_sim.cluster.members.host import MemberHost, leader_of
+from quorker_sim.cluster.members.member_node import MemberNode
+from quorker_sim.cluster.members.membership import CHANGES, planned
 from quorker_sim.runs.phases import Phases
 from quorker_sim.stories.story import EventKind
 from quorker_sim.world.clock import NodeClock

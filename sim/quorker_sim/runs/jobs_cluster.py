@@ -18,19 +18,19 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.member.log_time import batch_in, founding_in, level_in
 from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.case import FASTEST_PPM, FaultKind, Op
-from quorker_sim.clients.client import SimClient
-from quorker_sim.clients.durable_client import DurableClient
-from quorker_sim.disks.disk import DurableLog, SimDisk
-from quorker_sim.faults.network import Strike
-from quorker_sim.members.host import leader_of
-from quorker_sim.members.member_node import MAINTENANCE_MS
-from quorker_sim.members.membership import check_addresses
-from quorker_sim.members.replica_node import ReplicaNode
-from quorker_sim.members.world import SimWorld
-from quorker_sim.oracles.beliefs import Beliefs
-from quorker_sim.oracles.job_checks import JobOracles, Order
-from quorker_sim.oracles.lease_times import fastest_ppm, pace_of
-from quorker_sim.oracles.memory import has_backlog, weigh_at_rest, weigh_client
+from quorker_sim.cluster.clients.client import SimClient
+from quorker_sim.cluster.clients.durable_client import DurableClient
+from quorker_sim.cluster.disks.disk import DurableLog, SimDisk
+from quorker_sim.cluster.faults.network import Strike
+from quorker_sim.cluster.members.host import leader_of
+from quorker_sim.cluster.members.member_node import MAINTENANCE_MS
+from quorker_sim.cluster.members.membership import check_addresses
+from quorker_sim.cluster.members.replica_node import ReplicaNode
+from quorker_sim.cluster.members.world import SimWorld
+from quorker_sim.cluster.oracles.beliefs import Beliefs
+from quorker_sim.cluster.oracles.job_checks import JobOracles, Order
+from quorker_sim.cluster.oracles.lease_times import fastest_ppm, pace_of
+from quorker_sim.cluster.oracles.memory import has_backlog, weigh_at_rest, weigh_client
 from quorker_sim.runs.client_cluster import ClientCluster
 from quorker_sim.runs.phases import Recovery
 from quorker_sim.runs.upgrades import Builds, UpgradableNode, has_upgrades, install_version, owed_raise

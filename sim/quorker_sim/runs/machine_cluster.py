@@ -15,19 +15,19 @@ from quorker_core.member.state_machine import StateMachine
 from quorker_core.raft.messages import NodeId
 from quorker_core.session import SessionState
 from quorker_sim.cases.case import Case, Op
-from quorker_sim.clients.machine_client import MachineClient
-from quorker_sim.disks.disk import SimDisk
-from quorker_sim.members.host import leader_of
-from quorker_sim.members.machine_node import MachineNode
-from quorker_sim.members.membership import check_addresses
-from quorker_sim.oracles.checks import Violation
-from quorker_sim.oracles.machine_journal import Journal
-from quorker_sim.oracles.machines import check_equal
+from quorker_sim.cluster.clients.machine_client import MachineClient
+from quorker_sim.cluster.disks.disk import SimDisk
+from quorker_sim.cluster.members.host import leader_of
+from quorker_sim.cluster.members.machine_node import MachineNode
+from quorker_sim.cluster.members.membership import check_addresses
+from quorker_sim.cluster.oracles.machine_journal import Journal
+from quorker_sim.cluster.oracles.machines import check_equal
 from quorker_sim.runs.client_cluster import ClientCluster
 from quorker_sim.runs.phases import Recovery
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.kernel import MS
+from quorker_sim.world.violation import Violation
 
 POLL_NS: Final = 50 * MS
 

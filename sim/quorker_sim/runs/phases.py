@@ -19,15 +19,15 @@ from quorker_sim.cases.case import Case, ClockKnobs, DiskKnobs, Fault, FaultKind
 from quorker_sim.cases.limits import obstacle
 from quorker_sim.cases.long_work import event_budget, waiting_ns
 from quorker_sim.cases.sizes import resized
-from quorker_sim.disks.disk import DurableLog, SimDisk, SnapshotState
-from quorker_sim.disks.file_disk import FileDisk
-from quorker_sim.faults.nemesis import Nemesis
-from quorker_sim.faults.network import Strike
-from quorker_sim.members.host import HostT
-from quorker_sim.members.world import SimWorld, Traps
-from quorker_sim.network.links import Network
-from quorker_sim.network.recording import RecordingKernel, RecordingNetwork
-from quorker_sim.oracles.checks import FIRST, Oracles, Violation
+from quorker_sim.cluster.disks.disk import DurableLog, SimDisk, SnapshotState
+from quorker_sim.cluster.disks.file_disk import FileDisk
+from quorker_sim.cluster.faults.nemesis import Nemesis
+from quorker_sim.cluster.faults.network import Strike
+from quorker_sim.cluster.members.host import HostT
+from quorker_sim.cluster.members.world import SimWorld, Traps
+from quorker_sim.cluster.network.links import Network
+from quorker_sim.cluster.network.recording import RecordingKernel, RecordingNetwork
+from quorker_sim.cluster.oracles.checks import FIRST, Oracles
 from quorker_sim.runs.steady import Steadiness
 from quorker_sim.stories.story import NEMESIS, RUN, EventKind
 from quorker_sim.stories.trace import Trace, What
@@ -35,7 +35,7 @@ from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.kernel import US, Callback, SimKernel
 from quorker_sim.world.phrases import instant_words
 from quorker_sim.world.randomness import Stream
-from quorker_sim.world.violation import budget_spent
+from quorker_sim.world.violation import Violation, budget_spent
 
 DELIVERED: Final = int(What.DELIVERED)
 OF_CONNECTIONS: Final = (FaultKind.CONNECTION_RESET, FaultKind.UPGRADE, FaultKind.DOWNGRADE)

@@ -17,12 +17,12 @@ from quorker_sim.cases.blame import breach_label, verdict_lines
 from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.cases.oracle_names import consequences_of
 from quorker_sim.cases.simulation_files import import_variable
-from quorker_sim.oracles.checks import FIRST, Violation
+from quorker_sim.cluster.oracles.checks import FIRST
 from quorker_sim.runs.phases import AnyPhases
 from quorker_sim.stories.story import RUN, Story
 from quorker_sim.stories.trace import Trace, What
 from quorker_sim.stories.words import lanes_named, subject_of
-from quorker_sim.world.violation import About, violation_of
+from quorker_sim.world.violation import About, Violation, violation_of
 
 if TYPE_CHECKING:
     from collections.abc import Generator

@@ -18,13 +18,13 @@ from simpy.events import ProcessGenerator
 
 from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.case import NetworkKnobs
-from quorker_sim.members.host import MemberHost, leader_of
-from quorker_sim.members.world import SimWorld
-from quorker_sim.oracles.checks import Violation
+from quorker_sim.cluster.members.host import MemberHost, leader_of
+from quorker_sim.cluster.members.world import SimWorld
 from quorker_sim.stories.story import NEMESIS, EventKind
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.phrases import counted, time_words
 from quorker_sim.world.randomness import Stream
+from quorker_sim.world.violation import Violation
 
 AWAY: Final = 4  # This and the next three constants are numbers of election timeouts.
 SETTLES: Final = 3

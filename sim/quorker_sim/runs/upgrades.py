@@ -25,14 +25,14 @@ from quorker_core.raft.messages import LEVEL, AppendEntries, Entry, InstallSnaps
 from quorker_core.wire.handshake import PeerIdentity
 from quorker_core.wire.requests import ProposeRefused
 from quorker_sim.cases.case import Case, Fault, FaultKind
-from quorker_sim.disks.disk import SimDisk
-from quorker_sim.faults.network import End, missed
-from quorker_sim.members.host import MemberHost, Performers
-from quorker_sim.members.replica_node import ReplicaNode
-from quorker_sim.members.world import SimWorld
-from quorker_sim.network.links import Delivery
-from quorker_sim.oracles.job_checks import JobOracles
-from quorker_sim.oracles.levels import Levels
+from quorker_sim.cluster.disks.disk import SimDisk
+from quorker_sim.cluster.faults.network import End, missed
+from quorker_sim.cluster.members.host import MemberHost, Performers
+from quorker_sim.cluster.members.replica_node import ReplicaNode
+from quorker_sim.cluster.members.world import SimWorld
+from quorker_sim.cluster.network.links import Delivery
+from quorker_sim.cluster.oracles.job_checks import JobOracles
+from quorker_sim.cluster.oracles.levels import Levels
 from quorker_sim.stories.words import Forwarded
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.kernel import MS, Callback

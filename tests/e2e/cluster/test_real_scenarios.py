@@ -40,7 +40,7 @@ from quorker_sim.cases.data import slots_of_op
 from quorker_sim.cases.real_processes import FAULTS, NOT_BUILT, OPS, left_out, obstacles, require_possible
 from quorker_sim.cases.real_stack import OF_MEMBERSHIP
 from quorker_sim.cases.scenario import Scenario, load, shipped
-from quorker_sim.faults.network import links_across, links_cut_by
+from quorker_sim.cluster.faults.network import links_across, links_cut_by
 from quorker_sim.framework.linearizability.histories import HistoryLine, LineKind
 from quorker_sim.stories.calls import CallRecord
 from quorker_sim.world.kernel import SECOND

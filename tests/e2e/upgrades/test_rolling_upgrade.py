@@ -33,7 +33,7 @@ from quorker_jepsen_like.enqueues import read_jobs
 from quorker_jepsen_like.processes import ProcessCluster
 from quorker_jepsen_like.recorded_tasks import recorded_app
 from quorker_jepsen_like.waiting import PROCESS_PATIENCE_SECONDS, poll, wait_until
-from quorker_sim.recordings.replay import replay
+from quorker_sim.stories.recordings.replay import replay
 from quorker_transport.client.client import open_client
 
 pytestmark = [pytest.mark.slow, pytest.mark.trio]

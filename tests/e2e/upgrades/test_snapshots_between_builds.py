@@ -19,7 +19,7 @@ from quorker_core.member.changes import Action, MemberChange
 from quorker_core.member.snapshot_plan import SNAPSHOTS_HELD_BACK
 from quorker_core.wire.recording import InputKind, read_recording
 from quorker_jepsen_like.waiting import wait_until
-from quorker_sim.recordings.replay import replay
+from quorker_sim.stories.recordings.replay import replay
 from quorker_transport.client.client import open_client
 from tests.support.calls import enqueue
 from tests.support.local_cluster import local_cluster

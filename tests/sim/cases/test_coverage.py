@@ -17,10 +17,10 @@ from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, NetworkKno
 from quorker_sim.cases.coverage import IN_BURSTS, NOTED, SITUATIONS, never_seen, wanted_of
 from quorker_sim.cases.expansion import PROFILES, expand
 from quorker_sim.cases.lease_situations import OF_LEASES
-from quorker_sim.disks.crash_states import ForgetfulFileSystem
-from quorker_sim.disks.file_disk import MachineDied, Trouble
-from quorker_sim.oracles.elections import Elections
-from quorker_sim.oracles.lease_times import LeaseGaps
+from quorker_sim.cluster.disks.crash_states import ForgetfulFileSystem
+from quorker_sim.cluster.disks.file_disk import MachineDied, Trouble
+from quorker_sim.cluster.oracles.elections import Elections
+from quorker_sim.cluster.oracles.lease_times import LeaseGaps
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import MILLION

@@ -14,10 +14,10 @@ from quorker_sim.cases.data import RAW, to_table
 from quorker_sim.cases.expansion import AIMED, JOBS, PROFILES, UPGRADES, expand
 from quorker_sim.cases.replay import PREFIX, case_of, token_of
 from quorker_sim.cases.scenario import Scenario, dump, load, parse, shipped
-from quorker_sim.mutants.catalogue import MUTANTS
-from quorker_sim.mutants.mutant import planted
 from quorker_sim.runs.jobs_cluster import JobsCluster
 from quorker_sim.stories.trace import Trace
+from quorker_sim.verification.mutants.catalogue import MUTANTS
+from quorker_sim.verification.mutants.mutant import planted
 from tests.support.lone_store import LoneStore
 
 pytestmark = pytest.mark.slow

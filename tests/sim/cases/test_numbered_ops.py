@@ -11,7 +11,7 @@ from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind
 from quorker_sim.cases.data import from_table, to_table
 from quorker_sim.cases.numbered_ops import op_from_number
 from quorker_sim.cases.scenario import parse
-from quorker_sim.clients.ordering import POISON
+from quorker_sim.cluster.clients.ordering import POISON
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.runs.jobs_cluster import JobsCluster
 from quorker_sim.stories.trace import Trace

@@ -10,7 +10,7 @@ from typing import Final
 import pytest
 
 from quorker_sim.cases.oracle_names import LOSSES, ORACLES
-from quorker_sim.mutants.catalogue import MUTANTS
+from quorker_sim.verification.mutants.catalogue import MUTANTS
 
 ROOT: Final = Path(__file__).parents[3]
 TABLE: Final = tomllib.loads((ROOT / "tests/oracles.toml").read_text())

@@ -27,7 +27,7 @@ from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.numbered_ops import parts_of
 from quorker_sim.cases.real_stack import AROUND_CLIENTS, OF_REAL_PROCESSES
 from quorker_sim.cases.strategies import bounds_of, faults, kinds_of_faults
-from quorker_sim.disks.disk import DurableLog
+from quorker_sim.cluster.disks.disk import DurableLog
 from quorker_sim.runs.cluster import run_case
 from tests.support.case_strategies import (
     CHANGES,

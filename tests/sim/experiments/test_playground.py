@@ -20,9 +20,9 @@ from quorker_sim.experiments.playground import Playground
 from quorker_sim.experiments.playground.controls import SENTENCES
 from quorker_sim.experiments.playground.lessons import LESSONS
 from quorker_sim.experiments.playground.page import WORK_MAX, PlaygroundPage
-from quorker_sim.mutants.catalogue import MUTANTS
-from quorker_sim.mutants.mutant import planted
 from quorker_sim.stories.story import EventKind, line_of
+from quorker_sim.verification.mutants.catalogue import MUTANTS
+from quorker_sim.verification.mutants.mutant import planted
 from tests.support.plain_words import assert_plain
 
 pytestmark = pytest.mark.slow

@@ -15,7 +15,7 @@ from quorker_sim import run
 from quorker_sim.cases.blame import guarantee_of
 from quorker_sim.cases.scenario import parse
 from quorker_sim.experiments.playground.lessons import LESSONS
-from quorker_sim.mutants.catalogue import MUTANTS
+from quorker_sim.verification.mutants.catalogue import MUTANTS
 
 DOCS = Path(__file__).parents[3] / "docs"
 BUILDER = runpy.run_path(str(DOCS / "make_playground.py"))

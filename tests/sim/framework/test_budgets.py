@@ -209,8 +209,8 @@ def test_failure_of_a_run_that_is_not_deterministic_is_not_lost(checking):
 
 
 def test_slow_seed_is_named(checking, monkeypatch, capsys):
-    monkeypatch.setattr("quorker_sim.campaign.processes.SLOW_SECONDS", 0.01)
-    monkeypatch.setattr("quorker_sim.campaign.processes.POLL_SECONDS", 0.01)
+    monkeypatch.setattr("quorker_sim.runs.processes.SLOW_SECONDS", 0.01)
+    monkeypatch.setattr("quorker_sim.runs.processes.POLL_SECONDS", 0.01)
     checking("time.sleep(0.1)").search(2, jobs=2)
     printed = capsys.readouterr().err
     assert printed.index("is still importing") < printed.index("seed 1 is still running")
@@ -373,7 +373,7 @@ def test_imports_of_a_script_do_not_overlap(checking, tmp_path):
 
 
 def test_no_further_import_begins_after_ctrl_c(checking, tmp_path, monkeypatch):
-    monkeypatch.setattr("quorker_sim.campaign.processes.EXIT_SECONDS", 60)  # The running import can end.
+    monkeypatch.setattr("quorker_sim.runs.processes.EXIT_SECONDS", 60)  # The running import can end.
     checking("pass\nif is_child: os.kill(os.getppid(), signal.SIGINT)" + PREPARES_DATA)
     with pytest.raises(SystemExit, match=str(EXIT_INTERRUPTED)):
         main(["sim", "test", FILE, "--jobs", "3"])

@@ -7,12 +7,12 @@ from pathlib import Path
 import pytest
 
 from quorker_sim import CustomFault, Oracle, Simulation, Workload
-from quorker_sim.campaign.shrink import shrink
 from quorker_sim.cases.case import Case, CustomStep, Fault, FaultKind, JobsKnobs, NetworkKnobs, Point, Trap
 from quorker_sim.cases.fault_table import rule_of
 from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.scenario import parse
 from quorker_sim.framework.simulation import simulation_at
+from quorker_sim.runs.shrink import shrink
 from quorker_sim.world.kernel import MS, SECOND
 from quorker_sim.world.violation import Violation
 from quorker_sim.world.warning import SimulationWarning

@@ -23,8 +23,6 @@ from quorker_sim.cases.expansion import HISTORY, LEASES, PRODUCT, expand, expand
 from quorker_sim.cases.lease_situations import ROUND
 from quorker_sim.cases.real_stack import with_troubled_clients
 from quorker_sim.cases.replay import case_of, token_of
-from quorker_sim.mutants.catalogue import MUTANTS
-from quorker_sim.mutants.mutant import around, bug, planted
 from quorker_sim.real.application.calls import DURABLE_TASKS, PLAIN_TASKS, Features
 from quorker_sim.real.application.ledger import position_of
 from quorker_sim.real.application.tasks import declarations
@@ -32,6 +30,8 @@ from quorker_sim.real.application.timeline import name_of
 from quorker_sim.real.application.workflows import Workflow
 from quorker_sim.real.application.workload import SLOTS_MAX, AppWorkload, surplus_slots
 from quorker_sim.runs.cluster import run_case
+from quorker_sim.verification.mutants.catalogue import MUTANTS
+from quorker_sim.verification.mutants.mutant import around, bug, planted
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
 from tests.support.application_cases import using

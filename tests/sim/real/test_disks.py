@@ -16,12 +16,12 @@ from quorker_sim.cases.disk_trials import TROUBLES, Trial, trial
 from quorker_sim.cases.expansion import DISKS, expand
 from quorker_sim.cases.fault_rules import HARMFUL
 from quorker_sim.cases.limits import check_case
-from quorker_sim.guarantees.schedule import Schedule
-from quorker_sim.guarantees.table import GUARANTEES, selected
-from quorker_sim.mutants.catalogue import MUTANTS
-from quorker_sim.mutants.hunt import hunt
 from quorker_sim.real import deployment
 from quorker_sim.runs.cluster import run_case
+from quorker_sim.verification.guarantees.schedule import Schedule
+from quorker_sim.verification.guarantees.table import GUARANTEES, selected
+from quorker_sim.verification.mutants.catalogue import MUTANTS
+from quorker_sim.verification.mutants.hunt import hunt
 from quorker_transport.directory.disk_thread import DiskThread
 from quorker_transport.member.driver import Driver
 

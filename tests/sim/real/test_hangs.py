@@ -11,7 +11,6 @@ import trio
 from quorker_core.errors import NotApplied, OperationError, Unknown
 from quorker_core.jobs.commands.catalogue import KeepAlive
 from quorker_sim.cases.case import Case, JobsKnobs
-from quorker_sim.guarantees import fuzz
 from quorker_sim.real import hangs
 from quorker_sim.real.cluster import RealCluster
 from quorker_sim.real.commands import CommandWorkload
@@ -19,6 +18,7 @@ from quorker_sim.real.devices import Site
 from quorker_sim.real.loop import JumpingClock, run_loop
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.stories.trace import Trace
+from quorker_sim.verification.guarantees import fuzz
 from quorker_sim.world.kernel import MS, SECOND
 from quorker_transport.machine import this_machine
 from quorker_transport.member.request_handler import RequestHandler

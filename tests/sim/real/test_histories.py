@@ -7,7 +7,7 @@ import pytest
 from quorker_core.history import reads
 from quorker_core.history.database import RecordScan
 from quorker_core.jobs.commands import catalogue as c
-from quorker_sim.oracles.general.copies import SAME_ANSWERS
+from quorker_sim.cluster.oracles.general.copies import SAME_ANSWERS
 from quorker_sim.real.application.histories import _compare_answers
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.violation import Violation

@@ -30,11 +30,11 @@ from quorker_sim.cases.lease_situations import OF_LEASES, ROUND, Stake, Trouble,
 from quorker_sim.cases.lease_trials import TIMINGS as DRAWN_TIMINGS
 from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.real_stack import AROUND_CLIENTS
-from quorker_sim.mutants.catalogue import MUTANTS
-from quorker_sim.mutants.hunt import hunt
-from quorker_sim.mutants.mutant import after, always, around, bug, instead, planted
 from quorker_sim.real.leftovers import OpenCalls
 from quorker_sim.runs.cluster import run_case
+from quorker_sim.verification.mutants.catalogue import MUTANTS
+from quorker_sim.verification.mutants.hunt import hunt
+from quorker_sim.verification.mutants.mutant import after, always, around, bug, instead, planted
 from quorker_sim.world.kernel import MS, SECOND
 from quorker_transport.client.client import Client
 from quorker_transport.client.session_driver import JobReceiver

@@ -11,7 +11,6 @@ import trio
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands.wire_form import to_columns
 from quorker_core.wire import notices
-from quorker_sim.campaign.shrink import shrink
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, MachineKnobs, Op, OpKind, Point, Trap
 from quorker_sim.cases.fault_rules import without_idle_faults
 from quorker_sim.cases.fault_table import rule_of
@@ -19,13 +18,14 @@ from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.real_stack import FAULTS, OPS, converted
 from quorker_sim.cases.replay import case_of, token_of
 from quorker_sim.cases.scenario import load
-from quorker_sim.mutants.catalogue import MUTANTS
-from quorker_sim.mutants.mutant import planted
 from quorker_sim.real.devices import Socket
 from quorker_sim.runs.cluster import run_case
+from quorker_sim.runs.shrink import shrink
 from quorker_sim.stories.diagram import page_of
 from quorker_sim.stories.explain import explain
 from quorker_sim.stories.story import Story
+from quorker_sim.verification.mutants.catalogue import MUTANTS
+from quorker_sim.verification.mutants.mutant import planted
 from quorker_sim.world.kernel import MS, SECOND
 from quorker_transport.member import start
 

@@ -13,10 +13,10 @@ from quorker_sim.cases.expansion import EVERYTHING, expand
 from quorker_sim.cases.expansion_clients import OF_LEADERS
 from quorker_sim.cases.limits import OF_BARE_MEMBERS
 from quorker_sim.cases.real_stack import OF_MEMBERSHIP
-from quorker_sim.mutants.catalogue import MUTANTS
-from quorker_sim.mutants.mutant import planted
-from quorker_sim.oracles.general.steps import WOKEN
+from quorker_sim.cluster.oracles.general.steps import WOKEN
 from quorker_sim.runs.cluster import run_case
+from quorker_sim.verification.mutants.catalogue import MUTANTS
+from quorker_sim.verification.mutants.mutant import planted
 
 pytestmark = pytest.mark.slow
 

@@ -12,8 +12,8 @@ from quorker_core.raft.state import RaftState
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, RaftKnobs, RunReport
 from quorker_sim.cases.expansion import PROFILES, expand
 from quorker_sim.cases.limits import obstacle
-from quorker_sim.mutants.mutant import always
 from quorker_sim.runs.cluster import run_case
+from quorker_sim.verification.mutants.mutant import always
 from quorker_sim.world.kernel import MS, SECOND
 
 CASE = Case(seed=1, chaos_ns=300 * MS, steady=True)

@@ -12,12 +12,12 @@ from quorker_core.jobs.store import JobStore
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, RaftKnobs
 from quorker_sim.cases.expansion import UPGRADES, expand
 from quorker_sim.cases.limits import check_case
-from quorker_sim.oracles.checks import Violation
-from quorker_sim.oracles.levels import Levels
+from quorker_sim.cluster.oracles.levels import Levels
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.runs.jobs_cluster import JobsCluster
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import MS, SECOND
+from quorker_sim.world.violation import Violation
 
 OLD, NEW = FIRST_LEVEL, NEWEST
 CASE = Case(

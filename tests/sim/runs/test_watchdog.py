@@ -12,7 +12,6 @@ import trio
 
 from quorker_core.errors import ConfigurationError
 from quorker_core.raft.log import RaftLog
-from quorker_sim.campaign.shrink import shrink
 from quorker_sim.cases.case import Case, JobsKnobs, RunReport
 from quorker_sim.cases.expansion import expand
 from quorker_sim.real.cluster import RealCluster
@@ -20,6 +19,7 @@ from quorker_sim.real.threads import run_in_thread
 from quorker_sim.runs import real_process, watchdog
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.runs.reports import traceback_of
+from quorker_sim.runs.shrink import shrink
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.stuck import Hang
 from quorker_sim.world.violation import Violation

@@ -12,11 +12,11 @@ from quorker_core.errors import InvalidInput
 from quorker_sim import run
 from quorker_sim.cases.doubts import unstruck
 from quorker_sim.cases.scenario import Expect, ExpectedOutcome, dump, judge, load, parse, shipped, unreached
-from quorker_sim.experiments.narration.summary import summary
-from quorker_sim.mutants.catalogue import MUTANTS, mutant_named
-from quorker_sim.mutants.hunt import overlooked, run_with
-from quorker_sim.mutants.mutant import planted
 from quorker_sim.runs.cluster import run_case
+from quorker_sim.runs.narrated import summary
+from quorker_sim.verification.mutants.catalogue import MUTANTS, mutant_named
+from quorker_sim.verification.mutants.hunt import overlooked, run_with
+from quorker_sim.verification.mutants.mutant import planted
 from tests.support.plain_words import assert_plain
 
 pytestmark = pytest.mark.slow

@@ -8,9 +8,6 @@ import pytest
 
 from quorker_core.raft.state import RaftState
 from quorker_sim.cases.expansion import expand
-from quorker_sim.mutants.catalogue import MUTANTS
-from quorker_sim.mutants.hunt import hunt
-from quorker_sim.mutants.mutant import planted
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.runs.reports import end_story
 from quorker_sim.stories.explain import (
@@ -23,6 +20,9 @@ from quorker_sim.stories.explain import (
 )
 from quorker_sim.stories.story import LOG, RUN, EventKind, Story
 from quorker_sim.stories.subjects import JOB, events_about
+from quorker_sim.verification.mutants.catalogue import MUTANTS
+from quorker_sim.verification.mutants.hunt import hunt
+from quorker_sim.verification.mutants.mutant import planted
 from quorker_sim.world.violation import Violation
 from tests.support.plain_words import assert_plain
 

@@ -12,8 +12,8 @@ from quorker_core.raft.state import RaftState
 from quorker_sim.cases.case import Case, Fault, FaultKind, RunReport, Target
 from quorker_sim.cases.expansion import CHURN, LONG, LONG_JOBS, SHORT, Profile, expand
 from quorker_sim.cases.limits import obstacle
-from quorker_sim.network.links import Network
-from quorker_sim.network.recording import inbox_for
+from quorker_sim.cluster.network.links import Network
+from quorker_sim.cluster.network.recording import inbox_for
 from quorker_sim.runs.cluster import Cluster, run_case
 from quorker_sim.stories.story import NEMESIS, EventKind, Story, StoryEvent, line_of
 from quorker_sim.stories.trace import Trace

@@ -8,7 +8,12 @@ import quorker_sim
 from quorker_sim.world.violation import About
 
 SOURCE = Path(quorker_sim.__file__).parent
-OF_USERS_CODE = ("framework/", "protocol/", "oracles/machines.py", "runs/machine_cluster.py")
+OF_USERS_CODE = (
+    "framework/",
+    "framework/protocol/",
+    "cluster/oracles/machines.py",
+    "runs/machine_cluster.py",
+)
 WITHOUT_SUBJECTS = {
     "world/violation.py: budget_spent",  # The first three concern the whole run.
     "world/stuck.py: hang_in",

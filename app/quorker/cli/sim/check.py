@@ -28,9 +28,6 @@ from quorker.cli.sim.runs import (
 from quorker.cli.values import DurationOption, option
 from quorker.values.printable import printable
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
-from quorker_sim.campaign.failures import CaseFailure, shrink_and_save
-from quorker_sim.campaign.processes import interrupts_wait
-from quorker_sim.campaign.shrink import describe
 from quorker_sim.cases.arguments import ArgumentKind, require_kind
 from quorker_sim.cases.case import RunReport
 from quorker_sim.cases.limits import checked_seed
@@ -47,9 +44,12 @@ from quorker_sim.framework.simulation_run import (
 )
 from quorker_sim.framework.stalls import watching_runs
 from quorker_sim.framework.tracebacks import traceback_lines
-from quorker_sim.mutants.catalogue import with_bug
-from quorker_sim.oracles.checks import Violation
-from quorker_sim.selftest.exhaustive.search import STATES_MAX, Scope, search
+from quorker_sim.runs.failures import CaseFailure, shrink_and_save
+from quorker_sim.runs.processes import interrupts_wait
+from quorker_sim.runs.shrink import describe
+from quorker_sim.verification.exhaustive.search import STATES_MAX, Scope, search
+from quorker_sim.verification.mutants.catalogue import with_bug
+from quorker_sim.world.violation import Violation
 from quorker_sim.world.warning import printed_warnings, warn
 
 SHRUNK_FILE, RACES_FILE = Path("shrunk.toml"), Path("races.toml")

@@ -7,9 +7,9 @@ from typing import Final
 
 from quorker.cli.output import print_line
 from quorker_sim.cases.case import RunReport
-from quorker_sim.experiments.failure_story import failure_story
-from quorker_sim.experiments.narration.summary import Told
+from quorker_sim.runs.failure_story import failure_story
 from quorker_sim.runs.reports import consequences_in, traceback_of
+from quorker_sim.stories.narration.summary import Told
 from quorker_sim.world.violation import plain_name
 
 FRAMES_SHOWN: Final = 3

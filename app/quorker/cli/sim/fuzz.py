@@ -17,8 +17,6 @@ from quorker.cli.sim.failures import print_failure
 from quorker.cli.sim.runs import Jobs, Output, Time, check_budget, process_count, writing
 from quorker.cli.values import DurationOption, option
 from quorker_core.errors import EXIT_INTERRUPTED, EXIT_OK, EXIT_REFUSED, InvalidInput
-from quorker_sim.campaign.failures import shrink_and_save
-from quorker_sim.campaign.shrink import RUNS_MAX, describe
 from quorker_sim.cases.blame import breach_label
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.coverage import never_seen
@@ -27,9 +25,11 @@ from quorker_sim.cases.lease_situations import OF_LEASES
 from quorker_sim.cases.limits import checked_seed
 from quorker_sim.cases.replay import file_line, replay_line, seed_line
 from quorker_sim.cases.units import duration_text
-from quorker_sim.experiments.failure_story import retold
 from quorker_sim.framework.seed_runs import stop_after
-from quorker_sim.guarantees.fuzz import (
+from quorker_sim.runs.failure_story import retold
+from quorker_sim.runs.failures import shrink_and_save
+from quorker_sim.runs.shrink import RUNS_MAX, describe
+from quorker_sim.verification.guarantees.fuzz import (
     DEFAULT_PERCENT,
     Chunk,
     FailedSeed,
@@ -42,9 +42,9 @@ from quorker_sim.guarantees.fuzz import (
     try_folder,
     write_failure,
 )
-from quorker_sim.guarantees.table import GUARANTEES
-from quorker_sim.mutants.catalogue import with_bug
-from quorker_sim.selftest.score.functions import FLOOR_PERCENT, function_probe
+from quorker_sim.verification.guarantees.table import GUARANTEES
+from quorker_sim.verification.mutants.catalogue import with_bug
+from quorker_sim.verification.score.functions import FLOOR_PERCENT, function_probe
 from quorker_sim.world.phrases import counted
 
 SEEDS: Final = 1000  # Each profile runs this many seeds unless --seeds or --time is given.

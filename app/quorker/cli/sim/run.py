@@ -38,7 +38,6 @@ from quorker.cli.sim.runs import (
 )
 from quorker.cli.values import check_range, option
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
-from quorker_sim.campaign.determinism import can_run_app, check, everywhere
 from quorker_sim.cases.arguments import ArgumentKind, require_kind
 from quorker_sim.cases.blame import breach_words
 from quorker_sim.cases.case import Case, FaultKind, OpKind, Point
@@ -61,12 +60,13 @@ from quorker_sim.cases.scenario import (
     unreached,
 )
 from quorker_sim.experiments.experiment import warn_of_idle_faults
-from quorker_sim.experiments.failure_story import retold, without_story
-from quorker_sim.mutants import matrix
-from quorker_sim.mutants.catalogue import MUTANTS, fast, mutant_named, with_bug
-from quorker_sim.mutants.hunt import overlooked, replay, run_with
-from quorker_sim.mutants.matrix import Row
-from quorker_sim.mutants.mutant import Mutant
+from quorker_sim.runs.determinism import can_run_app, check, everywhere
+from quorker_sim.runs.failure_story import retold, without_story
+from quorker_sim.verification.mutants import matrix
+from quorker_sim.verification.mutants.catalogue import MUTANTS, fast, mutant_named, with_bug
+from quorker_sim.verification.mutants.hunt import overlooked, replay, run_with
+from quorker_sim.verification.mutants.matrix import Row
+from quorker_sim.verification.mutants.mutant import Mutant
 from quorker_sim.world.phrases import counted
 from quorker_sim.world.violation import plain_name
 from quorker_sim.world.warning import warn

@@ -15,12 +15,12 @@ from quorker.cli.sim.fuzz import FuzzOptions
 from quorker.cli.sim.runs import Output
 from quorker.cli.values import check_range, option
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
-from quorker_sim.campaign.pairs import OCCASIONS, Pairs, possible_pairs
 from quorker_sim.cases.expansion import FEATURES, PROFILES, expand
 from quorker_sim.cases.replay import seed_line
-from quorker_sim.guarantees.scored_runs import runs_of_verify
-from quorker_sim.selftest.score import mutations
-from quorker_sim.selftest.score.decisions import (
+from quorker_sim.runs.pairs import OCCASIONS, Pairs, possible_pairs
+from quorker_sim.verification.guarantees.scored_runs import runs_of_verify
+from quorker_sim.verification.score import mutations
+from quorker_sim.verification.score.decisions import (
     FLOORS,
     JOB_STORE,
     STORE_RUNS,
@@ -29,10 +29,10 @@ from quorker_sim.selftest.score.decisions import (
     reach_of,
     undecided,
 )
-from quorker_sim.selftest.score.lines import GOALS, LineCoverage, measure_lines
-from quorker_sim.selftest.score.measure import RAFT_RUNS, measure, measure_on
-from quorker_sim.selftest.score.mutations import Mutation
-from quorker_sim.selftest.score.verdicts import MutantVerdict, Result, shares
+from quorker_sim.verification.score.lines import GOALS, LineCoverage, measure_lines
+from quorker_sim.verification.score.measure import RAFT_RUNS, measure, measure_on
+from quorker_sim.verification.score.mutations import Mutation
+from quorker_sim.verification.score.verdicts import MutantVerdict, Result, shares
 
 PROFILES_OF_SCORE: Final = (
     "short,churn,damage,files,jobs,aimed,everything,features,tenants,steps,upgrades,real,store"
@@ -146,8 +146,8 @@ def decisions(
 
     A condition decides when a run would go another way without it. Shorten the list by improving
     the general generators. The floor is 90 % of the job store's conditions, and
-    selftest/score/decisions.py has the floors of the other parts. The command takes about 20 CPU
-    minutes.
+    verification/score/decisions.py has the floors of the other parts. The command takes about 20
+    CPU minutes.
     """
     plan = FuzzOptions(seeds=seeds, profile=profile, jobs=jobs).plan()
     watched = _selected(conditions, only)

@@ -15,12 +15,12 @@ from quorker.cli.sim.runs import Bug, Jobs, Output, check_budget, process_count
 from quorker.cli.values import DurationOption, check_range, option
 from quorker_core.errors import EXIT_INTERRUPTED, EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_sim.cases.arguments import require_kind
-from quorker_sim.guarantees.fuzz import FuzzPlan, Totals
-from quorker_sim.guarantees.schedule import Schedule
-from quorker_sim.guarantees.sources import SourceKind
-from quorker_sim.guarantees.table import GROUPS, GUARANTEES, Guarantee, selected
-from quorker_sim.guarantees.verdicts import Row, Verdict, rows_of
-from quorker_sim.mutants.catalogue import mutant_named
+from quorker_sim.verification.guarantees.fuzz import FuzzPlan, Totals
+from quorker_sim.verification.guarantees.schedule import Schedule
+from quorker_sim.verification.guarantees.sources import SourceKind
+from quorker_sim.verification.guarantees.table import GROUPS, GUARANTEES, Guarantee, selected
+from quorker_sim.verification.guarantees.verdicts import Row, Verdict, rows_of
+from quorker_sim.verification.mutants.catalogue import mutant_named
 from quorker_sim.world.phrases import counted
 
 FIRST_MAX: Final = 10**15  # Some aimed cases multiply their seed.

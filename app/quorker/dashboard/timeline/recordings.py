@@ -17,8 +17,8 @@ from msgspec import msgpack
 from quorker.dashboard.timeline.picture import Picture, picture_of
 from quorker_core.errors import CorruptionError, InvalidInput
 from quorker_core.wire.recording import MAGIC, read_recording
-from quorker_sim.recordings.story import merged, tell
 from quorker_sim.stories.diagram import NoStory, read_story
+from quorker_sim.stories.recordings.story import merged, tell
 from quorker_sim.stories.story import Story
 
 BYTES_MAX: Final = 32 << 20

@@ -8,10 +8,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from quorker_sim.experiments.narration.jobs import ShownJob
+from quorker_sim.cluster.members.host import leader_of
 from quorker_sim.experiments.playground.session import Playground
 from quorker_sim.experiments.views import NodeView, view_of
-from quorker_sim.members.host import leader_of
+from quorker_sim.stories.narration.jobs import ShownJob
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,17 +17,16 @@ from quorker_sim.cases.case import Case, DiskKnobs, JobsKnobs, NetworkKnobs, Raf
 from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.scenario import Scenario, dump
 from quorker_sim.cases.sizes import resized
-from quorker_sim.experiments.narration.sentences import Narration
 from quorker_sim.experiments.playground.controls import SENTENCES, Controls
 from quorker_sim.experiments.playground.picture import ends_of, picture_of
-from quorker_sim.mutants.catalogue import mutant_named
-from quorker_sim.mutants.mutant import planted
-from quorker_sim.oracles.checks import Violation
 from quorker_sim.runs.cluster import build
+from quorker_sim.stories.narration.sentences import Narration
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.trace import Trace
+from quorker_sim.verification.mutants.catalogue import mutant_named
+from quorker_sim.verification.mutants.mutant import planted
 from quorker_sim.world.kernel import MS, SECOND
-from quorker_sim.world.violation import violation_of
+from quorker_sim.world.violation import Violation, violation_of
 
 SESSION_MS: Final = 300_000
 EVENTS_MAX: Final = 200_000

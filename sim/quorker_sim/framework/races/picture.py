@@ -7,7 +7,7 @@ from textwrap import wrap
 from typing import Final
 
 from quorker_sim.framework.races.tally import Finding
-from quorker_sim.pictures import canvas as c
+from quorker_sim.stories.pictures import canvas as c
 
 COLUMN_CHARS, COLUMN_INCHES, ROW_INCHES = 56, 4.6, 0.19
 COLORS: Final = (c.GREEN, c.AMBER, c.GREY)

@@ -12,7 +12,7 @@ from quorker_sim.framework.races.plan import title_of
 from quorker_sim.framework.races.saved import SavedRaces
 from quorker_sim.framework.races.tally import Finding
 from quorker_sim.framework.summary import harmless
-from quorker_sim.pictures.canvas import Picture
+from quorker_sim.stories.pictures.canvas import Picture
 
 if TYPE_CHECKING:
     from quorker_sim.framework.races.races import Races

@@ -18,7 +18,6 @@ import trio
 from quorker import InvalidInput, JobNotFound, QuorkerError, Rejected
 from quorker.errors import OperationError
 from quorker.records import Page
-from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.application.answers import ANSWERS, UNSURE, disagreement, expected_answer, is_error
 from quorker_sim.real.application.arguments import Arguments
 from quorker_sim.real.application.calls import TaskCall, ms_of
@@ -29,6 +28,7 @@ from quorker_sim.real.application.timeline import AS_ASKED, KEPT, RIGHT, require
 from quorker_sim.real.application.uses import Use, this_use
 from quorker_sim.real.threads import run_in_thread
 from quorker_sim.world.randomness import Stream
+from quorker_sim.world.violation import Violation
 from quorker_transport.clock import wall_ms
 
 LEVEL_MIN: Final = 6  # Below this format level, the App falls back to other commands.

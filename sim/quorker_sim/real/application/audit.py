@@ -20,7 +20,6 @@ from quorker.values import folders
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import DELETED, FAILED, SUCCEEDED
 from quorker_sim.cases.case import QUEUES
-from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.application.bodies import STAGE
 from quorker_sim.real.application.calls import DURABLE_TASKS, PLAIN_TASKS, TAGS, TaskCall
 from quorker_sim.real.application.program import Program
@@ -29,6 +28,7 @@ from quorker_sim.real.application.workflows import RECORDED
 from quorker_sim.real.phrase import mismatch
 from quorker_sim.world.phrases import listed
 from quorker_sim.world.randomness import Stream
+from quorker_sim.world.violation import Violation
 
 TRIM_MS: Final = 1_500  # Members remove an expired job within this time.
 SEARCHES: Final[tuple[dict[str, str], ...]] = (

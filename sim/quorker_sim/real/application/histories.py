@@ -28,7 +28,7 @@ from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import DELETED, FAILED, SUCCEEDED
 from quorker_core.jobs.store import JobStore
 from quorker_core.packing import Decoded
-from quorker_sim.oracles.general.copies import SAME_ANSWERS
+from quorker_sim.cluster.oracles.general.copies import SAME_ANSWERS
 from quorker_sim.real.application.calls import PLAIN_TASKS, TAGS
 from quorker_sim.real.application.program import Program
 from quorker_sim.real.application.timeline import KEPT, JobTimeline, require

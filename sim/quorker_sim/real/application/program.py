@@ -15,7 +15,6 @@ from quorker.jobs import AnyHandle
 from quorker.tasks import RegisteredTask
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_sim.cases.case import JobsKnobs
-from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.application.calls import Parcel, TaskCall, with_handles
 from quorker_sim.real.application.ledger import HELD_SECONDS, Fact, Ledger
 from quorker_sim.real.application.timeline import AS_SENT, HEADER, IN_BOUNDS, JobTimeline, require
@@ -24,6 +23,7 @@ from quorker_sim.real.devices import Process
 from quorker_sim.real.leases import Holder
 from quorker_sim.real.phrase import mismatch
 from quorker_sim.world.phrases import listed
+from quorker_sim.world.violation import Violation
 from quorker_transport.connection import Connection
 
 WITHIN_LIMIT: Final = "within its limit [J21]"

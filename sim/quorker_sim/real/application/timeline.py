@@ -26,12 +26,11 @@ from quorker_core.jobs.queries.jobs import last_error
 from quorker_core.jobs.records.finished import Record
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import DELETED, FAILED, PROCESSING, QUARANTINED, SUCCEEDED
-from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.application.calls import SHARED, TaskCall, ms_of
 from quorker_sim.real.application.workflows import UNDONE, Workflow
 from quorker_sim.stories.words import record_words
 from quorker_sim.world.phrases import listed
-from quorker_sim.world.violation import About
+from quorker_sim.world.violation import About, Violation
 
 HEADER: Final = "call"
 ENDED: Final = (SUCCEEDED, FAILED, DELETED, QUARANTINED)

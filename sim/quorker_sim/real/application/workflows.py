@@ -10,8 +10,8 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from quorker_core.jobs.records.lifecycle import DELETED, FAILED, PROCESSING, QUARANTINED, SUCCEEDED
-from quorker_sim.oracles.checks import Violation
 from quorker_sim.world.phrases import listed
+from quorker_sim.world.violation import Violation
 
 RECORDED: Final = "recorded steps stay [W1]"
 WOKEN: Final = "no wake-up is lost [W3]"

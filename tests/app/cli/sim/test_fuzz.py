@@ -17,7 +17,7 @@ from quorker.cli.sim.fuzz import FuzzOptions, ProgressLine
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, EXIT_USAGE
 from quorker_core.raft.state import RaftState
 from quorker_sim.cases.lease_situations import Stake
-from quorker_sim.guarantees.fuzz import (
+from quorker_sim.verification.guarantees.fuzz import (
     Chunk,
     FuzzCampaign,
     FuzzPlan,
@@ -26,7 +26,7 @@ from quorker_sim.guarantees.fuzz import (
     run_chunk,
     save_state,
 )
-from quorker_sim.guarantees.table import GUARANTEES
+from quorker_sim.verification.guarantees.table import GUARANTEES
 from tests.support.failure_output import command_of_failure
 
 pytestmark = pytest.mark.slow
@@ -126,7 +126,7 @@ def test_campaign_with_a_state_file_skips_the_seeds_that_already_ran(
         chunks.append(chunk)
         return run_chunk(chunk, **options)
 
-    monkeypatch.setattr("quorker_sim.guarantees.fuzz.run_chunk", run_and_count)
+    monkeypatch.setattr("quorker_sim.verification.guarantees.fuzz.run_chunk", run_and_count)
     assert main([*line, "--seeds", "60"]) == EXIT_OK
     assert capsys.readouterr().out.startswith("60 runs, ")
     assert chunks == [Chunk("short", 50, 10)]

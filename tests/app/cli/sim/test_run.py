@@ -13,11 +13,11 @@ from quorker.cli import main
 from quorker.cli.sim.program import GROUPS
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, EXIT_USAGE
 from quorker_core.raft.state import RaftState
-from quorker_sim.campaign.interpreter import Interpreter
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.oracle_names import ORACLES
 from quorker_sim.cases.replay import replay_line
-from quorker_sim.mutants.catalogue import MUTANTS
+from quorker_sim.runs.interpreter import Interpreter
+from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.world.violation import plain_name
 from tests.support.failure_output import command_of_failure
 

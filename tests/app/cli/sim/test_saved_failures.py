@@ -15,9 +15,9 @@ from quorker.cli import main
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED
 from quorker_sim.cases.scenario import Found, load, parse, save
 from quorker_sim.framework.simulation import simulation_at
-from quorker_sim.guarantees.fuzz import FailedSeed, write_failure
-from quorker_sim.mutants.catalogue import MUTANTS
-from quorker_sim.mutants.mutant import planted
+from quorker_sim.verification.guarantees.fuzz import FailedSeed, write_failure
+from quorker_sim.verification.mutants.catalogue import MUTANTS
+from quorker_sim.verification.mutants.mutant import planted
 
 pytestmark = pytest.mark.slow
 

@@ -7,15 +7,15 @@ import pytest
 
 from quorker.cli import main
 from quorker.cli.sim.score import score
-from quorker_sim.guarantees.scored_runs import runs_of_verify
-from quorker_sim.selftest.score.functions import function_probe
-from quorker_sim.selftest.score.mutations import generate
+from quorker_sim.verification.guarantees.scored_runs import runs_of_verify
+from quorker_sim.verification.score.functions import function_probe
+from quorker_sim.verification.score.mutations import generate
 
 
 @pytest.mark.sim_self_test
 @pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
 def test_sim_score_detects_generated_bugs_in_the_raft_log(capsys, monkeypatch):
-    monkeypatch.setattr("quorker_sim.selftest.score.measure.RAFT_RUNS", 2)
+    monkeypatch.setattr("quorker_sim.verification.score.measure.RAFT_RUNS", 2)
     names = [
         each.name
         for each in generate(("raft/log.py",))
@@ -79,7 +79,7 @@ def test_runs_without_a_job_store_miss_the_line_coverage_goals(capsys):
 @pytest.mark.sim_self_test
 @pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
 def test_sim_decisions_lists_the_conditions_that_one_run_leaves_undecided(capsys, monkeypatch):
-    monkeypatch.setattr("quorker_sim.selftest.score.decisions.STORE_RUNS", 1)
+    monkeypatch.setattr("quorker_sim.verification.score.decisions.STORE_RUNS", 1)
     options = "--only jobs/kernel/ --profile store --seeds 1 --jobs 1 -o json"
     assert main(["sim", "decisions", *options.split()]) == 1
     document = json.loads(capsys.readouterr().out)

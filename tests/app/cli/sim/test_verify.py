@@ -14,8 +14,8 @@ from quorker_core.errors import EXIT_INTERRUPTED, EXIT_OK, EXIT_REFUSED, EXIT_US
 from quorker_core.raft.state import RaftState
 from quorker_sim.cases.case import Case, Fault, FaultKind
 from quorker_sim.cases.scenario import load
-from quorker_sim.guarantees.fuzz import Chunk
-from quorker_sim.guarantees.schedule import Schedule
+from quorker_sim.verification.guarantees.fuzz import Chunk
+from quorker_sim.verification.guarantees.schedule import Schedule
 from tests.support.failure_output import command_of_failure
 
 pytestmark = pytest.mark.slow
@@ -103,7 +103,7 @@ def test_nothing_has_held_after_a_failure_of_a_general_oracle(verify, monkeypatc
 WITH_BUG_IN_SEED_2 = """
 import os, sys, time
 from quorker.cli import main
-from quorker_sim.guarantees import fuzz, schedule
+from quorker_sim.verification.guarantees import fuzz, schedule
 from quorker_sim.runs import cluster, watchdog
 
 def report_of(run, usual=cluster.report_of):

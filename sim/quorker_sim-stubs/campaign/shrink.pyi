@@ -1,0 +1,1 @@
+from quorker_sim.runs.shrink import *

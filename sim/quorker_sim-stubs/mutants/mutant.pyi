@@ -1,0 +1,1 @@
+from quorker_sim.verification.mutants.mutant import *

@@ -1,0 +1,1 @@
+from quorker_sim.stories.pictures.methods import *

@@ -1,1 +1,0 @@
-"""Runs many cases: it measures coverage, shrinks failures and checks determinism."""

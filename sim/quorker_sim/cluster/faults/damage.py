@@ -1,0 +1,320 @@
+"""Damages disks, but never so many of them that committed data could be lost for good.
+
+A fault changes only the disk, and the real recovery must notice the damage. No recovery can see a
+replaced directory, so a simulated operator then passes `--rejoin`. Without the flag, only Raft can
+detect a roll-back.
+
+A disk of records loses the end of its log, its snapshot, everything, or all writes since a backup.
+On a disk of files, damage hits only bytes that the member's state file records as durable, because
+damage to later bytes may look like a torn write (docs/decisions/0004).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from functools import partial
+from typing import Final, Protocol
+
+from quorker_core.disk.filesystem import SECTOR_BYTES
+from quorker_core.disk.state_slots import SLOT_NAMES, decode_slot, newest_slot
+from quorker_core.disk.wal import parse_segment_name
+from quorker_core.raft.messages import DataLoss, HardState, NodeId, SnapshotMeta
+from quorker_sim.cases.case import Fault, FaultKind
+from quorker_sim.cases.fault_table import UNNOTICED
+from quorker_sim.cluster.disks.crash_states import UNLIMITED, Image
+from quorker_sim.cluster.disks.disk import DurableLog, SimDisk
+from quorker_sim.cluster.disks.file_disk import DiskCopy, FileDisk
+from quorker_sim.cluster.disks.record_files import RecordFiles
+from quorker_sim.cluster.faults.damaged_copies import check_damaged_copy
+from quorker_sim.cluster.faults.network import End, Faults, missed
+from quorker_sim.cluster.members.host import MemberHost
+from quorker_sim.cluster.members.world import SimWorld
+from quorker_sim.cluster.oracles.checks import FIRST, majorities_of
+from quorker_sim.stories.story import EventKind
+from quorker_sim.world.phrases import members_words
+from quorker_sim.world.randomness import Stream, mix
+from quorker_sim.world.violation import Violation
+
+LOG: Final = "wal/"
+
+
+class LogDamage(Faults):
+    """Damages the simulated disks that store log records instead of files. Fewer than half of each
+    voter set may have lost data at the same time."""
+
+    def __init__(self, world: SimWorld, nodes: Mapping[NodeId, MemberHost]) -> None:
+        super().__init__(world, nodes)
+        self._empty = next(iter(nodes.values())).disk.durable.state
+
+    def lose_suffix(self, node: MemberHost, fault: Fault) -> End | None:
+        def lose(durable: DurableLog) -> None:
+            _damage_files(durable, RecordFiles.with_damaged_log)
+            durable.lose_from(durable.last + 1 - fault.amount)
+
+        return self._damage(node, fault, lose)
+
+    def spoil_snapshot(self, node: MemberHost, fault: Fault) -> End | None:
+        def spoil(durable: DurableLog) -> None:
+            _damage_files(durable, RecordFiles.with_damaged_snapshot)
+            left = DurableLog(replace(durable.hard_state, commit_index=0), SnapshotMeta(), self._empty)
+            left.files, left.unmarked = durable.files, durable.unmarked
+            durable.put_back(left)
+
+        return self._damage(node, fault, spoil)
+
+    def wipe(self, node: MemberHost, fault: Fault) -> End | None:
+        def wipe(durable: DurableLog) -> None:
+            durable.put_back(DurableLog(HardState(), SnapshotMeta(), self._empty))
+            durable.files = {}
+            _act_as_operator(node.disk, fault)
+
+        return self._damage(node, fault, wipe)
+
+    def roll_back(self, node: MemberHost, fault: Fault) -> End:
+        image = node.disk.durable.image()
+
+        def put_back(durable: DurableLog) -> None:
+            durable.put_back(image)
+            _act_as_operator(node.disk, fault)
+
+        def end() -> None:
+            if self._damage(node, fault, put_back) is not missed:
+                self._world.note(f"fault {fault.kind}")
+
+        return end
+
+    def _damage(self, node: MemberHost, fault: Fault, spoil: Callable[[DurableLog], None]) -> End | None:
+        """Crash the member and then damage its disk. Damage under a running process is a different
+        fault."""
+        others = [other for other in self._nodes.values() if other is not node and _may_have_forgotten(other)]
+        if 2 * (len(others) + 1) >= self._smallest_set():
+            return missed
+        node.crash(fault.for_ns)
+        spoil(node.disk.durable)
+        self._world.note(f"damage {fault.kind}")
+        return None
+
+    def _smallest_set(self) -> int:
+        """Return the size of the smallest voter set that any member, running or not, still uses."""
+        if not self._world.case.spares:
+            return self._world.case.voters
+        known = [seen.conf_state for seen in self._world.oracles.seen.values()]
+        return min((len(voters) for each in known for voters in majorities_of(each) if voters), default=0)
+
+
+def _may_have_forgotten(node: MemberHost) -> bool:
+    loss = max(node.disk.durable.hard_state.forgotten, node.disk.durable.unmarked)
+    return loss is not DataLoss.NOTHING or (node.raft is not None and node.raft.rejoining is not None)
+
+
+def _damage_files(durable: DurableLog, damage: Callable[[RecordFiles], Image]) -> None:
+    """Leave damaged files for the next start, unless the directory is already damaged or empty."""
+    if durable.files is None:
+        durable.files = damage(RecordFiles(durable.recovered()))
+    durable.unmarked = max(durable.unmarked, DataLoss.ENTRIES)
+
+
+def _act_as_operator(disk: SimDisk, fault: Fault) -> None:
+    """Pass `--rejoin` for a replaced directory. An unnoticed roll-back gets the flag only if the
+    directory already needed it when it was copied."""
+    if fault.kind is FaultKind.WIPE or fault.amount != UNNOTICED:
+        disk.durable.unmarked = DataLoss.HARD_STATE
+    disk.set_rejoin_flag(disk.durable.unmarked is DataLoss.HARD_STATE)
+
+
+class FileFaults(Faults):
+    """Damages the simulated disks that store files, and lists their members in `damaged`. Each
+    member is damaged at most once, so that later damage cannot hide the first."""
+
+    def __init__(self, world: SimWorld, nodes: Mapping[NodeId, MemberHost]) -> None:
+        super().__init__(world, nodes)
+        self._budget = 0 if world.case.spares else (world.case.voters - 1) // 2
+        self.damaged: list[NodeId] = []
+        disks, draw = [*map(_files_of, nodes.values())], Stream(world.case.seed, "damaged copies")
+        for disk in disks:
+            disk.on_recovered = partial(check_damaged_copy, disks, draw)
+
+    def file_error(self, node: MemberHost, _: Fault) -> None:
+        _files_of(node).trouble.failing_write = True
+
+    def file_full(self, node: MemberHost, fault: Fault) -> End:
+        fs = _files_of(node).fs
+        fs.capacity = fs.used_bytes + fault.amount
+        return lambda: setattr(fs, "capacity", UNLIMITED)
+
+    def file_rot(self, node: MemberHost, fault: Fault) -> End | None:
+        return self._damage(node, fault, DAMAGE[fault.kind])
+
+    file_misdirected = file_stale = lose_suffix = spoil_snapshot = file_rot
+
+    def wipe(self, node: MemberHost, fault: Fault) -> End | None:
+        if not self._can_afford(node):
+            return missed
+        self._replace(node, _files_of(node).nothing(), fault, "wiped")
+        return None
+
+    def roll_back(self, node: MemberHost, fault: Fault) -> End:
+        if not self._can_afford(node):
+            return missed
+        before = _files_of(node).keep()
+
+        def put_back() -> None:
+            self._replace(node, before, fault, "rolled back")
+            self._world.note(f"fault {fault.kind}")
+
+        return put_back
+
+    def scan(self) -> None:
+        """Check that at least one undamaged member has all committed data."""
+        for node in self._nodes.values():
+            for what in _files_of(node).happened:
+                self._world.note(what)
+        oracles = self._world.oracles
+        if not self.damaged or oracles.commit_index == FIRST:
+            return
+        last = oracles.committed[-1]
+        whole = [node_id for node_id in self._nodes if node_id not in self.damaged]
+        if not any(oracles.disks[node_id].holds(last.index, last.term) for node_id in whole):
+            raise Violation(
+                "durability",
+                f"the committed entry {last.index} is on none of the undamaged disks, which are those of {members_words(whole)}",
+                entry=last.index,
+            )
+
+    def _can_afford(self, node: MemberHost) -> bool:
+        """Return whether this member can be damaged without risking committed data. If so, count it
+        as damaged."""
+        if node.id in self.damaged or len(self.damaged) >= self._budget:
+            return False
+        self.damaged.append(node.id)
+        return True
+
+    def _damage(self, node: MemberHost, fault: Fault, act: Callable[[FilesAtRest, int], str]) -> End | None:
+        disk = _files_of(node)
+        if not self._can_afford(node):
+            return missed
+        before = dict(disk.fs.at_rest())
+        what = act(disk.fs, mix(fault.amount))
+        if not what:
+            self.damaged.remove(node.id)
+            return missed
+        disk.damaged = f"{fault.kind}: {what}"
+        disk.damaged_files = {path for path, data in disk.fs.at_rest().items() if data != before[path]}
+        self._record_damage(node, disk.damaged)
+        if fault.amount & 1:
+            node.crash(fault.for_ns)
+        return None
+
+    def _replace(self, node: MemberHost, backup: DiskCopy, fault: Fault, what: str) -> None:
+        node.crash(fault.for_ns)
+        _files_of(node).put_back(backup, what)
+        _act_as_operator(node.disk, fault)
+        self._record_damage(node, what)
+
+    def _record_damage(self, node: MemberHost, what: str) -> None:
+        self._world.note("disk damaged")
+        node.observer.tell(EventKind.NOTE, f"has a damaged disk: {what}")
+
+
+def _files_of(node: MemberHost) -> FileDisk:
+    assert isinstance(node.disk, FileDisk)
+    return node.disk
+
+
+# ---------------------------------------------------------------------- kinds of damage
+
+
+class FilesAtRest(Protocol):
+    """Gives access to the durable files of a simulated or a real data directory."""
+
+    def at_rest(self) -> dict[str, bytes]: ...
+    def overwrite(self, path: str, data: bytes, offset: int) -> None: ...
+
+
+# Each function returns a description of the damage that it did, or "".
+
+
+def rot(fs: FilesAtRest, word: int) -> str:
+    """Flip one bit in data that is proven to be durable."""
+    sizes = proven(fs)
+    if not sizes:
+        return ""
+    path = _pick(sizes, word)
+    offset = (word >> 16) % sizes[path]
+    byte = fs.at_rest()[path][offset] ^ 1 << (word >> 60 & 7)
+    fs.overwrite(path, bytes((byte,)), offset)
+    return f"a bit of {path} at byte {offset}"
+
+
+def make_stale(fs: FilesAtRest, word: int) -> str:
+    """Reverts a log sector to its state before the last records."""
+    sizes = proven(fs, LOG)
+    if not sizes:
+        return ""
+    path = _pick(sizes, word)
+    offset = (word >> 16) % sizes[path] & -8
+    fs.overwrite(path, bytes(SECTOR_BYTES - offset % SECTOR_BYTES), offset)
+    return f"{path} is stale from byte {offset} to the end of the sector"
+
+
+def spoil_snapshot(fs: FilesAtRest, word: int) -> str:
+    """Destroys a sector of a snapshot."""
+    sizes = {path: size for path, size in proven(fs).items() if path.endswith(".snap")}
+    if not sizes:
+        return rot(fs, word)
+    path = _pick(sizes, word)
+    offset = _sector(word >> 16, sizes[path])
+    fs.overwrite(path, bytes(min(SECTOR_BYTES, sizes[path] - offset)), offset)
+    return f"sector {offset} of {path} is gone"
+
+
+def misdirect(fs: FilesAtRest, word: int) -> str:
+    """Write a log sector over another sector, and leave zeros where it belongs."""
+    sizes = proven(fs, LOG)
+    if not sizes:
+        return ""
+    source, target = _pick(sizes, word), _pick(sizes, word >> 16)
+    source_at, target_at = _sector(word >> 32, sizes[source]), _sector(word >> 48, sizes[target])
+    sector = fs.at_rest()[source][source_at : source_at + SECTOR_BYTES]
+    fs.overwrite(source, bytes(len(sector)), source_at)
+    if (source, source_at) != (target, target_at):
+        fs.overwrite(target, sector, target_at)
+    return f"sector {source_at} of {source} went to {target_at} of {target}"
+
+
+DAMAGE: Final[Mapping[FaultKind, Callable[[FilesAtRest, int], str]]] = {
+    FaultKind.FILE_ROT: rot,
+    FaultKind.FILE_STALE: make_stale,
+    FaultKind.FILE_MISDIRECTED: misdirect,
+    FaultKind.LOSE_SUFFIX: make_stale,
+    FaultKind.SPOIL_SNAPSHOT: spoil_snapshot,
+}
+
+
+def proven(fs: FilesAtRest, folder: str = "") -> dict[str, int]:
+    """Return, by path, how many leading bytes of each file are known to be durable. For log
+    segments, the newer of the member's two state files records this."""
+    files = fs.at_rest()
+    slots = [decode_slot(files.get(name, b""), None) for name in SLOT_NAMES]
+    if slots == [None, None]:
+        return {}
+    slot = newest_slot((slots[0], slots[1]))
+    sizes: dict[str, int] = {}
+    for path, data in files.items():
+        segment = parse_segment_name(path.removeprefix(LOG))
+        if segment is None:
+            sizes[path] = len(data) if path.endswith(".snap") or path in ("IDENT", *SLOT_NAMES) else 0
+        elif segment[0] <= slot.sealed_segment:
+            used = len(data.rstrip(b"\0"))
+            sizes[path] = used if segment[0] < slot.sealed_segment else min(used, slot.sealed_end)
+    return {path: size for path, size in sizes.items() if size and path.startswith(folder)}
+
+
+def _pick(places: Mapping[str, int], word: int) -> str:
+    return sorted(places)[(word & 0xFFFF) * len(places) >> 16]
+
+
+def _sector(word: int, size: int) -> int:
+    """Return the start of a random sector."""
+    return word % size // SECTOR_BYTES * SECTOR_BYTES

@@ -1,0 +1,239 @@
+"""Defines the base class of all faults, and injects the network faults."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from itertools import permutations
+from typing import Final, TypeAlias
+
+import simpy
+from simpy.events import ProcessGenerator
+
+from quorker_core.raft.messages import NodeId
+from quorker_sim.cases.case import Fault, FaultKind, Target
+from quorker_sim.cluster.members.host import MemberHost, leader_of
+from quorker_sim.cluster.members.world import SimWorld
+from quorker_sim.world.kernel import MS
+from quorker_sim.world.naming import FILTERED
+from quorker_sim.world.randomness import Stream
+
+Pairs: TypeAlias = list[tuple[NodeId, NodeId]]
+End: TypeAlias = Callable[[], None]
+Strike: TypeAlias = Callable[[MemberHost, Fault], End | None]
+"""Begins a fault, and returns the function that ends it."""
+K = FaultKind
+PARTITIONS: Final = (K.ISOLATE, K.DEAF, K.MUTE, K.SPLIT, K.BRIDGE, K.LINK, K.RING)
+
+
+def missed() -> None:
+    """Stand in for the end of a fault that had no effect. A fault returns this function so that it
+    is not counted."""
+
+
+class Faults:
+    """Provides the base class for a group of faults. The method that is named after a kind of fault
+    starts it."""
+
+    def __init__(self, world: SimWorld, nodes: Mapping[NodeId, MemberHost]) -> None:
+        self._world = world
+        self._nodes = nodes
+
+    def strikes(self) -> dict[FaultKind, Strike]:
+        return {kind: getattr(self, name) for kind in FaultKind if hasattr(self, name := kind.name.lower())}
+
+    def scan(self) -> None:
+        """Check the effects of these faults at the end of the run."""
+
+    def _repeat(self, act: Callable[[], int], heal: End) -> End:
+        """Calls `act` now, and again after as many ns as it returns, until the fault ends."""
+        world, kernel = self._world, self._world.kernel
+        ended = kernel.event()
+
+        def repeat(pause: simpy.Timeout) -> ProcessGenerator:
+            yield pause
+            while not (ended.triggered or world.calm):
+                yield kernel.timeout(act())
+
+        def end() -> None:
+            ended.succeed()
+            heal()
+
+        if not world.calm:
+            kernel.process(repeat(kernel.timeout(act())))
+        return end
+
+
+class NetworkFaults(Faults):
+    """Starts the faults of links. The network heals by itself at the end of the chaos phase."""
+
+    # ------------------------------------------------------------------ cuts
+
+    def strikes(self) -> dict[FaultKind, Strike]:
+        return super().strikes() | dict.fromkeys(PARTITIONS, self._partition)
+
+    def _partition(self, node: MemberHost, fault: Fault) -> End:
+        return self._cut(links_cut_by(fault, node.id, list(self._nodes), self._world.case.seed))
+
+    def _cut(self, pairs: Pairs) -> End:
+        if not pairs:
+            return missed
+        network = self._world.network
+        network.cut(pairs)
+        return lambda: network.cut(pairs, by=-1)
+
+    def flapping(self, node: MemberHost, fault: Fault) -> End:
+        """Alternately isolate and reconnect the target, every `amount` ms. If the target is
+        "leader", each isolation hits the leader of that moment."""
+        cuts: list[End] = []
+
+        def heal() -> None:
+            while cuts:
+                cuts.pop()()
+
+        def flip() -> int:
+            if cuts:
+                heal()
+            else:
+                leader = leader_of(self._nodes) if fault.target is Target.LEADER else None
+                cuts.append(self._cut(self._around(leader or node)))
+            return max(fault.amount, 1) * MS
+
+        return self._repeat(flip, heal)
+
+    # ------------------------------------------------------------------ held messages
+
+    def clog(self, node: MemberHost, _: Fault) -> End:
+        pairs = self._around(node)
+        self._world.network.clog(pairs)
+        return lambda: self._world.network.unclog(pairs)
+
+    def swizzle(self, _: MemberHost, fault: Fault) -> None:
+        """Hold back the messages of half of the members from random moments on, and release the
+        members in another order."""
+        kernel = self._world.kernel
+        for node_id, begin, end in swizzled(fault, list(self._nodes), self._world.case.seed):
+            pairs = self._around(self._nodes[node_id])
+            kernel.process(self._clog_between(pairs, kernel.timeout(begin), kernel.timeout(end)))
+
+    def _clog_between(self, pairs: Pairs, begin: simpy.Timeout, end: simpy.Timeout) -> ProcessGenerator:
+        yield begin
+        if not self._world.calm:
+            self._world.network.clog(pairs)
+        yield end
+        if not self._world.calm:
+            self._world.network.unclog(pairs)
+
+    # ------------------------------------------------------------------ degraded links
+
+    def filter(self, node: MemberHost, fault: Fault) -> End:
+        """Loses one kind of message on all links of the target."""
+        kind = tuple(FILTERED)[fault.amount % len(FILTERED)]
+        hardships = self._world.network.hardships(self._around(node))
+
+        def swallow(by: int) -> None:
+            for hardship in hardships:
+                hardship.swallowed[kind] = hardship.swallowed.get(kind, 0) + by
+
+        swallow(1)
+        return lambda: swallow(-1)
+
+    def throttle(self, node: MemberHost, fault: Fault) -> End:
+        """Limits the target's links to `amount` bytes per second."""
+        hardships, width = self._world.network.hardships(self._around(node)), max(1, fault.amount)
+        for hardship in hardships:
+            hardship.widths.append(width)
+
+        def end() -> None:
+            for hardship in hardships:
+                hardship.widths.remove(width)
+
+        return end
+
+    def slow_pair(self, node: MemberHost, fault: Fault) -> End:
+        """Delays messages between two members by `amount` µs."""
+        other = peer_of(fault, len(self._nodes))
+        if other == node.id:
+            return missed
+        hardships = self._world.network.hardships([(node.id, other), (other, node.id)])
+
+        def slow_down(by_ns: int) -> None:
+            for hardship in hardships:
+                hardship.slow_ns += by_ns
+
+        slow_down(fault.amount * 1_000)
+        return lambda: slow_down(-fault.amount * 1_000)
+
+    def connection_reset(self, node: MemberHost, _: Fault) -> None:
+        """Break the node's connections in both directions, even within a message, and notify the
+        senders."""
+        self._world.network.reset(self._around(node))
+        others = [other for other in self._nodes.values() if other is not node]
+        for sender, receiver in [pair for other in others for pair in ((node, other), (other, node))]:
+            if sender.raft is not None:
+                sender.on_connection_lost(receiver.id)
+
+    def _around(self, node: MemberHost) -> Pairs:
+        return links_around(node.id, list(self._nodes))
+
+
+# ---------------------------------------------------------------------- which links a fault strikes
+
+
+def links_cut_by(fault: Fault, node: NodeId, nodes: Sequence[NodeId], seed: int) -> Pairs:
+    """Return the directed links that a partition cuts if its target is `node`."""
+    match fault.kind:
+        case K.DEAF:
+            return [pair for pair in links_around(node, nodes) if pair[1] == node]
+        case K.MUTE:
+            return [pair for pair in links_around(node, nodes) if pair[0] == node]
+        case K.SPLIT:
+            return links_across(fault.amount, nodes)
+        case K.BRIDGE:
+            return [pair for pair in links_across(fault.amount, nodes) if node not in pair]
+        case K.LINK:
+            peer = peer_of(fault, len(nodes))
+            return [] if peer == node else [(node, peer)]
+        case K.RING:
+            return unseen(draws_of(fault, seed).sample(nodes, len(nodes)))
+        case _:
+            return links_around(node, nodes)
+
+
+def links_around(node: NodeId, nodes: Sequence[NodeId]) -> Pairs:
+    others = [other for other in nodes if other != node]
+    return [(other, node) for other in others] + [(node, other) for other in others]
+
+
+def links_across(sides: int, nodes: Sequence[NodeId]) -> Pairs:
+    """Return all links between two groups. Bit i of `sides` is the group of node i."""
+    return [(one, other) for one, other in permutations(nodes, 2) if (sides >> one ^ sides >> other) & 1]
+
+
+def peer_of(fault: Fault, count: int) -> NodeId:
+    """Return the other end of a fault between two of `count` members."""
+    return fault.peer or fault.amount % count + 1
+
+
+def draws_of(fault: Fault, seed: int) -> Stream:
+    return Stream(seed, "fault", fault.kind, fault.at_ns, fault.amount)
+
+
+def swizzled(fault: Fault, nodes: Sequence[NodeId], seed: int) -> Iterator[tuple[NodeId, int, int]]:
+    """Yield each member whose messages a `swizzle` fault holds back, with the nanoseconds until the
+    hold begins and until it ends."""
+    draw, half = draws_of(fault, seed), max(1, fault.for_ns // 2)
+    for node in draws_of(fault, seed).sample(nodes, (len(nodes) + 1) // 2):
+        yield node, draw.below(min(half, 1 << 32)), half + draw.below(min(half, 1 << 32))
+
+
+def unseen(ring: Sequence[NodeId]) -> Pairs:
+    """Return the links to cut so that each member reaches a majority, but no two members reach the
+    same majority."""
+    count = len(ring)
+    majority = count // 2 + 1
+    received = {
+        (ring[(position + step) % count], ring[position])
+        for position in range(count)
+        for step in range(-((majority - 1) // 2), majority // 2 + 1)
+    }
+    return [(one, other) for one in ring for other in ring if one != other and (one, other) not in received]

@@ -1,0 +1,102 @@
+"""Converts the membership operations of a case into Raft configuration changes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from quorker_core.errors import Rejected
+from quorker_core.member.changes import (
+    Action,
+    ClusterView,
+    MemberChange,
+    MemberEntry,
+    MemberPlan,
+    plan,
+    rows_group,
+    table_in,
+)
+from quorker_core.member.replica import Replica
+from quorker_core.raft.confchange import ChangeKind, ChangeStep, ConfigChange, Transition
+from quorker_core.raft.messages import EntryKind, NodeId
+from quorker_sim.cases.case import Op, OpKind
+from quorker_sim.world.phrases import members_words
+from quorker_sim.world.randomness import Stream
+from quorker_sim.world.violation import Violation
+
+
+def _one(kind: ChangeKind) -> Callable[[Op], ConfigChange]:
+    return lambda op: ConfigChange((ChangeStep(kind, op.node),))
+
+
+def _swap(op: Op) -> ConfigChange:
+    return ConfigChange(
+        (ChangeStep(ChangeKind.ADD_VOTER, op.node), ChangeStep(ChangeKind.REMOVE, op.replaces))
+    )
+
+
+CHANGES: Final[dict[OpKind, Callable[[Op], ConfigChange]]] = {
+    OpKind.ADD_VOTER: _one(ChangeKind.ADD_VOTER),
+    OpKind.ADD_LEARNER: _one(ChangeKind.ADD_LEARNER),
+    OpKind.ADD_MEMBER: _one(ChangeKind.ADD_LEARNER),
+    OpKind.REMOVE: _one(ChangeKind.REMOVE),
+    OpKind.SWAP: _swap,
+}
+"""Maps each kind of operation to the membership change that it requests from the leader."""
+
+
+def drawn_change(draw: Stream, nodes: Sequence[NodeId]) -> ConfigChange:
+    """Return any change that can be proposed, whether or not the configuration allows it. A step
+    for node 0 does nothing."""
+    context = draw.choice((b"", b"context"))
+    if not draw.below(4):
+        return ConfigChange(context=context)  # leaves a joint configuration
+    steps = tuple(
+        ChangeStep(draw.choice(tuple(ChangeKind)), draw.choice((0, *nodes))) for _ in range(draw.below(4))
+    )
+    if steps and not draw.below(4):
+        return ConfigChange(steps[:1], context=context, entry_kind=EntryKind.CONFIG)
+    return ConfigChange(steps, draw.choice(tuple(Transition)), context)
+
+
+def address_of(node: NodeId) -> str:
+    return f"n{node}:7701"
+
+
+def planned(op: Op, view: ClusterView) -> MemberPlan | None:
+    """Return the membership change that the leader proposes for `op`, or None if the leader
+    refuses. Only `add-member` goes through all checks that an operator's request gets."""
+    change = CHANGES[op.kind](op)
+    if op.kind is not OpKind.ADD_MEMBER:
+        return None if view.refuses_rows else MemberPlan(change, rows_of(change))
+    try:
+        return plan(view, MemberChange(Action.ADD, op.node, address_of(op.node)))
+    except Rejected:
+        return None
+
+
+def rows_of(change: ConfigChange) -> bytes:
+    """Return the encoded rows of the address table for this membership change."""
+    return rows_group(
+        {
+            step.node_id: None
+            if step.kind is ChangeKind.REMOVE
+            else MemberEntry(address_of(step.node_id), votes=step.kind is ChangeKind.ADD_VOTER)
+            for step in change.changes
+        }
+    )
+
+
+def check_addresses(replica: Replica) -> None:
+    """Raise a violation if the address table and the Raft configuration disagree. Founding members
+    need no row until a change names them."""
+    members, table = {*replica.raft.configuration.members()}, table_in(replica.store)
+    wrong = members & table.removed | {*table.places} - members
+    if wrong and not replica.is_changing_members:
+        found = f"the members are {members_words(sorted(members))}, it has addresses of {members_words(sorted(table.places))}, "
+        found += f"and it lists {members_words(sorted(table.removed))} as removed"
+        raise Violation(
+            "a member and its address are one",
+            f"n{replica.node_id} has a wrong address record of {members_words(sorted(wrong))}: {found}",
+            who=[f"n{node}" for node in wrong],
+        )

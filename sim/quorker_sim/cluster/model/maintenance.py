@@ -1,0 +1,85 @@
+"""Models the maintenance that leaders propose. Each function returns how much it did."""
+
+from __future__ import annotations
+
+from quorker_sim.cluster.model.eviction import all_held, drop
+from quorker_sim.cluster.model.leases import lose_fetched, revoke, spend_attempt
+from quorker_sim.cluster.model.lifecycle import delete_children, enqueue, expire_if_late, resolve
+from quorker_sim.cluster.model.state import CLOCK_ERROR_MS, ModelState
+
+
+def release_due(state: ModelState) -> int:
+    waiting = sorted((job.start_by, job.id) for job in state.jobs.values() if job.start_by)
+    late = [job_id for _, job_id in waiting[: state.chunk_size] if expire_if_late(state, state.jobs[job_id])]
+    scheduled = [job for job in state.jobs.values() if job.due_wt]
+    first = sorted(scheduled, key=lambda job: (job.due_wt, job.entered))[: state.chunk_size]
+    due = [job for job in first if job.due_wt <= state.wt]
+    delayed = sorted((job for job in scheduled if job.due_lt), key=lambda job: (job.due_lt, job.entered))
+    for job in delayed[: state.chunk_size - len(due)]:
+        if job.due_lt + CLOCK_ERROR_MS <= state.lt and job not in due:
+            state.note("delay ended by log time")
+            due.append(job)
+    for job in due:
+        enqueue(state, job)
+    return len(late) + len(due) + resolve(state, state.chunk_size)
+
+
+def time_out(state: ModelState) -> int:
+    late = sorted((at, state.jobs[job_id].token, job_id) for job_id, at in state.deadlines.items())
+    due = [entry for entry in late[: state.chunk_size] if entry[0] <= state.lt]
+    for _, token, job_id in due:
+        job = state.jobs[job_id]
+        revoke(state, job)
+        spend_attempt(state, job, token, final=False)
+    return len(due)
+
+
+def reclaim(state: ModelState, invisibility_ms: int) -> int:
+    """Take back a chunk of the fetched jobs that were not renewed, and return how many."""
+    stale = [token for token, lent in state.fetched.items() if lent.renewed + invisibility_ms <= state.lt]
+    chunk = stale[: state.chunk_size]
+    for token in reversed(chunk):
+        lose_fetched(state, token)
+    return len(chunk)
+
+
+def evict_jobs(state: ModelState) -> tuple[int, int]:
+    """Evict expired jobs after deleting their continuations. Return (jobs, queue entries)."""
+    held = all_held(state)
+    free = [job for job in state.jobs.values() if job.expires and job.id not in held]
+    rows = sorted((job.expires, job.created, job.id) for job in free)[: state.chunk_size]
+    evicted = orphans = spent = 0
+    for expires, _, job_id in rows:
+        if expires > state.lt or spent >= state.chunk_size or job_id in state.unresolved:
+            break
+        if state.jobs[job_id].expires != expires:
+            continue
+        spent += 1 + delete_children(state, job_id, state.chunk_size - spent)
+        if state.children(job_id):
+            break
+        orphans += drop(state, job_id)
+        evicted += 1
+    return evicted, orphans
+
+
+def evict_batches(state: ModelState) -> int:
+    rows = sorted((batch.expires, batch.id) for batch in state.batches.values() if batch.expires)
+    evicted = spent = 0
+    for expires, batch_id in rows[: state.chunk_size]:
+        reference = state.batches[batch_id].reference
+        if expires > state.lt or spent >= state.chunk_size or reference in state.unresolved:
+            break
+        spent += 1 + delete_children(state, reference, state.chunk_size - spent)
+        if state.children(reference):
+            break
+        del state.batches[batch_id]
+        evicted += 1
+    return evicted
+
+
+def expire_keys(state: ModelState) -> int:
+    due = sorted((held[1], key) for key, held in state.unique.items() if held[1])[: state.chunk_size]
+    gone = [key for expires, key in due if expires <= state.lt]
+    for key in gone:
+        del state.unique[key]
+    return len(gone)

@@ -1,0 +1,26 @@
+"""Runs a case while it records a story, and passes that story to `stories.narration`."""
+
+from __future__ import annotations
+
+from quorker_sim.cases.case import Case, RunReport
+from quorker_sim.cases.scenario import Scenario
+from quorker_sim.runs.cluster import run_case
+from quorker_sim.stories.narration.sentences import Narration
+from quorker_sim.stories.narration.summary import Told, narrate, tell
+from quorker_sim.stories.story import Story
+
+
+def narrated(case: Case, story: Story) -> tuple[RunReport, Narration | None]:
+    """Run a case, and record its events, names and sentences in `story`."""
+    report = run_case(case, story=story)
+    return report, narrate(case, story, report)
+
+
+def told(scenario: Scenario, case: Case, remedy: str = "", *, full: bool = False) -> Told:
+    """Run a case of a scenario, and tell it. See `outline` for `remedy`."""
+    story = Story()
+    return tell(scenario, case, story, run_case(case, story=story), remedy, full=full)
+
+
+def summary(scenario: Scenario, case: Case, remedy: str = "", *, full: bool = False) -> list[str]:
+    return told(scenario, case, remedy, full=full).lines

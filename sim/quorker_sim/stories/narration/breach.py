@@ -1,0 +1,222 @@
+"""Chooses the lines that tell how a run has broken a guarantee. One rule serves all oracles.
+
+The steps of the violation's subjects come first, and then the faults that have touched them. The
+remaining lines show the last steps of the blamed process, changes of the leader in that time, and
+what belongs to the subjects, such as the job and the session of a token.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from quorker_sim.cases.expansion_faults import DAMAGE_OF_FILES, DAMAGE_OF_LOGS
+from quorker_sim.stories.explain import HEARTBEATS, is_fault, violation_of
+from quorker_sim.stories.narration.process_steps import step_of, steps_of_clients
+from quorker_sim.stories.narration.renaming import in_story_names
+from quorker_sim.stories.narration.sentences import Sentence
+from quorker_sim.stories.narration.store_steps import FailureNarration
+from quorker_sim.stories.story import LOG, EventKind, Story, StoryEvent
+from quorker_sim.stories.subjects import KEY, OF_STORE, events_of_members
+from quorker_sim.stories.words import lanes_named
+from quorker_sim.world.violation import Subject, Violation, subjects_of
+
+K = EventKind
+LINES_MAX: Final = 20
+LINES_FEW: Final = 4
+_TIME: Final = re.compile(r"[\d.]+ m?s\b")
+_NO_STEPS: Final = (K.TIMER, K.APPLY, K.TERM, K.DECISION, K.PAUSE, K.CRASH, K.VIOLATION)
+
+
+class Breach:
+    """Holds the `sentences` of a failed run, of which the last is the breach, and the violation's
+    `detail` as a `clause` in their names. It also sets the story's `key_events`."""
+
+    def __init__(self, story: Story, narration: FailureNarration, violation: Violation) -> None:
+        self._story, self._narration, self._end = story, narration, violation_of(story)
+        self._subjects, detail = violation.subjects, violation.detail.removesuffix(".")
+        self._usual = {each.event: each for each in narration.sentences if not each.about}
+        of_store = [each for each in narration.sentences if each.about]
+        self._steps = _in_order([*of_store, *steps_of_clients(story, narration), *narration.last_renewals()])
+        last = Sentence(max(self._end.at_ns, violation.at_ns), f"{detail}.", "bad", event=self._end.number)
+        self.sentences = [self._finished(each) for each in (*self._chosen(), last)]
+        self.clause = in_story_names(detail, narration)
+
+    def _chosen(self) -> list[Sentence]:
+        """Let each group in turn add its latest sentences, until the story is full."""
+        own, blamed = self._own_steps(), self._end.lane
+        related, since_ns = self._related_steps(own), own[0].at_ns if own else 0
+        faults = self._faults(self._lanes_in([*own, *related]), since_ns)
+        leaders = [each for each in self._usual.values() if each.tone == "lead" and each.at_ns > since_ns]
+        kept: dict[tuple[int, str], Sentence] = {}
+        for group, count in (
+            (own[:2], 2),  # the promise
+            (own, 6),  # the steps before the breach
+            ([each for each in own if each.text.startswith(f"{blamed} ")], 2),
+            ([each for each in faults if _is_damage(self._story[each.event])], 2),
+            (self._faults({blamed}, since_ns), 2),
+            (faults, 2),
+            (related, 4),
+            (self._last_steps(since_ns, is_alone=len(own) < LINES_FEW), 6 if len(own) < LINES_FEW else 2),
+            (leaders, 2),
+            (own[:8], 8),  # From here on, the groups fill spare lines.
+            (own, LINES_MAX),
+            (faults, 2),
+            (related, 7),
+        ):
+            latest = [each for each in reversed(group) if _identity(each) not in kept]
+            kept |= {_identity(each): each for each in latest[: min(count, LINES_MAX - 1 - len(kept))]}
+        keys = {each.event for each in (*own, *related) if _identity(each) in kept}
+        self._story.key_events = sorted(keys - {self._end.number})
+        positions = {_identity(each): position for position, each in enumerate(self._steps)}
+        return _in_order(kept[each] for each in sorted(kept, key=lambda each: positions.get(each, -1)))
+
+    def _own_steps(self) -> list[Sentence]:
+        """Return the steps of the subjects. An entry stands for its commands only if the store is
+        blamed. A minor step counts if its call or its entry is a subject, or its session alone."""
+        wanted = _only(self._subjects, *OF_STORE, "entry" if self._end.lane == LOG else "")
+        for lease in self._narration.ledger.leases.values():
+            if ("token", lease.token) in wanted:  # Other leases of its job or lock are only related.
+                wanted -= _only(lease.about, "job", "lock")
+        closely = _only(wanted, "call", "entry", "" if _only(wanted, "job", "token", "lock") else "session")
+        steps = [each for each in self._steps if each.about & (closely if each.is_minor else wanted)]
+        events = [
+            self._story[each] for each in events_of_members(self._story, self._end.number, self._subjects)
+        ]
+        # A crash has no sentence of its own if its fault tells it.
+        steps += (
+            self._sentence(each) for each in events if each.number in self._usual or each.kind is not K.CRASH
+        )
+        return _without_repeats(_in_order(steps))
+
+    def _related_steps(self, own: Sequence[Sentence]) -> list[Sentence]:
+        wanted, told = self._related_things(own), {*map(_sort_of, own)}
+        steps = (each for each in self._steps if each.about & wanted and not each.is_minor)
+        return _without_repeats([each for each in steps if _sort_of(each) not in told])
+
+    def _related_things(self, own: Sequence[Sentence]) -> set[Subject]:
+        """Return the jobs, locks and sessions in the last steps of the subjects, the leases of a
+        session, and the running jobs that share a key."""
+        things = self._subjects.union(*(each.about for each in own[-LINES_FEW:]))
+        keys = subjects_of(key=(key.split()[1] for each in own for key in KEY.findall(each.text)))
+        rivals = {thing for each in self._steps if each.subject and each.about & keys for thing in each.about}
+        related = _only(things, "job", "lock")
+        for lease in self._narration.ledger.leases.values():
+            if ("token", lease.token) in things:
+                related |= lease.about | subjects_of(session=lease.session)
+            elif lease.to_ns is None and lease.about & rivals:
+                related |= lease.about
+            elif ("session", lease.session) in self._subjects and (lease.to_ns is None or lease.ending):
+                related.add(("token", lease.token))
+        return related or _only(things, "key")
+
+    def _lanes_in(self, steps: Sequence[Sentence]) -> set[str]:
+        """Return the processes that have a part in these steps or in the violation."""
+        texts = [self._end.lane, self._end.text, *(str(value) for _, value in self._subjects)]
+        texts += (f"{self._story[each.event].lane} {each.text}" for each in steps)
+        return {*lanes_named(" ".join(texts))}
+
+    def _faults(self, cast: set[str], since_ns: int) -> list[Sentence]:
+        """Return the faults that have touched these lanes since an instant, or all of a few."""
+        story = self._story
+        events = [
+            story[each]
+            for each in self._usual
+            if is_fault(story[each]) and story[each].kind not in (K.PHASE, K.FAULT_END)
+        ]
+        cast = cast | {story.facts.hosts.get(lane, lane) for lane in cast}
+
+        def touches(event: StoryEvent) -> bool:
+            lanes = lanes_named(f"{event.lane} {event.text}")
+            ends_ns = event.at_ns + int(str(event.details.get("for_ns", 0)))
+            is_over = ends_ns < since_ns and not _is_damage(event)
+            return not is_over and not (lanes and since_ns and cast.isdisjoint(lanes))
+
+        return _without_repeats(
+            [self._sentence(each) for each in events if len(events) <= LINES_FEW or touches(each)]
+        )
+
+    def _last_steps(self, since_ns: int, *, is_alone: bool) -> list[Sentence]:
+        """Return what the blamed process has last done or heard: a program's own operations, or
+        else the direct cause. If these steps stand alone, they include messages and writes."""
+        story, end = self._story, self._end
+        named = {str(lane) for _, lane in _only(self._subjects, "who")}
+        lanes = {*(lane for lane in named if lane[0] == "c"), *lanes_named(end.lane)} or named
+        if not lanes:
+            return [each for each in self._steps if not each.is_minor and not since_ns]
+        lanes |= {story.facts.hosts.get(lane, lane.replace("n", "d")) for lane in lanes}  # process or disk
+        events = [each for each in story.events if each.lane in lanes and each.kind not in _NO_STEPS]
+        operations = [] if end.lane[0] == "n" else [each for each in events if _is_of_program(each, since_ns)]
+        if end.lane[0] != "n" and _only(self._subjects, *OF_STORE):  # Other jobs and locks would distract.
+            of_things = {each.event for each in self._steps}
+            events = [
+                each for each in operations if each.number not in of_things and "enqueues" not in each.text
+            ]
+        else:
+            events = operations or [
+                each for each in events if each.number in end.causes[:1] or (is_alone and _is_news(each))
+            ]
+        return _without_repeats([*map(self._sentence, events[-LINES_MAX:])])
+
+    def _sentence(self, event: StoryEvent) -> Sentence:
+        """Return the usual sentence of an event, unless that leaves out its term or its entries."""
+        is_vague = event.kind in (K.SEND, K.COMMIT, K.PERSIST) or (
+            event.kind is K.START and event.details.get("term")
+        )
+        return (
+            step_of(self._story, event)
+            if is_vague or event.number not in self._usual
+            else self._usual[event.number]
+        )
+
+    def _finished(self, sentence: Sentence) -> Sentence:
+        """Put a sentence into the story's names, and add its entry if that is a subject."""
+        entries = [f"entry {value}" for _, value in _only(sentence.about & self._subjects, "entry")]
+        notes = "".join(f" ({each})" for each in entries if each not in sentence.text)
+        text = in_story_names(sentence.text + notes, self._narration)
+        return sentence._replace(text=text[0].upper() + text[1:])
+
+
+def _only(subjects: Iterable[Subject], *kinds: str) -> set[Subject]:
+    return {each for each in subjects if each[0] in kinds}
+
+
+def _is_of_program(event: StoryEvent, since_ns: int) -> bool:
+    is_logged = event.text.startswith("logs:") and event.at_ns > since_ns
+    return is_logged or (event.kind is K.OPERATION and "is asked to" not in event.text)
+
+
+def _is_damage(event: StoryEvent) -> bool:
+    """Return whether a fault has destroyed data, which outlasts the fault."""
+    return event.details.get("fault") in (*DAMAGE_OF_FILES, *DAMAGE_OF_LOGS)
+
+
+def _is_news(event: StoryEvent) -> bool:
+    return event.at_ns > 0 and event.details.get("message") not in HEARTBEATS
+
+
+def _identity(sentence: Sentence) -> tuple[int, str]:
+    return sentence.event, _sort_of(sentence)
+
+
+def _in_order(sentences: Iterable[Sentence]) -> list[Sentence]:
+    return sorted(sentences, key=lambda each: (each.at_ns, each.event))
+
+
+def _sort_of(sentence: Sentence) -> str:
+    return _TIME.sub("", re.sub(r" \(\d+ times in all\)$", "", sentence.text))
+
+
+def _without_repeats(sentences: Sequence[Sentence]) -> list[Sentence]:
+    """Keep the first and the last of the sentences that differ only in their times."""
+    alike = defaultdict[str, list[int]](list)
+    for position, each in enumerate(sentences):
+        alike[_sort_of(each)].append(position)
+    kept: dict[int, Sentence] = {}
+    for positions in alike.values():
+        first, last = sentences[positions[0]], sentences[positions[-1]]
+        times = f" ({len(positions)} times in all)" if positions[1:-1] else ""
+        kept |= {positions[0]: first, positions[-1]: last._replace(text=last.text + times)}
+    return [kept[position] for position in sorted(kept)]

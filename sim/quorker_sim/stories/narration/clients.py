@@ -1,0 +1,115 @@
+"""Tells what clients do beside holding leases: they connect, open sessions, write, repeat commands
+and read.
+
+A read is stale if it lacks a change of its job or key that was committed before the read began.
+Its age is the time since the first such change.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections import Counter, defaultdict
+from collections.abc import Container
+from operator import itemgetter
+from typing import Final
+
+from quorker_core.jobs.commands import catalogue as c
+from quorker_sim.stories.ledger import Answered, Changes, Ledger
+from quorker_sim.stories.narration.jobs import JobBoard, Say
+from quorker_sim.stories.story import StoryEvent
+from quorker_sim.stories.words import shortened
+from quorker_sim.world.phrases import time_words
+
+MAJOR_MAX: Final = 3  # Further moves, repeats and reads are minor sentences.
+REQUESTS: Final = ("attach", "request", "query")
+
+
+class ClientNews:
+    """Follows the clients with these `lanes`, and so neither probes nor the operator.
+    `counters` are those that the scenario names.
+    `first_members` has the member that each client used first."""
+
+    def __init__(
+        self, lanes: Container[str], counters: Container[str], ledger: Ledger, board: JobBoard, say: Say
+    ) -> None:
+        self.first_members: dict[str, str] = {}
+        self.stale_ns: list[int] = []  # the age of each stale read
+        self._lanes, self._ledger, self._board, self._say = lanes, ledger, board, say
+        self._counters = counters
+        self._newest: dict[str, tuple[int, str]] = {}  # each client's newest request, and its member
+        self._sessions: dict[str, int] = {}  # of the running processes
+        self._writes = defaultdict[str, list[tuple[int, int]]](list)  # index and time, by job or key
+        self._states: dict[str, str] = {}
+        self._told = Counter[str]()
+
+    def on_crash(self, lane: str) -> None:
+        self._sessions.pop(lane, None)
+
+    def on_delivered(self, sent: StoryEvent, member: str) -> None:
+        """Tell if a request reaches another member than the one before. A member that was frozen
+        gets old requests, which do not count."""
+        if sent.details.get("message") not in REQUESTS or sent.lane not in self._lanes:
+            return
+        number, before = self._newest.get(sent.lane, (0, member))
+        if sent.number > number:
+            self._newest[sent.lane] = sent.number, member
+            self.first_members.setdefault(sent.lane, member)
+            if member != before:
+                text = f"Worker {sent.lane[1:]} moves from member {before[1:]} to member {member[1:]}."
+                self._say_first_few("move", text)
+
+    def on_read(self, event: StoryEvent) -> None:
+        index, asked_ns = (int(str(event.details[name])) for name in ("index", "asked_ns"))
+        writes = self._writes[str(event.details["about"])]
+        text = f"Worker {event.lane[1:]} {self._board.names.renamed(event.text)}"
+        missed = bisect_right(writes, index, key=itemgetter(0))
+        if missed < len(writes) and writes[missed][1] < asked_ns:
+            self.stale_ns.append(age_ns := event.at_ns - writes[missed][1])
+            self._say_first_few("read", f"{text}, which has been stale for {time_words(age_ns)}.")
+        elif str(event.details["about"]) in self._counters:
+            self._say_first_few("fresh read", f"{text}.", tone="")
+        elif writes:
+            self._say(f"{text}.", is_minor=True)
+
+    def follow(self, changes: Changes) -> None:
+        written = changes.committed.entry.index, changes.committed.at_ns
+        for job in changes.jobs:
+            if self._states.get(job.id, "") != job.state:
+                self._states[job.id] = job.state
+                self._writes[job.id].append(written)
+        for session, command, value, refusal, _ in changes.commands:
+            if isinstance(command, c.OpenSession) and not refusal:
+                self._on_session(value)
+            elif isinstance(command, c.IncrementCounter) and command.delta and not refusal:
+                self._writes[command.key].append(written)
+                text = f"adds {command.delta} to the counter `{command.key}`"
+                self._say(f"Worker {self._ledger.worker(session)} {text}.", is_minor=True)
+        for repeat in changes.repeats:
+            if what := self._command_words(repeat):
+                text = f"has sent {what} again, and the store applies it only once"
+                self._say_first_few("repeat", f"Worker {self._ledger.worker(repeat.session)} {text}.")
+
+    def _on_session(self, session: int) -> None:
+        """Tell if a process opens a session after the store has ended its last one."""
+        lane, worker = self._ledger.holder(session).replace("node-", "n"), self._ledger.worker(session)
+        before, self._sessions[lane] = self._sessions.get(lane), session
+        if before in self._ledger.expired and f"c{worker}" in self._lanes:
+            self._say(f"Worker {worker} learns that its session has ended, and opens a new one.")
+
+    def _command_words(self, answered: Answered) -> str:
+        """Name a command that would do harm if it were applied twice, or return ""."""
+        match command := answered.command:
+            case c.EnqueueJobs():
+                ids = answered.value[0] if isinstance(command, c.EnqueueUnique) else answered.value
+                names = [self._board.by_id[each].name for each in ids if each in self._board.by_id]
+                return f"the enqueue of job {shortened(names)}" if names else ""
+            case c.IncrementCounter():
+                return "its increment"
+            case c.StorageCall() | c.Transaction() | c.EnqueueBatch() | c.AcquireLock():
+                return f"its `{type(command).__name__}` command"
+            case _:
+                return ""
+
+    def _say_first_few(self, sort: str, text: str, tone: str = "warn") -> None:
+        self._told[sort] += 1
+        self._say(text, tone, is_minor=self._told[sort] > MAJOR_MAX)

@@ -1,0 +1,235 @@
+"""Tells what the committed entries do to each job, fetch and lock. It leaves out the jobs with
+which the simulator tests the recovery.
+
+Job ids and tokens are too long to compare at a glance. So jobs are named A, B, C, and tokens are
+numbered 1, 2, 3 in their true order.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from dataclasses import dataclass
+from functools import partial
+from itertools import islice
+from string import ascii_uppercase
+from typing import Final, Protocol
+
+from quorker_core.jobs.records.jobs import Job
+from quorker_core.jobs.records.sessions import LeaseKind
+from quorker_core.raft.messages import Entry
+from quorker_sim.stories.facts import Facts, name_in
+from quorker_sim.stories.ledger import Changes, Ending, Lease, Ledger, Report
+from quorker_sim.stories.names import Names
+from quorker_sim.stories.subjects import keys_in
+from quorker_sim.stories.words import fields_words
+from quorker_sim.world.phrases import clipped
+from quorker_sim.world.violation import Subject, subjects_of
+
+UNCOMMITTED: Final = "Not committed"
+GRANTS: Final = {
+    "job": "Job {name} is leased to worker {worker} with token {token}.",
+    "fetch": "Worker {worker} fetches job {name} with token {token}.",
+    "lock": "Worker {worker} gets the lock on {name} with token {token}.",
+}
+PREFETCH: Final = "Worker {worker} prefetches job {name} with token {token}."
+TAKEOVER: Final = "Worker {worker} takes over the lock on {name} with token {token}."
+ACCEPTED: Final = {
+    ("job", "failure"): ("Job {name} fails on worker {worker}.", "warn"),
+    ("job", "release"): ("Worker {worker} gives job {name} back, so it must run again.", "warn"),
+    ("fetch", "acknowledgement"): ("Worker {worker} acknowledges job {name}.", "ok"),
+    ("fetch", "requeue"): ("Worker {worker} requeues job {name}.", "warn"),
+    ("fetch", "renewal"): ("Worker {worker} renews its fetch of job {name}.", ""),
+    ("lock", "renewal"): ("Worker {worker} renews the lock on {name}.", ""),
+    ("lock", "release"): ("Worker {worker} releases the lock on {name}.", ""),
+}
+"""Tells the reports that the store accepts."""
+JOB_ENDINGS: Final = {
+    Ending.EXPIRED: "The lease of worker {worker} has expired, so job {name} must run again.",
+    Ending.SESSION_ENDED: "The lease of worker {worker} has ended with its session, so job {name} must run again.",
+    Ending.NOT_RENEWED: "The fetch of worker {worker} has reached the invisibility timeout, so job {name} is requeued.",
+    Ending.TAKEN_BACK: "Job {name} is taken from worker {worker}: {reason}.",
+}
+LOCK_ENDINGS: Final = {
+    Ending.EXPIRED: "The session of worker {worker} has expired, so it loses the lock on {name}.",
+    Ending.SESSION_ENDED: "The session of worker {worker} has ended, so it loses the lock on {name}.",
+    Ending.NOT_RENEWED: "The lock of worker {worker} on {name} expires.",
+}
+
+
+class Say(Protocol):
+    """Adds a `Sentence` to the story."""
+
+    def __call__(
+        self,
+        text: str,
+        tone: str = "",
+        *,
+        is_minor: bool = False,
+        subject: str = "",
+        about: frozenset[Subject] = frozenset(),
+    ) -> None: ...
+
+
+@dataclass(slots=True)
+class ShownJob:
+    """Holds what is known about one job. `entry` created it, and is None before its commit.
+    `worker`, `token` and `lease` belong to its latest start."""
+
+    name: str
+    id: str = ""
+    entry: Entry | None = None
+    state: str = UNCOMMITTED
+    deliveries: int = 0
+    worker: int = 0
+    token: int = 0
+    lease: Lease | None = None
+
+    @property
+    def session(self) -> int:
+        """Return the session that holds the job now, or 0."""
+        return self.lease.session if self.lease and self.lease.to_ns is None else 0
+
+
+class JobBoard:
+    """Keeps a row for each job. Enqueued jobs are named in the order in which clients asked for
+    them, so a job has the same name on both engines, even if only one commits an earlier job."""
+
+    def __init__(self, facts: Facts, ledger: Ledger, say: Say) -> None:
+        self.rows: list[ShownJob] = []
+        self.by_id: dict[str, ShownJob] = {}
+        self.ordered: dict[bytes, ShownJob | None] = {}  # by the arguments of the job; None for a probe
+        self.names = Names()
+        self.tells_all = False  # A failure may be about a probe, an option or any state.
+        self._facts, self._ledger, self._say = facts, ledger, say
+        self._unnamed = deque[bytes]()  # the next orders
+        self._lost_locks: set[str] = set()  # those that their last holder did not release
+
+    def token(self, token: int) -> int:
+        """Return the small number that stands for a token."""
+        return self.names.tokens.setdefault(token, len(self.names.tokens) + 1)
+
+    def name(self, job_id: str) -> str:
+        """Return the letter of a job, even if no entry has created it."""
+        if job_id not in self.names.jobs:
+            self.names.jobs[job_id] = self._new_row().name
+        return self.names.jobs[job_id]
+
+    def add_orders(self, last: bytes | None = None) -> None:
+        """Add the jobs that clients have asked for, up to the job with the arguments `last`."""
+        orders = self._facts.orders
+        while len(self.ordered) < len(orders) and last not in self.ordered:
+            self._unnamed = self._unnamed or deque(islice(orders, len(self.ordered), None))
+            arguments = self._unnamed.popleft()
+            is_probe = any(orders[arguments].ids is ids for ids in self._facts.probes)
+            self.ordered[arguments] = None if is_probe and not self.tells_all else self._new_row()
+
+    def _new_row(self) -> ShownJob:
+        rounds, letter = divmod(len(self.rows), len(ascii_uppercase))
+        self.rows.append(ShownJob(f"{ascii_uppercase[letter]}{rounds or ''}"))
+        return self.rows[-1]
+
+    def follow(self, changes: Changes) -> None:
+        for job in changes.jobs:
+            if job.id not in self.by_id:
+                self._on_created(job, changes.committed.entry)
+        for lease, report in changes.reports:
+            self._on_report(lease, report)
+        for lease in changes.lost:
+            self._on_lost(lease)
+        for job in changes.jobs:
+            if job.id in self.by_id:
+                self._on_changed(self.by_id[job.id], job)
+        for lease in changes.granted:
+            self._on_granted(lease)
+
+    def tell(
+        self, lease: Lease, words: str, tone: str = "", *, is_minor: bool = False, sender: int = 0
+    ) -> None:
+        """Fill in the words about a lease and say them, unless the lease is of a probe. They name
+        the worker of the session `sender`, or else the holder."""
+        if lease.kind == "lock" or lease.subject in self.by_id:
+            name, worker = self.names.job(lease.subject), self._ledger.worker(sender or lease.session)
+            text = words.format(name=name, worker=worker, token=self.token(lease.token), reason=lease.reason)
+            subject = lease.what if lease.kind == "lock" else f"job {name}"
+            self._say(
+                text, tone, is_minor=is_minor and not self.tells_all, subject=subject, about=lease.about
+            )
+
+    def _on_created(self, job: Job, entry: Entry) -> None:
+        if (arguments := name_in(job.spec.args)) in self._facts.orders:
+            self.add_orders(arguments)
+            row = self.ordered[arguments]
+        else:
+            row = self._new_row()
+        if row is None:
+            self._facts.probes.append([job.id])  # After a restore, no oracle fills in the ids.
+            return
+        how, tone = "and so acknowledged", ""
+        if row.id:
+            how, tone, row = f"as a second copy of job {row.name}", "bad", self._new_row()
+        self.by_id[job.id], self.names.jobs[job.id] = row, row.name
+        row.id, row.entry = job.id, entry
+        words = f"is committed at index {entry.index}, {how}"
+        if self.tells_all:
+            options = clipped(fields_words(job.spec._replace(args=b"", retry=None, headers=())))
+            words = f"is created in entry {entry.index}{f', {how}' if tone else ''} ({options})"
+        self._tell_of(job, words, tone)
+
+    def _tell_of(self, job: Job, words: str, tone: str = "") -> None:
+        name, about = (
+            self.names.jobs[job.id],
+            subjects_of(job=job.id, key=keys_in(job.spec) if self.tells_all else ()),
+        )
+        self._say(f"Job {name} {words}.", tone, subject=f"job {name}", about=about)
+
+    def _on_changed(self, row: ShownJob, job: Job) -> None:
+        is_plain = job.deliveries > row.deliveries or (row.state, job.state) == (UNCOMMITTED, "Enqueued")
+        if job.state == "Succeeded" != row.state:
+            self._tell_of(job, "has succeeded", "ok")
+        elif job.state in ("Failed", "Deleted", "Quarantined") and job.state != row.state:
+            self._tell_of(job, f"ends in the state {job.state}", "warn")
+        elif self.tells_all and job.state and job.state != row.state and not is_plain:
+            self._tell_of(job, f"is now {job.state}")
+        row.state, row.deliveries = job.state, job.deliveries
+
+    def _on_granted(self, lease: Lease) -> None:
+        if lease.subject in self._lost_locks:
+            self._lost_locks.remove(lease.subject)
+            self.tell(lease, TAKEOVER)
+        elif (
+            self.tells_all
+            and lease.kind == "job"
+            and self._ledger.store.leases[lease.token].kind is LeaseKind.PREFETCHED
+        ):
+            self.tell(lease, PREFETCH)
+        else:
+            self.tell(lease, GRANTS[lease.kind])
+        if row := self.by_id.get(lease.subject):
+            row.lease, row.worker = lease, self._ledger.worker(lease.session)
+            row.token = self.token(lease.token)
+
+    def _on_report(self, lease: Lease, report: Report) -> None:
+        what = f"the {report.what} of {'worker {worker}' if lease.kind == 'lock' else 'job {name}'}"
+        is_over = lease.to_ns is not None and lease.to_ns <= report.at_ns
+        tell = partial(self.tell, lease, sender=report.session)
+        if report.refusal and is_over:
+            words = f"The store refuses {what}: token {{token}} is out of date."
+            tell(words, "warn", is_minor=report.what in ("release", "requeue"))
+        elif report.refusal:  # The command does not suit the lease, or another precondition fails.
+            return
+        elif is_over and lease.to_ns != report.at_ns:
+            tell(f"The store accepts {what} with the old token {{token}}.", "bad")
+        elif self.tells_all and report.what == "result":
+            tell("Worker {worker} reports job {name} as done.")
+        elif (lease.kind, report.what) in ACCEPTED:
+            words, tone = ACCEPTED[lease.kind, report.what]
+            tell(words, tone, is_minor=report.what == "renewal")
+
+    def _on_lost(self, lease: Lease) -> None:
+        if lease.kind == "lock":
+            self._lost_locks.add(lease.subject)
+        if lease.ending and self.tells_all and lease.kind != "lock":  # A store with a bug may not requeue it.
+            reason = ": {reason}" if lease.reason else ""
+            self.tell(lease, f"Worker {{worker}} loses job {{name}} in the store ({lease.ending}{reason}).")
+        elif lease.ending:
+            self.tell(lease, (LOCK_ENDINGS if lease.kind == "lock" else JOB_ENDINGS)[lease.ending], "warn")

@@ -1,0 +1,312 @@
+"""Follows the story of a run. It writes the events that matter as plain sentences, and keeps track
+of the messages in flight."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Container
+from itertools import takewhile
+from typing import Final, NamedTuple
+
+from quorker_sim.cases.blame import guarantee_of
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.oracle_names import LOSSES, ORACLES
+from quorker_sim.cases.real_stack import timing_of
+from quorker_sim.stories.explain import PROBE
+from quorker_sim.stories.ledger import Ledger
+from quorker_sim.stories.narration.clients import ClientNews
+from quorker_sim.stories.narration.jobs import JobBoard
+from quorker_sim.stories.story import EventKind, Story, StoryEvent
+from quorker_sim.stories.words import lanes_named
+from quorker_sim.world.kernel import MS
+from quorker_sim.world.phrases import counted, listed
+from quorker_sim.world.violation import Subject, Violation
+
+ROLES: Final = {
+    "pre-candidate": ("Member {} hears no leader, and asks who would vote for it.", ""),
+    "candidate": ("Member {} asks for votes in term {}.", ""),
+    "leader": ("Member {} wins the election, and leads term {}.", "lead"),
+}
+VOTES: Final = {
+    "votes for you": "Member {} votes for member {}.",
+    "does not vote for you": "Member {} refuses to vote for member {}.",
+    "would not vote for you": "Member {} would not vote for member {}.",
+}
+STEPS_DOWN: Final = {
+    "leader gave way with a stalled disk": "its disk is stalled",
+    "leader left the configuration": "it is no longer a voter",
+}
+"""Says why a leader steps down, by the situation that the run marks at that moment."""
+KILLS: Final = ("crash", "silent-crash", "client-crash", "power-cut")
+_ANSWER: Final = re.compile(r"<- n\d+ (?:Append|Heartbeat)Response")
+_NO_KEY: Final = "(?<!`)(?<!counter )(?<!key )"  # A scenario may name its counter "c1".
+_MEMBERS: Final = re.compile(rf"{_NO_KEY}\bn\d+(?:(?:,| and) n\d+)*\b")
+
+
+class Sentence(NamedTuple):
+    """Describes one event to the reader. Its `tone` is "", "action", "lead", "ok", "warn" or "bad".
+    A summary leaves out the minor sentences first."""
+
+    at_ns: int
+    text: str
+    tone: str
+    is_minor: bool = False
+    event: int = 0  # the number of the event at which it is told, if there is one
+    subject: str = ""  # such as "job A" or "lock resource 0", if it is a step of their leases
+    about: frozenset[Subject] = frozenset()
+
+
+def sentence_of(words: str) -> str:
+    """Return words about lanes, such as "n1 is frozen", as a sentence about members and workers."""
+    text = in_full_names(words)
+    return f"{text[0].upper()}{text[1:]}."
+
+
+def in_full_names(words: str) -> str:
+    def members(found: re.Match[str]) -> str:
+        return f"{'members' if ' ' in found[0] else 'member'} {re.sub(r'n(?=[0-9])', '', found[0])}"
+
+    return re.sub(rf"{_NO_KEY}\bc(\d+)\b", r"worker \1", _MEMBERS.sub(members, words))
+
+
+class Narration:
+    """Describes the events of one run of either engine in sentences. `own_instants` has the times
+    of the visitor's actions, which the playground describes itself."""
+
+    def __init__(self, case: Case, story: Story, own_instants: Container[int] = ()) -> None:
+        self.sentences: list[Sentence] = []
+        self.in_flight: dict[int, StoryEvent] = {}  # messages between members, by their event number
+        if jobs := case.jobs:
+            numbers = range(1, jobs.clients + 1)
+            story.facts.hosts = {
+                f"c{each}": f"{'n' if each <= jobs.colocated else 'c'}{each}" for each in numbers
+            }
+        self.ledger = Ledger(story.facts)
+        self.board = JobBoard(story.facts, self.ledger, self._say)
+        counters = {op.counter for op in case.ops if op.counter}
+        self.clients = ClientNews(story.facts.hosts, counters, self.ledger, self.board, self._say)
+        self.has_jobs = case.jobs is not None
+        self.election_ms = (timing_of(case) if case.real else case.raft).election_ms
+        self._case, self._story, self._own_instants = case, story, own_instants
+        self._events = self._deliveries = self._at_ns = self._number = 0
+        self._roles: dict[str, str] = {}
+        self._terms: dict[str, object] = {}  # in which each member took its role
+        self._committed_at: dict[int, int] = {}  # how many entries were committed when each fault began
+        self._kills: dict[str, StoryEvent] = {}  # for each real process, the told event that will end it
+        self._configurations: set[str] = set()
+        self._restarted: list[str] = []  # the members that the last sentence says have started
+
+    @property
+    def progress(self) -> int:
+        """Return a number that grows with each sentence and each delivered message."""
+        return len(self.sentences) + self._deliveries
+
+    def tell(self, text: str, tone: str = "") -> None:
+        self.sentences.append(Sentence(self._story.now(), text, tone))
+
+    def _say(
+        self,
+        text: str,
+        tone: str = "",
+        *,
+        is_minor: bool = False,
+        subject: str = "",
+        about: frozenset[Subject] = frozenset(),
+    ) -> None:
+        self.sentences.append(Sentence(self._at_ns, text, tone, is_minor, self._number, subject, about))
+        self._restarted = []
+
+    def follow(self, last: int | None = None) -> None:
+        """Read the entries and events that are new since the last call, up to event `last`."""
+        events, self._events = self._story.events[self._events : last], last or len(self._story.events)
+        for event in events:
+            self._at_ns, self._number = event.at_ns, event.number
+            if event.kind is EventKind.CRASH:
+                self._roles.pop(event.lane, None)
+                self.clients.on_crash(event.lane)
+            if event.kind in (EventKind.SEND, EventKind.DELIVER):
+                self._follow_message(event)
+            elif event.kind is EventKind.COMMIT:
+                self._on_commit(event)
+            elif self._is_news(event):
+                self._follow_event(event)
+        self._follow_log(len(self._story.facts.committed) - self.ledger.position)
+        self.board.add_orders()
+        gone_ns = self._story.now() - self._case.network.median_ns
+        self.in_flight = {
+            number: event
+            for number, event in self.in_flight.items()
+            if "lost" not in event.details or event.at_ns > gone_ns
+        }
+
+    def end_with(self, violation: Violation) -> None:
+        if violation.oracle in LOSSES:
+            self.tell(LOSSES[violation.oracle], "warn")
+        verdict = (
+            "This guarantee is broken" if guarantee_of(violation.oracle) else "This internal check fails"
+        )
+        self.tell(f"{verdict}: “{sentence_of(ORACLES.get(violation.oracle, str(violation)))}”", "bad")
+
+    def _is_news(self, event: StoryEvent) -> bool:
+        return event.at_ns > 0 and event.at_ns not in self._own_instants and not PROBE.fullmatch(event.lane)
+
+    def _follow_log(self, count: int) -> None:
+        for _ in range(count):
+            self._follow_entry()
+
+    def _follow_entry(self) -> None:
+        changes = self.ledger.apply_next()
+        self.board.follow(changes)
+        self.clients.follow(changes)
+
+    def _on_commit(self, event: StoryEvent) -> None:
+        committed, index = self._story.facts.committed, int(str(event.details["last"]))
+        untold = map(committed.__getitem__, range(self.ledger.position, len(committed)))
+        due = takewhile(lambda each: each.entry.index <= index and each.at_ns <= event.at_ns, untold)
+        new = [each.entry for each in due]
+        if older := [entry for entry in new if entry.term < new[-1].term]:
+            own = f"Member {event.lane[1:]} commits an entry of its term {new[-1].term}"
+            self._say(f"{own}, and with it the older {_entries_words(older[0].index, older[-1].index)}.")
+        self._follow_log(len(new))
+
+    def _follow_message(self, event: StoryEvent) -> None:
+        if event.kind is EventKind.DELIVER:
+            sent = int(str(event.details["sent"]))
+            self._deliveries += self.in_flight.pop(sent, None) is not None
+            self.clients.on_delivered(self._story[sent], event.lane)
+        elif event.lane[0] == "n" == str(event.details["to"])[0]:
+            self.in_flight[event.number] = event
+            answer = event.text.partition(": ")[2].partition("  ")[0]
+            if answer in VOTES:
+                self._say(VOTES[answer].format(event.lane[1:], str(event.details["to"])[1:]), is_minor=True)
+
+    def _follow_event(self, event: StoryEvent) -> None:
+        match event.kind:
+            case EventKind.ROLE:
+                self._on_role(event)
+            case EventKind.FAULT | EventKind.FAULT_END | EventKind.PHASE:
+                self._on_fault(event)
+            case EventKind.CRASH if not any(self._is_told_crash(cause) for cause in event.causes):
+                self._on_crash(event)
+            case EventKind.START:
+                self._on_start(event)
+            case EventKind.LET_GO:
+                self._on_let_go(event)
+            case EventKind.READ if "about" in event.details:
+                self.clients.on_read(event)
+            case _:
+                if words := self._words_of_member(event):
+                    self._say(sentence_of(words), "warn", is_minor="crashes again" in words)
+
+    def _words_of_member(self, event: StoryEvent) -> str:
+        """Return what a member does about its log, its disk or the configuration, or ""."""
+        who, text = f"n{event.lane[1:]}", event.text
+        match event.kind:
+            case EventKind.PERSIST if event.details.get("cut") and "snapshot" not in text:
+                return f"{who} drops its log from entry {event.details['cut']} on, which was never committed"
+            case EventKind.SNAPSHOT if text.startswith("installs"):
+                return f"{who} lacks entries that the leader no longer has, so it installs a snapshot"
+            case EventKind.DISK_FAILED:
+                return f"the disk of {who} reports an error, so its process must end"
+            case EventKind.CONFIG if self._roles.get(who) == "leader" and text not in self._configurations:
+                self._configurations.add(text)
+                return f"the cluster now {text.partition(' since ')[0]}"
+            case EventKind.OPERATION if re.match("is asked to (add|remove) ", text):
+                return f"{who} {text}"
+            case EventKind.NOTE if event.lane == who and not text.startswith(
+                ("logs:", "commits", "has a damaged")
+            ):
+                return f"{who} {text}"
+            case _:
+                return ""
+
+    def _on_fault(self, event: StoryEvent) -> None:
+        words = event.text.partition(": ")[2]
+        if "missed" in event.details:
+            self._say(f"The planned fault `{event.details['fault']}` has no effect.", "warn")
+        elif event.kind is EventKind.FAULT:
+            self._committed_at[event.number] = self.ledger.position
+            if self._case.real and event.details["fault"] in KILLS:
+                self._kills.update(dict.fromkeys(lanes_named(words) or self._roles, event))
+            self._say(sentence_of(words or event.text), "action")
+        elif event.kind is EventKind.FAULT_END and self._start_of(event).details.get("ends"):
+            began = self._start_of(event)
+            count = self.ledger.position - self._committed_at.get(began.number, self.ledger.position)
+            is_long = event.at_ns - began.at_ns >= self.election_ms * MS
+            meanwhile = f" Meanwhile, the cluster committed {counted(count, 'entry', 'entries')}."
+            self._say(sentence_of(words) + (meanwhile if is_long else ""), "action", is_minor=not is_long)
+        elif event.kind is EventKind.PHASE:
+            self._say(sentence_of(event.text), "action")
+
+    def _start_of(self, end: StoryEvent) -> StoryEvent:
+        return self._story[int(str(end.details["began"]))]
+
+    def _is_told_crash(self, number: int) -> bool:
+        """Return whether an event is a fault whose sentence has told of the crash."""
+        event = self._story[number]
+        if event.kind is EventKind.CRASH:  # A power cut strikes one member after the other.
+            return any(map(self._is_told_crash, event.causes))
+        return event.at_ns == self._at_ns and bool(
+            re.search("killed|crashes|lose power|fails|dies in", event.text)
+        )
+
+    def _on_crash(self, event: StoryEvent) -> None:
+        """Tell of a crash, unless its fault has just done so."""
+        fault = self._kills.pop(event.lane, None)
+        if fault is None:
+            verb = "stops" if event.text.startswith(("stops", "ends")) else "crashes"
+            self._say(sentence_of(f"{event.lane} {verb}"), "warn")
+        elif fault.at_ns < event.at_ns:
+            what = "power cut" if fault.details["fault"] == "power-cut" else f"crash of {event.lane}"
+            self._say(sentence_of(f"the {what} takes effect now, after waiting for a disk write"), "warn")
+            self._kills = {lane: event if each is fault else each for lane, each in self._kills.items()}
+
+    def _on_start(self, event: StoryEvent) -> None:
+        """Tell of a restart. Members that start together share one sentence."""
+        together = self._restarted if self.sentences and self.sentences[-1].at_ns == event.at_ns else []
+        if event.lane[0] != "n":
+            if not together:  # A member's own worker starts with it.
+                self._say(sentence_of(f"{event.lane} starts again"))
+            return
+        if together:
+            self.sentences.pop()
+        lanes = [*together, event.lane]
+        self._say(sentence_of(f"{listed(lanes)} {'start' if together else 'starts'} again"))
+        self._restarted = lanes
+
+    def _on_let_go(self, event: StoryEvent) -> None:
+        """Add a sentence if a worker gives up a job or a lock that it still wanted."""
+        lease = self.ledger.leases.get(int(str(event.details["token"])))
+        if lease and lease.token in self._story.facts.given_up:
+            what = "using the lock on {name}" if lease.kind == "lock" else "job {name}"
+            self.board.tell(lease, f"Worker {{worker}} stops {what}, because its lease may be over.", "warn")
+
+    def _on_role(self, event: StoryEvent) -> None:
+        role, term, number = str(event.details["role"]), event.details["term"], event.lane[1:]
+        before, self._roles[event.lane] = self._roles.get(event.lane), role
+        if before == "leader" != role:
+            self._say(f"Member {number} steps down as the leader{self._why_it_steps_down(event)}.", "warn")
+        is_new_term, self._terms[event.lane] = term != self._terms.get(event.lane), term
+        if role in ROLES and (role != before or (role == "candidate" and is_new_term)):
+            text, tone = ROLES[role]
+            self._say(text.format(number, term), tone, is_minor=not tone)
+
+    def _why_it_steps_down(self, event: StoryEvent) -> str:
+        for mark in self._story.marks:
+            if mark.at_ns == event.at_ns and mark.text in STEPS_DOWN:
+                return f", because {STEPS_DOWN[mark.text]}"
+        earlier = self._story.events[: event.number]
+        since_ns = event.at_ns - self.election_ms * MS
+        recent = takewhile(lambda each: each.at_ns >= since_ns, reversed(earlier))
+        heard = {
+            each.text.split()[1] for each in recent if each.lane == event.lane and _ANSWER.match(each.text)
+        }
+        term = next((each for each in reversed(earlier) if each.kind is EventKind.TERM), event)
+        is_newer = (term.lane, term.at_ns) == (event.lane, event.at_ns) and term is not event
+        if is_newer:
+            return f", because it hears of term {event.details['term']}"
+        return ", because it hears no majority" if len(heard) < self._case.voters // 2 else ""
+
+
+def _entries_words(first: int, last: int) -> str:
+    return f"entry {first}" if first == last else f"entries {first} to {last}"

@@ -1,0 +1,144 @@
+"""Draws the leases of one job or lock: who held it with which token, for how long each holder
+worked, and what the store said to each report."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from typing import Final
+
+from quorker_core.errors import InvalidInput
+from quorker_sim.stories.ledger import Lease, Ledger
+from quorker_sim.stories.pictures import canvas as c
+from quorker_sim.stories.spans import StorySpan, host_of, spans_of
+from quorker_sim.stories.story import Story
+from quorker_sim.stories.words import shortened
+from quorker_sim.world.kernel import MS
+
+LEASES_MAX: Final = 8
+TOKEN_DIGITS: Final = 6
+TROUBLES: Final = ("frozen", "down")
+
+
+def _leases_of(story: Story, ledger: Ledger, wanted: str | None) -> list[Lease]:
+    """Return the leases of a job or lock, by default of the first with the most to see."""
+    by_subject, probes = dict[str, list[Lease]](), story.facts.probe_jobs
+    for lease in ledger.leases.values():
+        if lease.subject not in probes:
+            by_subject.setdefault(lease.subject, []).append(lease)
+    if not by_subject:
+        raise InvalidInput(
+            "this run has no lease to draw, because no worker got a job or a lock: "
+            "use a simulation of an App, or a scenario with [jobs] that enqueues a job"
+        )
+    if wanted is None:
+        blamed = [
+            each
+            for each in by_subject.values()
+            if any(lease.about.intersection(story.subjects or ()) for lease in each)
+        ]
+        return max(blamed or by_subject.values(), key=_interest)
+    by_name = {story.names.job(each): leases for each, leases in by_subject.items()}
+    # The table of leases has names such as "job A" and "lock resource 0".
+    by_what = {story.names.renamed(each.what): leases for leases in by_subject.values() for each in leases}
+    if wanted not in (known := by_what | by_name | by_subject):
+        raise InvalidInput(f"no worker got the job {wanted!r} in this run: try {shortened([*by_name])}")
+    return known[wanted]
+
+
+def _interest(leases: Sequence[Lease]) -> tuple[bool, ...]:
+    refused = [report.what for lease in leases for report in lease.reports if report.refusal]
+    is_lost, is_job = any(lease.ending for lease in leases), leases[0].kind != "lock"
+    return "result" in refused, bool(refused), is_lost, is_job, len(leases) > 1
+
+
+def draw_lease(figure: c.Drawing, story: Story, title: str, wanted: str | None) -> None:
+    """Draw one row for each lease of the job or lock."""
+    ledger = story.ledger or Ledger(story.facts).apply_all()
+    every, spans, last_ns = _leases_of(story, ledger, wanted), spans_of(story), story.events[-1].at_ns
+    leases, first = every[-LEASES_MAX:], every[0]
+    work = {story[span.number].details["token"]: span for span in spans if span.kind == "hold"}
+    end_ns = max(
+        [each.to_ns or last_ns for each in leases]
+        + [report.at_ns for each in leases for report in each.reports]
+        + [work[each.token].to_ns for each in leases if each.token in work]
+    )
+    length_ns = max(MS, end_ns - leases[0].from_ns)
+    window = (max(0, leases[0].from_ns - length_ns // 30), end_ns + length_ns // 5)
+    name = f"{'the lock on' if first.kind == 'lock' else 'job'} {c.printable(story.names.job(first.subject), 40)}"
+    part = f", the last {LEASES_MAX} of {len(every)} leases" if len(every) > LEASES_MAX else ""
+    axes = c.axes_of(figure, f"{title}: {name}{part}", len(leases), 1.1 if work else 0.95)
+    char_ms = c.time_axis(axes, *window)
+    tokens = _short_tokens([str(story.names.token(lease.token)) for lease in leases])
+    for row, (lease, token) in enumerate(zip(leases, tokens, strict=True)):
+        lane = f"c{ledger.worker(lease.session)}" if story.ledger else ledger.holder(lease.session)
+        worker = lane[1:] if story.ledger else lane
+        c.write_left(axes, row + 0.4, f"worker {c.printable(worker, 24)}", weight="bold")
+        c.write_left(axes, row + 0.6, f"token {token}", color=c.GREY)
+        _draw_bar(axes, lease, row + 0.38, last_ns, char_ms, is_last=lease is leases[-1])
+        _draw_reports(axes, lease, row + 0.38, char_ms)
+        if lease.token in work:
+            texts = ["uses the lock", "uses"] if lease.kind == "lock" else ["runs the job", "runs"]
+            _draw_span(axes, work[lease.token], row + 0.62, window, char_ms, texts=texts, color=c.BLUE)
+        for span in _troubles(story, spans, story.facts.hosts.get(lane, lane)):
+            texts = [f"the worker is {span.kind}", span.kind]
+            _draw_span(axes, span, row + (0.82 if work else 0.66), window, char_ms, texts=texts, color=c.RED)
+
+
+def _troubles(story: Story, spans: Sequence[StorySpan], lane: str) -> Iterator[StorySpan]:
+    """Yield the periods in which a process is frozen, down or cut off."""
+    yield from (span for span in spans if span.lane == lane and span.kind in TROUBLES)
+    for span in c.faults_among(story, spans):
+        if story[span.number].details["fault"] == "isolate" and host_of(story[span.number]) == lane:
+            yield replace(span, kind="cut off")
+
+
+def _short_tokens(tokens: Sequence[str]) -> list[str]:
+    """Leave out the first digits, which all tokens share."""
+    cuts = range(len(tokens[0]) - TOKEN_DIGITS + 1)
+    shared = max((cut for cut in cuts if len({token[:cut] for token in tokens}) == 1), default=0)
+    return [f"…{token[shared:]}" if shared > 1 else token for token in tokens]
+
+
+def _draw_bar(
+    axes: c.Drawing, lease: Lease, y: float, last_ns: int, char_ms: float, *, is_last: bool
+) -> None:
+    left, right = lease.from_ns / MS, (lease.to_ns or last_ns) / MS
+    c.box(axes, left, max(right, left + char_ms / 4), y, 0.28, color=c.BLUE)
+    noun = "lease" if lease.kind == "job" else lease.kind
+    text = c.fitting([f"holds the {noun}", noun], (right - left) / char_ms)
+    c.write(axes, (left + right) / 2, y, text, ha="center", color="white")
+    if ending := "the run ends" if lease.to_ns is None else lease.ending:
+        axes.vlines(right, y - 0.33, y + (0.14 if is_last else 0.86), color=c.AMBER, linewidth=1.5, zorder=4)
+        c.write(axes, right, y - 0.25, f"{ending}: {lease.reason}".removesuffix(": "), (4, 0), color=c.AMBER)
+
+
+def _draw_reports(axes: c.Drawing, lease: Lease, y: float, char_ms: float) -> None:
+    """Mark each report, and label it unless the next mark is in the way. A renewal is a notch."""
+    renewals = {each for each in lease.reports if each.what == "renewal" and not each.refusal}
+    axes.vlines(sorted(each.at_ns / MS for each in renewals), y - 0.14, y - 0.08, color="white", zorder=5)
+    reports = [each for each in lease.reports if each not in renewals]
+    for report, following in zip(reports, [*reports[1:], None], strict=False):
+        x, color = report.at_ns / MS, c.RED if report.refusal else c.GREEN
+        refusal = report.refusal.replace("_", " ")
+        text = f"{report.what} refused: {refusal}" if refusal else f"{report.what} accepted"
+        marker = "X" if report.refusal else "o"
+        axes.plot([x], [y], marker, color=color, markersize=12, markeredgecolor="white", zorder=6)
+        if following is None or (following.at_ns / MS - x) / char_ms > len(text) + 6:
+            c.write(axes, x, y, text, (10, 0), color=color, weight="bold")
+
+
+def _draw_span(
+    axes: c.Drawing,
+    span: StorySpan,
+    y: float,
+    window: tuple[int, int],
+    char_ms: float,
+    *,
+    texts: list[str],
+    color: str,
+) -> None:
+    left, right = max(span.from_ns, window[0]) / MS, min(span.to_ns, window[1]) / MS
+    if left < right:
+        c.box(axes, left, right, y, 0.18, color=c.tint(color, 0.16))
+        c.write(axes, left, y, c.fitting(texts, (right - left) / char_ms), (4, 0), color=color)

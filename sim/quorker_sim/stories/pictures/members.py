@@ -1,0 +1,147 @@
+"""Draws the roles and terms of the members over time, below the faults."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import replace
+from typing import Final
+
+from quorker_core.errors import InvalidInput
+from quorker_sim.stories.pictures import canvas as c
+from quorker_sim.stories.spans import StorySpan, spans_of
+from quorker_sim.stories.story import EventKind, Story, StoryEvent
+from quorker_sim.world.kernel import MS
+
+BAR: Final = 0.42  # the height of a member's bar, in rows
+FAULT_ROW: Final = 0.36
+FAULT_ROWS_MAX: Final = 6
+STRENGTHS: Final = {"leader": 1.0, "candidate": 0.5, "pre-candidate": 0.35}
+MESSAGE_COLORS: Final = {"pre-vote": "#7c4dab", "vote": c.GREEN, "other message": "#9ca3af"}
+MESSAGES_MAX: Final = 300  # More arrows cannot be told apart.
+
+
+def draw_members(
+    figure: c.Drawing, story: Story, title: str, begin_ns: int, end_ns: int | None, *, messages: bool
+) -> c.Drawing:
+    """Draw the time from `begin_ns` to `end_ns`, and return the axes."""
+    lanes, last_ns = c.members_in(story), story.events[-1].at_ns
+    end_ns = max(last_ns, 1) if end_ns is None else end_ns
+    if begin_ns >= end_ns or begin_ns > last_ns:
+        raise InvalidInput(
+            f"nothing happens from {c.ms_text(begin_ns)} to {c.ms_text(end_ns)}: "
+            f"choose a time within the run, which ends at {c.ms_text(last_ns)}"
+        )
+    spans = [
+        replace(span, from_ns=max(span.from_ns, begin_ns), to_ns=min(span.to_ns, end_ns))
+        for span in spans_of(story)
+        if span.from_ns <= end_ns and span.to_ns > begin_ns
+    ]
+    faults = _fault_rows(story, spans, (end_ns - begin_ns) / c.WIDTH * c.CHAR_INCHES)
+    top = FAULT_ROW * len(faults)
+    rows = {lane: top + position + 0.5 for position, lane in enumerate(lanes)}
+    axes = c.axes_of(figure, title, top + len(lanes), 0.9 if messages else 0.6)
+    char_ms = c.time_axis(axes, begin_ns, end_ns)
+    _draw_faults(axes, faults)
+    for lane, y in rows.items():
+        c.write_left(axes, y, lane, weight="bold")
+        if not story.facts.log_changes:  # Users' hosts have no roles.
+            c.box(axes, begin_ns / MS, min(end_ns, last_ns) / MS, y, BAR, color=c.PALE, label="running")
+    for span in spans:
+        if span.lane in rows and span.to_ns > span.from_ns:
+            _draw_span(axes, span, rows[span.lane], char_ms)
+    events = [event for event in story.events if begin_ns <= event.at_ns <= end_ns]
+    _draw_events(axes, events, rows)
+    if messages:
+        _draw_messages(axes, events, rows)
+    c.legend(axes)
+    return axes
+
+
+def _fault_rows(story: Story, spans: Iterable[StorySpan], char_ns: float) -> list[list[StorySpan]]:
+    """Put each fault into the first row in which its label is free, or without a label into the
+    last row."""
+    rows: list[list[StorySpan]] = []
+    free_from: list[float] = []
+    for span in c.faults_among(story, spans):
+        row = next((row for row, at_ns in enumerate(free_from) if at_ns <= span.from_ns), len(rows))
+        if row == len(rows):
+            rows.append([])
+            free_from.append(0)
+        if row == FAULT_ROWS_MAX:
+            span.text = ""
+        else:
+            free_from[row] = max(span.to_ns, span.from_ns + (len(span.text) + 2) * char_ns)
+        rows[row].append(span)
+    return rows
+
+
+def _draw_faults(axes: c.Drawing, rows: list[list[StorySpan]]) -> None:
+    for row, spans in enumerate(rows):
+        y = (row + 0.5) * FAULT_ROW
+        for span in spans:
+            left, right = span.from_ns / MS, span.to_ns / MS
+            c.box(axes, left, right, y, 0.85 * FAULT_ROW, color=c.tint(c.RED, 0.16), linewidth=1)
+            c.write(axes, left, y, span.text, (4, 0), color=c.RED)
+    if rows:
+        c.write_left(axes, FAULT_ROW / 2, "faults", color=c.RED)
+
+
+def _draw_span(axes: c.Drawing, span: StorySpan, y: float, char_ms: float) -> None:
+    left, right = span.from_ns / MS, span.to_ns / MS
+    middle, chars = (left + right) / 2, (right - left) / char_ms
+    if span.kind == "life" and span.term:
+        color = c.tint(c.term_color(span.term), STRENGTHS.get(span.text, 0.22))
+        c.box(axes, left, right, y, BAR, color=color)
+        texts = (f"{span.text}, term {span.term}", span.text, f"term {span.term}")
+        ink = "white" if span.text == "leader" else c.INK
+        c.write(axes, middle, y, c.fitting(texts, chars), ha="center", color=ink)
+    elif span.kind == "down":
+        c.box(axes, left, right, y, BAR + 0.04, color="white")
+        axes.plot([left, right], [y, y], ":", color=c.RED, linewidth=1.5)
+        c.write(axes, left, y, c.fitting(["down"], chars - 1), (8, 7), color=c.RED)
+    elif span.kind == "frozen":
+        style = {"facecolor": "none", "edgecolor": c.GREY, "hatch": "/////", "label": "frozen"}
+        c.box(axes, left, right, y - BAR * 0.72, BAR * 0.4, **style)
+
+
+def _draw_events(axes: c.Drawing, events: list[StoryEvent], rows: Mapping[str, float]) -> None:
+    commits = [event for event in events if event.kind is EventKind.COMMIT and event.lane in rows]
+    if commits:
+        times, heights = (
+            [each.at_ns / MS for each in commits],
+            [rows[each.lane] + BAR * 0.7 for each in commits],
+        )
+        axes.plot(times, heights, "|", color=c.INK, markersize=4, label="commits an entry")
+    for event in events:
+        if event.kind is EventKind.CRASH and event.lane in rows and event.at_ns < events[-1].at_ns:
+            style = {"color": c.RED, "markeredgewidth": 2, "zorder": 6, "label": "crash"}
+            axes.plot([event.at_ns / MS], [rows[event.lane]], "x", **style)
+        elif event.kind is EventKind.VIOLATION:
+            style = {"color": c.RED, "linewidth": 3, "clip_on": False, "label": "a guarantee breaks"}
+            axes.vlines(event.at_ns / MS, min(rows.values()) - 0.4, max(rows.values()) + 0.4, **style)
+
+
+def _draw_messages(axes: c.Drawing, events: list[StoryEvent], rows: Mapping[str, float]) -> None:
+    sent = {each.number: each for each in events if each.kind is EventKind.SEND and each.lane in rows}
+    pairs = [
+        (sent[cause], event)
+        for event in events
+        if event.kind is EventKind.DELIVER and event.lane in rows
+        for cause in event.causes
+        if cause in sent and cause == event.details.get("sent")
+    ]
+    for send, arrival in pairs[:MESSAGES_MAX]:
+        start, end, purpose = rows[send.lane], rows[arrival.lane], _purpose(send)
+        edge = BAR / 2 if end > start else -BAR / 2
+        color = MESSAGE_COLORS[purpose]
+        c.arrow(axes, (send.at_ns / MS, start + edge), (arrival.at_ns / MS, end - edge), color)
+        axes.plot([], [], color=color, label=purpose)  # An arrow has no entry in the legend.
+    if len(pairs) > MESSAGES_MAX:
+        axes.plot([], [], " ", label=f"only the first {MESSAGES_MAX} messages: choose a shorter time")
+
+
+def _purpose(send: StoryEvent) -> str:
+    """Return the key of `MESSAGE_COLORS` for a request or its response."""
+    if send.details.get("message") not in ("RequestVote", "VoteResponse"):
+        return "other message"
+    return "pre-vote" if "would" in send.text else "vote"

@@ -1,0 +1,102 @@
+"""Lists all planted bugs, and those that the tests look for."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext
+from dataclasses import replace
+from functools import cache
+from typing import Final
+
+from quorker_core.errors import InvalidInput
+from quorker_sim.cases.case import Case
+from quorker_sim.verification.mutants import (
+    application,
+    disks,
+    drivers,
+    jobs,
+    lessons,
+    ordinary,
+    raft,
+    real_clients,
+    real_disks,
+    real_stack,
+    upgrades,
+)
+from quorker_sim.verification.mutants.mutant import Mutant, planted
+
+AREAS: Final[Mapping[str, Sequence[Mutant]]] = {
+    "elections": raft.ELECTIONS,
+    "replication": raft.REPLICATION,
+    "membership": raft.MEMBERSHIP,
+    "snapshots": raft.SNAPSHOTS,
+    "reads": raft.READS,
+    "answers": drivers.ANSWERS,
+    "marks": raft.MARKS,
+    "persistence": disks.PERSISTENCE,
+    "storage": disks.STORAGE,
+    "log time": drivers.LOG_TIME,
+    "store": jobs.STORE,
+    "contract": jobs.CONTRACT,
+    "recurring": jobs.RECURRING,
+    "sessions": jobs.SESSIONS,
+    "client": drivers.CLIENT,
+    "replica": drivers.REPLICA,
+    "transport": (*drivers.TRANSPORT, *real_stack.REAL_STACK),
+    "real clients": real_clients.REAL_CLIENTS,
+    "real disks": real_disks.REAL_DISKS,
+    "damage": raft.DAMAGE,
+    "batches": jobs.BATCHES,
+    "starts": jobs.STARTS,
+    "tenants": ordinary.FAIRNESS,
+    "features": ordinary.COMBINATIONS,
+    "aimed": ordinary.BUSY_CLIENTS,
+    "workers": jobs.WORKERS,
+    "upgrades": upgrades.UPGRADES,
+    "steps": application.DURABLE_JOBS,
+    "history": application.HISTORY_ON_DISK,
+    "application": application.OF_THE_APP,
+    "bursts": ordinary.BURSTS,
+    "settings": ordinary.SETTINGS,
+    "lessons": lessons.SAFEGUARDS,
+    "promptness": ordinary.DELAYS,
+}
+MUTANTS: Final = {bug.name: replace(bug, area=area) for area, bugs in AREAS.items() for bug in bugs}
+"""Has all planted bugs by their names, which `quorker sim ls` lists."""
+
+FAST_RUNS: Final = 60
+
+
+def mutant_named(name: str, where: str) -> Mutant:
+    """Return the planted bug of that name. Raises `InvalidInput`; `where` starts the message."""
+    if name not in MUTANTS:
+        raise InvalidInput(f"{where}: there is no planted bug {name!r}; `quorker sim ls` lists them")
+    return MUTANTS[name]
+
+
+def with_bug(name: str) -> AbstractContextManager[None]:
+    """Return a context in which this bug is planted, or no bug for "". Raises `InvalidInput`."""
+    return planted(mutant_named(name, "--mutant")) if name else nullcontext()
+
+
+def fast() -> list[Mutant]:
+    """Return the bugs that a few runs find."""
+    return [mutant for mutant in MUTANTS.values() if not mutant.equivalent and _cost(mutant) <= FAST_RUNS]
+
+
+def _cost(mutant: Mutant) -> int:
+    """Estimate the cost of finding a bug. A run with a job store costs three times as much as one
+    without, and ten times more again if it exhausts its event budget. A run of the real stack is
+    never cheap."""
+    case = _first_case(mutant.case)
+    if case.real:
+        return mutant.budget * FAST_RUNS
+    with_jobs = (case.jobs or case.store) is not None
+    spends_events = with_jobs and "event budget" in mutant.oracles
+    return mutant.budget * (3 if with_jobs else 1) * (10 if spends_events else 1)
+
+
+@cache
+def _first_case(make_case: Callable[[int], Case]) -> Case:
+    """Many bugs share their cases, and a case takes milliseconds to make."""
+    return make_case(0)

@@ -1,0 +1,132 @@
+"""Searches for planted bugs with the cases that each bug defines, or with the cases of a scenario.
+
+The first violation decides. If an unexpected oracle reports it, the bug is not found: that was
+luck, or the bug breaks something else.
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from enum import StrEnum
+
+from quorker_sim.cases.case import Case, RunReport
+from quorker_sim.cases.oracle_names import ORACLES
+from quorker_sim.cases.scenario import Scenario
+from quorker_sim.runs.cluster import run_case
+from quorker_sim.runs.interpreter import Interpreter, ask
+from quorker_sim.verification.mutants.catalogue import MUTANTS
+from quorker_sim.verification.mutants.mutant import Mutant, planted
+from quorker_sim.world.violation import Violation, plain_name
+
+
+class HuntResult(StrEnum):
+    FOUND = "found"
+    MISTAKEN = "found by another oracle"
+    MISSED = "missed"
+    SILENT = "equivalent"  # The bug changes no behavior, so it is right that no oracle reported it.
+
+
+@dataclass(frozen=True, slots=True)
+class BugSearch:
+    """Holds the result of a search for a planted bug. `report` is the run that broke a guarantee,
+    and `runs` includes that run."""
+
+    mutant: Mutant
+    runs: int
+    events: int
+    report: RunReport | None = None
+
+    @property
+    def violation(self) -> Violation | None:
+        return self.report.violation if self.report else None
+
+    @property
+    def verdict(self) -> HuntResult:
+        if self.violation is None:
+            return HuntResult.SILENT if self.mutant.equivalent else HuntResult.MISSED
+        return HuntResult.FOUND if self.violation.oracle in self.mutant.oracles else HuntResult.MISTAKEN
+
+    @property
+    def is_right(self) -> bool:
+        return self.verdict in (HuntResult.FOUND, HuntResult.SILENT)
+
+
+def hunt(mutant: Mutant, runs_max: int = 0, first_seed: int = 0) -> BugSearch:
+    """Run the bug's cases with rising seeds until one fails.
+
+    Args:
+        mutant: The planted bug.
+        runs_max: The highest number of runs. With 0, the bug's own budget applies.
+        first_seed: The seed of the first run.
+    """
+    events = runs = 0
+    with planted(mutant):
+        for runs in range(1, (runs_max or mutant.budget) + 1):
+            report = run_case(mutant.case(first_seed + runs - 1))
+            events += report.events
+            if report.violation is not None:
+                return BugSearch(mutant, runs, events, report)
+    return BugSearch(mutant, runs, events)
+
+
+# ---------------------------------------------------------------------- scenarios
+
+
+def run_with(
+    mutant: Mutant, cases: Sequence[Case], run: Callable[[Case], RunReport] = run_case
+) -> list[RunReport]:
+    """Runs each case with the bug planted."""
+    with planted(mutant):
+        return [run(case) for case in cases]
+
+
+def overlooked(scenario: Scenario, mutant: Mutant, reports: Sequence[RunReport]) -> str:
+    """Return why these runs did not show the bug, or "".
+
+    `expect.mutant` names the scenario's bug, `expect.oracle` the oracle that must report it.
+    """
+    expect = scenario.expect
+    wanted = (
+        [expect.oracle, *filter(expect.names, ORACLES)] if expect.mutant == mutant.name else mutant.oracles
+    )
+    seen = list(dict.fromkeys(report.violation.oracle for report in reports if report.violation is not None))
+    if any(oracle in wanted for oracle in seen):
+        return ""
+    names, broken = (dict.fromkeys(map(plain_name, oracles)) for oracles in (wanted, seen))
+    return f"{mutant.name} was not found (its oracles: {', '.join(names)}; failed: {', '.join(broken) or 'none'})"
+
+
+# ---------------------------------------------------------------------- replaying
+
+
+def replay(name: str, seed: int, sink: Callable[[str], None] | None = None) -> RunReport:
+    """Runs one case with one bug."""
+    mutant = MUTANTS[name]
+    with planted(mutant):
+        return run_case(mutant.case(seed), sink)
+
+
+def run_fingerprint(report: RunReport) -> str:
+    """Return a text that is the same for two runs if they took the same course."""
+    return f"{report.digest} {report.violation}"
+
+
+def digests(seeds: Mapping[str, int]) -> dict[str, str]:
+    """Run each planted bug with its seed, and return the digest of each run by the bug's name."""
+    return {name: run_fingerprint(replay(name, seed)) for name, seed in seeds.items()}
+
+
+def digests_in(place: Interpreter, seeds: Mapping[str, int]) -> dict[str, str]:
+    """Return the result of `digests`, computed in a process with another hash seed or another
+    interpreter."""
+    found: dict[str, str] = ask(place, dict(seeds), f"from {__name__} import answer_stdin; answer_stdin()")
+    return found
+
+
+def answer_stdin() -> None:
+    """Compute the digests that standard input requests. The child process of `digests_in` calls
+    this."""
+    json.dump(digests(json.load(sys.stdin)), sys.stdout)

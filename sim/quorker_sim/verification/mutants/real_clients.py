@@ -1,0 +1,80 @@
+"""Plants bugs in real clients and holders, for the cases of `client_trials.py` to find."""
+
+# pyright: reportPrivateUsage=false
+from __future__ import annotations
+
+from typing import Final
+
+from quorker_core.errors import NotApplied, Unknown
+from quorker_core.jobs.locks import handlers
+from quorker_core.member.member import Member
+from quorker_sim.cases import client_trials as trials
+from quorker_sim.verification.mutants.mutant import (
+    Argument,
+    Original,
+    after,
+    always,
+    around,
+    bug,
+    instead,
+    keeping,
+)
+from quorker_sim.verification.mutants.real_stack import (
+    CLIENT,
+    LATE_HOLDER,
+    LEFT_BEHIND,
+    RENEWAL,
+    SESSION,
+    STALE,
+    TRANSACTION,
+)
+
+KEPT_FETCH: Final = ("renewals keep a fetch",)
+
+
+async def _deny_doubts(submit: Argument, *args: object) -> object:
+    try:
+        return await submit(*args)
+    except Unknown as error:
+        raise NotApplied(str(error)) from None
+
+
+def _keep_expiry(hold: Original, tables: Argument, lock: Argument, *terms: object) -> None:
+    expires_lt = lock.expires_lt
+    hold(tables, lock, *terms)
+    tables.locks.set_expiry(lock, lock.expires_lt or expires_lt)
+
+
+def _with_any_session(why_lost: Original, connection: Argument, held: Argument) -> object:
+    return why_lost(connection, held._replace(session_id=connection.session_id))
+
+
+def _forget_attempt(settlement: Argument, **_: object) -> None:
+    settlement.open_attempts, settlement.was_refused = 0, True
+
+
+# fmt: off
+REAL_CLIENTS: Final = (
+    bug("real-client-denies-its-doubts", "A command that was sent and not answered raises NotApplied.",
+        around(SESSION, "submit", _deny_doubts), oracles=("honest refusal [C3]",), case=trials.calls_in_doubt),
+    bug("real-client-forgets-its-reads", "A client asks its next member only for its own writes, not for what it has read.",
+        keeping(CLIENT, "_saw", "seen_index"), oracles=STALE, case=trials.roaming_readers),
+    bug("real-lock-inherits-an-expiry", "A lock without a time to live ends when that of the previous holder would have.",
+        around(handlers, "_hold", _keep_expiry), oracles=("leases last [T2]",), case=trials.lock_lines),
+    bug("real-lock-trusts-the-next-session", "A lock counts as held as long as its connection has any session.",
+        around(TRANSACTION, "why_lost", _with_any_session), oracles=LATE_HOLDER, case=trials.ended_sessions),
+    bug("real-failed-renewal-is-not-repeated", "After a renewal has timed out, the next one comes too late.",
+        instead(RENEWAL, "RETRY_MS", 10_000), oracles=KEPT_FETCH, case=trials.short_outage),
+    bug("real-acknowledgement-counts-as-a-loss", "A fetch counts as lost while its acknowledgement has no reply.",
+        after(f"{RENEWAL}.Settlement", "begin_attempt", _forget_attempt), oracles=KEPT_FETCH, case=trials.healthy_fetches),
+    bug("real-lost-lock-is-not-released", "A lock that is lost by its local deadline stays with a session that survives.",
+        instead("quorker.client.lock_requests", "submit_release", always(None)), oracles=LEFT_BEHIND, case=trials.lapsed_leases),
+    bug("real-prefetched-jobs-wait-for-ever", "Prefetched jobs stay with their worker behind a long job.",
+        instead("quorker.worker.backlog", "HOLD_SECONDS", 60), oracles=("workers keep their bounds",), case=trials.healthy_worker),
+    bug("real-late-message-costs-a-grant", "Grants are not repeated after a late message has moved their session.",
+        instead(Member, "_repeat_notices", always(None)), oracles=("liveness",), case=trials.late_messages),
+    bug("real-worker-keeps-returned-jobs", "Jobs that return from a run to the backlog also stay in the run.",
+        keeping("quorker.worker.backlog.PrefetchRun", "cut_short", "following", lambda jobs: jobs.copy()),
+        oracles=("started once", "exception"), case=trials.prefetch_runs),
+)
+# fmt: on

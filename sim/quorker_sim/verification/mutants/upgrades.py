@@ -1,0 +1,159 @@
+"""Defines planted bugs of upgrades: when the level rises, and who may still read the log."""
+
+# pyright: reportPrivateUsage=false
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import replace
+from typing import Final
+
+from quorker_core.jobs.commands.bounds import FIRST_LEVEL
+from quorker_core.jobs.levels import NEWEST
+from quorker_core.jobs.store import JobStore
+from quorker_core.member.absences import Absences
+from quorker_core.member.effects import LevelNeeded
+from quorker_core.member.replica import Replica
+from quorker_core.member.upgrade import Upgrade
+from quorker_sim.cases.case import (
+    Case,
+    DiskKnobs,
+    Fault,
+    FaultKind,
+    JobsKnobs,
+    NetworkKnobs,
+    Op,
+    OpKind,
+    RaftKnobs,
+    by_time,
+)
+from quorker_sim.verification.mutants.mutant import after, always, bug, instead, when_restored
+from quorker_sim.world.kernel import MS
+from quorker_sim.world.randomness import Stream
+
+# ---------------------------------------------------------------------- runs
+
+# After this outage, the leader raises the format level at about 1,360 ms.
+LAST_IS_DOWN: Final = Fault(850 * MS, FaultKind.CRASH, 400 * MS, node=3)
+
+
+def _upgraded(
+    seed: int,
+    plan: Iterable[Fault] = (),
+    changes: Iterable[Op] = (),
+    steps_ms: tuple[int, ...] = (500, 800, 1_100),
+) -> Case:
+    """Return a case with slow commits, in which three members are upgraded in turn and a spare one
+    is not."""
+    steps = [Fault(at * MS, FaultKind.UPGRADE, 0, node=node) for node, at in enumerate(steps_ms, 1)]
+    work = [Op(at_ms * MS, OpKind.ENQUEUE, 1 + at_ms // 20 % 3) for at_ms in range(100, 1_900, 20)]
+    return Case(
+        seed=seed,
+        spares=1,
+        chaos_ns=2_000 * MS,
+        calm_ns=30_000 * MS,
+        raft=RaftKnobs(election_ms=120, heartbeat_ms=20),
+        network=NetworkKnobs(median_ns=5 * MS),
+        disk=DiskKnobs(median_ns=10 * MS),
+        jobs=JobsKnobs(
+            supports=FIRST_LEVEL, clients=3, colocated=3, retransmit_ms=50, stuck_ms=100, work_ms=10
+        ),
+        plan=by_time((*steps, *plan)),
+        ops=by_time((*work, *changes)),
+    )
+
+
+def taken_back(seed: int) -> Case:
+    """Return a case in which the last member is down until its upgrade, and another is downgraded
+    while the format level rises."""
+    draw = Stream(seed, "taken back")
+    back = Fault(draw.between(1_350, 1_385) * MS, FaultKind.DOWNGRADE, 0, node=draw.between(1, 3), amount=1)
+    return _upgraded(seed, (LAST_IS_DOWN, back))
+
+
+def long_away(seed: int) -> Case:
+    """Return a case in which the last member is down while the others could raise the format
+    level."""
+    away = Fault(400 * MS, FaultKind.CRASH, 1_600 * MS, node=3)
+    return _upgraded(seed, [away], steps_ms=(600, 900, 1_900))
+
+
+def joining_old(seed: int) -> Case:
+    """Return a case in which the spare member becomes a learner just before the format level would
+    rise. It then leaves and returns, repeatedly."""
+    draw, kinds = Stream(seed, "joining old"), (OpKind.ADD_LEARNER, OpKind.REMOVE)
+    times = range(draw.between(1_300, 1_360), 1_800, draw.between(110, 140))
+    return _upgraded(seed, [LAST_IS_DOWN], [Op(at * MS, kinds[turn % 2], 4) for turn, at in enumerate(times)])
+
+
+def dying_members(seed: int) -> Case:
+    """Return a case at the newest format level, in which members 1 and 2 are down in turn for half
+    a second."""
+    case = _upgraded(seed)
+    deaths = [Fault((500 + 700 * turn) * MS, FaultKind.CRASH, 500 * MS, node=1 + turn) for turn in (0, 1)]
+    jobs = replace(case.jobs or JobsKnobs(), supports=NEWEST, slots=32)
+    return replace(
+        case,
+        plan=tuple(deaths),
+        jobs=jobs,
+        disk=DiskKnobs(median_ns=2 * MS),
+        network=NetworkKnobs(median_ns=MS),
+    )
+
+
+# ---------------------------------------------------------------------- bugs
+
+
+def _of_connected(upgrade: Upgrade) -> dict[int, int]:
+    return {**upgrade.others, upgrade._replica.node_id: upgrade.supports}
+
+
+def _of_voters(upgrade: Upgrade) -> dict[int, int]:
+    voters = upgrade._replica.raft.conf_state.voters
+    return {node: upgrade.others.get(node, 0) for node in voters} | {
+        upgrade._replica.node_id: upgrade.supports
+    }
+
+
+def _forget_identity(store: JobStore, *_: object) -> None:
+    store.identity = ""
+
+
+def _forget_offset(store: JobStore, *_: object) -> None:
+    store.token_offset = 0
+
+
+def _close_late(replica: Replica) -> None:
+    if replica.store.level > replica.level:
+        replica.level = replica.store.level
+        replica._effects.append(LevelNeeded(replica.level))
+
+
+TOO_EARLY: Final = ("raised when all support it",)
+
+UPGRADES: Final = (
+    bug("absent-members-do-not-delay-the-raise", "The level rises while a member is away.",
+        instead(Upgrade, "_known", property(_of_connected)),
+        oracles=TOO_EARLY, case=long_away, known="rabbitmq/ra 490"),
+    bug("learners-do-not-delay-the-raise", "The level rises although a learner does not support it.",
+        instead(Upgrade, "_known", property(_of_voters)),
+        oracles=TOO_EARLY, case=joining_old, known="etcd-io/etcd 12987"),
+    bug("the-raise-waits-for-no-change-of-members", "The level rises while a member is being added.",
+        instead(Replica, "is_changing_members", False),
+        oracles=TOO_EARLY, case=joining_old),
+    bug("the-door-closes-when-the-raise-is-applied", "A member that went back gets entries of the new level.",
+        instead(Replica, "_need_level", always(None)),
+        after(Replica, "_apply_postponed", _close_late),
+        oracles=("builds apply what they get",), case=taken_back),
+    bug("snapshots-forget-the-level", "A store that is restored from a snapshot is at the first level.",
+        when_restored(lambda store: store.switch_to_level(FIRST_LEVEL)),
+        oracles=("replicas are equal [C5]", "store invariant"), case=taken_back, known="scylladb/scylladb 20299"),
+    bug("the-raise-draws-no-identity", "A cluster reaches the newest level without an identity.",
+        after(JobStore, "raise_level", _forget_identity),
+        oracles=("one identity",), case=dying_members),
+    bug("new-clusters-count-from-one", "A new cluster repeats the job ids of the cluster that it replaces.",
+        after(JobStore, "raise_level", _forget_offset),
+        oracles=("tokens grow [C6]",), case=dying_members),
+    bug("dead-members-get-new-jobs", "The leader grants jobs to a member whose connection is gone.",
+        instead(Absences, "on_member_gone", always(None)),
+        oracles=("no job for who is gone [T5]",), case=dying_members),
+)  # fmt: skip

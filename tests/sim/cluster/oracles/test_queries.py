@@ -1,0 +1,46 @@
+"""A survey accepts the answers of a store, and rejects wrong ones."""
+
+import pytest
+
+from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob, SetRule, StartOptions
+from quorker_core.jobs.queries.catalogue import QUERIES
+from quorker_sim.cluster.oracles.queries import Having, Survey, difference
+from quorker_sim.world.randomness import Stream
+from quorker_sim.world.violation import Violation
+from tests.support.lone_store import LoneStore
+
+
+@pytest.mark.parametrize(
+    ("name", "wrong"),
+    [
+        ("state_count", 2),
+        ("job_details", None),
+        ("jobs_by_tag", {"rows": [], "total": 0, "next": None}),
+        ("search_jobs", {"rows": [{"id": "another"}], "next": None, "by": "created"}),
+    ],
+)
+def test_oracle_rejects_a_query_result_that_does_not_match_the_store(monkeypatch, name, wrong):
+    lone = LoneStore(careful=False)
+    lone.entry((0, EnqueueJobs((NewJob("task", tags=("red",)),))))
+    Survey(lone.store, Stream(1)).check(None)
+    monkeypatch.setitem(QUERIES, name, QUERIES[name]._replace(answer=lambda *_: wrong))
+    with pytest.raises(Violation, match=f"queries match the records.*{name}"):
+        Survey(lone.store, Stream(1)).check(None)
+
+
+def test_mismatch_in_a_query_result_is_reported_with_its_field():
+    assert difference([{"id": 1, "more": 2}], (Having(id=1),)) == ""
+    assert difference([{"id": 1}], [Having(id=2)]) == "[0]['id'] is 1, but should be 2"
+    assert difference({}, Having(id=None))
+    assert difference([1, 2], [1])
+
+
+def test_list_of_tenants_at_their_quota_is_judged_when_a_new_rule_has_reached_them_all(monkeypatch):
+    monkeypatch.setattr("quorker_core.jobs.tenants.handlers.SWEPT_MAX", 1)
+    lone = LoneStore(careful=False)
+    lone.enqueue(*(NewJob("task", start=StartOptions(tenant=name)) for name in "abcdef"))
+    lone.do(SetRule("tenant", "*", waiting_max=1))
+    assert lone.store.query("tenants", {"at_quota": True})["total"] < 6
+    Survey(lone.store, Stream(1)).check(None)
+    lone.maintain()
+    assert lone.store.query("tenants", {"at_quota": True})["total"] == 6

@@ -1,0 +1,271 @@
+"""The story of a failure follows the subjects of its violation, and ends with the breach."""
+
+import pickle
+import re
+from dataclasses import replace
+from functools import cache
+
+import pytest
+
+from quorker_core.disk import storage_open
+from quorker_core.jobs.commands.catalogue import ReleaseLock
+from quorker_core.jobs.commands.outcome import done
+from quorker_core.jobs.locks import handlers as locks
+from quorker_core.raft.core import Raft
+from quorker_sim import run
+from quorker_sim.cases.blame import breach_label
+from quorker_sim.cases.case import Case, JobsKnobs
+from quorker_sim.cases.disk_trials import Trial, trial
+from quorker_sim.cluster.clients.client import SimClient
+from quorker_sim.runs.narrated import narrated
+from quorker_sim.stories.diagram import content_of
+from quorker_sim.stories.narration.breach import LINES_MAX
+from quorker_sim.stories.narration.sentences import in_full_names
+from quorker_sim.stories.narration.summary import failure_lines
+from quorker_sim.stories.story import Story
+from quorker_sim.stories.subjects import JOB
+from quorker_sim.verification.mutants.cases import diverging, store_alone
+from quorker_sim.verification.mutants.catalogue import MUTANTS, _cost
+from quorker_sim.verification.mutants.hunt import hunt
+from quorker_sim.verification.mutants.mutant import planted
+from quorker_sim.world.violation import Violation
+from tests.support.application_cases import using
+
+RAW = re.compile(rf"{JOB.pattern}|\b(?:token \d{{5}}|session \d|[nc]\d+\b|1152921\d{{12}})")
+# For these oracles, the estimated cost would choose a bug that takes much longer to find.
+CHEAPEST = {
+    "calls keep their order [F3]": "places-are-lent-at-any-time",
+    "finished jobs are kept [D6]": "commands-ignore-the-history",
+    "honest refusal [C3]": "real-client-denies-its-doubts",
+    "members change as asked": "removal-leaves-no-majority",
+    "raised when all support it": "learners-do-not-delay-the-raise",
+    "readers get what was stored": "app-result-loses-its-type",
+}
+# The catalogue shows that a campaign finds these bugs. For a story, a narrower case is enough.
+NARROW_CASES = {
+    "anybody-releases-locks": store_alone("locks"),
+    "app-result-loses-its-type": lambda seed: using("burst", seed=seed),
+    "backup-loses-a-recalled-job": lambda seed: using("burst", *5 * ["read"], "back-up", seed=seed),
+    "commands-ignore-the-history": lambda seed: using("burst", *5 * ["read"], "recall", seed=seed),
+    "debounced-calls-overtake": store_alone("tenants"),
+    "follower-commits-unverified": diverging,
+    "removal-leaves-no-majority": lambda seed: using(*3 * ["hand-over"], voters=3, seed=seed),
+    "stale-tokens-write-steps": lambda seed: Case(seed, voters=1, jobs=JobsKnobs(durable_jobs=8)),
+    "unique-keys-are-not-looked-up": store_alone("tenants"),
+    "weights-are-ignored": store_alone("tenants"),
+}
+# Several oracles can report these bugs, so the search goes on until this one does.
+SHARED = {
+    "a loaded store continues identically": "wake-ups-widen-the-quota",
+    "commit within log": "one-too-many-is-committed",
+    "elected by majorities [R10]": "vote-quorum-too-small",
+    "in the order of its key [F3]": "debounced-calls-overtake",
+    "jobs end as declared": "replay-changes-the-winner",
+    "leader completeness": "vote-for-the-longest-log",
+    "one holder [J3]": "granted-jobs-stay-in-the-queue",
+    "one vote": "a-pre-vote-frees-the-vote",
+    "real time [C1]": "numbers-are-used-again",
+}
+
+
+def one_bug_for_each_oracle():
+    """Prefer a cheap bug that no other oracle may report. Some oracles get no story, because
+    another one finds their bugs first."""
+    bugs = sorted(MUTANTS.values(), key=lambda each: (len(each.oracles) > 1, _cost(each)))
+    names = {oracle: each.name for each in reversed(bugs) for oracle in each.oracles}
+    chosen = {*(names | CHEAPEST).values()}
+    return [*(("", name) for name in sorted(chosen)), *SHARED.items()]
+
+
+@cache
+def failed_run(name, oracle):
+    bug = replace(MUTANTS[name], case=NARROW_CASES.get(name, MUTANTS[name].case))
+    search, seed = hunt(bug), 0
+    while oracle and search.violation.oracle != oracle and (seed := seed + search.runs) < bug.budget:
+        search = hunt(bug, first_seed=seed)
+    assert oracle in ("", search.violation.oracle)
+    assert search.is_right, search.violation
+    return search.report
+
+
+def failure_of(name, oracle=""):
+    found, story = failed_run(name, oracle), Story()
+    with planted(MUTANTS[name]):
+        report, narration = narrated(found.case, story)
+    assert report.digest == found.digest
+    return report.violation, story, failure_lines(story, report, narration)
+
+
+def names_of(violation, story):
+    """Return how a story may name the subjects. A call has its command in backticks."""
+    names = []
+    for kind, value in violation.subjects:
+        if kind == "job":
+            names.append(f"job {story.names.job(value)}")
+        elif kind == "token":
+            names.append(f"token {story.names.token(value)}")
+        elif kind in ("file", "read", "who"):
+            names.append(f"{'member' if value[0] == 'n' else 'worker'} {value[1:]}")
+        else:
+            names.append(
+                {
+                    "entry": f"entry {value}",
+                    "term": f"term {value}",
+                    "session": "session",
+                    "call": "`",
+                }.get(kind, value)
+            )
+    return names
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("oracle", "name"), one_bug_for_each_oracle())
+def test_story_names_its_subject_and_ends_with_the_breach(oracle, name):
+    violation, story, lines = failure_of(name, oracle)
+    text = "\n".join(lines)
+    assert 1 < len(lines) <= LINES_MAX, text
+    assert lines[-1].endswith(f"{story.breach[1:].removesuffix('.')}.   <- {breach_label(violation.oracle)}")
+    assert text.count("   <- ") == 1
+    assert RAW.findall(text) == []
+    is_named = any(each.lower() in text.lower() for each in names_of(violation, story))
+    assert is_named or violation.oracle == "event budget", text
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("name", "steps"),
+    [
+        (
+            "real-storage-lock-is-never-lost",
+            [
+                r"gets the lock on (\w+)",
+                r"starts using the lock on \1",
+                r"last time.* must stop by (\d+ ms)",
+                r"\2  Worker \d keeps using",
+            ],
+        ),
+        ("real-fetch-is-renewed-too-late", [r"fetches (job \w+) .* must stop by", r"loses the fetch of \1"]),
+        (
+            "stale-reports-are-accepted",
+            [r"Job (\w+) is leased", r"loses job \1", r"accepts .* job \1 with the old token"],
+        ),
+    ],
+)
+def test_story_of_a_lease_leads_from_its_grant_to_the_breach(name, steps):
+    text = "\n".join(failure_of(name)[2])
+    assert re.search("(?s:.*)".join(steps), text), text
+    assert not re.search(r" 0 ms  Worker \d logs", text)
+
+
+def test_story_and_timeline_have_only_the_election_that_went_wrong():
+    violation, story, lines = failure_of("stale-votes-count")
+    terms = re.findall(r"wins the election, and leads term (\d+)", "\n".join(lines))
+    assert [("term", int(each)) for each in terms] == 2 * [*violation.subjects]
+    page = content_of(story)
+    assert {*story.key_events} <= {*page["subject"]}
+    assert all(text in line for (_, text), line in zip(page["sentences"][1:], lines, strict=True))
+
+
+@pytest.mark.parametrize("name", ["stale-votes-count", "fsync-skipped"])
+def test_same_case_tells_no_breach_without_its_bug(name):
+    story = Story()
+    report, narration = narrated(failed_run(name, "").case, story)
+    assert (report.violation, story.breach, failure_lines(story, report, narration)) == (None, "", [])
+    assert "bad" not in {each.tone for each in narration.sentences}
+
+
+def test_subjects_reach_another_process():
+    violation = Violation("oracle", "detail", blames="c1", job="a", token=(7, 0, 8)).about(entry=3)
+    copy = pickle.loads(pickle.dumps(violation))
+    assert (copy.blames, copy.subjects) == ("c1", {("job", "a"), ("token", 7), ("token", 8), ("entry", 3)})
+
+
+def test_subclass_of_violation_keeps_its_own_attributes():
+    class Late(Violation):
+        subjects = property(lambda _: ["maths"])
+
+        def __init__(self, at_ns):
+            self.at_ns = at_ns
+            super().__init__("on time", "the lesson is late")
+
+    assert (Late(3).at_ns, Late(3).subjects) == (3, ["maths"])
+
+
+def test_violation_refuses_a_misspelled_keyword():
+    with pytest.raises(TypeError, match="'blame'"):
+        Violation("oracle", "detail", blame="n1")
+
+
+def story_of_two_lockers():
+    ops = [{"at": f"{500 + 10 * each}ms", "kind": "lock", "node": each, "hold": "50ms"} for each in (1, 2)]
+    return run({"name": "lockers", "chaos": "1s", "ops": ops, "jobs": {"clients": 2, "colocated": 0}}).tell()
+
+
+def test_story_survives_a_malformed_answer_of_the_store(monkeypatch):
+    monkeypatch.setattr(locks, "done", lambda value: done(value[1]))
+    assert story_of_two_lockers().endswith("<- fails an internal check")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_real", [False, True])
+def test_exception_is_about_the_member_that_raises_it(monkeypatch, is_real):
+    applied = Raft.applied
+    monkeypatch.setattr(Raft, "applied", lambda raft, *to: 1 / 0 if raft.node_id == 2 else applied(raft, *to))
+    report, _ = narrated(Case(jobs=JobsKnobs(), real=is_real), Story())
+    assert report.violation.oracle == "exception"
+    assert [lane for kind, lane in report.violation.subjects if kind == "who"] == ["n2"]
+
+
+def test_story_invents_no_worker_for_a_lock_without_a_holder(monkeypatch):
+    monkeypatch.setattr(locks, "_hold", lambda *_: 1 / 0)
+    assert "An unknown client gets the lock" in story_of_two_lockers()
+
+
+def test_story_says_once_where_the_store_has_raised(monkeypatch):
+    def hold_wrongly(*_):
+        raise AssertionError
+
+    monkeypatch.setattr(locks, "_hold", hold_wrongly)
+    ending = r"cannot apply entry \d+: AcquireLock: AssertionError in test_story_says_\w+\.   <- [\w ]+$"
+    assert re.search(ending, story_of_two_lockers())
+
+
+def test_story_names_the_sender_of_a_release_and_not_the_holder(monkeypatch):
+    submit, clients = SimClient.submit, {}
+
+    def release_through_worker_2(client, command, *more):
+        clients[client.id] = client
+        submit(clients[2] if isinstance(command, ReleaseLock) else client, command, *more)
+
+    monkeypatch.setattr(SimClient, "submit", release_through_worker_2)
+    assert re.search(r"(?s)Worker 1 gets the lock.*Worker 2 releases the lock", story_of_two_lockers())
+
+
+@pytest.mark.slow
+def test_story_tells_the_loss_of_a_disk_long_after_that_fault_has_ended(monkeypatch):
+    monkeypatch.setattr(storage_open, "_open_replaced", lambda *_: [])
+    story = Story()
+    report, narration = narrated(trial(0, Trial.unexpected_empty_directory), story)
+    assert "gets an empty disk" in "\n".join(failure_lines(story, report, narration))
+
+
+def test_story_names_the_command_that_takes_a_lease_away(monkeypatch):
+    def release_first(tables, resource):
+        if lock := tables.locks.get(resource):
+            locks.pass_on(tables, lock)
+
+    monkeypatch.setattr(locks, "current_lock", release_first)
+    taken = r"from worker 1 before its lease is over, while it applies .*`AcquireLock` of worker 2"
+    assert re.search(taken, story_of_two_lockers())
+
+
+def test_story_tells_each_call_that_is_merged_into_a_new_job():
+    *lines, last = failure_of("debounce-keeps-the-first-arguments")[2]
+    used, given = re.findall(r"'\w+'", last)
+    assert re.search(f"args {used}.*args {given}", " ".join(lines))
+
+
+def test_counter_keeps_a_name_that_looks_like_a_lane():
+    assert in_full_names("c1 asks n2 for counter c1, key n2 and `c3`") == (
+        "worker 1 asks member 2 for counter c1, key n2 and `c3`"
+    )

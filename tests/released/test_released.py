@@ -23,6 +23,8 @@ CHECKS = (
     *(f"0.7.0/check.py {run}" for run in ("one", "backup", "outbox", "files", "postgres")),
     "0.8.0/api.py",
     *(f"0.8.0/check.py {run}" for run in ("one", "backup", "files", "postgres")),
+    "0.9.0/api.py",
+    *(f"0.9.0/check.py {run}" for run in ("one", "backup", "files", "postgres")),
 )
 
 

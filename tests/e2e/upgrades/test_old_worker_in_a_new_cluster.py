@@ -13,7 +13,15 @@ pytestmark = [pytest.mark.slow, pytest.mark.trio]
 
 @pytest.mark.parametrize(
     "release",
-    ["python_of_0_2", "python_of_0_4", "python_of_0_5", "python_of_0_6", "python_of_0_7", "python_of_0_8"],
+    [
+        "python_of_0_2",
+        "python_of_0_4",
+        "python_of_0_5",
+        "python_of_0_6",
+        "python_of_0_7",
+        "python_of_0_8",
+        "python_of_0_9",
+    ],
 )
 async def test_job_of_a_released_worker_reads_its_own_writes_at_a_follower(tmp_path, request, release):
     python = request.getfixturevalue(release)

@@ -43,6 +43,7 @@ async def has_waiters(client, count):
         (Member, "python_of_0_6"),
         (Member, "python_of_0_7"),
         (Member, "python_of_0_8"),
+        (Member, "python_of_0_9"),
     ],
 )
 async def test_waiters_for_locks_and_results(tmp_path, monkeypatch, request, kind, release):

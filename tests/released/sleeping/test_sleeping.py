@@ -14,7 +14,7 @@ from tests.support.value_kinds import EQUAL
 
 pytestmark = pytest.mark.slow
 HERE = Path(__file__).parent
-RELEASES = ("0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0")
+RELEASES = ("0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0")
 CHANGED = [
     name for name in EQUAL if re.search("union|subclass|changes|convert|alias|set fields|zone in", name)
 ]
@@ -92,7 +92,7 @@ def test_workers_of_0_4_0_and_of_this_version_take_turns_in_one_job(address):
     assert not not_in("Succeeded", flows(None, "wake", address, given=new))
 
 
-@pytest.mark.parametrize("release", ["0.5.0", "0.6.0", "0.7.0", "0.8.0"])
+@pytest.mark.parametrize("release", ["0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0"])
 def test_workers_of_a_release_and_of_this_version_take_turns_in_one_job(address, release):
     jobs = flows(release, "begin", address, given=CHANGED + OTHERS)
     assert jobs.keys() == {*CHANGED, *OTHERS}
@@ -112,7 +112,7 @@ def test_release_reads_the_values_of_this_version_as_its_own_and_makes_the_same_
     # Keys have had sorted dicts and sets since 0.4.0.
     unsorted = {"frozenset", "dict with a key that is no field"} if release == "0.3.0" else set()
     # Before 0.6.0, these keys were equal for all secrets.
-    masked = {"secret text", "secret bytes"} & old.keys() if release < "0.6.0" else set()
+    masked = {"secret text", "secret bytes"} & old.keys() if release in ("0.3.0", "0.4.0", "0.5.0") else set()
     assert {name for name in old if new[name]["keys"] != old[name]["keys"]} == unsorted | masked
     opened = flows(None, "read", given=old)
     assert {name for name, value in expected.items() if value and not opened[name]} == set()

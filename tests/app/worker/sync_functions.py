@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import atexit
 import ctypes
+import gc
 import locale
 import logging
 import multiprocessing
@@ -102,6 +103,11 @@ def set_alarm(seconds: int) -> int:
 
 def log_order(number: int) -> None:
     logging.getLogger("shop").info("order %s is paid", number)
+
+
+def garbage_collection() -> list[bool]:
+    seen = {*map(id, gc.get_objects())}
+    return [gc.isenabled(), id(globals()) in seen, id(vars(sys.modules["quorker.worker.child"])) in seen]
 
 
 def whoami() -> list[Any]:

@@ -97,6 +97,11 @@ async def test_worker_process_returns_results_and_is_reused() -> None:
         assert await result(pool, call("whoami")) == one  # the same process
 
 
+async def test_garbage_collector_runs_and_sees_the_app_but_not_quorker() -> None:
+    async with open_child_pool(1) as pool:
+        assert await result(pool, call("garbage_collection")) == [True, True, False]
+
+
 async def test_process_settings_that_a_job_changed_are_restored_before_the_next_job(tmp_path: Path) -> None:
     async with open_child_pool(1) as pool:
         before = await result(pool, call("surroundings"))

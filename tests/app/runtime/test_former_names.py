@@ -6,7 +6,7 @@ from importlib import import_module
 
 import pytest
 
-from quorker.runtime.former_names import MODULES
+from quorker.runtime.former_names import MODULES, FormerNames
 
 FORMER = (
     # These two still exist as files.
@@ -32,6 +32,11 @@ def test_former_import_paths_give_the_same_classes():
 
     assert FormerApp is App
     assert JobFailed is errors.JobFailed
+
+
+def test_folder_that_a_move_has_left_behind_hides_no_former_name(tmp_path):
+    (tmp_path / "sim/__pycache__").mkdir(parents=True)
+    assert FormerNames().find_spec("quorker.sim", [str(tmp_path)]).loader_state.name == "quorker_sim"
 
 
 @pytest.mark.slow

@@ -152,7 +152,7 @@ def outside(call: Callable[..., T], /, *args: Any, **named: Any) -> T:
             return call(*args, **named)
         finally:
             for path in (path for path, old in [*before.items()] if _version_of(path) != old):
-                if "__pycache__" not in path:
+                if not _is_in_bytecode_cache(path):
                     process.errors.evidence.suspicions.setdefault("import", _words_for_import(process, path))
 
     def register_at_exit(function: Any, /, *given: Any, **keywords: Any) -> Any:

@@ -53,7 +53,7 @@ def changed_files(root: Path, base: str) -> list[str]:
 def slow_files(root: Path) -> dict[str, str]:
     """Return the text of each file that has slow tests."""
     texts = {str(path.relative_to(root)): path.read_text() for path in root.glob("tests/**/test_*.py")}
-    return {name: text for name, text in texts.items() if re.search(r"mark\.(slow|sim_self_test)", text)}
+    return {name: text for name, text in texts.items() if "mark.slow" in text}
 
 
 def matching_folder(root: Path, changed: Path) -> Path | None:

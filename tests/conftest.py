@@ -23,6 +23,7 @@ from tests.support.chromium import open_chromium
 from tests.support.markers import is_slow_as_a_whole
 
 __all__ = ["open_chromium"]
+pytest_plugins = ["tests.costs"]
 
 
 def _reset_inherited_signals() -> None:
@@ -80,20 +81,13 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     """Do not import a file whose tests `-m` would all deselect: every process would pay for it."""
     if not collection_path.match("test_*.py"):
         return None
-    source = collection_path.read_bytes()
-    is_deselected = {
-        "slow": b"mark.slow" not in source and b"mark.sim_self_test" not in source,
-        "slow and not sim_self_test and not extended": b"mark.slow" not in source,
-        "extended": b"mark.extended" not in source,
-        "sim_self_test": b"mark.sim_self_test" not in source,
-        "not slow": is_slow_as_a_whole(source),
-    }
-    return is_deselected.get(config.option.markexpr) or None
+    source, expression = collection_path.read_bytes(), config.option.markexpr
+    if expression in ("slow", "slow and not costly", "costly"):
+        return b"mark.slow" not in source or None
+    return (expression == "not slow" and is_slow_as_a_whole(source)) or None
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    if item.get_closest_marker("sim_self_test"):
-        item.add_marker(pytest.mark.slow)
     if sys.platform != "linux" and item.get_closest_marker("linux"):
         item.add_marker(pytest.mark.skip(reason="needs Linux"))
 

@@ -1,5 +1,5 @@
-# Runs the parts of .ci/run, the extended tests and the simulator's self-tests side by side on Linux, and a
-# short tour of what the manual promises for macOS and Windows.
+# Runs the parts of `.ci/run full` side by side on Linux, and a short tour of what the manual promises for
+# macOS and Windows.
 name: CI
 
 on:
@@ -15,7 +15,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [quick, app, sim, rest]
+        part: [quick, app, sim, project, rest]
     runs-on: ubuntu-latest
     timeout-minutes: 45
     steps:
@@ -29,22 +29,8 @@ jobs:
             3.15
             3.11
       - run: .ci/run ${{ matrix.part }}
-
-  campaigns:
-    strategy:
-      fail-fast: false
-      matrix:
-        campaign: [extended, sim-self-test]
-    runs-on: ubuntu-latest
-    timeout-minutes: 45
-    steps:
-      - uses: actions/checkout@v5
-        with:
-          persist-credentials: false
-      - uses: actions/setup-python@v6
-        with:
-          python-version: "3.11"
-      - run: make test-tools ${{ matrix.campaign }}
+        env:
+          TMPDIR: ${{ runner.temp }}  # /tmp may be in memory, where the tests of disks would sync nothing.
 
   other-systems:
     strategy:

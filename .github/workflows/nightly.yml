@@ -27,7 +27,7 @@ jobs:
         with:
           python-version: ${{ matrix.python }}
       - run: make verify-night PY=python NIGHT=${{ github.run_number }} ATTEMPT=${{ github.run_attempt }} MACHINE=${{ strategy.job-index }}
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         if: failure() || cancelled()
         with:
           name: failures-${{ matrix.os }}-${{ matrix.python }}-${{ github.run_attempt }}

@@ -61,7 +61,6 @@ def test_run_that_raises_an_exception_fails_and_still_writes_a_report(tmp_path, 
 
 
 @pytest.mark.slow
-@pytest.mark.extended
 def test_members_survive_a_wrong_clock_a_power_cut_and_a_replacement(tmp_path):
     kinds = ChaosKind.CLOCK, ChaosKind.POWER_CUT, ChaosKind.REPLACE
     seen = run.run_seed(1, [ChaosFault(kind, 0, 0.2, 0.2, 3600) for kind in kinds], tmp_path)

@@ -271,7 +271,6 @@ def test_checker_agrees_with_a_brute_force_search_over_all_orders(subject: Subje
     assert min(found[GOOD], found[BAD]) > HISTORIES / 10
 
 
-@pytest.mark.sim_self_test
 @pytest.mark.parametrize("subject", SUBJECTS.values(), ids=SUBJECTS)
 def test_search_that_backtracks_constantly_gives_the_same_verdicts(subject: Subject, monkeypatch) -> None:
     """The search also looks for conflicts before it has tried every order."""
@@ -299,7 +298,6 @@ def test_history_may_write_the_same_value_twice(order: str) -> None:
     assert judge(busy_history(LiveRegister(values=5), 1, order), Register()).verdict is GOOD
 
 
-@pytest.mark.sim_self_test
 @pytest.mark.parametrize("name", THINGS)
 def test_search_optimizations_change_no_verdict(name: str, monkeypatch) -> None:
     monkeypatch.setattr(linearizability, "STEPS_A_TURN", 5)

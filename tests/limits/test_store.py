@@ -72,7 +72,6 @@ def test_recurring_jobs(lone):
 
 
 @reaches("Batches", LIMITS.max_batches)
-@pytest.mark.extended
 def test_batches(lone):
     fill(lone, LIMITS.max_batches, lambda n: c.EnqueueBatch(name="b", jobs=(JOB,)), "store_full")
 

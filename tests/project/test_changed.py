@@ -14,7 +14,7 @@ FILES = {
     "tests/core/test_session.py": SLOW.format("assert False"),
     "tests/core/raft/test_log.py": SLOW.format("pass") + "def test_quick(): assert False",
     "tests/core/raft/test_quick.py": "",
-    "tests/sim/test_bugs.py": "# mark.sim_self_test\nfrom quorker_core.raft import (\n    log,\n)",
+    "tests/sim/test_bugs.py": "# mark.slow\nfrom quorker_core.raft import (\n    log,\n)",
     "tests/sim/test_logs.py": "# mark.slow\nfrom quorker_core.raft.logs import Log",
     "tests/app/test_member.py": "# mark.slow\nfrom quorker_core.raft.log import Log",
     "tests/project/test_guide.py": '# mark.slow\nPAGE = ROOT / "docs/cli.md"',

@@ -1,4 +1,4 @@
-"""CI runs every test, as a whole and in its parts."""
+"""The full CI runs every test, as a whole and in its parts, and the short one the cheaper tests."""
 
 import ast
 import os
@@ -27,8 +27,13 @@ def ci(tmp_path):
     )
 
 
-def test_ci_runs_the_quick_and_the_slow_tests(ci):
-    output = ci().stdout
+def test_short_run_has_the_quick_tests_the_types_and_the_cheaper_slow_tests(ci):
+    steps = "make test\nmake verify ARGS=--time 1m\nmake test-slow SLOW=slow and not costly CHECKS=types\n"
+    assert steps in ci().stdout
+
+
+def test_full_run_has_the_quick_and_all_slow_tests(ci):
+    output = ci("full").stdout
     assert " test-newest " in output
     assert "\nmake test\nmake verify\nmake test-slow\n" in output
 

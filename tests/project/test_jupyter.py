@@ -41,7 +41,6 @@ def jupyter(tmp_path):
         server.terminate()
 
 
-@pytest.mark.sim_self_test
 async def test_moving_a_slider_in_a_notebook_changes_its_plot(jupyter, open_chromium):
     async def details():
         return json.loads(jupyter.read_text() or "null") if jupyter.exists() else None

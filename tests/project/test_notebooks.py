@@ -51,11 +51,7 @@ NAMES = [
     "11_what_can_go_wrong",
 ]
 HAVE_CODE = NAMES[5:]  # these define hosts, tasks, state machines and sweeps that the reader changes
-MARKS = {  # These take too long for CI.
-    "9_plan_a_deployment": [pytest.mark.sim_self_test],
-    "10_two_transactions": [pytest.mark.sim_self_test, needs_postgres],
-    "11_what_can_go_wrong": [pytest.mark.sim_self_test],
-}
+MARKS = {"10_two_transactions": [needs_postgres]}
 SHADES = 64  # how far a color of a stored picture may be from the one that is drawn now
 STALE = "a stored output is stale: run `make notebook-outputs`, and check the text beside it"
 FAILS = "raises-exception"  # the tag with which Jupyter continues after a cell that fails

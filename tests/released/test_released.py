@@ -31,7 +31,7 @@ CHECKS = (
 def marked(command):
     """`one` makes the same comparisons as `three`, on the directory of a single member."""
     is_repeat = command.endswith(" one") and command.replace(" one", " three") in CHECKS
-    return pytest.param(command, marks=[pytest.mark.extended] if is_repeat else [])
+    return pytest.param(command, marks=[] if is_repeat else [pytest.mark.essential])
 
 
 @pytest.mark.slow

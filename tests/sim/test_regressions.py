@@ -200,6 +200,7 @@ def test_frozen_leader_learns_whether_its_snapshot_was_delivered() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.essential
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
 def test_saved_regression_case_is_described_and_breaks_no_guarantee(path: Path) -> None:
     """The seed may expand differently later, so the file holds the whole case."""
@@ -212,7 +213,8 @@ def test_saved_regression_case_is_described_and_breaks_no_guarantee(path: Path) 
     assert scenario.sometimes or scenario.name in MISTAKES, "name the situation in `sometimes`"
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
+@pytest.mark.essential
 @pytest.mark.parametrize("name", MISTAKES)
 def test_saved_regression_case_still_fails_with_its_planted_bug(name: str) -> None:
     """If this fails, members behave differently now: try another `seed` in the file."""

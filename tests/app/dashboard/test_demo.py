@@ -16,7 +16,6 @@ COMMAND = (sys.executable, DEMO, "--listen", "127.0.0.1:0")
 
 
 @pytest.mark.slow
-@pytest.mark.extended
 def test_demo_has_a_day_of_history_tenants_and_durable_jobs():
     with subprocess.Popen(COMMAND, stdout=subprocess.PIPE, text=True) as demo:
         try:

@@ -189,7 +189,7 @@ PLANTED: dict[str, tuple[object, str, object]] = {
 }
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 @pytest.mark.parametrize("bug", PLANTED)
 def test_hypothesis_state_machine_finds_planted_raft_bugs(bug: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(*PLANTED[bug])

@@ -17,7 +17,6 @@ SECONDS = 4.0
 
 @pytest.mark.slow
 @pytest.mark.trio
-@pytest.mark.extended
 async def test_eight_cpu_bound_tasks_do_not_cost_the_member_its_leadership() -> None:
     """If they ran in threads of the member, every other run would elect another leader."""
     with tempfile.TemporaryDirectory(prefix="quorker-busy-", dir=IN_MEMORY) as directory:

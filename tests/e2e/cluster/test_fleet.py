@@ -9,7 +9,6 @@ from quorker_jepsen_like.fleet import fleet
 
 @pytest.mark.slow
 @pytest.mark.trio
-@pytest.mark.extended
 async def test_idle_clients_write_nothing_and_survive_the_loss_of_the_leader() -> None:
     verdict = await fleet(100, seed=1, say=print)
     assert verdict.is_good, verdict.wrong

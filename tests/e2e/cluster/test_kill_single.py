@@ -15,7 +15,6 @@ KILLS = 8  # `make kill-test` kills 200 times
 
 @pytest.mark.slow
 @pytest.mark.trio
-@pytest.mark.extended
 async def test_single_member_killed_repeatedly_loses_nothing() -> None:
     verdict = await kill_single(KILLS, secrets.randbelow(2**32), print)
     assert verdict.is_good, verdict

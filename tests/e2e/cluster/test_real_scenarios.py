@@ -60,11 +60,11 @@ CHAOS_SECONDS = 5.0
     [
         ("partition-leader", FaultKind.ISOLATE),
         ("power-cut-while-jobs-run", FaultKind.POWER_CUT),
-        pytest.param("lock-without-waiting", FaultKind.CRASH, marks=pytest.mark.extended),
-        pytest.param("one-way-links", FaultKind.LINK, marks=pytest.mark.extended),
-        pytest.param("swizzle-clog", FaultKind.SWIZZLE, marks=pytest.mark.extended),
-        pytest.param("session-expiry-during-partition", FaultKind.LINE_STALL, marks=pytest.mark.extended),
-        pytest.param("bit-rot", FaultKind.FILE_ROT, marks=pytest.mark.extended),
+        ("lock-without-waiting", FaultKind.CRASH),
+        ("one-way-links", FaultKind.LINK),
+        ("swizzle-clog", FaultKind.SWIZZLE),
+        ("session-expiry-during-partition", FaultKind.LINE_STALL),
+        ("bit-rot", FaultKind.FILE_ROT),
     ],
 )
 async def test_guarantees_hold_on_real_processes(name: str, kind: FaultKind, tmp_path: Path) -> None:

@@ -221,7 +221,6 @@ async def test_missed_slots_follow_the_misfire_policy(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.trio
-@pytest.mark.extended
 async def test_each_scheduled_time_enqueues_one_job_while_leaders_are_killed() -> None:
     verdict = await recurring_kills(SECONDS, RECURRING, secrets.randbelow(2**32), print)
     assert verdict.is_good, verdict

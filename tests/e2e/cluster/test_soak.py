@@ -11,7 +11,6 @@ from quorker_jepsen_like.troubled_member import WallClock, read_clock_from
 
 @pytest.mark.slow
 @pytest.mark.trio
-@pytest.mark.extended
 async def test_steady_load_survives_deploys_and_wrong_clocks():
     verdict = await soak(5, 50, secrets.randbelow(2**32), print)
     assert verdict.is_good

@@ -80,13 +80,11 @@ def story_of(simulation):
     return simulation.search(3_000).failure.shrink().outline()
 
 
-@pytest.mark.sim_self_test
 def test_story_of_the_cache_race_has_the_fill_after_the_invalidation(gallery):
     story = story_of(gallery["cache_aside:stale_fill"])
     assert 0 < story.find('["d') < story.rfind('["f'), story  # "delete" and "fill" may be cut.
 
 
-@pytest.mark.sim_self_test
 def test_story_of_the_forgotten_promise_has_the_promise_the_restart_and_the_lower_ballot(gallery):
     story = story_of(gallery["paxos:promise_not_stored"])
     without_times_and_causes = re.sub(r"(?m)^.*? ms  | +\(after .*", "", story)
@@ -99,14 +97,12 @@ def test_story_of_the_forgotten_promise_has_the_promise_the_restart_and_the_lowe
     ), story
 
 
-@pytest.mark.sim_self_test
 def test_story_of_figure_8_has_the_leader_that_spreads_an_entry_of_an_older_term(gallery):
     story = story_of(gallery["raft:figure_8"])
     stored = re.findall(r"<- n\d \('append', (\d+), \d+, \d+, \[\[(\d+),.*writes and syncs", story)
     assert any(int(of_entry) < int(of_leader) for of_leader, of_entry in stored), story
 
 
-@pytest.mark.extended
 def test_benchmark_compares_with_saved_trials_of_the_last_release(tmp_path):
     def bench(version):
         rows = ("paxos:promise_ignored", "paxos:correct", "--first-seeds", "0", "--seeds", "60")

@@ -51,7 +51,6 @@ def test_frequent_bugs_are_found_and_their_fixes_pass_the_same_seed():
 
 @needs_postgres
 @pytest.mark.slow
-@pytest.mark.sim_self_test
 @pytest.mark.timeout(1200)
 def test_commands_of_the_tutorial_run_as_printed(tmp_path):
     run_guide(GUIDE, shutil.copytree(EXAMPLES / "hotel", tmp_path / "hotel"))

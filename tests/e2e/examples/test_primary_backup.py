@@ -27,7 +27,6 @@ def test_primary_backup_store_loses_no_acknowledged_write(bugs):
     assert search.calls["ok"] >= 400
 
 
-@pytest.mark.sim_self_test
 @pytest.mark.parametrize(
     ("name", "shown"),
     [

@@ -261,7 +261,6 @@ async def test_members_are_replaced_one_at_a_time(tmp_path, released_python, rec
         await check_new_member(cluster)
 
 
-@pytest.mark.extended
 async def test_members_of_0_2_are_replaced_and_then_offer_the_features_of_level_5(
     tmp_path, python_of_0_2, record_property
 ):
@@ -337,7 +336,6 @@ async def test_process_of_this_version_takes_over_a_shared_directory_from_versio
         assert {job.id, *acknowledged} <= (await read_jobs(opened.connection)).keys()
 
 
-@pytest.mark.extended
 async def test_level_rises_although_a_member_was_down_and_leaders_are_killed(
     tmp_path, released_python, record_property
 ):

@@ -103,7 +103,6 @@ async def archived_jobs(connection):
     return (await connection.query("history_status", {})).value["jobs"] or None
 
 
-@pytest.mark.extended
 async def test_upgrade_steps_of_the_changelog_lose_no_job_under_load(tmp_path, python_of_0_3):
     acknowledged, is_over = {}, trio.Event()
     async with miscounting_cluster(tmp_path, 3, python_of_0_3) as (cluster, connection, waiting):

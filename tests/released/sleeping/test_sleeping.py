@@ -48,6 +48,7 @@ def not_in(state, states):
     return {name: each for name, each in states.items() if each != state}
 
 
+@pytest.mark.essential
 @pytest.mark.parametrize("release", RELEASES)
 def test_jobs_that_a_release_has_put_to_sleep_match_their_records(release):
     command = [
@@ -77,7 +78,6 @@ def test_jobs_of_0_3_0_continue_also_after_0_4_0_has_quarantined_them(address):
     assert not not_in("Succeeded", flows(None, "wake", address, given=jobs))
 
 
-@pytest.mark.extended
 def test_workers_of_0_4_0_and_of_this_version_take_turns_in_one_job(address):
     old = flows("0.4.0", "begin", address, given=CHANGED)
     new = flows(None, "begin", address, given=CHANGED + OTHERS)

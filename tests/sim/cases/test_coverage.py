@@ -82,7 +82,7 @@ def test_missing_situation_is_reported_with_its_meaning() -> None:
     assert all(re.fullmatch(r".{10,90}", text) for text in SITUATIONS.values())
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 def test_short_campaign_reaches_most_coverage_situations() -> None:
     seeds = {"short": 150, "churn": 40, "long-jobs": 20, "damage": 60, "files": 40}
     seen: Counter[str] = Counter()
@@ -95,7 +95,7 @@ def test_short_campaign_reaches_most_coverage_situations() -> None:
     assert set(seen) <= NOTED
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 def test_runs_reach_the_coverage_goals_that_need_bursts_of_requests() -> None:
     missing = set(IN_BURSTS)
     for seed in range(150):

@@ -62,7 +62,7 @@ def values_of_kind(kind: Any) -> st.SearchStrategy[Any]:
     return st.text() if kind is str else st.integers(-(1 << 62), 1 << 62)
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 @pytest.mark.parametrize("form", [READABLE, RAW], ids=["readable", "raw"])
 @settings(max_examples=60, deadline=None)
 @given(case=made_of(Case))
@@ -70,7 +70,7 @@ def test_case_survives_conversion_to_a_table_and_back(form: bool, case: Case) ->
     assert from_table(Case, to_table(case, form), "case", form) == case
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 @pytest.mark.parametrize("profile", PROFILES.values(), ids=lambda profile: profile.name)
 def test_generated_case_is_within_the_limits_and_survives_conversion_to_a_replay_token(profile: Any) -> None:
     for seed in range(4):

@@ -29,7 +29,6 @@ def test_stores_made_by_test_helpers_use_the_newest_format_level():
     assert LoneStore().store.level == NEWEST
 
 
-@pytest.mark.sim_self_test
 @pytest.mark.parametrize("profile", [each for each in PROFILES.values() if each.jobs], ids=lambda p: p.name)
 def test_every_profile_runs_the_newest_format_level_and_some_also_run_older_levels(profile):
     levels = {expand(seed, profile).jobs.supports for seed in range(25 * len(LEVELS))}
@@ -39,7 +38,6 @@ def test_every_profile_runs_the_newest_format_level_and_some_also_run_older_leve
         assert levels == (set(LEVELS) if profile in (JOBS, AIMED, UPGRADES) else {NEWEST})
 
 
-@pytest.mark.sim_self_test
 def test_shipped_scenarios_run_the_newest_level():
     cases = [load(path).case for path in shipped()]
     assert {case.jobs.supports for case in cases if case.jobs} == {NEWEST}

@@ -87,7 +87,7 @@ def test_every_numeric_setting_has_an_allowed_range() -> None:
         assert without <= FITTING, cls
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 @pytest.mark.parametrize("end", list(ends()), ids=lambda end: f"{end[0]}.{end[1]}={end[2]}")
 def test_simulation_runs_with_each_setting_at_the_ends_of_its_range(end: tuple[str, str, int]) -> None:
     """The cluster may be too slow to recover in time, but nothing may raise or loop forever."""
@@ -97,7 +97,7 @@ def test_simulation_runs_with_each_setting_at_the_ends_of_its_range(end: tuple[s
     assert violation is None or violation.oracle == "liveness"
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 @pytest.mark.parametrize("profile", PROFILES.values(), ids=lambda profile: profile.name)
 def test_seeds_generate_only_valid_cases(profile: Profile) -> None:
     for seed in range(10_000, 10_060):

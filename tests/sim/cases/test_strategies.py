@@ -144,7 +144,7 @@ def knobs_of(case: Case, cls: type[Any]) -> list[Any]:
     return [section for section in sections if isinstance(section, cls)]
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 def test_hypothesis_strategy_covers_every_setting_that_seeds_vary(expanded: list[Case]) -> None:
     for cls, table in CHOICES.items():
         for each in fields(cls):
@@ -172,7 +172,7 @@ def is_generated(cls: type[Any], name: str, value: object) -> bool:
     return False
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 def test_hypothesis_generates_every_listed_value_of_each_setting(examples: list[Case]) -> None:
     for cls, table in CHOICES.items():
         for name, choices in table.items():
@@ -182,7 +182,7 @@ def test_hypothesis_generates_every_listed_value_of_each_setting(examples: list[
         assert len({str(getattr(case, name)) for case in examples}) > 1, name
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 def test_hypothesis_generates_every_kind_of_fault(expanded: list[Case]) -> None:
     kinds = kinds_of_faults(jobs=True, files=True, spares=0)
     assert {*kinds} == {*kinds_on(On.FAST)}, "even those that no seed draws"
@@ -197,7 +197,7 @@ def test_hypothesis_generates_every_kind_of_fault(expanded: list[Case]) -> None:
         }
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 def test_hypothesis_generates_every_kind_of_operation() -> None:
     of_members = (*MEMBER_OP_KINDS, *CHANGES, OpKind.RECONFIGURE)
     assert {*of_members, *CLIENT_OP_KINDS} == {*OpKind} - {OpKind.USE}  # USE needs an App
@@ -212,7 +212,7 @@ def test_hypothesis_generates_every_kind_of_operation() -> None:
         assert len(found) >= len(kinds) // 2
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [kind for kind in OpKind if parts_of(kind)])
 def test_hypothesis_generates_every_option_of_an_operation(kind: OpKind) -> None:
     for name, details in details_of(kind, integers(1, 4)).items():
@@ -225,7 +225,7 @@ def test_hypothesis_generates_every_option_of_an_operation(kind: OpKind) -> None
             assert seen <= {*values}
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 def test_fault_amounts_from_seeds_are_within_the_bounds_of_the_strategy(expanded: list[Case]) -> None:
     for case in expanded:
         if case.disk_trial:  # These full-stack runs plan their own amounts, and no strategy draws them.
@@ -235,13 +235,13 @@ def test_fault_amounts_from_seeds_are_within_the_bounds_of_the_strategy(expanded
             assert low <= fault.amount <= high, f"{fault.kind} of amount {fault.amount}"
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 def test_every_drawn_case_is_within_the_limits(examples: list[Case]) -> None:
     for case in examples:
         check_case(case, "drawn")
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 def test_simplest_generated_cases_have_no_faults_and_default_settings() -> None:
     """Shrinking ends at these cases if no detail matters."""
     for strategy in (raft_cases(), jobs_cases()):

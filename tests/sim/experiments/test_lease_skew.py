@@ -26,7 +26,7 @@ def test_log_time_prevents_overlapping_leases_for_any_wall_clock(skew_ms: int) -
     assert found.handovers > 10, "jobs went from hand to hand, so they could have overlapped"
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 @pytest.mark.parametrize(("skew_ms", "lease_ms"), [(400, LEASE_MS), (3_500, 5_000)])
 def test_submitter_time_lets_leases_overlap_as_the_formula_predicts(skew_ms: int, lease_ms: int) -> None:
     overlaps = [found.overlap_ms for found in measure(LeaseTime.SUBMITTER, [skew_ms], range(2), lease_ms)]

@@ -72,7 +72,6 @@ def random_session(seed):
     return page
 
 
-@pytest.mark.sim_self_test
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.filterwarnings("ignore:chaos. .* started after its end")  # An export ends while jobs wait.
 def test_random_playground_session_keeps_the_guarantees_and_can_be_replayed(seed):
@@ -225,7 +224,6 @@ def test_logs_of_the_members_are_displayed_aligned_by_index():
 # ---------------------------------------------------------------------- scenarios and links
 
 
-@pytest.mark.sim_self_test
 @pytest.mark.parametrize("name", ["figure-8", "job-kills-its-worker", "member-replaced"])
 def test_scenario_takes_the_same_course_as_in_the_simulator(name):
     page = PlaygroundPage()

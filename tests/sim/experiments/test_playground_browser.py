@@ -84,7 +84,7 @@ async def accessibility_faults(page):
     return [(each["id"], node["html"]) for each in found["violations"] for node in each["nodes"]]
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 async def test_each_lesson_plays_with_and_without_its_safeguard_on_a_phone_screen(address, open_chromium):
     async with open_chromium(width=390) as page:
         await load(page, f"{address}#lesson=election")
@@ -103,7 +103,7 @@ async def test_each_lesson_plays_with_and_without_its_safeguard_on_a_phone_scree
         assert page.errors == []
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:chaos. .* started after its end")  # An export ends while jobs wait.
 async def test_session_played_with_mouse_and_keyboard_can_be_shared_and_exported(address, open_chromium):
     async with open_chromium() as page:
@@ -168,7 +168,7 @@ async def choose_file(page, content):
     await page.wait_for("!setup.open")
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 async def test_scenario_of_the_manual_plays_and_every_error_of_a_file_shows(address, open_chromium):
     example = (DOCS / "simulate/scenarios.md").read_text().split("```toml\n")[1].split("```")[0]
     async with open_chromium() as page:

@@ -212,7 +212,6 @@ def test_bad_scenario_is_refused(what, message):
         run(what)
 
 
-@pytest.mark.sim_self_test
 def test_failure_of_a_scenario_shrinks_and_explains_itself():
     names = {"run": run}
     exec(INCIDENTS[3], names)  # noqa: S102

@@ -211,7 +211,6 @@ class Machine(StateMachine):
 """
 
 
-@pytest.mark.sim_self_test
 @pytest.mark.parametrize(
     "line", ["return hash(command[0])", "self.seen = [*set('abcdefghij')]", "self.seen = os.getpid()"]
 )

@@ -67,7 +67,7 @@ kept = ExactlyOnce(
 careless = Simulation(Hosts(Front, CarelessStore), Names, CrashStore, kept, faults=[])
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 def test_lost_write_is_found_shrunk_and_explained_with_its_messages(tmp_path):
     with pytest.raises(Violation, match="was acknowledged, but is lost") as caught:
         careless.check(20)

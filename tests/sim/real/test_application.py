@@ -108,7 +108,6 @@ def first_violation(bug, case, seeds=30):
         return next(report.violation.oracle for report in reports if report.violation)
 
 
-@pytest.mark.sim_self_test
 @pytest.mark.parametrize(
     ("bug", "actions", "oracle"),
     [
@@ -137,7 +136,6 @@ def test_run_with_a_planted_bug_is_rejected(bug, actions, oracle):
     assert first_violation(bug, using(*actions)) == oracle
 
 
-@pytest.mark.sim_self_test
 def test_oracle_notices_a_job_that_is_not_retried():
     def fail_for_good(fail, kernel, job, failure, message, final, delay_ms=None):
         return fail(kernel, job, failure, message, True, delay_ms)
@@ -147,7 +145,6 @@ def test_oracle_notices_a_job_that_is_not_retried():
         assert next(each.violation.oracle for each in reports if each.violation) == "jobs end as declared"
 
 
-@pytest.mark.sim_self_test
 def test_oracle_notices_a_snapshot_that_does_not_sync_the_job_history():
     plan = (
         Fault(1_700 * MS, FaultKind.SNAPSHOT, MS, node=1),
@@ -157,7 +154,6 @@ def test_oracle_notices_a_snapshot_that_does_not_sync_the_job_history():
     assert first_violation("history-is-not-synced", case) == "finished jobs are kept [D6]"
 
 
-@pytest.mark.sim_self_test
 def test_oracle_rejects_removing_a_member_if_no_majority_remains():
     case = using(*3 * ["hand-over"], voters=3)
     assert first_violation("removal-leaves-no-majority", case) == "members change as asked"
@@ -224,7 +220,6 @@ def test_workflow_that_only_gathers_branches_without_steps_needs_no_step_records
     assert outcomes == {"0.0": "a branch gave up"}
 
 
-@pytest.mark.sim_self_test
 def test_debounced_job_need_not_have_the_mutex_of_a_later_call():
     draw = Stream(20016, "focus", HISTORY.name)
     draw.chance(0)  # The seed made these two draws when it found the mistake.

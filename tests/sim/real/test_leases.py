@@ -207,7 +207,6 @@ def test_caller_that_is_cancelled_at_any_moment_hands_its_lock_on_without_an_ove
         assert run_case(replace(case, plan=(cancel,))).violation is None
 
 
-@pytest.mark.sim_self_test
 def test_slot_that_a_waiting_job_never_returns_is_noticed():
     case = of_app(with_jobs(ALONE, endless_ppm=0), "enqueue", 12)
     with planted(bug("planted", "", instead(JobReceiver, "take_back", always(None)))):

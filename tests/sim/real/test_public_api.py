@@ -87,7 +87,7 @@ def test_some_seeds_fill_whole_chunks_with_the_default_sizes():
         assert not any(case.machine.snapshot_every for case in filling)
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("target", "replacement", "oracle"),
     [

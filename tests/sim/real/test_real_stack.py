@@ -79,7 +79,7 @@ def test_run_is_the_same_beside_a_trio_loop_in_another_thread():
         other.result()
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "name", ["real-driver-skips-fsync", "real-client-ignores-a-restore", "real-worker-subscribes-once"]
 )
@@ -114,7 +114,7 @@ def test_oracle_rejects_reporting_a_timed_out_task_as_succeeded():
         assert run_case(case).violation.oracle == "reports are true"
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 def test_failure_is_shrunk_and_explained():
     story = Story()
     with planted(MUTANTS["real-client-mixes-up-callers"]):

@@ -20,21 +20,21 @@ network.mix = lambda word, mix=network.mix: mix(word ^ hash("salt"))
 """
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 def test_runs_are_identical_under_different_python_hash_seeds() -> None:
     places = [place for place in everywhere() if place.python == sys.executable]
     assert len(places) == 3
     assert check(CASES, places) == []
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 def test_runs_are_identical_on_all_supported_interpreters() -> None:
     if len(pythons := interpreters()) == 1:
         pytest.skip("no other interpreter from 3.11 on is installed")
     assert check(CASES, [*map(Interpreter, pythons)]) == []
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 def test_planted_randomness_is_found_at_its_first_event() -> None:
     (found,) = check(
         ONE, [Interpreter(hash_seed="1", setup=PLANTED), Interpreter(hash_seed="2", setup=PLANTED)]
@@ -45,7 +45,7 @@ def test_planted_randomness_is_found_at_its_first_event() -> None:
     assert "delivered" in str(found)
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 def test_store_that_depends_on_hashes_is_found_at_its_first_event() -> None:
     """Such a byte changes no message or write for a long time, only the digest of the store."""
     salted = """
@@ -65,7 +65,7 @@ JobStore._apply_entry = apply_entry
     assert one != other
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 def test_difference_late_in_a_run_is_found_although_earlier_checkpoints_are_equal() -> None:
     late = """
 from quorker_sim.cluster.network.links import Network

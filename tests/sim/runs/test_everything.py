@@ -50,7 +50,6 @@ def test_every_run_has_crashes_partitions_and_clock_jumps() -> None:
         assert wanted <= {fault.kind for fault in expand(seed, EVERYTHING).plan}
 
 
-@pytest.mark.sim_self_test
 @pytest.mark.parametrize(("bug", "oracle"), RULES.items())
 def test_planted_bug_is_found_while_all_features_are_in_use(bug: str, oracle: str) -> None:
     cases = (expand(seed, EVERYTHING) for seed in range(100))

@@ -25,7 +25,7 @@ if __name__ == "__main__":
 """
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 def test_processes_end_when_the_campaign_is_killed() -> None:
     """Surviving processes would keep the campaign's standard output open."""
     campaign = subprocess.Popen([sys.executable, "-c", SCRIPT], stdout=subprocess.PIPE, text=True)

@@ -14,13 +14,14 @@ BUSY = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "scenario",
     [
-        pytest.param(IDLE | {"chaos": "5m"}, marks=pytest.mark.slow),
-        pytest.param({"voters": 5, "chaos": "80s"}, marks=pytest.mark.slow),
-        pytest.param(IDLE | {"chaos": "1h"}, marks=pytest.mark.sim_self_test),
-        pytest.param(IDLE | {"chaos": "1h", "real": True}, marks=pytest.mark.sim_self_test),
+        IDLE | {"chaos": "5m"},
+        {"voters": 5, "chaos": "80s"},
+        IDLE | {"chaos": "1h"},
+        IDLE | {"chaos": "1h", "real": True},
     ],
 )
 def test_long_healthy_scenario_passes(scenario):
@@ -32,6 +33,6 @@ def test_budget_grows_with_the_operations_unless_it_is_written():
     assert parse(dump(parse(BUSY | {"events_max": 60_000}))).case.events_max == 60_000
 
 
-@pytest.mark.parametrize("real", [False, pytest.param(True, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("real", [False, True])
 def test_spent_budget_names_its_key(real):
     assert "raise `events_max`" in str(run({"jobs": {}, "real": real, "events_max": 10}).violation)

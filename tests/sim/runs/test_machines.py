@@ -78,7 +78,6 @@ def test_two_runs_with_the_same_seed_have_the_same_digest():
     assert run(KeyValue, 1).digest == run(KeyValue, 1).digest
 
 
-@pytest.mark.sim_self_test
 def test_workload_notices_stale_reads():
     class Stale(Appends):
         linearizable = False
@@ -86,7 +85,6 @@ def test_workload_notices_stale_reads():
     assert first_violation(KeyValue, Stale).oracle == "stale read"
 
 
-@pytest.mark.sim_self_test
 def test_workload_notices_commands_that_apply_twice(monkeypatch):
     monkeypatch.setattr(JobStore, "_answer", lambda store, _, seq, wire: store.perform(seq, wire))
     assert first_violation(KeyValue).oracle == "exactly once"

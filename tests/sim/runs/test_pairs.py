@@ -48,7 +48,7 @@ def test_features_of_a_job_are_its_options_and_being_durable():
     assert ("retention_ms", "retention_ms.failed_ms") not in possible_pairs()
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 def test_sim_pairs_command_fails_while_pairs_of_features_are_untested(capsys):
     assert main(["sim", "pairs", "--seeds", "1", "--start", "1"]) == EXIT_REFUSED
     assert "never across a change of leader: " in capsys.readouterr().out

@@ -86,7 +86,6 @@ def test_shrinking_does_not_accept_a_different_violation() -> None:
     assert found.report.violation.oracle == "first"
 
 
-@pytest.mark.sim_self_test
 def test_other_seeds_are_tried_before_a_candidate_is_rejected() -> None:
     """With fewer faults only one seed in three fails."""
     full = big_case()
@@ -225,7 +224,6 @@ def test_shrinking_keeps_the_length_of_the_recovery_phase() -> None:
     assert shrink(big_case(), judged(lambda _: "liveness")).case.calm_ns == big_case().calm_ns
 
 
-@pytest.mark.sim_self_test
 def test_shrinking_reserves_some_runs_for_shortening_the_remaining_faults() -> None:
     """Shortening the list could use up all runs."""
     case = replace(big_case(), plan=tuple(fault(kind, at, for_ms=512) for at, kind in enumerate(FaultKind)))

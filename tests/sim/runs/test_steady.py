@@ -69,7 +69,7 @@ def test_oracle_rejects_a_leader_with_a_full_disk_that_does_not_hand_over(
     assert oracle_of(run_case(replace(JOBS_CASE, seed=2))) == "full leader hands over [D5]"
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 def test_profiles_run_steady_state_checks_in_a_share_of_their_runs() -> None:
     for profile in PROFILES.values():
         cases = [expand(seed, profile) for seed in range(80)]

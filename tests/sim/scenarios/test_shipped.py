@@ -52,7 +52,6 @@ def test_scenario_has_a_description_and_states_its_purpose(path: Path) -> None:
     assert parse(dump(scenario)) == scenario
 
 
-@pytest.mark.sim_self_test
 @pytest.mark.parametrize("path", WITH_BUG, ids=lambda path: path.stem)
 def test_a_scenario_finds_the_planted_bug_that_it_names(path: Path) -> None:
     scenario = load(path)
@@ -61,11 +60,7 @@ def test_a_scenario_finds_the_planted_bug_that_it_names(path: Path) -> None:
     assert overlooked(scenario, mutant, reports) == ""
 
 
-@pytest.mark.parametrize(
-    "path",
-    [pytest.param(path, marks=() if path.stem in TOLD else pytest.mark.sim_self_test) for path in FILES],
-    ids=lambda path: path.stem,
-)
+@pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
 def test_story_of_a_scenario_fits_on_one_screen_in_plain_words(path: Path) -> None:
     scenario = load(path)
     lines = summary(scenario, scenario.case)
@@ -109,7 +104,6 @@ def test_scenario_that_does_not_reveal_its_planted_bug_is_reported() -> None:
         mutant_named("moth", "here")
 
 
-@pytest.mark.sim_self_test
 def test_there_are_enough_scenarios_for_both_kinds_of_clusters() -> None:
     cases = [load(path).case for path in FILES]
     assert len(cases) >= 40

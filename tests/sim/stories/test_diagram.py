@@ -156,7 +156,7 @@ def test_member_that_never_restarts_is_drawn_as_down_until_the_end() -> None:
     assert (" stays " in away.text, away.to_ns) == (True, story.events[-1].at_ns)
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 def test_every_time_span_in_the_diagram_ends_no_earlier_than_it_begins(jobs: Story) -> None:
     spans = spans_of(jobs)
     assert {span.kind for span in spans} >= {"life", "write", "hold", "fault", "down", "frozen"}
@@ -168,7 +168,7 @@ def test_every_time_span_in_the_diagram_ends_no_earlier_than_it_begins(jobs: Sto
 # ---------------------------------------------------------------------- content
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 def test_page_contains_every_event_of_the_run(jobs: Story) -> None:
     content = content_of(jobs)
     assert {name: len(column) for name, column in content["events"].items()} == dict.fromkeys(
@@ -197,7 +197,7 @@ def test_rows_of_the_diagram_are_in_the_expected_order() -> None:
 # ---------------------------------------------------------------------- the page
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 def test_page_embeds_its_data_and_loads_no_other_file(jobs: Story) -> None:
     page = page_of(jobs, "one run", "of many")
     assert story_in(page) == json.loads(json.dumps(content_of(jobs)))
@@ -240,7 +240,7 @@ def shown_in_node(page: str, address: str = "") -> dict[str, Any]:
     return found
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 @pytest.mark.parametrize("address", ["#all", "#all,order,dark"])
 def test_page_script_can_show_all_events_of_a_run(jobs: Story, address: str) -> None:
     found = shown_in_node(page_of(jobs, "one run"), address)
@@ -248,7 +248,7 @@ def test_page_script_can_show_all_events_of_a_run(jobs: Story, address: str) -> 
     assert f"in view: {len(jobs.events):,} of {len(jobs.events):,} events" in found["shown"]["in-view"]
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 @pytest.mark.parametrize("begin", [0.2, 0.5, 0.8])
 def test_page_script_draws_every_event_in_view(jobs: Story, begin: float) -> None:
     """The view is zoomed in, so that no event hides another."""
@@ -257,7 +257,7 @@ def test_page_script_draws_every_event_in_view(jobs: Story, begin: float) -> Non
     assert found["missing"] == []
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 def test_long_run_opens_as_a_summary_with_its_faults_and_leaders(jobs: Story) -> None:
     found = shown_in_node(page_of(jobs, "one run"))
     assert found["shown"]["in-view"].startswith("a summary of")
@@ -305,7 +305,7 @@ def test_page_runs_without_errors(jobs: Story, tmp_path: Path) -> None:
     assert '<pre id="trouble" hidden="">' in document
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 def test_selected_event_shows_its_causes_and_a_search_shows_its_match_count(
     jobs: Story, tmp_path: Path
 ) -> None:
@@ -321,7 +321,7 @@ def test_selected_event_shows_its_causes_and_a_search_shows_its_match_count(
     assert f"{found:,} found" in document
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 def test_page_shows_the_violation_and_its_causes_when_it_opens(broken: Story, tmp_path: Path) -> None:
     document, said = shown(page_of(broken, "broken"), tmp_path)
     assert said == ""
@@ -329,7 +329,7 @@ def test_page_shows_the_violation_and_its_causes_when_it_opens(broken: Story, tm
     assert "causal past" in document
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 def test_script_error_is_displayed_on_the_page(jobs: Story, tmp_path: Path) -> None:
     page = page_of(jobs, "one run").replace("function drawAxis(", "function drawNothing(")
     document, _ = shown(page, tmp_path)
@@ -357,7 +357,7 @@ document.body.dataset.cleared = String(scene.focus === null);
 """
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 def test_pointer_wheel_keys_and_legend_work(jobs: Story, tmp_path: Path) -> None:
     event = next(event for event in jobs.events if event.kind is EventKind.ROLE)
     script = POINT.replace("NUMBER", str(event.number))

@@ -142,7 +142,7 @@ def explained(bug: str) -> tuple[str, list[str]]:
     return text, re.findall(r"^#\d+ +\* +[\d.]+ ms  (\w+ +.*)", text, re.MULTILINE)
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 def test_explanation_of_a_double_vote_has_both_votes() -> None:
     text, keys = explained("several-votes-per-term")
     voter, first, second, term = re.match(
@@ -155,7 +155,7 @@ def test_explanation_of_a_double_vote_has_both_votes() -> None:
         assert any(re.match(f"d{voter[1:]} +write .*term {term}, vote for {candidate}", key) for key in keys)
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 def test_explanation_of_a_lost_entry_shows_how_it_was_written_and_committed() -> None:
     text, keys = explained("vote-for-any-log")
     assert re.match(r"D1 is broken: n\d leads term \d+ without the committed entry", text)
@@ -164,7 +164,7 @@ def test_explanation_of_a_lost_entry_shows_how_it_was_written_and_committed() ->
     assert "The logs at that moment" in text
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 def test_explanation_of_a_stale_report_blames_the_store_and_shows_the_lease() -> None:
     text, keys = explained("stale-reports-are-accepted")
     assert text.startswith("T4 is broken: the store ")
@@ -173,13 +173,13 @@ def test_explanation_of_a_stale_report_blames_the_store_and_shows_the_lease() ->
     assert len({*JOB.findall(text)}) == 1
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 def test_explanation_of_an_exceeded_limit_shows_the_other_jobs_of_the_key() -> None:
     _, keys = explained("limits-are-off-by-one")
     assert len({key.split()[1] for key in keys if "is granted to" in key}) > 1
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 def test_explanation_of_lost_data_shows_what_the_crash_took() -> None:
     _, keys = explained("fsync-skipped")
     assert any("writes that had no fsync" in key for key in keys)

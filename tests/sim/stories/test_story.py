@@ -62,7 +62,6 @@ def stories() -> list[Story]:
     return [told(expand(seed, profile))[0] for profile, seed in RUNS]
 
 
-@pytest.mark.sim_self_test
 @pytest.mark.parametrize(("profile", "seed"), [*RUNS, (LONG, 1)], ids=str)
 def test_recording_the_events_does_not_change_the_run(profile: Profile, seed: int) -> None:
     story, report = told(expand(seed, profile))
@@ -71,7 +70,6 @@ def test_recording_the_events_does_not_change_the_run(profile: Profile, seed: in
     assert len(story.events) > 100
 
 
-@pytest.mark.sim_self_test
 def test_recording_changes_nothing_when_messages_are_late() -> None:
     """Steady steps begin after the last late message, so a recorded run must wait for it, too."""
     for seed in (1, 2, 8):
@@ -82,12 +80,10 @@ def test_recording_changes_nothing_when_messages_are_late() -> None:
         assert told(case)[1].digest == run_case(case).digest
 
 
-@pytest.mark.sim_self_test
 def test_repeated_run_records_the_same_events() -> None:
     assert told(expand(3, LONG_JOBS))[0].events == told(expand(3, LONG_JOBS))[0].events
 
 
-@pytest.mark.sim_self_test
 def test_trace_lines_match_the_recorded_events() -> None:
     lines: list[str] = []
     story = Story()
@@ -98,7 +94,6 @@ def test_trace_lines_match_the_recorded_events() -> None:
     ]
 
 
-@pytest.mark.sim_self_test
 def test_events_are_numbered_and_their_causes_are_earlier_events(stories: list[Story]) -> None:
     for story in stories:
         assert [event.number for event in story.events] == list(range(1, len(story.events) + 1))
@@ -108,7 +103,6 @@ def test_events_are_numbered_and_their_causes_are_earlier_events(stories: list[S
             )
 
 
-@pytest.mark.sim_self_test
 def test_every_delivery_is_caused_by_its_sending(stories: list[Story]) -> None:
     deliveries = [(story, event) for story in stories for event in of_kind(story, EventKind.DELIVER)]
     assert len(deliveries) > 1000
@@ -157,7 +151,6 @@ def test_reply_is_caused_by_its_request(stories: list[Story]) -> None:
                 )
 
 
-@pytest.mark.sim_self_test
 def test_crash_has_its_fault_as_cause_and_the_restart_has_the_crash() -> None:
     plan = (Fault(300 * MS, FaultKind.CRASH, 40 * MS, Target.LEADER, 1),)
     story, _ = told(suffering(*plan))
@@ -170,7 +163,6 @@ def test_crash_has_its_fault_as_cause_and_the_restart_has_the_crash() -> None:
     assert restart.at_ns == crash.at_ns + 40 * MS
 
 
-@pytest.mark.sim_self_test
 def test_lost_message_has_the_fault_that_cut_its_link_as_a_cause() -> None:
     plan = (Fault(300 * MS, FaultKind.ISOLATE, 200 * MS, Target.LEADER, 1),)
     story, _ = told(suffering(*plan))
@@ -186,7 +178,6 @@ def test_lost_message_has_the_fault_that_cut_its_link_as_a_cause() -> None:
         assert fault.at_ns <= event.at_ns <= end.at_ns
 
 
-@pytest.mark.sim_self_test
 def test_delivery_of_a_held_message_is_caused_by_its_release() -> None:
     plan = (Fault(300 * MS, FaultKind.CLOG, 50 * MS, Target.LEADER, 1),)
     story, _ = told(suffering(*plan))
@@ -197,7 +188,6 @@ def test_delivery_of_a_held_message_is_caused_by_its_release() -> None:
         assert story[int(str(event.details["sent"]))].at_ns <= end.at_ns <= event.at_ns
 
 
-@pytest.mark.sim_self_test
 def test_frozen_process_handles_no_messages_until_it_resumes() -> None:
     plan = (Fault(300 * MS, FaultKind.PAUSE, 60 * MS, Target.LEADER, 1),)
     story, _ = told(suffering(*plan))
@@ -212,7 +202,6 @@ def test_frozen_process_handles_no_messages_until_it_resumes() -> None:
     assert resume.at_ns == pause.at_ns + 60 * MS
 
 
-@pytest.mark.sim_self_test
 def test_responses_of_a_slow_node_are_caused_by_deliveries_and_writes() -> None:
     """A slow node is paused and resumed without events."""
     plan = (Fault(300 * MS, FaultKind.SLOW_NODE, 300 * MS, Target.FOLLOWER, 1, amount=900),)
@@ -231,7 +220,6 @@ def test_responses_of_a_slow_node_are_caused_by_deliveries_and_writes() -> None:
     assert len(of_kind(story, EventKind.RESUME)) <= 2
 
 
-@pytest.mark.sim_self_test
 def test_every_lease_or_lock_that_a_client_releases_was_held_before() -> None:
     story, _ = told(expand(3, LONG_JOBS))
     held: set[tuple[str, object, object]] = set()

@@ -37,7 +37,6 @@ def test_results_for_planted_bugs_are_printed_as_json_lines(capsys: Capture) -> 
     assert json.loads(line)["name"] == "commit-quorum-too-small"
 
 
-@pytest.mark.sim_self_test
 def test_two_processes_find_the_planted_bugs_and_report_them_in_order(capsys: Capture) -> None:
     names = ("--only", "commit-quorum-too-small", "--only", "acknowledge-before-fsync")
     assert mutants(*names, "--jobs", "2", "-o", "json") == EXIT_OK

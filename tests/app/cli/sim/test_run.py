@@ -105,7 +105,6 @@ DOCUMENTS = {
 }
 """A command of each verb. `replay-recording` and the measurements are tried in other files."""
 VERBS = [verb for verbs in GROUPS.values() for verb in verbs if verb.__name__ != "run_tests"]
-SELF_CHECKS = ("pairs", "check-determinism")
 
 
 def test_json_output_tests_cover_every_sim_subcommand() -> None:
@@ -114,13 +113,7 @@ def test_json_output_tests_cover_every_sim_subcommand() -> None:
     }
 
 
-@pytest.mark.parametrize(
-    "verb",
-    [
-        pytest.param(verb, marks=pytest.mark.sim_self_test if verb in SELF_CHECKS else ())
-        for verb in DOCUMENTS
-    ],
-)
+@pytest.mark.parametrize("verb", DOCUMENTS)
 def test_subcommands_print_one_json_document_per_line(
     verb: str, small: str, tmp_path: Path, capsys: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -294,7 +287,6 @@ def test_bugs_scenarios_and_oracles_are_listed(capsys: Capture) -> None:
     assert document["mutants"] == {name: mutant.wrong for name, mutant in MUTANTS.items()}
 
 
-@pytest.mark.sim_self_test
 def test_error_for_an_unknown_bug_names_the_command_that_lists_all_bugs(capsys: Capture) -> None:
     assert main(["sim", "replay", "--seed", "3", "--mutant", "moth"]) == EXIT_USAGE
     found = re.search(r"there is no planted bug 'moth'; `quorker (.+)` lists them$", capsys.readouterr().err)

@@ -155,7 +155,6 @@ def test_only_failing_runs_can_be_shrunk(
     assert "only a run that fails can be shrunk" in capsys.readouterr().err
 
 
-@pytest.mark.sim_self_test
 def test_determinism_check_exits_with_0_if_the_runs_are_equal(capsys: Capture) -> None:
     assert main(["sim", "check-determinism", "--seed", "3", "-o", "json"]) == EXIT_OK
     found = json.loads(capsys.readouterr().out)

@@ -12,7 +12,7 @@ from quorker_sim.verification.score.functions import function_probe
 from quorker_sim.verification.score.mutations import generate
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
 def test_sim_score_detects_generated_bugs_in_the_raft_log(capsys, monkeypatch):
     monkeypatch.setattr("quorker_sim.verification.score.measure.RAFT_RUNS", 2)
@@ -57,7 +57,7 @@ def test_bad_option_is_refused(capsys, options, text):
     assert text in capsys.readouterr().err
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 def test_campaign_fails_if_too_few_functions_ran(capsys, tmp_path):
     options = ["--seeds", "1", "--jobs", "1", "--require-functions", "--failures", str(tmp_path)]
     assert main(["sim", "fuzz", *options]) == 1
@@ -68,7 +68,7 @@ def test_campaign_fails_if_too_few_functions_ran(capsys, tmp_path):
     assert not function_probe().is_below_floor(function_probe().names - {*missing[:100]})
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
 def test_runs_without_a_job_store_miss_the_line_coverage_goals(capsys):
     assert main(["sim", "lines", "--profile", "short", "--seeds", "1", "--jobs", "1", "-o", "json"]) == 1
@@ -76,7 +76,7 @@ def test_runs_without_a_job_store_miss_the_line_coverage_goals(capsys):
     assert 0 == shares["quorker.durable"] < shares["quorker_core"] < 90
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
 def test_sim_decisions_lists_the_conditions_that_one_run_leaves_undecided(capsys, monkeypatch):
     monkeypatch.setattr("quorker_sim.verification.score.decisions.STORE_RUNS", 1)

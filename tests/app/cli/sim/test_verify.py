@@ -1,4 +1,4 @@
-"""`quorker sim verify`: verdicts, files and exit codes. CI runs all of it as `make verify`."""
+"""`quorker sim verify`: verdicts, files and exit codes. `make verify` runs all of it."""
 
 import json
 import re

@@ -11,7 +11,6 @@ DEMO = Path(__file__).resolve().parents[4] / "examples/celery_shop/demo.py"
 
 
 @pytest.mark.slow
-@pytest.mark.extended
 def test_no_task_is_lost_while_the_leader_is_killed():
     """The worker also takes new tasks from the next leader."""
     command = [sys.executable, DEMO, "--orders", "8", "--kills", "1"]

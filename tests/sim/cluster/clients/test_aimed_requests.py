@@ -11,7 +11,7 @@ from quorker_sim.cluster.clients.client import SimClient
 from quorker_sim.runs.cluster import run_case
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 def test_thirty_runs_are_enough_to_send_every_targeted_request_and_query(monkeypatch):
     missing, query, submit = {"bulk", *QUERIES, *AIMED_AT}, JobStore.query, SimClient.submit
 

@@ -40,7 +40,7 @@ def sent():
     return commands
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 def test_random_requests_use_every_option_of_a_job(sent):
     jobs = [job for command in sent if isinstance(command, c.EnqueueJobs) for job in command.jobs]
     assert {name for job in jobs for name in options_in(job)} == {"args", *job_options(NEWEST)}

@@ -9,13 +9,7 @@ from quorker_sim.cases.fault_table import OF_CLIENTS, On, Strikes, kinds_on, rul
 
 pytestmark = pytest.mark.slow
 
-# The other kinds seldom cost a call or a lease, and do not fit into the time of CI.
-IN_CI = ("crash", "pause", "isolate", "deaf", "bridge", "line-stall", "client-crash", "client-pause")
-SHARED = [
-    pytest.param(kind, marks=() if kind in IN_CI else pytest.mark.sim_self_test)
-    for kind in kinds_on(On.FAST)
-    if kind in kinds_on(On.APP)
-]
+SHARED = [kind for kind in kinds_on(On.FAST) if kind in kinds_on(On.APP)]
 OTHER_FAULT = {
     ("flapping", 3): "a cut link of the twins loses messages, which TCP delivers later",
     ("swizzle", 0): "each engine draws its own moments",

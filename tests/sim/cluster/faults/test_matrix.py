@@ -170,13 +170,8 @@ def observe(on, kind, arguments):
 
 def cells(*, supported):
     return [
-        pytest.param(
-            on,
-            str(kind),
-            id=f"{kind}-{on.name}",
-            marks=pytest.mark.sim_self_test if is_slow else pytest.mark.slow,
-        )
-        for on, is_slow in ((On.MACHINE, True), (On.HOSTS, False), (On.APP, True), (On.PROGRAMS, True))
+        pytest.param(on, str(kind), id=f"{kind}-{on.name}", marks=pytest.mark.slow)
+        for on in (On.MACHINE, On.HOSTS, On.APP, On.PROGRAMS)
         for kind, rule in RULES.items()
         if (on in rule.on) == supported
     ]

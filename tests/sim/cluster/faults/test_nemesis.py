@@ -140,7 +140,7 @@ def test_clients_have_their_own_clocks() -> None:
     assert cluster.nodes[1].clock.monotonic_ms(1_100 * MS) == 1_100
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 @pytest.mark.parametrize("point", [point for point in Point if point is not Point.SNAPSHOT_RECEIVED])
 def test_every_crash_point_can_be_reached_with_a_job_store(point: Point) -> None:
     """Snapshots are taken every few entries. A received snapshot needs a member that lags."""
@@ -156,7 +156,7 @@ def test_every_crash_point_can_be_reached_with_a_job_store(point: Point) -> None
     assert sprung(case, point)
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 def test_member_can_be_crashed_at_the_moment_it_receives_a_snapshot() -> None:
     cut = Fault(300 * MS, FaultKind.ISOLATE, 700 * MS, Target.FOLLOWER, 2)
     case = expand(11, LONG_JOBS)
@@ -178,7 +178,7 @@ def sprung(case: Case, point: Point) -> bool:
     return not armed and cluster.world.traps.reached[point] >= 1
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("profile", "kinds"), [(SHORT, {*OF_HOSTS} - OF_WALL_CLOCKS), (LONG_JOBS, {*OF_HOSTS, *OF_CLIENTS})]
 )
@@ -188,7 +188,7 @@ def test_seeds_draw_every_possible_kind_of_fault(profile: Profile, kinds: set[Fa
     assert profile.jobs or not drawn & OF_WALL_CLOCKS
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 def test_churn_profile_changes_the_membership_in_most_runs_with_jobs() -> None:
     changed = 0
     for seed in range(6):

@@ -140,7 +140,7 @@ def test_connection_reset_is_reported_to_the_senders(monkeypatch: pytest.MonkeyP
     assert sorted(heard) == [1, 2, 2, 2, 2, 3, 4, 5]
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 def test_seeds_draw_every_network_fault_and_setting() -> None:
     cases = [expand(seed, SHORT) for seed in range(300)]
     assert set(OF_NETWORKS) <= {fault.kind for case in cases for fault in case.plan}

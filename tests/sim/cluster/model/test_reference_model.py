@@ -147,7 +147,7 @@ def test_reads_are_checked_at_their_position_in_the_log(pair):
     rejects(lambda: model.on_read("state", job, last, None), "read of job")
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 def test_runs_send_every_kind_of_request_and_the_model_checks_them():
     """Otherwise a clean campaign proves little."""
     reads = linearizable = 0

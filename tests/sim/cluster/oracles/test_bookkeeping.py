@@ -29,7 +29,7 @@ BUGS = {
 }
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 @pytest.mark.parametrize("text", BUGS)
 def test_bookkeeping_mistake_in_raft_is_reported(text):
     profile, change = BUGS[text]

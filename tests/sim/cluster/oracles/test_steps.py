@@ -23,7 +23,7 @@ def test_random_durable_jobs_keep_the_guarantees_in_a_cluster():
     assert {name for report in reports for name in report.sometimes} >= set(WITH_STEPS)
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("bug", "oracle"),
     [

@@ -224,7 +224,6 @@ def subscriptions(careful):
     return Simulation(Programs({"feed": feed, "sub": subscribe}), Subscribed, wait_seconds=90)
 
 
-@pytest.mark.sim_self_test
 @pytest.mark.parametrize(("make", "kind"), [(pools, "client-cancel"), (subscriptions, "silent-crash")])
 def test_default_faults_find_the_bug_and_it_shrinks_to_one_short_fault(make, kind):
     failure = make(careful=False).search(60).failure

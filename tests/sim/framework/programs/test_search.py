@@ -24,7 +24,7 @@ from tests.sim.framework.programs.running import idle, run_script
 NEED_CALLS = ("client-cancel", "hold")
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 @pytest.mark.parametrize("bug", BUGS)
 def test_bug_is_found_and_shrunk(bug):
     failure = BUGS[bug].search().failure
@@ -38,13 +38,13 @@ def test_bug_is_found_and_shrunk(bug):
     assert len(smallest.case.custom) <= 2
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 @pytest.mark.parametrize("name", FIXED)
 def test_corrected_program_passes(name):
     assert FIXED[name].check(10).calls["ok"] > 50
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 def test_two_phase_commit_is_explained_by_the_names_of_its_hosts(tmp_path):
     smallest = two_phase_commit.simulation.search().failure.shrink(runs=40)
     assert "ends as" in smallest.violation.detail
@@ -57,12 +57,12 @@ def test_two_phase_commit_is_explained_by_the_names_of_its_hosts(tmp_path):
     two_phase_commit.fixed.run(smallest.case).check()
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 def test_digests_do_not_depend_on_the_hash_seed():
     assert digests_elsewhere(2, "1") == digests(2)
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 def test_each_kind_of_fault_strikes_programs():
     simulation = two_phase_commit.fixed
     case = simulation.case(0)
@@ -102,7 +102,7 @@ class Words(StateMachine):
         self.words = state
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 def test_linearizable_judges_calls_by_a_model():
     async def position(word):
         return (await count(word)).index(word)

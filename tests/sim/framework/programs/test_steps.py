@@ -194,7 +194,6 @@ def test_search_crashes_between_two_commits_and_the_saved_run_repeats(faults, tm
     assert simulation.run(tmp_path / "lost.toml").report.digest == failure.report.digest
 
 
-@pytest.mark.sim_self_test
 def test_failure_shrinks_to_one_crash_at_a_step():
     simulation = Simulation(Programs({"server": partial(in_asyncio, transfer)}), Transfers)
     smallest = simulation.search().failure.shrink()

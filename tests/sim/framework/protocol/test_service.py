@@ -114,7 +114,7 @@ def test_each_fault_has_its_effect_on_a_service(kind):
     assert (report.violation, report.sometimes[f"fault {kind}"]) == (None, 1)
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 def test_seeds_generate_every_kind_of_fault():
     assert {fault.kind for seed in range(200) for fault in drawn(Three, seed).plan} == set(FAULTS)
 

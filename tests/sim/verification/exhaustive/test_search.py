@@ -34,7 +34,6 @@ def test_planted_bug_is_found(bug, scope, violation):
     assert len(result.steps) < 15
 
 
-@pytest.mark.sim_self_test
 def test_forgotten_vote_bug_shows_only_with_a_crash():
     with planted(MUTANTS["vote-not-persisted"]):
         result = search(Scope(3, 2, 0, 1, instant_writes=True))

@@ -99,7 +99,7 @@ def test_campaign_without_failures_counts_its_runs() -> None:
     assert totals.sometimes["older entry committed by a newer term"] > 0
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 def test_two_processes_give_the_same_results_as_one() -> None:
     plan = FuzzPlan(("short",), 60, start=100)
     alone, together = campaign(plan), campaign(FuzzPlan(("short",), 60, start=100, jobs=2))
@@ -148,7 +148,7 @@ def test_stopped_chunk_of_seeds_counts_only_its_finished_runs() -> None:
     assert totals.done == [Chunk("short", 0, 3)]
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 def test_campaign_stops_at_its_time_limit() -> None:
     for jobs in (1, 2):
         totals = campaign(FuzzPlan(("short",), None, seconds=0.0, jobs=jobs))
@@ -220,7 +220,7 @@ def interrupts(monkeypatch: pytest.MonkeyPatch, seed: int, times: int = 1) -> li
     return ended
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 def test_interrupted_campaign_counts_its_finished_runs(monkeypatch: pytest.MonkeyPatch) -> None:
     plan, totals = FuzzPlan(("short",), 10), Totals()
     with monkeypatch.context() as patch:
@@ -246,7 +246,7 @@ def counted(totals: Totals) -> tuple[object, ...]:
     return totals.runs, totals.events, totals.true_ns, totals.sometimes
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 def test_interruption_counts_the_runs_of_all_processes() -> None:
     plan, totals = FuzzPlan(("short",), 100, jobs=2), Totals()
 
@@ -261,7 +261,7 @@ def test_interruption_counts_the_runs_of_all_processes() -> None:
     assert counted(campaign(plan, totals)) == counted(campaign(plan))
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 @pytest.mark.skipif(os.name == "nt", reason="a console of Windows has no such signal")
 def test_interrupted_campaign_continues_later(tmp_path: Path) -> None:
     """Ctrl-C reaches the whole process group, as from a terminal."""
@@ -284,7 +284,7 @@ def test_interrupted_campaign_continues_later(tmp_path: Path) -> None:
     assert "Traceback" not in err
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 def test_interruption_waits_until_results_are_counted() -> None:
     """Otherwise the totals and the saved state would differ."""
     told: list[int] = []

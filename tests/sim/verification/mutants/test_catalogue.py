@@ -1,6 +1,6 @@
 """An expected oracle finds each planted bug within its budget, and runs without it are clean.
 
-These tests cover the bugs that a few runs show, and CI hunts only the first of each area.
+These tests cover the bugs that a few runs show.
 `make mutants` covers all.
 """
 
@@ -30,7 +30,6 @@ from tests.support.plain_words import assert_plain
 pytestmark = pytest.mark.slow
 
 FAST: Final = [mutant.name for mutant in fast()]
-FIRST_OF_AREA: Final = {MUTANTS[name].area: name for name in reversed(FAST)}
 EQUIVALENT: Final = [mutant.name for mutant in MUTANTS.values() if mutant.equivalent]
 CLEAN_RUNS: Final = {True: 1, False: 3}  # runs without a bug, with and without a job store
 CASES: Final = {MUTANTS[name].case.__name__: MUTANTS[name].case for name in FAST}
@@ -63,13 +62,7 @@ def test_planted_bug_is_described_and_finds_the_code_to_patch(name):
         assert mutant.changes
 
 
-@pytest.mark.parametrize(
-    "name",
-    [
-        pytest.param(name, marks=() if name in FIRST_OF_AREA.values() else pytest.mark.sim_self_test)
-        for name in FAST
-    ],
-)
+@pytest.mark.parametrize("name", FAST)
 def test_planted_bug_is_found(name):
     finding = found(name)
     assert finding.verdict is HuntResult.FOUND, finding.violation
@@ -77,7 +70,6 @@ def test_planted_bug_is_found(name):
         assert_plain(str(finding.violation))
 
 
-@pytest.mark.sim_self_test
 @pytest.mark.parametrize(
     ("name", "section", "without"),
     [
@@ -95,7 +87,6 @@ def test_failing_run_passes_without_the_setting_that_reveals_its_bug(name, secti
         assert run_case(case).violation is None
 
 
-@pytest.mark.sim_self_test
 @pytest.mark.parametrize("name", EQUIVALENT)
 def test_bug_that_changes_no_behavior_is_never_reported(name):
     mutant = MUTANTS[name]
@@ -103,7 +94,6 @@ def test_bug_that_changes_no_behavior_is_never_reported(name):
     assert hunt(mutant, runs).verdict is HuntResult.SILENT
 
 
-@pytest.mark.sim_self_test
 @pytest.mark.parametrize("name", CASES)
 def test_runs_designed_for_planted_bugs_pass_without_them(name):
     make = CASES[name]
@@ -207,18 +197,15 @@ def wanted():
     return {name: left for name, (_, left) in failures().items()}
 
 
-@pytest.mark.sim_self_test
 def test_failing_seed_replays_bit_for_bit():
     assert len(failures()) > len(AREAS) // 2
     assert digests(seeds()) == wanted()
 
 
-@pytest.mark.sim_self_test
 def test_failing_seed_replays_with_other_hash_seeds():
     assert digests_in(Interpreter(hash_seed="4711"), seeds()) == wanted()
 
 
-@pytest.mark.sim_self_test
 def test_failing_seed_replays_on_other_interpreters():
     """Runs there are slow without msgpack's C part."""
     if not (others := [python for python in interpreters() if python != sys.executable]):
@@ -241,7 +228,6 @@ def test_interpreter_without_compiled_packages_skips_only_the_runs_with_an_app()
     assert told.startswith(FAST[0])
 
 
-@pytest.mark.sim_self_test
 def test_replay_with_a_different_digest_is_reported_with_its_bug_and_interpreter():
     name, place = FAST[0], Interpreter(hash_seed="1")
     row = measure(name)

@@ -45,7 +45,7 @@ def switches(monkeypatch):
     return switches
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 @pytest.mark.usefixtures("switches")
 def test_each_kind_of_mutant_gets_its_expected_verdict():
     results = measure([Mutation(name, "", "") for name in VERDICTS], ["jobs"], 2, 100, jobs=2)

@@ -87,7 +87,7 @@ def test_random_sample_of_mutants_depends_only_on_its_seed():
     assert sample(mutants, 5, 1) == sample(mutants[::-1], 9, 1)[:5] != sample(mutants, 5, 2)
 
 
-@pytest.mark.sim_self_test
+@pytest.mark.slow
 def test_inactive_mutations_do_not_change_a_run_and_are_removed_afterwards():
     case, code = expand(1, SHORT), RaftLog.term_at.__code__
     with switchable(generate(("raft/log.py", "raft/replication.py"))) as switches:

@@ -10,6 +10,7 @@ import pytest
 import trio
 import trio.testing
 import trustme
+from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
 from quorker_core.errors import ConfigurationError
@@ -452,3 +453,15 @@ async def test_damaged_tls_record_ends_the_connection(pair):
     # The words depend on the version of OpenSSL.
     with pytest.raises(ConnectionLost, match=r"bad record mac|record layer failure"):
         await pipe.receive()
+
+
+@pytest.mark.trio
+async def test_certificate_that_is_only_for_servers_is_refused_with_that_reason(
+    server: ListeningNode, authority: Authority, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    usage = x509.ExtendedKeyUsage([x509.ExtendedKeyUsageOID.SERVER_AUTH])
+    with monkeypatch.context() as issuing:
+        issuing.setattr(x509, "ExtendedKeyUsage", lambda _: usage)
+        tls = authority.tls("somebody.example.org")
+    with pytest.raises(Distrusted, match="clientAuth"):
+        await enter(server, tls, DiallerRole.CLIENT)

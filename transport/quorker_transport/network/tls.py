@@ -14,11 +14,16 @@ from dataclasses import dataclass
 from functools import partial
 from ipaddress import ip_address
 from pathlib import Path
-from typing import Any, Final, NoReturn, TypeAlias
+from typing import Any, Final, NamedTuple, NoReturn, TypeAlias
 
 from quorker_core.errors import ConfigurationError
 from quorker_core.raft.messages import NodeId
-from quorker_transport.network.certificates import Lifetime, decode_certificate, read_lifetimes
+from quorker_transport.network.certificates import (
+    Lifetime,
+    decode_certificate,
+    read_dns_names,
+    read_lifetimes,
+)
 from quorker_transport.network.credential_files import FromFiles
 from quorker_transport.network.stream import WRITE_BYTES, ConnectionLost, Pipe
 
@@ -53,19 +58,31 @@ class Tls:
 
     @property
     def server(self) -> ssl.SSLContext:
-        return self._contexts.value[0]
+        return self._contexts.value.server
 
     @property
     def client(self) -> ssl.SSLContext:
-        return self._contexts.value[1]
+        return self._contexts.value.client
 
     @property
     def lifetimes(self) -> Mapping[str, Lifetime]:
         """Return the lifetimes of the certificates in use, as `read_lifetimes` names them."""
-        return self._contexts.value[2]
+        return self._contexts.value.lifetimes
+
+    @property
+    def node_names(self) -> list[str]:
+        """Return the names that tie this side's certificate to ids, such as `quorker-node-4`."""
+        return [name for name in self._contexts.value.dns_names if name.startswith(NODE_NAME)]
 
 
-def _make_contexts(paths: TlsPaths) -> tuple[ssl.SSLContext, ssl.SSLContext, Mapping[str, Lifetime]]:
+class _Contexts(NamedTuple):
+    server: ssl.SSLContext
+    client: ssl.SSLContext
+    lifetimes: Mapping[str, Lifetime]
+    dns_names: tuple[str, ...]
+
+
+def _make_contexts(paths: TlsPaths) -> _Contexts:
     server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     server.verify_mode = ssl.CERT_REQUIRED
     client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -73,9 +90,10 @@ def _make_contexts(paths: TlsPaths) -> tuple[ssl.SSLContext, ssl.SSLContext, Map
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         _load(context, paths)
     try:
-        return server, client, read_lifetimes(paths.certificate.read_bytes(), paths.authority.read_bytes())
+        chain, authorities = paths.certificate.read_bytes(), paths.authority.read_bytes()
     except OSError as error:
         raise ConfigurationError(f"tls file {error.filename} cannot be read: {error}") from error
+    return _Contexts(server, client, read_lifetimes(chain, authorities), read_dns_names(chain))
 
 
 def _load(context: ssl.SSLContext, paths: TlsPaths) -> None:
@@ -202,6 +220,8 @@ def distrust_in(error: BaseException) -> str:
     while cause is not None:
         if isinstance(cause, ssl.SSLCertVerificationError):
             return "its certificate is not accepted here"
+        if isinstance(cause, ssl.SSLError) and "ALERT_UNSUPPORTED_CERTIFICATE" in (cause.reason or ""):
+            return "it does not accept the certificate of this side, whose key usage has to allow clientAuth"
         if isinstance(cause, ssl.SSLError) and _ABOUT_CERTIFICATES.search(cause.reason or ""):
             return "it does not accept the certificate of this side, which the cluster's own authority has to sign"
         cause = cause.__cause__

@@ -10,6 +10,7 @@ from pathlib import Path
 import trio
 
 from quorker.cli import main
+from quorker.cli.values import read_members
 from quorker.telemetry.metrics import FINDINGS
 from quorker.telemetry.samples import member_samples
 from quorker_jepsen_like.waiting import poll, wait_until
@@ -63,9 +64,9 @@ class Operator:
         await wait_until(lambda: not self.metric(code), f"the metrics no longer show {code}")
         await poll(is_gone, f"status no longer shows {code}")
 
-    async def plan(self):
+    async def plan(self, options=""):
         """Return the situation and the steps in the plan of `quorker doctor`, as two texts."""
-        rows = json.loads((await self.run("doctor -o json", (0, 1))).out)
+        rows = json.loads((await self.run(f"doctor -o json {options}", (0, 1))).out)
         rows = [each for each in rows if each["result"] == "plan"]
         return ["\n".join(filter(None, (each[name] for each in rows))) for name in ("found", "remedy")]
 
@@ -74,8 +75,8 @@ class Operator:
 
         `advice` is a text or a finding. `part` quotes it as the source does, with {} for values.
         `values` replaces words such as FILE, and `options` are added to each command. --rejoin,
-        --join and --data start `member` in that way. Unless a member is started, the store must
-        change exactly by `changes`, in the form of `remedies.effects`.
+        --join and --data start `member` in that way, and --moved a tuple of members. Without
+        `member`, the store must change exactly by `changes`, in the form of `remedies.effects`.
         """
         text = advice if isinstance(advice, str) else advice["remedy"]
         found = re.search(re.escape(part).replace(r"\{\}", ".+?"), text)
@@ -102,7 +103,11 @@ class Operator:
                 await self.starts(member, rejoin=words[0] != "without")
             case ["--join"]:
                 await self.starts(member, members={}, join=[self.cluster.nodes[0].address])
-            case ["--data", directory]:
+            case ["--moved", addresses]:
+                for each in member:
+                    await self.starts(each, moved=read_members((addresses,)))
+            case ["--data", directory, *more]:
+                assert more in ([], ["--id", str(member)])
                 await self.starts(member, members={}, data_dir=Path(directory), rejoin=False)
             case _:  # the test uses these options itself
                 return action

@@ -84,6 +84,7 @@ class Status:
     # (node, versions) for each member of a state machine: the versions of its classes, as in "1 2".
     code_versions: tuple[tuple[int, str], ...] = ()
     met: tuple[int, ...] = ()  # other members whose directory this one remembers; since version 0.6.0
+    moved: tuple[int, ...] = ()  # members whose entries in `addresses` come from --moved, and are not stored
 
 
 OnRefused: TypeAlias = Callable[[JobGrant, bytes, QuorkerError], None]

@@ -261,7 +261,12 @@ def judge_cluster(
     if second := _second_cluster(known, [*members, *further]):
         yield from _results("members", [second])
         return  # Any other advice would mix the answers of two clusters.
-    plan = make_plan(known.members, [_state_of(known, each, further) for each in members])
+    plan = make_plan(known.members, [_state_of(known, each, [*further, *members]) for each in members])
+    if plan is not None:  # Check moved members where they run, because the plan covers their addresses.
+        members = [
+            _answers_of(known, each.node, [*members, *further])[0] if each.node in plan.moved else each
+            for each in members
+        ]
     reported = {each.node: each.status for each in members if each.status is not None}
     leader_first = sorted(members, key=lambda each: each.node != known.leader)
     findings = merge_findings(finding for each in leader_first for finding in each.findings)
@@ -310,11 +315,22 @@ def judge_cluster(
         yield from _plan_rows(plan)
 
 
-def _state_of(known: Status, member: Probe, further: Sequence[Probe]) -> MemberState:
+def _answers_of(known: Status, node: int, probes: Sequence[Probe]) -> list[Probe]:
+    """Return the probes that this member has answered."""
+    return [
+        replace(each, node=node)
+        for each in probes
+        if each.status and (each.status.node_id, each.status.cluster_id) == (node, known.cluster_id)
+    ]
+
+
+def _state_of(known: Status, member: Probe, probes: Sequence[Probe]) -> MemberState:
     """Describe a member for the plan. It may answer only at a given address, such as a tunnel."""
-    for each in (member, *further):
-        if each.status and (each.status.node_id, each.status.cluster_id) == (member.node, known.cluster_id):
-            return MemberState(member.node, each.address, each.status)
+    if answers := _answers_of(known, member.node, [member, *probes]):
+        first, *more = answers
+        return MemberState(
+            member.node, first.address, first.status, aliases=tuple(each.address for each in more)
+        )
     return MemberState(member.node, member.address, is_waiting=is_waiting(member.why))
 
 
@@ -356,6 +372,10 @@ def _members(known: Status, members: Sequence[Probe], findings: Sequence[Finding
             remedy = "start it, or repair the network from this machine to it"
             remedy = SEE_PLAN if is_waiting(each.why) else IF_SILENT if is_silent(each.why) else remedy
             yield CheckResult("warning", "members", f"{each.text}: {each.why}", remedy)
+    if moved := sorted({node for status in reported for node in status.moved}):
+        yield CheckResult(
+            "warning", "members", f"the addresses of {_listed(moved)} come only from --moved", SEE_PLAN
+        )
     if len(known.members) in (2, 4):
         found = f"{len(known.members)} vote, and survive no more failures than {len(known.members) - 1} would"
         yield CheckResult("warning", "members", found, ADD_ONE)

@@ -98,7 +98,8 @@ async def update(member: str, *, client: ClientOptions = ClientOptions()) -> int
     """Change the address of MEMBER (ID=HOST:PORT).
 
     Run this before you start the member at its new address. If another member is down during the
-    move, put the new address into its --members.
+    move, put the new address into its --members. If a majority has moved already, first start all
+    members with --moved.
     """
     return await _change(MemberChange(Action.UPDATE, *_id_and_address(member)), client)
 

@@ -75,6 +75,13 @@ class NodeOptions:
     join: Annotated[
         tuple[str, ...], option("Join the cluster of these members; waits for `quorker member add`.")
     ] = ()
+    moved: Annotated[
+        tuple[str, ...],
+        option(
+            "New addresses of members: 1=host:port,2=host:port. They override the stored addresses until "
+            "`quorker member update`. Remove this option afterwards."
+        ),
+    ] = ()
     cluster: ClusterNameOption = None
     secret_file: Annotated[SecretFile, VARIABLE_IS_KNOWN] = None
     tls_certificate: Annotated[TlsCertificate, VARIABLE_IS_KNOWN] = None
@@ -145,6 +152,7 @@ class NodeOptions:
             "listen": self.listen,
             "members": read_members(self.members),
             "join": [address for given in self.join for address in given.split(",")],
+            "moved": read_members(self.moved),
             "secret": self.secret_file,
             "tls": tls_paths(self.tls_certificate, self.tls_key, self.tls_authority),
             "insecure_no_auth": self.insecure_no_auth,

@@ -40,13 +40,15 @@ class SecuredCluster(ProcessCluster):
     """Runs members that store jobs but run none, and a separate worker.
 
     `units` has the arguments with which each member is started, like a service file. `pythons`
-    names the interpreter of each member that runs a released version.
+    names the interpreter of each member that runs a released version. `after_move` has the
+    addresses to which the manual moves all members.
     """
 
     def __init__(self, directory: Path) -> None:
         super().__init__(directory, 3)
         self.hosts = {number: free_addresses(1, host)[0] for number, host in HOSTS.items()}
         self.addresses = {node: self.hosts[node] for node in self.addresses}
+        self.after_move = {node: self.hosts[node + 4] for node in self.addresses}
         self.units: dict[int, Sequence[str]] = dict.fromkeys(
             self.addresses, (APP, "--members", self.member_list)
         )

@@ -14,7 +14,7 @@ from quorker_transport.network.tls import TlsPaths
 
 
 class Machine(NamedTuple):
-    """A host, and the folder with its credentials. Its certificate names only this host."""
+    """A host, and the folder with its credentials. Its certificate names no other host."""
 
     host: str
     folder: Path
@@ -39,10 +39,12 @@ class Machine(NamedTuple):
     def trust(self, *authorities: bytes) -> None:
         replace_file(self.tls.authority, b"".join(authorities))
 
-    def certify(self, authority: trustme.CA, days_left: int = 300) -> None:
-        """Install a certificate that is valid for one year in all."""
+    def certify(self, authority: trustme.CA, *names: str, days_left: int = 300) -> None:
+        """Install a certificate that is valid for one year in all, with these further names."""
         end = datetime.now(UTC) + timedelta(days=days_left)
-        certificate = authority.issue_cert(self.host, not_before=end - timedelta(days=365), not_after=end)
+        certificate = authority.issue_cert(
+            self.host, *names, not_before=end - timedelta(days=365), not_after=end
+        )
         replace_file(self.tls.certificate, certificate.private_key_and_cert_chain_pem.bytes())
 
 

@@ -33,6 +33,7 @@ def _procedures_of(module: object) -> list[Procedure]:
 # The manual's commands name the members 1 to 3, so the procedures that change them come last.
 _FIRST: Final = (operations.upgrade,)
 _LAST: Final = (
+    operations.move_all_members,
     operations.move_member,
     operations.replace_dead_member,
     operations.back_up_and_restore,

@@ -15,7 +15,7 @@ from quorker.admin.members import findings_of
 from quorker_core.errors import EXIT_NO_QUORUM, EXIT_REFUSED, EXIT_USAGE
 from quorker_core.jobs.levels import NEWEST
 from quorker_jepsen_like.rehearsal.aging import check_member
-from quorker_jepsen_like.rehearsal.cluster import APP
+from quorker_jepsen_like.rehearsal.cluster import APP, HOSTS
 from quorker_jepsen_like.rehearsal.credentials import replace_file
 from quorker_jepsen_like.rehearsal.on_call import Operator, procedure
 from quorker_jepsen_like.rehearsal.shell import PATIENCE_SECONDS
@@ -77,6 +77,47 @@ async def move_member(operator: Operator) -> None:
     await operator.follow("quorker member lead", says="leads|leader")
 
 
+@procedure("operate/members.md#move-all-members-to-new-addresses")
+async def move_all_members(operator: Operator) -> None:
+    """Move all members to other hosts and back. At first, the operator forgets `--moved`."""
+    cluster = operator.cluster
+    home, away = dict(cluster.addresses), cluster.after_move
+    start, update = (
+        operator.printed("quorker node"),
+        operator.printed("quorker member update 1=10.0.0.5:7701"),
+    )
+
+    def adapted(line: str, node: int) -> str:
+        line = line.replace(f"--id 1 --listen {away[1]}", f"--id {node} --listen {away[node]}")
+        line = line.replace(f"update 1={away[1]}", f"update {node}={away[node]}")
+        for each, address in cluster.addresses.items():
+            line = line.replace(away[each], address)
+        return line
+
+    await operator.run(f"quorker member update 1={home[1]}")  # The first change stores all addresses.
+    await cluster.wait_replicated()
+    await cluster.stop_all()
+    cluster.addresses = dict(away)
+    for node in away:
+        await cluster.start(node)
+    await operator.follow("quorker doctor", says=f"--moved {cluster.member_list}", code=EXIT_REFUSED)
+    for addresses in (away, home):
+        await cluster.stop_all()
+        cluster.addresses = dict(addresses)
+        for node in addresses:
+            await operator.start_member(adapted(start, node))
+        await cluster.wait_ready()
+        await operator.follow("quorker doctor", says=f"member update 3={addresses[3]}", code=None)
+        for node in addresses:
+            await operator.run(adapted(update, node), addresses[node])
+            cluster.units[node] = (APP, "--members", cluster.member_list)
+        await operator.follow("quorker doctor", says="3, all answer", code=None)
+        await cluster.start_worker()
+        await operator.load.wait_served()
+        await cluster.restart(3)
+        await operator.check_data(3)
+
+
 @procedure(
     ADDING,
     "operate/members.md#remove-or-replace-a-dead-member",
@@ -97,10 +138,11 @@ async def replace_dead_member(operator: Operator) -> None:
 
 
 async def add_member(operator: Operator, node: int) -> None:
-    """Add a member with the printed commands, whose example has the id 4."""
+    """Add a member with the printed commands, whose example has the id 4 and joins member 1."""
     cluster = operator.cluster
 
     def adapted(line: str) -> str:
+        line = line.replace(f"--join {cluster.hosts[1]}", f"--join {cluster.addresses[min(cluster.running)]}")
         line = line.replace(cluster.hosts[4], cluster.hosts[node])
         return line.replace("--id 4", f"--id {node}").replace(" 4=", f" {node}=")
 
@@ -309,13 +351,17 @@ async def recover_from_lost_majority(operator: Operator) -> None:
         await operator.check_data(2)
         await cluster.kill(*(node for node in cluster.addresses if node != 2))
         await operator.wait_finding("no_leader")
-        await operator.follow("quorker doctor", "--timeout 10", says="--stale", code=EXIT_REFUSED)
+        await operator.follow(
+            "quorker doctor", "--timeout 10", says="--stale(?s:.*)--id 2", code=EXIT_REFUSED
+        )
         await operator.follow("quorker backup", says=BACKED_UP)
         await _give_up_members(operator)
-    await operator.follow("quorker restore", says="member 1 of cluster shop")
+    cluster.addresses = {2: cluster.hosts[2]}
+    cluster.machines[HOSTS[2]].certify(cluster.authority, "quorker-node-2")
+    await operator.follow("quorker restore", says="member 2 of cluster shop")
     await operator.start_member(operator.printed("quorker node tasks:app --data"))
     await operator.follow("quorker job ls", says="Succeeded")
-    for node in (2, 3):
+    for node in (1, 3):
         await add_member(operator, node)
 
 
@@ -331,7 +377,8 @@ async def rotate_credentials(operator: Operator) -> None:
     cluster = operator.cluster
     machines = cluster.machines.values()
     stolen = shutil.copytree(cluster.desk.folder, cluster.directory / "stolen")
-    await operator.follow("python -c")
+    await operator.follow("(umask")
+    operator.check(not (cluster.directory / "key").stat().st_mode & 0o077, "other users can read the secret")
     for machine in machines:
         replace_file(machine.folder / "key.next", (cluster.directory / "key").read_bytes())
     await operator.run("quorker member ls --secret-file key")

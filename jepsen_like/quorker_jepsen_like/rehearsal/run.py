@@ -217,7 +217,7 @@ async def rehearse(settings: RehearsalSettings, say: Say) -> RehearsalVerdict:
 
     async def run(directory: Path) -> RehearsalVerdict:
         cluster, app = SecuredCluster(directory), shop_app(directory)
-        desk, addresses = cluster.desk, cluster.addresses.values()
+        desk, addresses = cluster.desk, [*cluster.addresses.values(), *cluster.after_move.values()]
         client = app.connect(
             *addresses, secret=desk.secret, tls=desk.tls, timeout=PATIENCE_SECONDS, wait=False
         )

@@ -13,8 +13,10 @@ from quorker.cli.doctor import _plan_rows
 from quorker.cli.recovery_plan import MemberState, make_plan
 from quorker.members.loopback_addresses import free_addresses
 from quorker_core.raft import rejoin
+from quorker_core.wire.handshake import Reason, Refusal
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.connection import Status
+from quorker_transport.network.handshake import ConnectionRefused
 from tests.support.local_cluster import local_cluster
 from tests.support.manual import assert_excerpt, outputs_of
 
@@ -51,6 +53,7 @@ def test_backup_is_taken_from_the_member_with_the_newest_log(first, second, newe
     plan = plan_of(up(1, **first), up(2, **second), down(3), down(4), down(5))
     (backup,) = (step for step in plan.steps if "--stale" in step)
     assert f"--address m{newest}:7701`" in backup
+    assert plan.steps[-2].count(f"NEW_DIRECTORY --id {newest}`") == 2
     assert ["the newest" in fact for fact in plan.facts[1:3]] == [newest == 1, newest == 2]
 
 
@@ -87,6 +90,40 @@ def test_no_restore_is_advised_while_a_majority_can_vote(members, step):
     plan = plan_of(*members)
     assert [each[: len(step)] for each in plan.steps] == [step]
     assert (plan.facts[-1] == "Waiting should help.") == ("Wait" in step)
+
+
+def dialling(node, host, missed=(), **changes):
+    """Return a member that dials member N at the address `host`N, and cannot reach `missed`."""
+    addresses = tuple((each, f"{host}{each}:7701") for each in (1, 2, 3))
+    return up(node, addresses=addresses, unreachable=tuple((each, "refused") for each in missed), **changes)
+
+
+def test_members_that_answer_where_they_are_dialled_have_not_moved():
+    members = [
+        replace(dialling(node, "old", {1, 2} - {node}), aliases=(f"old{node}:7701",)) for node in (1, 2)
+    ]
+    assert plan_of(*members, down(3)).steps[0].startswith("Repair the network")
+
+
+@pytest.mark.parametrize("address", ["127.0.0.1:7701", "unix:/data"])
+def test_address_that_only_this_machine_reaches_is_not_proposed_for_a_move(address):
+    plan = plan_of(replace(dialling(1, "old", (2, 3)), address=address), dialling(2, "old", (1, 3)), down(3))
+    assert "`--moved 1=HOST:PORT,2=m2:7701,3=HOST:PORT`" in plan.steps[1]
+    assert "quorker restore" not in str(plan)
+
+
+def test_address_of_a_forgotten_moved_option_is_not_stored():
+    stale = dialling(1, "old", (2, 3), moved=(1, 2, 3))
+    plan = plan_of(stale, dialling(2, "m", leader=2), dialling(3, "m", leader=2))
+    assert "member update" not in str(plan)
+    assert "restart member 1 without it" in plan.steps[0]
+
+
+@pytest.mark.parametrize("leader", [0, 1])
+def test_refused_certificate_is_not_blamed_on_the_network(leader):
+    why = str(ConnectionRefused(Refusal(Reason.WRONG_CERTIFICATE, "the certificate names quorker-node-2")))
+    (step,) = plan_of(up(1, leader=leader, unreachable=((3, why),)), up(3)).steps
+    assert step.startswith("Give member 1 a TLS certificate")
 
 
 async def run(capsys, *words):

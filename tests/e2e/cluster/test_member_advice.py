@@ -21,6 +21,7 @@ from quorker_transport.member.start import open_node
 from tests.app.cli.test_doctor import FINE
 from tests.app.cli.test_doctor import three as three_probes
 from tests.e2e.cluster.test_empty_directory import wait_until_waiting, waiting_members
+from tests.e2e.cluster.test_moved_members import new_addresses, restart_at
 from tests.support.calls import count_up, enqueue
 from tests.support.local_cluster import local_cluster
 
@@ -66,9 +67,9 @@ def newcomer(cluster, number, tmp_path, **options):
     return f"{number}={address}"
 
 
-async def steps_with(operator, words):
+async def steps_with(operator, words, options=""):
     async def found():
-        _, steps = await operator.plan()
+        _, steps = await operator.plan(options)
         return steps if words in steps else None
 
     return await poll(found, f"the plan says {words!r}")
@@ -114,17 +115,17 @@ async def test_plan_for_a_lost_majority_restores_the_newest_log(operator, tmp_pa
         await cluster.stop(1, 2)
         await operator.carries_out(
             steps,
-            "Run `quorker restore FILE NEW_DIRECTORY`, and start one member with `--data NEW_DIRECTORY`",
-            member=1,
+            "Run `quorker restore FILE NEW_DIRECTORY --id {}`, and start one member with `--data NEW_DIRECTORY --id {}`",
+            member=2,
             values=values,
         )
-        for number in (2, 3):
+        for number in (1, 3):
             await operator.carries_out(
                 steps,
                 "with --join, and add it with `quorker member add ID=HOST:PORT`",
                 member=number,
                 values={"ID=HOST:PORT": newcomer(cluster, number, tmp_path)},
-                options="--wait 60",
+                options=f"--wait 60 --address {cluster[2].address}",
             )
         await check_whole(cluster, jobs)
 
@@ -144,6 +145,44 @@ async def test_plan_for_a_rejoin_that_waits_for_a_lost_member(operator, tmp_path
             steps = await steps_with(operator, "Stop no member.")
         await check_whole(cluster, jobs, (1, 2, 3, 4, 5))
         assert "PLAN" not in await operator.carries_out(steps, "run `quorker doctor` again")
+
+
+async def test_plan_for_members_that_all_have_new_addresses(operator, three, jobs, caplog):
+    await operator.run(f"member update 1={three[1].address}")
+    await three.wait_equal()
+    await restart_at(three, new := new_addresses(), members=new)
+    given = f"--address {','.join(new.values())}"
+    _, steps = await operator.plan()
+    assert steps.startswith("If the members have new addresses")
+    plan = await operator.carries_out(steps, "run `quorker doctor` with all new addresses", options=given)
+    assert "step 1: Stop all members" in plan
+    assert "repair the network from" not in plan.lower()
+    await three.stop(1, 2, 3)
+    await operator.carries_out(plan, "with its new --listen address and `--moved {}`", member=(1, 2, 3))
+    await three.elect(1)
+    assert await remedy_of(operator, "only from --moved") == "follow the plan"
+    await operator.carries_out(caplog.text, "Store it with `quorker member update {}={}`")
+    await three.wait_equal()
+    for _ in range(2):
+        await operator.carries_out((await operator.plan())[1], "Run `quorker member update {} --address {}`")
+        await three.wait_equal()
+    assert await operator.plan() == ["", ""]
+    await restart_at(three, new, moved={})
+    await check_whole(three, jobs)
+
+
+async def test_plans_for_one_member_that_is_left_out_of_a_move(operator, three, jobs):
+    new = new_addresses()
+    given = f"--address {','.join(new.values())}"
+    await restart_at(three, two := {1: new[1], 2: new[2]}, moved=two)
+    await three.elect(1)
+    await operator.starts(3, listen=new[3])
+    steps = await steps_with(operator, "Restart member 3", given)
+    await three.stop(3)
+    await operator.carries_out(steps, "Restart member {} with `--moved {}`", member=(3,))
+    for step in steps.splitlines()[1:4]:
+        await operator.carries_out(step, "Run `quorker member update {} --address {}`")
+    await check_whole(three, jobs)
 
 
 # Other remedies of the doctor ---------------------------------------------------------------------

@@ -76,3 +76,22 @@ def test_options_count_the_voters_if_the_file_is_damaged(tmp_path):
     assert not AddressBook(tmp_path, configured).others_help
     (tmp_path / PEERS).write_bytes(two + b"3 log votes host3:7700\n")
     assert AddressBook(tmp_path, configured).others_help
+
+
+def table_with(address: str) -> MemberTable:
+    return MemberTable({**TABLE.places, 2: MemberEntry(address, votes=True)})
+
+
+@pytest.mark.parametrize("updated", ["new:2", "other:2"])
+def test_override_outlasts_older_log_entries_and_ends_with_an_update(tmp_path: Path, updated: str) -> None:
+    book = AddressBook(tmp_path, {}, {2: "new:2"})
+    for replayed in ("first:2", "new:2", "log:2"):
+        book.settle(table_with(replayed))
+    book.on_caught_up(TABLE.places)
+    book.settle(TABLE)
+    book.save({2: book.where(2, as_of=0)})
+    assert (book.where(2, as_of=0), book.overrides) == ("new:2", {2: "new:2"})
+    assert AddressBook(tmp_path, {}).where(2, as_of=0) == "log:2"
+    for address in (updated, "log:2"):
+        book.settle(table_with(address))
+        assert (book.where(2, as_of=0), book.overrides) == (address, {})

@@ -117,3 +117,24 @@ async def test_certificate_of_an_old_handshake_is_not_reported_because_it_may_be
         await client.status()
         monkeypatch.setattr("quorker_transport.member.node.wall_ms", lambda: wall_ms() + 50 * DAY)
         assert not [each for each in cluster[1].findings() if "certificate" in each.code]
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize(
+    ("names", "warns"),
+    [
+        (["Quorker-Node-2", *(f"host{n}.example.org" for n in range(20))], True),
+        (["quorker-node-10"], True),
+        (["quorker-node-2", "quorker-node-1"], False),
+        (["quorker-node-2@example.org"], False),
+        ([], False),
+    ],
+)
+async def test_member_warns_at_its_start_of_a_certificate_for_another_id(tmp_path, caplog, names, warns):
+    authority, path = trustme.CA(), tmp_path / "member.pem"
+    made = authority.create_child_ca().issue_cert("127.0.0.1", *names, common_name="quorker-node-3")
+    made.private_key_and_cert_chain_pem.write_to_path(path)
+    authority.cert_pem.write_to_path(tmp_path / "ca.pem")
+    async with local_cluster(tmp_path, 1, tls=TlsPaths(path, path, tmp_path / "ca.pem")):
+        assert ("other members will refuse node 1" in caplog.text) == warns
+        assert not warns or f"is tied to {names[0].lower()}," in caplog.text

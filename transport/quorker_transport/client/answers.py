@@ -29,7 +29,7 @@ def status_in(answer: Answer) -> Status:
     known: dict[str, Decoded] = {name: values[name] for name in names if name in values}
     try:
         known["members"] = tuple(list_of(known["members"]))
-        for name in ("learners", "connected", "awaiting_vote", "met"):
+        for name in ("learners", "connected", "awaiting_vote", "met", "moved"):
             known[name] = tuple(list_of(known.get(name, [])))
         for name in (
             "followers",

@@ -35,6 +35,7 @@ class NodeConfig:
     the only member. An existing cluster uses it only to find members whose addresses the log lacks.
     `listen`: "host:port"; port 0 picks a free one.
     `join`: "host:port" of any members. The node starts empty and waits until an operator adds it.
+    `moved`: the new "host:port" of node ids, which override stored addresses until their update.
     `secret`: the shared secret, or the path of a file that is read again when it changes.
     `election_timeout`: in seconds; overrides the timing profile.
     `lease`: the time to live of this process's session, in seconds; overrides the timing profile.
@@ -69,6 +70,7 @@ class NodeConfig:
     lease: float | None = None
     snapshot_mib: int | None = None
     join: Sequence[str] = ()
+    moved: Mapping[int, str] = field(default_factory=dict[int, str])
     rejoin: bool = False
     rejoin_if_empty: bool = False
     unix_socket: bool = True
@@ -141,8 +143,9 @@ class NodeConfig:
                 f"members {sorted(self.members)} and join {', '.join(self.join)} are both given: use members to "
                 "begin a new cluster, join for an existing one"
             )
-        if len(set(self.members.values())) != len(self.members):
-            raise ConfigurationError(f"two members share one address: {dict(sorted(self.members.items()))}")
+        for given in (self.members, self.moved):
+            if len(set(given.values())) != len(given):
+                raise ConfigurationError(f"two members share one address: {dict(sorted(given.items()))}")
         if self.rejoin and not self.join and not self.others_help:
             raise ConfigurationError(
                 f"rejoin with {len(self.members) or 1} members: it needs at least 3, so that the others are a "

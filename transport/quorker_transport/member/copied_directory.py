@@ -48,7 +48,7 @@ _REFUSED_LINE: Final = re.compile(rb"([0-9a-f]{32}) ([0-9]{1,18}) ([0-9]{1,18})\
 
 async def check_original(config: NodeConfig, files: LockedDirectory) -> None:
     """Raise `IdentityMismatch` if this directory is a copy that would dial the members of its
-    running original. Warn of a copy that keeps to other addresses. Nothing is written."""
+    running original, or that claims to have moved. Warn of any other copy. Nothing is written."""
     former, book = AddressBook(config.data_dir, {}), AddressBook(config.data_dir, config.members)
     own, others = config.node_id, former.known - {config.node_id}
     address = former.where(own, 0)
@@ -59,13 +59,14 @@ async def check_original(config: NodeConfig, files: LockedDirectory) -> None:
             f"`quorker restore {shlex.quote(str(config.data_dir))} NEW_DIRECTORY --paused`, and start one "
             "member with `--data NEW_DIRECTORY`"
         )
-        if any(book.where(node, 0) == former.where(node, 0) for node in others):
+        if config.moved or any(book.where(node, 0) == former.where(node, 0) for node in others):
             raise IdentityMismatch(f"{found}. The copy would disturb that cluster. {remedy}")
         log.warning("%s. Both clusters will issue the same job ids and fencing tokens. %s", found, remedy)
-    elif book.is_overruled:
+    elif book.is_overruled and not config.moved:
         log.warning(
             "node %s ignores the given members, because its cluster has stored other addresses for all of "
-            "them. If %s is a copy, stop this member, and restore the copy as a new cluster instead",
+            "them. If the members have moved, give their new addresses with --moved. "
+            "If %s is a copy, stop this member, and restore the copy as a new cluster instead",
             *(own, config.data_dir),
         )
 

@@ -173,6 +173,18 @@ class Membership:
                 continue
         return found
 
+    def on_caught_up(self) -> None:
+        """Let updates end the overrides of `--moved` from now on, and warn of unknown ids there."""
+        self.refresh()
+        self._book.on_caught_up(self.members)
+        for node in sorted(self._config.moved.keys() - self.members):
+            log.warning("--moved names node %s, which is not among the members %s", node, list(self.members))
+
+    @property
+    def moved(self) -> tuple[NodeId, ...]:
+        """Return the members whose addresses this node knows only from `--moved`."""
+        return tuple(node for node in self._book.overrides if node in self.members)
+
     def log_contradictions(self) -> None:
         """Log where the settings of this start contradict the cluster's state. Call this method
         once this member has caught up with the log."""
@@ -183,6 +195,7 @@ class Membership:
         if (
             bound
             and agreed
+            and own not in self.moved
             and (place := parse_endpoint(agreed.address)).host == bound.host
             and place != bound
         ):

@@ -18,7 +18,7 @@ from typing import Final, TypeAlias
 
 import trio
 
-from quorker_core.disk.identity import Identity
+from quorker_core.disk.identity import IDENT, Identity
 from quorker_core.disk.storage import StorageSettings
 from quorker_core.disk.storage_open import Trust
 from quorker_core.errors import ConfigurationError, MemberRemoved, OperationError, QuorkerError, StorageFailed
@@ -79,7 +79,7 @@ from quorker_transport.network.listener import Listener
 from quorker_transport.network.peers import PeerLinks
 from quorker_transport.network.reachability import naming_this_side
 from quorker_transport.network.sockets import open_tcp, open_unix, own_socket_path, unix_socket_path
-from quorker_transport.network.tls import Tls
+from quorker_transport.network.tls import NODE_NAME, Tls
 from quorker_transport.open_files import raise_file_limit
 from quorker_transport.side_work import SideWork, cause_of, keep_running
 from quorker_transport.systems import refuse_windows
@@ -122,6 +122,8 @@ async def open_node(config: NodeConfig) -> AsyncGenerator[Node]:
         )
     for number, text in config.members.items():
         parse_endpoint(text, what=f"address of node {number}")
+    for number, text in config.moved.items():
+        parse_endpoint(text, what=f"new address of node {number}")
     for text in config.join:
         parse_endpoint(text, what="address to join")
     if this_machine().devices is None:
@@ -153,7 +155,8 @@ async def _observed_disk(
             _check_restored(config, files, may_ask=config.rejoin_if_empty)
             config = await settled_config(config, files)
             _check_restored(config, files, may_ask=False)
-            book = AddressBook(config.data_dir, config.members)
+            _check_moved(config, files)
+            book = AddressBook(config.data_dir, config.members, config.moved)
             opened, found = await in_thread(_read, config, files, book)
             disk = opened
             yield config, book, opened, found, on_node
@@ -182,6 +185,15 @@ def _check_restored(config: NodeConfig, files: LockedDirectory, *, may_ask: bool
     log.warning("%s", problem)
 
 
+def _check_moved(config: NodeConfig, files: LockedDirectory) -> None:
+    """Refuse to begin an empty cluster in the place of one whose data was left behind."""
+    if config.moved and IDENT not in files.listdir("") and not (config.rejoin or config.join):
+        raise ConfigurationError(
+            f"--moved is given, but {config.data_dir} has no member's data: move the data directory of node "
+            f"{config.node_id} there, or correct --data"
+        )
+
+
 def _read(config: NodeConfig, files: LockedDirectory, book: AddressBook) -> tuple[Disk, Found]:
     """Read the data of the locked directory. This may take seconds, so call it in a thread."""
     sizes = config.segment_bytes, config.reserve_bytes, config.low_bytes
@@ -206,6 +218,17 @@ def _log_recovery_notes(config: NodeConfig, disk: Disk) -> None:
             "node %s may have forgotten %s: it cannot vote until it catches up",
             config.node_id,
             forgotten.name.lower(),
+        )
+
+
+def _warn_if_tied_to_another(node: NodeId, tls: Tls) -> None:
+    """Warn of a certificate for another id. It is no error, because a sole member can use it."""
+    if tls.node_names and f"{NODE_NAME}{node}" not in tls.node_names:
+        log.warning(
+            "the TLS certificate is tied to %s, so other members will refuse node %s: give it a certificate "
+            "that names %s%s. If you have just restored this member, you can instead back it up and restore "
+            "it with the --id that its certificate names",
+            *(", ".join(tls.node_names), node, NODE_NAME, node),
         )
 
 
@@ -366,6 +389,8 @@ class _Prepared:
     def _assemble(self, replica: Replica) -> None:
         node, config = self.node, self.config
         tls = node.tls = Tls(config.tls) if config.tls is not None else None
+        if tls is not None:
+            _warn_if_tied_to_another(config.node_id, tls)
         self.credentials = Credentials(open_secrets(config.secret), tls, cluster=config.cluster)
         self.handler = RequestHandler(node, self.start, self.on_refused, self.on_admitted)
         self.links = node.links = PeerLinks(self.party, self.credentials, self.roster, self.handler)
@@ -568,6 +593,8 @@ async def _start(prepared: _Prepared, nursery: trio.Nursery, stack: ExitStack) -
         node.replica.campaign()  # the only voter need not wait for a timeout
     driver.wake()
     await _replay(node)
+    if config.moved:
+        nursery.start_soon(_follow_move, prepared)
     node.own.open()
     if config.machine is not None:
         node.machine_service.start(nursery, lambda: driver.connected)
@@ -595,6 +622,17 @@ async def _join(prepared: _Prepared) -> None:
         await joining.run()
     except QuorkerError as error:
         prepared.fail(error)
+
+
+async def _follow_move(prepared: _Prepared) -> None:
+    """Log what `--moved` overrides, and tell the membership when this member has caught up."""
+    node = prepared.node
+    for moved in node.membership.moved:
+        address = node.membership.address_of(moved)
+        advice = f"Store it with `quorker member update {moved}={address}`, unless it is out of date"
+        log.warning("the address of node %s comes from --moved. %s. Then remove that option", moved, advice)
+    await node.own.wait_open()
+    node.membership.on_caught_up()
 
 
 async def _warn_if_unprotected(node: Node) -> None:

@@ -3,12 +3,17 @@
 Addresses in the replicated state take precedence. It has none before the first membership change,
 so until then the addresses configured for this start or an earlier one are used. A member whose log
 is ahead of this node's log is reached at the address that it announces when it connects.
+
+Changing a stored address needs a majority, which members that have all moved cannot form. So the
+option `--moved` overrides all these sources, until an update of that address commits. An override
+is never saved. It cannot end before this node has caught up, because older log entries change
+addresses too, possibly to the very address that a member has now returned to.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -61,9 +66,13 @@ def decode_addresses(data: bytes) -> dict[NodeId, MemberAddress]:
 
 class AddressBook:
     """Knows the address of each member. `configured` has the members in the configuration of this
-    start."""
+    start, and `moved` has the addresses that override all others."""
 
-    def __init__(self, data_dir: Path, configured: Mapping[NodeId, str]) -> None:
+    def __init__(
+        self, data_dir: Path, configured: Mapping[NodeId, str], moved: Mapping[NodeId, str] | None = None
+    ) -> None:
+        self._moved = dict(moved or {})
+        self._overridden: dict[NodeId, str] = {}  # the addresses of moved members when this node caught up
         self._path = data_dir / PEERS
         self._remembered = decode_addresses(stored := read_hints(self._path))
         self._is_intact = encode_addresses(self._remembered) == stored
@@ -95,6 +104,27 @@ class AddressBook:
         """Adopt the members and addresses in the replicated state, if it has any."""
         if table.places:
             self.places = dict(table.places)
+        for node, former in self._overridden.items():
+            if self._recorded(node) != former:
+                self._moved.pop(node, None)
+
+    def on_caught_up(self, members: Collection[NodeId]) -> None:
+        """End the overrides that are not needed, and let the others end with their next update."""
+        self._moved = {node: address for node, address in self.overrides.items() if node in members}
+        self._overridden = {node: self._recorded(node) for node in self._moved}
+
+    @property
+    def overrides(self) -> dict[NodeId, str]:
+        """Return the addresses that this node knows only from `moved`."""
+        return {
+            node: address for node, address in sorted(self._moved.items()) if address != self._recorded(node)
+        }
+
+    def _recorded(self, node: NodeId) -> str:
+        """Return the address that a start without `moved` would begin with, or ""."""
+        if node in self.places:
+            return self.places[node].address
+        return self._configured.get(node) or self._remembered.get(node, MemberAddress("")).address
 
     def learn(self, node: NodeId, address: str, as_of: int) -> None:
         """Record the address that a member announced when it connected. `as_of` is the log index of
@@ -105,6 +135,8 @@ class AddressBook:
     def where(self, node: NodeId, as_of: int) -> str:
         """Return a member's "host:port", or "" if it is unknown. `as_of` is this node's log
         index."""
+        if node in self._moved:
+            return self._moved[node]
         if node in self._configured and not self.places:
             return self._configured[node]
         announced, announced_as_of = self._announced.get(node, ("", 0))
@@ -119,6 +151,8 @@ class AddressBook:
     def declared_address(self, node: NodeId) -> str:
         """Return the address in the replicated state or the configuration of this start, else
         ""."""
+        if node in self._moved:
+            return self._moved[node]
         return self.places[node].address if node in self.places else self._configured.get(node, "")
 
     @property
@@ -132,16 +166,17 @@ class AddressBook:
             f"the cluster knows node {node} at {entry.address}, but this start was given {self._configured[node]}: "
             f"correct the given members, or run `quorker member update {node}=HOST:PORT`"
             for node, entry in sorted(self.places.items())
-            if self._configured.get(node, entry.address) != entry.address
+            if node not in self._moved and self._configured.get(node, entry.address) != entry.address
         ]
 
     def save(self, members: Mapping[NodeId, str]) -> None:
         """Write the addresses for a start without configured members. An error is only logged."""
+        lasting = {node: self._recorded(node) if node in self._moved else members[node] for node in members}
         known = {
             node: MemberAddress(
                 address, node in self.places, node not in self.places or self.places[node].votes
             )
-            for node, address in members.items()
+            for node, address in lasting.items()
             if address
         }
         data = encode_addresses(known)

@@ -92,6 +92,10 @@ def import_located(where: ModuleLocation) -> ModuleType:
     except BaseException:
         del sys.modules[where.name]
         raise
+    if where.name == MAIN_IN_CHILD:
+        # With spawn and forkserver, the processes of a task's pool load this file to find the
+        # script's functions. It is named only here, where it has proved safe to import.
+        sys.modules[MAIN].__file__ = where.file
     return module
 
 

@@ -252,3 +252,61 @@ def test_app_that_keeps_a_connection_open_is_not_forked(tmp_path):
     results, log = run_job(tmp_path, tasks, "preload=True")
     assert results == [True, True]
     assert log.count("would share a connection to 127.0.0.1:") == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("preload", [False, True])
+def test_task_of_a_script_uses_a_process_pool_with_each_start_method(tmp_path, preload):
+    script = f"""
+        import json, multiprocessing
+        from concurrent.futures import ProcessPoolExecutor
+        from quorker import NO_RETRY, App
+
+        app = App("shop")
+
+        class Parcel:
+            grams = 0
+
+        def pack(parcel):
+            parcel.grams += 20
+            return parcel
+
+        @app.task(retry=NO_RETRY)
+        def weigh(method):
+            with ProcessPoolExecutor(1, multiprocessing.get_context(method)) as pool:
+                parcel = pool.submit(pack, Parcel()).result()
+            return isinstance(parcel, Parcel) and parcel.grams
+
+        if __name__ == "__main__":
+            with app.node("data", workers=1, preload={preload}):
+                print(json.dumps([weigh.enqueue(each).result(60) for each in ("spawn", "forkserver", "fork")]))
+    """
+    assert run_project(tmp_path, {"main.py": script})[0] == [20, 20, 20]
+
+
+@pytest.mark.slow
+def test_process_pool_does_not_run_a_script_that_lacks_the_main_guard(tmp_path):
+    files = {
+        "pools.py": """
+            import multiprocessing
+            from concurrent.futures import ProcessPoolExecutor
+
+            def distance():
+                with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
+                    return pool.submit(abs, -3).result()
+        """,
+        "main.py": """
+            import pools
+            from quorker import NO_RETRY, App
+
+            app = App("shop")
+            distance = app.task(retry=NO_RETRY)(pools.distance)
+
+            @app.task
+            def makes_worker_processes_try_the_script(): ...
+
+            with app.node("data", workers=1):
+                print(distance.enqueue().result(60))
+        """,
+    }
+    assert run_project(tmp_path, files)[0] == 3

@@ -104,7 +104,7 @@ class Reports:
         """Return the job to its queue if the store refused to suspend it. Otherwise the job would
         keep its slot."""
         if error is not None:
-            logger.info("the store refused to suspend job %s (%s): %s", grant.job_id, grant.task, error)
+            _log_failed_report("suspension", grant, error)
             release = command_of(GiveBack(POSTPONE_MS), grant)
             self._gateway.connection.submit_nowait(release, lambda _value, _error: None)
 
@@ -207,6 +207,14 @@ def _deletion(grant: JobGrant, reason: str, after: Failure | None) -> Transactio
     return Transaction((LeaseHeld(grant.token),), tuple(ops))
 
 
+def _log_failed_report(what: str, grant: JobGrant, error: QuorkerError) -> None:
+    if isinstance(error, Rejected):  # Another worker has the job, or it was reported before.
+        text = "the store refused the %s of job %s (%s): %s"
+    else:
+        text = "no member confirmed the %s of job %s (%s), so the job may run again: %s"
+    logger.info(text, what, grant.job_id, grant.task, error)
+
+
 class ReportReply:
     """Handles the store's reply to the reported outcome of a job, and then sets the optional event
     `arrived`. Failures are logged here, because only the store knows whether a retry follows."""
@@ -227,11 +235,13 @@ class ReportReply:
         grant = self._grant
         if error is not None and isinstance(self._outcome, Succeed) and self._fail_if_too_large(error):
             return
-        if error is not None:  # another worker has the job, or it was reported before
-            logger.info("the store refused the outcome of job %s (%s): %s", grant.job_id, grant.task, error)
+        if error is not None:
+            _log_failed_report("outcome", grant, error)
         if isinstance(self._outcome, Fail):
-            if error is not None:
+            if isinstance(error, Rejected):
                 log_failure(grant, self._outcome.failure, logging.WARNING, "which the store did not record")
+            elif error is not None:
+                log_failure(grant, self._outcome.failure, logging.WARNING, "which no member confirmed")
             elif str(value) in UNFINISHED:
                 log_failure(grant, self._outcome.failure, logging.WARNING, "and is tried again")
             else:

@@ -19,6 +19,7 @@ from quorker_core.errors import OperationError
 from quorker_transport.client.client import Client
 from quorker_transport.connection import Connection
 from quorker_transport.network.endpoint import parse_endpoint
+from quorker_transport.open_files import raise_file_limit
 
 LISTEN: Final = "127.0.0.1:7790"
 ServePages: TypeAlias = Callable[
@@ -49,6 +50,7 @@ async def dashboard(
     member knows, and say that it may be out of date.
     """
     serve = pages_at(listen, token_file, "--listen", "--token-file", path_prefix)
+    raise_file_limit()
 
     def announce(address: str) -> None:
         print(f"the dashboard is at {address} (Ctrl-C stops)", flush=True)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import resource
 import signal
 import subprocess
 import urllib.request
@@ -95,6 +96,20 @@ async def test_command_that_starts_after_a_lost_majority_shows_the_remedy(tmp_pa
                 assert remedy in (await browser.get("/")).raise_for_status().text
             finally:
                 process.kill()
+
+
+@pytest.mark.slow
+@pytest.mark.linux
+def test_command_raises_its_limit_of_open_files():
+    (member,) = free_addresses(1)
+    limited = ["sh", "-c", 'ulimit -Sn 256 && ulimit -Hn 1000 && exec "$@"', "sh", *COMMAND]
+    words = ["dashboard", "--address", member, "--listen", "127.0.0.1:0"]
+    with subprocess.Popen([*limited, *words], stdout=subprocess.PIPE) as process:
+        try:
+            assert process.stdout.readline()
+            assert resource.prlimit(process.pid, resource.RLIMIT_NOFILE) == (1000, 1000)
+        finally:
+            process.kill()
 
 
 def run_node(data, *options):

@@ -38,6 +38,9 @@ ERRORS: Final[tuple[tuple[type[Exception], int, str], ...]] = (
     (Unknown, 503, "unknown"),
 )
 """The status and the API code of each error. The first row that fits applies."""
+DOWNLOAD: Final = "quorker.download"
+"""This key in the first ASGI message of a response tells `web_server` that it sends a file. The
+value is the seconds that the reader has for each part. Other servers ignore the key."""
 
 
 class SiteRequest(Request):

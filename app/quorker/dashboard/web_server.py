@@ -5,12 +5,18 @@ request causes one. It also waits forever for some clients: one that reads no re
 large body the application has refused. So this module accepts the connections, gives each to
 Hypercorn's handler of one connection, and closes it when it fails or stalls. The application gets
 no lifespan events.
+
+A download has no length. After a normal close, HTTP/1.0 clients and `urllib` would take a part of
+it for the whole. So until a download is complete, closing its socket resets the connection, even if
+the process is killed.
 """
 
 from __future__ import annotations
 
 import logging
 import math
+import socket
+import struct
 from collections.abc import Generator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
@@ -22,11 +28,13 @@ from hypercorn.config import Config
 from starlette.requests import ClientDisconnect
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
+from quorker.dashboard.routing import DOWNLOAD
 from quorker_core.signatures import signature_of
 from quorker_transport.assumptions import assumption
 from quorker_transport.descriptors import PatientListener
 from quorker_transport.network.sockets import keep_from_children
 from quorker_transport.side_work import SideWork
+from quorker_transport.systems import IS_WINDOWS
 
 logger = logging.getLogger("quorker.dashboard")
 
@@ -81,7 +89,7 @@ class WebServer:
             accepting.cancel_scope.cancel()
 
     async def _serve(self, context: object, stream: trio.SocketStream) -> None:
-        connection = _HttpConnection(self._site, self._requests, self._connections)
+        connection = _HttpConnection(self._site, stream, self._requests, self._connections)
         self._open.add(connection)
         with ExitStack() as stack, self._connections, connection.scope:
             stack.callback(self._open.discard, connection)
@@ -115,13 +123,16 @@ class _HttpConnection:
     """The ASGI application of one connection. `scope` has a deadline except while the site works on
     a request. So a long action completes even if its client has left."""
 
-    def __init__(self, site: ASGIApp, requests: SideWork, sends: SideWork) -> None:
+    def __init__(self, site: ASGIApp, stream: trio.SocketStream, requests: SideWork, sends: SideWork) -> None:
         self.scope = trio.move_on_at(trio.current_time() + STALL_SECONDS)
         self.is_sending = False
         self._site = site
+        self._stream = stream
         self._requests = requests
         self._sends = sends
         self._working = 0
+        self._downloads: dict[Send, float] = {}  # How long each unfinished download may stall.
+        self._has_stalled = False
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         has_more_body = True
@@ -136,11 +147,60 @@ class _HttpConnection:
             return message
 
         self._count_working(1)
-        with self._requests, suppress(ClientDisconnect):
-            await self._site(scope, receive_counted, partial(self._send, send))
+        with self._requests, self._watching_download(scope, send), suppress(ClientDisconnect):
+            await self._site(scope, receive_counted, partial(self._send, scope, send))
         self._count_working(-1)
 
-    async def _send(self, send: Send, message: Message) -> None:
+    @contextmanager
+    def _watching_download(self, scope: Scope, send: Send) -> Generator[None]:
+        """If the request breaks off during a download, end the connection and log the reason."""
+        try:
+            yield
+        except BaseException:
+            if send in self._downloads:
+                why = self._why_cut(self._downloads[send])
+                self.scope.cancel()
+                logger.warning("the download of %s was cut off, because %s", scope["path"], why)
+            raise
+        if self._downloads.pop(send, None) is not None:  # The client has left.
+            self._reset_at_close(bool(self._downloads))
+
+    def _why_cut(self, seconds: float) -> str:
+        if self._has_stalled:
+            return f"its reader stalled for {seconds:g} s: save the file before you process it"
+        if trio.current_effective_deadline() == -math.inf:
+            return "the dashboard stops or has closed the connection: download it again"
+        return "of an error: download it again"
+
+    def _reset_at_close(self, resets: bool) -> None:
+        linger = struct.pack("HH" if IS_WINDOWS else "ii", resets, 0)
+        with suppress(OSError):  # The socket may be closed.
+            self._stream.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, linger)
+
+    async def _flush(self) -> None:
+        """Wait until the kernel has sent everything. Once the socket is closed, Linux gives a slow
+        reader only a few minutes for the rest."""
+        if option := getattr(socket, "TCP_NOTSENT_LOWAT", None):
+            with self._waiting_for_client(), suppress(OSError, trio.ClosedResourceError):
+                usual = self._stream.getsockopt(socket.IPPROTO_TCP, option)
+                self._stream.setsockopt(socket.IPPROTO_TCP, option, 1)
+                await self._stream.socket.wait_writable()
+                self._stream.setsockopt(socket.IPPROTO_TCP, option, usual)
+
+    async def _send(self, scope: Scope, send: Send, message: Message) -> None:
+        is_last = send in self._downloads and not message.get("more_body")
+        if DOWNLOAD in message:
+            self._downloads[send] = message[DOWNLOAD]
+            self._reset_at_close(True)
+        if is_last and scope["http_version"] != "2":  # With HTTP/2, another task writes to the socket.
+            await self._flush()
+        if is_last:  # Hypercorn may close the socket while it sends the last message.
+            self._reset_at_close(len(self._downloads) > 1)
+        await self._send_in_time(send, message)
+        if is_last:
+            del self._downloads[send]
+
+    async def _send_in_time(self, send: Send, message: Message) -> None:
         with self._waiting_for_client():
             with self._sends:
                 self.is_sending = True
@@ -156,8 +216,10 @@ class _HttpConnection:
         try:
             yield
         finally:
+            self._has_stalled |= trio.current_time() >= self.scope.deadline
             self._count_working(1)
 
     def _count_working(self, change: int) -> None:
         self._working += change
-        self.scope.relative_deadline = math.inf if self._working > 0 else STALL_SECONDS
+        seconds = min(self._downloads.values(), default=STALL_SECONDS)
+        self.scope.relative_deadline = math.inf if self._working > 0 else seconds

@@ -51,7 +51,7 @@ async def test_backup_that_is_refused_or_incomplete_does_not_look_like_a_success
 
     async with open_dashboard() as browser:
         monkeypatch.setattr(Client, "copy_log_tail", refuse)
-        with pytest.raises(httpx2.RemoteProtocolError):
+        with pytest.raises(httpx2.ReadError):
             await browser.post(f"{API}?stale=true")
         monkeypatch.setattr(Client, "copy_store", refuse)
         for path in (PAGE, API):

@@ -9,6 +9,7 @@ from starlette.requests import Request
 from starlette.responses import PlainTextResponse, StreamingResponse
 
 from quorker.dashboard import web_server
+from quorker.dashboard.routing import DOWNLOAD
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport import side_work
 from tests.support.http_corpus import BREAKS_HYPERCORN, bad_requests, http1, send_and_leave
@@ -35,9 +36,19 @@ class Site:
             await Request(scope, receive).body()
         elif scope["path"] == "/events":
             response = StreamingResponse(self._events())
+        elif scope["path"] == "/file":
+            response = self._download
         elif scope["path"] == "/bug":
             raise KeyError(scope["query_string"])
         await response(scope, receive, send)
+
+    async def _download(self, scope, receive, send):
+        try:
+            await send({"type": "http.response.start", "status": 200, DOWNLOAD: float(scope["query_string"])})
+            await send({"type": "http.response.body", "body": bytes(6000), "more_body": True})
+            await send({"type": "http.response.body"})
+        finally:
+            self.ended.set()
 
     async def _events(self):
         self.begun.set()
@@ -156,6 +167,31 @@ async def test_idle_connections_do_not_push_out_a_slow_download(monkeypatch):
             data = await download.receive_some()
             assert data
             received += len(data)
+
+
+@pytest.mark.linux
+async def test_download_is_unfinished_while_its_end_waits_in_the_kernel(caplog):
+    async with serving() as site:
+        with trio.socket.socket() as reader:
+            reader.setsockopt(trio.socket.SOL_SOCKET, trio.socket.SO_RCVBUF, 1)
+            await reader.connect(site.dial.args)
+            await reader.send(http1("GET /file?0.1"))
+            await site.ended.wait()
+    assert "was cut off, because its reader stalled" in caplog.text
+
+
+async def test_complete_download_without_chunks_ends_without_a_reset():
+    async with serving() as site, site.request(b"GET /file?3600 HTTP/1.0\r\n\r\n") as stream:
+        await site.ended.wait()
+        assert b"".join([data async for data in stream]).endswith(bytes(6000))
+
+
+async def test_long_bound_of_a_download_ends_with_it(monkeypatch):
+    async with serving() as site, site.request(http1("GET /file?3600")) as stream:
+        await site.ended.wait()
+        monkeypatch.setattr(web_server, "STALL_SECONDS", 0.1)
+        await stream.send_all(http1("GET /large"))
+        await site.wait_open(0)
 
 
 async def test_unknown_version_of_hypercorn_is_restarted_on_the_same_port(monkeypatch, caplog):

@@ -13,7 +13,7 @@ from typing import Final, TypeAlias
 import trio
 from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
-from starlette.types import Receive, Scope, Send
+from starlette.types import Message, Receive, Scope, Send
 
 from quorker.admin import reads
 from quorker.admin.events import JobChanges
@@ -21,7 +21,7 @@ from quorker.admin.search import JobSearch, walk_page
 from quorker.admin.search_language import current_search, search_of
 from quorker.admin.text import instant_text, json_text
 from quorker.dashboard.api.responses import document, to_json
-from quorker.dashboard.routing import Quota, SiteRequest
+from quorker.dashboard.routing import DOWNLOAD, Quota, SiteRequest
 from quorker.dashboard.sources import Sources
 from quorker.records import result_value
 from quorker.values.hidden import shown_values
@@ -33,6 +33,9 @@ INTERVAL_SECONDS: Final = 1.0
 SILENT_SECONDS: Final = 15.0  # After this silence, an empty event keeps the connection open.
 EVENT_STREAMS: Final = Quota("event streams", 100)
 EXPORTS: Final = Quota("exports", 16)
+# The reader of an export has this long for each part. The time can be long, because exports are few.
+STALLED_SECONDS: Final = 3600.0
+PART_CHARS: Final = 64 * 1024
 ROWS_AT_A_TIME: Final = 250
 CHUNK_BYTES: Final = 256 * 1024  # One chunk of an export has about this many bytes of arguments.
 COLUMNS: Final = (
@@ -108,6 +111,15 @@ def _event_texts(rows: Sequence[JobSummaryRow], wanted: JobSearch) -> list[str]:
 # Exports ----------------------------------------------------------------------------------------
 
 
+class _Export(_Stream):
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        async def send_as_download(message: Message) -> None:
+            is_first = message["type"] == "http.response.start"
+            await send({**message, DOWNLOAD: STALLED_SECONDS} if is_first else message)
+
+        await super().__call__(scope, receive, send_as_download)
+
+
 async def export_csv(request: SiteRequest) -> Response:
     head = BYTE_ORDER_MARK + _csv_text([COLUMNS])
     return await _export(request, "text/csv; charset=utf-8", head, _csv_rows)
@@ -142,24 +154,26 @@ async def _export(request: SiteRequest, media: str, head: str, encode: Encoder) 
         yield head
         rows, after = first_page
         while True:
-            for group in _groups(rows):
-                async for text in _encoded(request, group, encode):
+            async with aclosing(_encoded(request, rows, encode)) as parts:
+                async for text in parts:
                     yield text
             if not after:
                 return
             rows, after = await request.run(walk_page(search, ROWS_AT_A_TIME, after))
 
-    return _Stream(EXPORTS, chunks(), media, {"Content-Disposition": "attachment"})
+    return _Export(EXPORTS, chunks(), media, {"Content-Disposition": "attachment"})
 
 
 async def _encoded(
     request: SiteRequest, rows: Sequence[JobSummaryRow], encode: Encoder
 ) -> AsyncGenerator[str]:
-    rows = [await request.run(reads.with_all_arguments(row)) for row in rows]
-    while rows:
-        text, count = await encode(request, rows)
-        rows = rows[count:]
-        yield text
+    for group in _groups(rows):
+        left = [await request.run(reads.with_all_arguments(row)) for row in group]
+        while left:
+            text, count = await encode(request, left)
+            left = left[count:]
+            for start in range(0, len(text), PART_CHARS):
+                yield text[start : start + PART_CHARS]
 
 
 def _groups(rows: Sequence[JobSummaryRow]) -> list[list[JobSummaryRow]]:

@@ -20,7 +20,7 @@ from quorker.admin.backups import back_up, last_backup, record, resume_restored
 from quorker.client import audit
 from quorker.dashboard.forms import read_node
 from quorker.dashboard.pages.rendering import page, redirect
-from quorker.dashboard.routing import Quota, SiteRequest, route
+from quorker.dashboard.routing import DOWNLOAD, Quota, SiteRequest, route
 from quorker_core.errors import InvalidInput, NotApplied, QuorkerError, Rejected
 from quorker_transport.client.client import Client
 from quorker_transport.client.route import text_of
@@ -117,7 +117,8 @@ class _Download(Response):
         if not self._has_begun:
             self._has_begun = True
             await self._request.run(audit.write(self._request.actor, self._what, "/cluster/backup"))
-            await send({"type": "http.response.start", "status": 200, "headers": self.raw_headers})
+            start = {"type": "http.response.start", "status": 200, "headers": self.raw_headers}
+            await send({**start, DOWNLOAD: STALLED_SECONDS})
         with trio.fail_after(STALLED_SECONDS):
             await send({"type": "http.response.body", "body": data, "more_body": True})
 

@@ -1,5 +1,6 @@
 # A member that stores jobs, and a worker that runs those of the shop. Extend these services, as
-# examples/shop/compose.yaml does.
+# examples/shop/compose.yaml does. Give your worker `depends_on: [member]` there, so that it stops
+# first. Some versions of Compose cannot extend a service that has this key.
 services:
   member:
     image: quorker

@@ -9,4 +9,5 @@ COPY shop shop
 # hadolint ignore=DL3013  # pyproject.toml has the versions
 RUN pip install --no-cache-dir ".[postgresql]"
 USER 10001:10001
-CMD ["uvicorn", "shop.web:web", "--host", "0.0.0.0"]
+# With an empty host, uvicorn listens on IPv4 and IPv6.
+CMD ["uvicorn", "shop.web:web", "--host="]

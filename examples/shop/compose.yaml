@@ -5,12 +5,14 @@ services:
 
   worker:
     extends: {file: ../../deploy/compose.yaml, service: worker}
+    depends_on: [member]  # It stops before the member, to which it reports its last jobs.
     environment: &shop
       SHOP_DATABASE: sqlite:////data/shop.db
     volumes: [shop:/data]
 
   web:
     image: shop
+    depends_on: [member]
     environment:
       <<: *shop
       QUORKER_ADDRESS: member:7701

@@ -58,7 +58,7 @@ class Pod:
         mounts = {each["mountPath"]: self.volumes[each["name"]] for each in self.container["volumeMounts"]}
         text = re.sub(r"(?<![\w/])/\w+", lambda path: str(mounts.get(path[0], path[0])), text)
         text = re.sub(r"quorker-(\d+)\.quorker\b", rf"{NETWORK}.\1", text)
-        return text.replace("quorker:7701", MEMBERS).replace("0.0.0.0", self.address)
+        return text.replace("quorker:7701", MEMBERS).replace(f"{self.name}:", f"{self.address}:")
 
     @property
     def environment(self):

@@ -16,6 +16,7 @@ import yaml
 from quorker.cli.node import NodeOptions
 from quorker.cli.worker import WorkerOptions
 from quorker_core.jobs.records.limits import DEFAULT_LIMITS
+from quorker_transport.network.endpoint import parse_endpoint
 
 pytestmark = pytest.mark.slow
 
@@ -25,7 +26,7 @@ DOCKERFILES = [*ROOT.glob("deploy/*Dockerfile"), *ROOT.glob("examples/*/Dockerfi
 COMPOSE = [*ROOT.glob("deploy/compose*.yaml"), *ROOT.glob("examples/*/compose*.yaml")]
 MANIFESTS = [*ROOT.glob("deploy/kubernetes/*/*.yaml"), *ROOT.glob("examples/*/kubernetes/*.yaml")]
 OVERLAYS = [path.parent for path in MANIFESTS if path.name == "kustomization.yaml"]
-UNITS = [*DEPLOY.glob("systemd/*.service"), *DEPLOY.glob("systemd/*.timer")]
+UNITS = [*DEPLOY.rglob("*.service"), *DEPLOY.glob("systemd/*.timer")]
 OTHERS = {"alerts.yml", "alerts_test.yml", "dashboard.json", "quorker.toml"}  # their own tests use them
 
 BIN = Path(sys.executable).parent
@@ -132,7 +133,9 @@ def test_systemd_unit_is_valid(unit, tmp_path):
     if shutil.which("systemd-analyze") is None:
         pytest.skip("there is no systemd-analyze")
     for each in UNITS:  # A timer needs its service.
-        (tmp_path / each.name).write_text(re.sub(r"/[\w/.]+/bin/quorker", f"{BIN}/quorker", each.read_text()))
+        text = re.sub(r"/[\w/.]+/bin/(quorker|docker)", f"{BIN}/quorker", each.read_text())
+        (tmp_path / each.name).write_text(text)
+    (tmp_path / "docker.service").write_text(f"[Service]\nExecStart={BIN}/quorker\n")
     # systemd-analyze exits with 0 for settings that it does not know.
     assert output_of("systemd-analyze", "verify", tmp_path / unit.name) == (0, "")
 
@@ -154,6 +157,43 @@ def test_grace_periods_are_30_seconds_longer_than_the_shutdown_timeout():
         assert f"terminationGracePeriodSeconds: {grace:g}\n" in text
     for unit in ("quorker.service", "quorker-worker.service"):
         assert f"TimeoutStopSec={grace:g}\n" in (DEPLOY / "systemd" / unit).read_text()
+
+
+def setting_of(unit, key):
+    return " ".join(re.findall(rf"^{key}=(.*)", (DEPLOY / unit).read_text(), re.MULTILINE)).split()
+
+
+def test_systemd_stops_the_worker_before_the_member_but_needs_no_member():
+    unit = "systemd/quorker-worker.service"
+    assert "quorker.service" in setting_of(unit, "After")
+    assert "quorker.service" not in setting_of(unit, "(?:Wants|Requires|BindsTo|PartOf)")
+
+
+def test_compose_stops_the_member_last_also_at_a_reboot():
+    services = yaml.safe_load((ROOT / "examples/shop/compose.yaml").read_text())["services"]
+    assert [name for name, each in services.items() if each.get("depends_on") != ["member"]] == ["member"]
+    unit = "quorker-compose.service"
+    assert "docker.service" in setting_of(unit, "After")
+    assert setting_of(unit, "ExecStop")[1:] == ["compose", "stop"]
+    extended = yaml.safe_load((DEPLOY / "compose.yaml").read_text())["services"].values()
+    graces = sum(int(each["stop_grace_period"].removesuffix("s")) for each in extended)
+    assert int(*setting_of(unit, "TimeoutStopSec")) > graces
+
+
+@pytest.mark.parametrize("overlay", [each for each in OVERLAYS if each.name != "backups"], ids=name)
+def test_probes_are_served_over_ipv4_and_ipv6(overlay):
+    """The kubelet probes the primary address of a pod, which may be of either family."""
+    workloads = [each for each in yaml.safe_load_all(rendered(overlay)) if "template" in each["spec"]]
+    pods = {each["metadata"]["name"]: each["spec"]["template"]["spec"] for each in workloads}
+    for workload in ("quorker", "worker"):
+        env = {each["name"]: each.get("value") for each in pods[workload]["containers"][0]["env"]}
+        address = env["QUORKER_HTTP"].replace("$(POD_NAME)", f"{workload}-1")
+        assert parse_endpoint(address).bind_hosts == ("0.0.0.0", "::")
+        assert [*env].index("POD_NAME") < [*env].index("QUORKER_HTTP")  # Only earlier ones are expanded.
+
+
+def test_web_server_of_the_example_is_not_bound_to_one_family():
+    assert '"--host="]' in (ROOT / "examples/shop/Dockerfile").read_text()
 
 
 @pytest.mark.parametrize("unit", ["quorker.service", "quorker-worker.service"])

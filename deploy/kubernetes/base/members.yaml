@@ -55,7 +55,7 @@ spec:
             - {name: QUORKER_DATA, value: /data/member}  # Kubernetes changes the permissions of /data
             - {name: QUORKER_REJOIN_IF_EMPTY, value: "true"}  # on an empty volume, ask the others first
             - {name: QUORKER_SECRET_FILE, value: /secret/secret}
-            - {name: QUORKER_HTTP, value: "0.0.0.0:7780"}
+            - {name: QUORKER_HTTP, value: "$(POD_NAME):7780"}  # a name listens on IPv4 and IPv6
           ports:
             - {name: members, containerPort: 7701}
             - {name: http, containerPort: 7780}

@@ -32,7 +32,9 @@ spec:
             - {name: QUORKER_CLUSTER, value: shop}
             - {name: QUORKER_ADDRESS, value: "quorker:7701"}
             - {name: QUORKER_SECRET_FILE, value: /secret/secret}
-            - {name: QUORKER_HTTP, value: "0.0.0.0:7780"}
+            - name: POD_NAME
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - {name: QUORKER_HTTP, value: "$(POD_NAME):7780"}  # a name listens on IPv4 and IPv6
           ports:
             - {name: http, containerPort: 7780}
           startupProbe:

@@ -56,6 +56,10 @@ QUICK_TESTS: Final = (
 ASSUMPTIONS: Final = (
     "tests/project/test_private_apis.py::test_every_assumption_holds_on_this_python_and_these_libraries"
 )
+SLOW_TESTS: Final = (
+    "tests/app/contrib/django/test_in_project.py",  # Django 6's own tasks; Python 3.11 has a backport
+    "tests/app/worker/test_other_libraries.py::test_task_of_a_script_uses_a_process_pool_with_each_start_method",
+)
 
 
 def newest_python() -> str | None:
@@ -93,7 +97,7 @@ def main() -> int:
         )
         return 0
     pytest = [prepare(python), "-m", "pytest"]
-    runs = ([ASSUMPTIONS], ["-n", "2", "--dist", "loadfile", "-m", "not slow", *QUICK_TESTS])
+    runs = ([ASSUMPTIONS, *SLOW_TESTS], ["-n", "2", "--dist", "loadfile", "-m", "not slow", *QUICK_TESTS])
     codes = [subprocess.run([*pytest, *each], cwd=ROOT, check=False).returncode for each in runs]
     return int(any(codes))
 

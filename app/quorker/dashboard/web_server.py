@@ -158,19 +158,25 @@ class _HttpConnection:
             yield
         except BaseException:
             if send in self._downloads:
-                why = self._why_cut(self._downloads[send])
-                self.scope.cancel()
-                logger.warning("the download of %s was cut off, because %s", scope["path"], why)
+                self._cut(scope["path"], self._downloads[send])
             raise
         if self._downloads.pop(send, None) is not None:  # The client has left.
             self._reset_at_close(bool(self._downloads))
 
-    def _why_cut(self, seconds: float) -> str:
+    def _cut(self, path: str, seconds: float) -> None:
+        was_cancelled = trio.current_effective_deadline() == -math.inf
+        self.scope.cancel()
+        cut = f"the download of {path} was cut off, because"
         if self._has_stalled:
-            return f"its reader stalled for {seconds:g} s: save the file before you process it"
-        if trio.current_effective_deadline() == -math.inf:
-            return "the dashboard stops or has closed the connection: download it again"
-        return "of an error: download it again"
+            logger.warning(
+                "%s its reader stalled for %g s: save the file before you process it", cut, seconds
+            )
+        elif was_cancelled:  # A broken client can cause this at any rate, so repeats are only counted.
+            self._sends.log_error(
+                ConnectionAbortedError(f"{cut} the dashboard stops or the connection broke")
+            )
+        else:
+            logger.warning("%s of an error: download it again", cut)
 
     def _reset_at_close(self, resets: bool) -> None:
         linger = struct.pack("HH" if IS_WINDOWS else "ii", resets, 0)

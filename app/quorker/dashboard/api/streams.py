@@ -33,7 +33,7 @@ INTERVAL_SECONDS: Final = 1.0
 SILENT_SECONDS: Final = 15.0  # After this silence, an empty event keeps the connection open.
 EVENT_STREAMS: Final = Quota("event streams", 100)
 EXPORTS: Final = Quota("exports", 16)
-# The reader of an export has this long for each part. The time can be long, because exports are few.
+# The reader of an export has this long for each part. It can be long, because exports are few.
 STALLED_SECONDS: Final = 3600.0
 PART_CHARS: Final = 64 * 1024
 ROWS_AT_A_TIME: Final = 250

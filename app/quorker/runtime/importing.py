@@ -10,7 +10,7 @@ import os
 import sys
 import time
 from collections.abc import Iterator
-from importlib.machinery import PathFinder, SourceFileLoader
+from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from traceback import walk_tb
 from types import ModuleType
 from typing import Final
@@ -24,6 +24,7 @@ from quorker_core.jobs.commands.new_job import JobGrant
 MAIN: Final = "__main__"
 # A worker process loads the script that started it by this name, so `__main__` code does not run.
 MAIN_IN_CHILD: Final = "__mp_main__"
+SCRIPT_VARIABLE: Final = "_QUORKER_SCRIPT"  # This tells `pool_main` the file of that script.
 FACTORY_REMEDY: Final = (
     "If a factory makes the App, call it at the top level of a module and assign the App there"
 )
@@ -93,9 +94,9 @@ def import_located(where: ModuleLocation) -> ModuleType:
         del sys.modules[where.name]
         raise
     if where.name == MAIN_IN_CHILD:
-        # With spawn and forkserver, the processes of a task's pool load this file to find the
-        # script's functions. It is named only here, where it has proved safe to import.
-        sys.modules[MAIN].__file__ = where.file
+        # With spawn and forkserver, the processes of a task's pool run the module of this spec.
+        sys.modules[MAIN].__spec__ = ModuleSpec("quorker.runtime.pool_main", None)
+        os.environ[SCRIPT_VARIABLE] = where.file
     return module
 
 

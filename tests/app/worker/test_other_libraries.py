@@ -285,28 +285,22 @@ def test_task_of_a_script_uses_a_process_pool_with_each_start_method(tmp_path, p
 
 
 @pytest.mark.slow
-def test_process_pool_does_not_run_a_script_that_lacks_the_main_guard(tmp_path):
-    files = {
-        "pools.py": """
-            import multiprocessing
-            from concurrent.futures import ProcessPoolExecutor
+def test_process_pool_that_needs_nothing_from_the_script_does_not_run_it(tmp_path):
+    script = """
+        import multiprocessing
+        from concurrent.futures import ProcessPoolExecutor
+        from quorker import NO_RETRY, App
 
-            def distance():
-                with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
-                    return pool.submit(abs, -3).result()
-        """,
-        "main.py": """
-            import pools
-            from quorker import NO_RETRY, App
+        multiprocessing.set_start_method("spawn")  # This raises in a process of the pool.
+        app = App("shop")
 
-            app = App("shop")
-            distance = app.task(retry=NO_RETRY)(pools.distance)
+        @app.task(retry=NO_RETRY)
+        def distance():
+            with ProcessPoolExecutor(1) as pool:
+                return pool.submit(abs, -3).result()
 
-            @app.task
-            def makes_worker_processes_try_the_script(): ...
-
+        if __name__ == "__main__":
             with app.node("data", workers=1):
                 print(distance.enqueue().result(60))
-        """,
-    }
-    assert run_project(tmp_path, files)[0] == 3
+    """
+    assert run_project(tmp_path, {"main.py": script})[0] == 3

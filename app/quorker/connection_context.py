@@ -7,7 +7,6 @@ caller's event loop, so that they can share clients and pools with that code.
 
 from __future__ import annotations
 
-import logging
 import os
 import threading
 from collections.abc import AsyncGenerator, Callable, Sequence
@@ -36,6 +35,7 @@ from quorker.telemetry.task_logging import enable_own_loggers
 from quorker.values.failure import error_line, sole_member, type_names
 from quorker_core.errors import ConfigurationError
 from quorker_transport.connection import Connection, Status
+from quorker_transport.loggers import get_logger
 
 if TYPE_CHECKING:  # Clients and worker processes start sooner without these imports.
     from pathlib import Path
@@ -49,7 +49,7 @@ if TYPE_CHECKING:  # Clients and worker processes start sooner without these imp
     from quorker_transport.member.config import NodeConfig
     from quorker_transport.network.tls import TlsPaths
 
-logger = logging.getLogger("quorker.worker")
+logger = get_logger("quorker.worker")
 
 THREAD_NAME: Final = "quorker"
 SIGNAL_CHECK_SECONDS: Final = 0.1

@@ -7,7 +7,6 @@ decisions.
 from __future__ import annotations
 
 import inspect
-import logging
 import sys
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any, Final, Protocol, TypeAlias
@@ -37,6 +36,7 @@ from quorker_core.jobs.commands.bounds import RESULT_BYTES_MAX
 from quorker_core.jobs.commands.catalogue import JobGrant, NewJob
 from quorker_core.jobs.commands.new_job import HIDDEN_HEADER
 from quorker_core.packing import UserValue
+from quorker_transport.loggers import get_logger
 
 
 class Filter:
@@ -330,7 +330,7 @@ class Applied:
     error: Exception | None
 
 
-logger = logging.getLogger("quorker.filters")
+logger = get_logger("quorker.filters")
 
 Hook: TypeAlias = Callable[[Any], Awaitable[None] | None]
 

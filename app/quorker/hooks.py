@@ -4,7 +4,6 @@ job."""
 from __future__ import annotations
 
 import inspect
-import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Sequence
 from contextlib import AbstractContextManager, ExitStack, asynccontextmanager, contextmanager
 from contextvars import Context, copy_context
@@ -19,8 +18,9 @@ from quorker.telemetry.task_logging import app_may_configure_logging
 from quorker.values.aliases import CoroutineOf, UserFunction
 from quorker_core.errors import ConfigurationError
 from quorker_core.packing import UserValue
+from quorker_transport.loggers import get_logger
 
-logger = logging.getLogger("quorker.worker")
+logger = get_logger("quorker.worker")
 Hook = TypeVar("Hook", bound=Callable[[], object])
 RunOnAsyncio: TypeAlias = Callable[[Callable[[], CoroutineOf[UserValue]]], Awaitable[UserValue]]
 WorkerHook: TypeAlias = tuple[UserFunction, Loop | None]

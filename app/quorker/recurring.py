@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from dataclasses import fields
 from datetime import UTC, date, datetime, time, timedelta, tzinfo
 from typing import Final, NamedTuple, TypedDict
@@ -23,8 +22,9 @@ from quorker_core.jobs.commands.catalogue import NewJob, decode, encode
 from quorker_core.jobs.queries.rows import RecurringRow
 from quorker_core.jobs.schedules.commands import EVERY_MIN_MS, RECURRING_ID, SetDatedRecurring, SetRecurring
 from quorker_core.packing import UserValue
+from quorker_transport.loggers import get_logger
 
-logger = logging.getLogger("quorker.recurring")
+logger = get_logger("quorker.recurring")
 
 MISFIRES: Final = ("once", "all", "skip")
 GRACE_SECONDS: Final = 60.0

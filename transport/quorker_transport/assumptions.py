@@ -7,13 +7,14 @@ sign. So each use has a check, which runs once in a process and logs a warning i
 
 from __future__ import annotations
 
-import logging
 import sys
 from collections.abc import Callable
 from contextvars import Context
 from functools import cache, wraps
 
-logger = logging.getLogger("quorker")
+from quorker_transport.loggers import get_logger
+
+logger = get_logger("quorker")
 
 
 def assumption(about: str, *, otherwise: str) -> Callable[[Callable[[], bool]], Callable[[], bool]]:

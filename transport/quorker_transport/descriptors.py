@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import errno
-import logging
 import os
 from collections.abc import Callable
 from contextlib import suppress
@@ -11,9 +10,10 @@ from typing import Final, TypeVar
 
 import trio
 
+from quorker_transport.loggers import get_logger
 from quorker_transport.side_work import SideWork
 
-log = logging.getLogger("quorker.transport.node")
+log = get_logger("quorker.transport.node")
 
 SPARES: Final = 8
 PAUSE_SECONDS: Final = 0.1

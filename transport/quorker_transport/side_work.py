@@ -21,8 +21,9 @@ from typing import Final, cast
 
 from quorker_core.errors import QuorkerError, StorageFailed
 from quorker_transport.clock import monotonic_ms
+from quorker_transport.loggers import get_logger
 
-log = logging.getLogger("quorker.side_work")
+log = get_logger("quorker.side_work")
 
 REPEAT_MS: Final = 60_000
 RESTART_SECONDS: Final = 1.0

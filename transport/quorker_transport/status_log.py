@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Generator, Iterable
 from contextlib import contextmanager
 from typing import Final
@@ -10,8 +9,9 @@ from typing import Final
 from quorker_core.member.findings import KINDS, Finding
 from quorker_core.raft.messages import NOBODY, NodeId
 from quorker_transport.clock import monotonic_ms
+from quorker_transport.loggers import get_logger
 
-log = logging.getLogger("quorker.transport.node")
+log = get_logger("quorker.transport.node")
 
 SLOW_MS: Final = 5_000
 # A problem (a `Finding`) is logged as ended only after it has been gone this long, because the

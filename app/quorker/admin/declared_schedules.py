@@ -27,7 +27,6 @@ cluster by its identity, or, below level 7, because the cluster no longer lists 
 
 from __future__ import annotations
 
-import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager, suppress
 from functools import partial
@@ -46,9 +45,10 @@ from quorker_core.jobs.commands.catalogue import AddToSet, RemoveFromSet, encode
 from quorker_core.jobs.queries.rows import LockRow, RecurringRow, TicketRow
 from quorker_core.packing import Decoded
 from quorker_transport.connection import Connection
+from quorker_transport.loggers import get_logger
 from quorker_transport.side_work import keep_running
 
-logger = logging.getLogger("quorker.recurring")
+logger = get_logger("quorker.recurring")
 
 LOCK_PREFIX: Final = "quorker:schedules:"
 CHECK_SECONDS: Final = 5.0

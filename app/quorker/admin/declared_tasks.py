@@ -12,7 +12,6 @@ and listed in `unknown`. Default values of parameters are published only if a ke
 from __future__ import annotations
 
 import json
-import logging
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
 from functools import partial
@@ -31,8 +30,9 @@ from quorker.values.hints import positional
 from quorker_core.errors import InvalidInput, OutOfSpace, Rejected
 from quorker_core.jobs.commands.catalogue import SetRangeInHash
 from quorker_core.jobs.commands.new_job import RetentionByEnd, RetryPolicy
+from quorker_transport.loggers import get_logger
 
-logger = logging.getLogger("quorker.tasks")
+logger = get_logger("quorker.tasks")
 
 KEY: Final = "quorker:tasks"
 TASKS_AT_A_TIME: Final = 100

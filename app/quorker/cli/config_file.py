@@ -7,7 +7,6 @@ passes them on.
 
 from __future__ import annotations
 
-import logging
 import os
 import tomllib
 from collections.abc import Iterable, Mapping
@@ -23,9 +22,10 @@ from quorker.admin.parsing import Json, suggestion
 from quorker.runtime.environment import expand_home
 from quorker_core.errors import ConfigurationError
 from quorker_core.text_files import checked_toml, read_toml_text
+from quorker_transport.loggers import get_logger
 from quorker_transport.network.endpoint import unix_beside
 
-logger = logging.getLogger("quorker.worker")
+logger = get_logger("quorker.worker")
 
 FILE_NAME: Final = "quorker.toml"
 TABLES: Final = ("client", "node", "worker")

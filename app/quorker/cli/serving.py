@@ -28,10 +28,11 @@ from quorker.telemetry.task_logging import LogFormat, app_may_configure_logging,
 from quorker.values.failure import sole_member
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, NotApplied, QuorkerError
 from quorker_transport.client.client import Client
+from quorker_transport.loggers import get_logger
 from quorker_transport.side_work import cause_of
 from quorker_transport.systems import IS_WINDOWS
 
-logger = logging.getLogger("quorker.cli")
+logger = get_logger("quorker.cli")
 
 _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 

@@ -8,7 +8,6 @@ goes to the log of the process that made the change.
 from __future__ import annotations
 
 import json
-import logging
 from collections.abc import Callable
 from typing import Final, TypeVar
 
@@ -19,8 +18,9 @@ from quorker.values.checks import author_or_default, shortened
 from quorker_core.errors import QuorkerError, Rejected, Unknown
 from quorker_core.jobs.commands.catalogue import AppendAudit, ExpireList, InsertToList, Transaction, TrimList
 from quorker_transport.clock import wall_ms
+from quorker_transport.loggers import get_logger
 
-logger = logging.getLogger("quorker.audit")
+logger = get_logger("quorker.audit")
 T = TypeVar("T")
 
 CHARS_MAX: Final = 300

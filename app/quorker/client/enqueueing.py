@@ -7,7 +7,6 @@ list. A job names a parent in its own part by position, and a parent in an earli
 
 from __future__ import annotations
 
-import logging
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Sequence
 from functools import cache, partial
@@ -35,8 +34,9 @@ from quorker_core.jobs.commands.catalogue import (
 )
 from quorker_core.session_terms import GROUP_BYTES_MAX
 from quorker_core.wire.records import pack
+from quorker_transport.loggers import get_logger
 
-logger = logging.getLogger("quorker.enqueue")
+logger = get_logger("quorker.enqueue")
 
 _PARENT_ID_BYTES: Final = 16  # Filling in the parent's id makes a job grow by less than this.
 FiltersFor: TypeAlias = Callable[[str], FilterChain]

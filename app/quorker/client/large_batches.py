@@ -20,7 +20,6 @@ Every level of the store has the commands that this needs.
 
 from __future__ import annotations
 
-import logging
 from dataclasses import replace
 from typing import Final
 
@@ -44,9 +43,10 @@ from quorker_core.jobs.commands.catalogue import (
 )
 from quorker_core.jobs.records.lifecycle import AWAITING, SUCCEEDED
 from quorker_core.session_terms import GROUP_BYTES_MAX
+from quorker_transport.loggers import get_logger
 from quorker_transport.machine import this_machine
 
-logger = logging.getLogger("quorker.batches")
+logger = get_logger("quorker.batches")
 
 GATE_TASK: Final = "quorker.batch_gate"
 GATE_MINUTES: Final = 10

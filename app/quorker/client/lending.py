@@ -17,7 +17,6 @@ note on the blocked job for `blockers()`.
 
 from __future__ import annotations
 
-import logging
 import threading
 import time
 from collections.abc import Awaitable, Callable, Generator
@@ -48,9 +47,10 @@ from quorker_core.jobs.commands.catalogue import LendPlace, SetJobParameter
 from quorker_core.jobs.queries.rows import BorrowerRow
 from quorker_core.packing import Decoded
 from quorker_transport.connection import Consistency
+from quorker_transport.loggers import get_logger
 from quorker_transport.side_work import side_thread
 
-logger = logging.getLogger("quorker.worker")
+logger = get_logger("quorker.worker")
 
 FIRST_PAUSE_SECONDS: Final = 0.02
 BUSY_PAUSE_SECONDS: Final = 0.25

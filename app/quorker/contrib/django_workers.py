@@ -29,8 +29,9 @@ from django.utils.module_loading import module_has_submodule
 from quorker.runtime.importing import import_or_explain
 from quorker.telemetry.task_logging import enable_own_loggers, is_console
 from quorker_core.errors import ConfigurationError
+from quorker_transport.loggers import get_logger
 
-logger = logging.getLogger("quorker.worker")
+logger = get_logger("quorker.worker")
 
 SKIP_SETTING: Final = "QUORKER_SKIP_TASKS_OF"
 

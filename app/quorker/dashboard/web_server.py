@@ -13,7 +13,6 @@ the process is killed.
 
 from __future__ import annotations
 
-import logging
 import math
 import socket
 import struct
@@ -32,11 +31,12 @@ from quorker.dashboard.routing import DOWNLOAD
 from quorker_core.signatures import signature_of
 from quorker_transport.assumptions import assumption
 from quorker_transport.descriptors import PatientListener
+from quorker_transport.loggers import get_logger
 from quorker_transport.network.sockets import keep_from_children
 from quorker_transport.side_work import SideWork
 from quorker_transport.systems import IS_WINDOWS
 
-logger = logging.getLogger("quorker.dashboard")
+logger = get_logger("quorker.dashboard")
 
 # At shutdown, requests get this long to finish. That is enough, because pages repeat interrupted
 # requests.

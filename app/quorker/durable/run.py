@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
@@ -49,9 +48,10 @@ from quorker_core.jobs.steps.commands import (
 )
 from quorker_core.packing import UserValue
 from quorker_core.replay import Matcher
+from quorker_transport.loggers import get_logger
 from quorker_transport.machine import this_machine
 
-logger = logging.getLogger("quorker.worker")
+logger = get_logger("quorker.worker")
 
 T = TypeVar("T")
 AnyError = TypeVar("AnyError", bound=Exception)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import inspect
-import logging
 import math
 import signal
 import threading
@@ -43,9 +42,10 @@ from quorker.values.typed_values import packed_result, require_storable_result, 
 from quorker_core.jobs.steps.commands import StepRecord, StepState
 from quorker_core.replay import is_keyed
 from quorker_core.wire.records import pack
+from quorker_transport.loggers import get_logger
 from quorker_transport.machine import this_machine
 
-logger = logging.getLogger("quorker.worker")
+logger = get_logger("quorker.worker")
 
 
 async def call_step(branch: Branch, step: AnyStep, key: str, args: Args, kwargs: Kwargs) -> object:

@@ -6,7 +6,6 @@ This module does not import Django. `django_sync_orm` has the connections of asy
 
 from __future__ import annotations
 
-import logging
 import re
 import sys
 from collections.abc import Awaitable, Callable, Mapping
@@ -17,8 +16,9 @@ from typing import Any, TypeVar
 from quorker.runtime.frameworks import is_django_project
 from quorker.runtime.shielding import finish_despite_cancellation
 from quorker.values.aliases import Kwargs
+from quorker_transport.loggers import get_logger
 
-logger = logging.getLogger("quorker.worker")
+logger = get_logger("quorker.worker")
 T = TypeVar("T")
 
 

@@ -20,7 +20,6 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import logging
 import re
 import threading
 from collections.abc import Callable, Mapping
@@ -43,8 +42,9 @@ from quorker.runtime.django_lock_waits import REMEDY, limit_lock_waits
 from quorker.runtime.loop_choice import HOOKS_TASK_NAME, host_loop
 from quorker.values.aliases import UserFunction
 from quorker_transport.assumptions import assumption
+from quorker_transport.loggers import get_logger
 
-logger = logging.getLogger("quorker.worker")
+logger = get_logger("quorker.worker")
 OTHER_LOOPS_SECONDS: Final = 3
 """A job of another loop may release its lock while the worker's own loop is blocked, unless it
 waits for that loop, as in `aenqueue`. It gets this time, which is less than a default lease."""

@@ -38,11 +38,12 @@ from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeAlias
 from quorker.runtime.late_imports import asyncio, in_trio_run
 from quorker.values.aliases import UserFunction
 from quorker_transport.assumptions import assumption
+from quorker_transport.loggers import get_logger
 
 if TYPE_CHECKING:
     from quorker.runtime.import_graph import ImportGraph, LibraryUse
 
-logger = logging.getLogger("quorker.worker")
+logger = get_logger("quorker.worker")
 HOOKS_TASK_NAME: Final = "quorker-hooks"  # the asyncio task that waits between start and stop hooks
 Loop: TypeAlias = Literal["asyncio", "trio"]
 _NAMES_LOGGED: Final = 10

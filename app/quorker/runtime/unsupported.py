@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-import logging
 import sys
 from functools import cache
 from typing import Final
 
 from quorker_core.errors import ConfigurationError
+from quorker_transport.loggers import get_logger
 from quorker_transport.systems import refuse_windows
 
-logger = logging.getLogger("quorker.worker")
+logger = get_logger("quorker.worker")
 
 _PATCHERS: Final = {
     "gevent": ("gevent.monkey", "is_module_patched"),

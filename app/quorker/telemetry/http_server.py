@@ -6,7 +6,6 @@ bounds the number, size and duration of requests.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
@@ -16,11 +15,12 @@ import h11
 import trio
 
 from quorker_transport.descriptors import PatientListener
+from quorker_transport.loggers import get_logger
 from quorker_transport.network.endpoint import parse_endpoint
 from quorker_transport.network.sockets import keep_from_children, open_tcp
 from quorker_transport.side_work import SideWork, keep_running
 
-log = logging.getLogger("quorker.http")
+log = get_logger("quorker.http")
 
 CONNECTIONS_MAX: Final = 64
 REQUEST_BYTES_MAX: Final = 8 * 1024  # This limits the request line and the headers together.

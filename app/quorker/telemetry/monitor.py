@@ -7,7 +7,6 @@ nor a full disk. The readiness probe says in one line why it fails.
 from __future__ import annotations
 
 import errno
-import logging
 from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import asynccontextmanager, suppress
 from functools import partial
@@ -27,11 +26,12 @@ from quorker_core.member.findings import Finding
 from quorker_core.raft.messages import NOBODY
 from quorker_transport.client.client import Client
 from quorker_transport.connection import Status
+from quorker_transport.loggers import get_logger
 from quorker_transport.member.node import Node
 from quorker_transport.network.reachability import out_of_reach
 from quorker_transport.side_work import keep_running
 
-log = logging.getLogger("quorker.http")
+log = get_logger("quorker.http")
 
 TICK_SECONDS: Final = 0.5  # The delay of the event loop is measured this often.
 TAKE_OVER_SECONDS: Final = 1.0

@@ -8,7 +8,6 @@ So a histogram is exported as three counters: `.bucket` with the attribute `le`,
 
 from __future__ import annotations
 
-import logging
 import re
 import threading
 from collections.abc import Callable, Iterable, Iterator
@@ -25,10 +24,11 @@ from quorker.telemetry.metrics import Metric, Registry, Sample, Work, run_in_tur
 from quorker.telemetry.monitor import Monitor
 from quorker_core.counts import Histogram
 from quorker_core.errors import ConfigurationError
+from quorker_transport.loggers import get_logger
 from quorker_transport.side_work import SideWork
 
 UNITS: Final = {"seconds": "s", "bytes": "By", "ratio": "1"}
-log = logging.getLogger("quorker.http")
+log = get_logger("quorker.http")
 
 WAIT_SECONDS: Final = 1.0
 KEPT_SECONDS: Final = 1.0  # Samples are kept this long, so that one export collects them only once.

@@ -10,7 +10,6 @@ This module never imports the SDK, so it costs nothing in an app without Sentry.
 
 from __future__ import annotations
 
-import logging
 import sys
 from collections.abc import Generator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
@@ -19,8 +18,9 @@ from typing import Any, TypeAlias
 
 from quorker.values.failure import Failure, RaisedFailure, exception_of
 from quorker_core.jobs.commands.new_job import HIDDEN_HEADER, JobGrant
+from quorker_transport.loggers import get_logger
 
-logger = logging.getLogger("quorker.worker")
+logger = get_logger("quorker.worker")
 
 SentrySdk: TypeAlias = Any
 """The module `sentry_sdk`, which has no types here because it is never imported."""

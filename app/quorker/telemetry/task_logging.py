@@ -22,10 +22,10 @@ from quorker.telemetry import sentry
 from quorker.values.failure import Failure, exception_of, one_line
 from quorker.values.printable import printable_lines
 from quorker_core.jobs.commands.new_job import JobGrant
+from quorker_transport.loggers import FORMAT, get_logger
 
 LogFormat: TypeAlias = Literal["text", "json"]
 
-FORMAT: Final = "%(asctime)s %(levelname)s %(name)s: %(message)s"
 TRACEPARENT: Final = re.compile(r"[0-9a-f]{2}-([0-9a-f]{32})-[0-9a-f]{16}-[0-9a-f]{2}.*")
 DEFAULT_LEVEL: Final = logging.INFO
 ABOUT: Final = "quorker_job"
@@ -87,7 +87,7 @@ def _json_value(value: object) -> object:
 
 def log_failure(grant: JobGrant, failure: Failure, level: int, what: str) -> None:
     """Write the one log record of a failed attempt, with its exception as `exc_info`."""
-    logger = logging.getLogger("quorker.worker")
+    logger = get_logger("quorker.worker")
     logger.disabled = False  # The app may have configured logging again; see `enable_own_loggers`.
     with sentry.no_events():  # `sentry.report` has sent the event.
         logger.log(

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Generator
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
@@ -19,8 +18,9 @@ from quorker.filters import Enqueued, Enqueuing, Filter, Performed, Performing
 from quorker.values.failure import qualified_name
 from quorker_core.errors import InvalidInput
 from quorker_transport.assumptions import assumption
+from quorker_transport.loggers import get_logger
 
-logger = logging.getLogger("quorker.filters")
+logger = get_logger("quorker.filters")
 
 LATER: Final = "trace-begins"
 """This header marks a job whose attempts begin a new trace instead of continuing the caller's

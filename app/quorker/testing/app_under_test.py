@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Generator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
@@ -29,9 +28,10 @@ from quorker_core.jobs.records.lifecycle import SCHEDULED, SUCCEEDED
 from quorker_core.jobs.schedules.commands import SetRecurring
 from quorker_core.packing import UserValue
 from quorker_transport.clock import wall_ms
+from quorker_transport.loggers import get_logger
 from quorker_transport.member.memory import FIRST_WT, MemoryConnection, MemoryStore
 
-logger = logging.getLogger("quorker.testing")
+logger = get_logger("quorker.testing")
 ATTEMPTS_MAX: Final = 10_000
 
 

@@ -20,7 +20,6 @@ are told apart by their values, so the receiver also warns if two in a union fit
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Generator, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
@@ -44,8 +43,9 @@ from quorker.values.hints import (
     split,
 )
 from quorker_core.packing import UserValue
+from quorker_transport.loggers import get_logger
 
-logger = logging.getLogger("quorker.tasks")
+logger = get_logger("quorker.tasks")
 SCALARS: Final = frozenset({type(None), bool, int, float, str, bytes})
 _PLAIN: Final = SCALARS | {list, dict}
 _FAMILIES: Final[tuple[tuple[Annotation, ...], ...]] = (

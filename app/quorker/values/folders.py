@@ -9,7 +9,6 @@ missing permissions. Waiting does not fix these. Any other error counts as an ou
 
 from __future__ import annotations
 
-import logging
 import os
 from collections.abc import Callable, Generator
 from contextlib import contextmanager, suppress
@@ -19,10 +18,11 @@ from typing import Any, Final, TypeVar
 
 from quorker.values.references import LargeValue, Reference, reference_in
 from quorker_core.errors import ConfigurationError, InvalidInput, abridged
+from quorker_transport.loggers import get_logger
 from quorker_transport.syncs import sync_directory, sync_file
 from quorker_transport.systems import IS_WINDOWS
 
-logger = logging.getLogger("quorker.tasks")
+logger = get_logger("quorker.tasks")
 T = TypeVar("T")
 LARGE_BYTES_MAX: Final = 32 << 20  # A result must fit into one message from a worker process.
 # An empty marker file named FILE.read-by-JOB_ID records that a durable job has read FILE.

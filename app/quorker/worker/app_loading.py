@@ -14,7 +14,6 @@ worker process too.
 
 from __future__ import annotations
 
-import logging
 import os
 import sys
 from collections.abc import Sequence
@@ -40,8 +39,9 @@ from quorker.worker.child_protocol import ChildCall
 from quorker.worker.log_forwarding import describe_loggers
 from quorker_core.errors import ConfigurationError
 from quorker_core.packing import Decoded, UserValue
+from quorker_transport.loggers import get_logger
 
-logger = logging.getLogger("quorker.worker")
+logger = get_logger("quorker.worker")
 
 
 class AppSetup(NamedTuple):

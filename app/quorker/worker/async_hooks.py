@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import copy
 import inspect
-import logging
 import math
 import sys
 from collections.abc import AsyncGenerator, Awaitable, Callable
@@ -29,8 +28,9 @@ from quorker.runtime.loop_choice import HOOKS_TASK_NAME, Loop
 from quorker.values.aliases import UserFunction
 from quorker.worker.loops import CLEAN_UP_SECONDS, AsyncioLoop, open_loose_nursery, outcome_of
 from quorker_core.packing import UserValue
+from quorker_transport.loggers import get_logger
 
-logger = logging.getLogger("quorker.worker")
+logger = get_logger("quorker.worker")
 
 
 class _HookCall:

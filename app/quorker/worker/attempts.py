@@ -6,7 +6,6 @@
 from __future__ import annotations
 
 import difflib
-import logging
 import math
 import re
 import signal
@@ -62,8 +61,9 @@ from quorker.worker.watchdog import LEASE_OVER, LeaseOver
 from quorker_core.errors import abridged
 from quorker_core.jobs.commands.catalogue import JobGrant
 from quorker_transport.client.session_driver import NOT_RENEWED
+from quorker_transport.loggers import get_logger
 
-logger = logging.getLogger("quorker.worker")
+logger = get_logger("quorker.worker")
 
 AFTER_SECONDS: Final = 1.0
 POSTPONE_MS_MAX: Final = 30_000

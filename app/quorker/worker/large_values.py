@@ -14,7 +14,6 @@ its old files forever.
 
 from __future__ import annotations
 
-import logging
 import math
 import re
 from itertools import chain, repeat
@@ -37,9 +36,10 @@ from quorker.worker.backlog import GrantedJob
 from quorker_core.errors import InvalidInput, NotApplied, QuorkerError, Rejected
 from quorker_core.history.queries import AT_MEMBER_QUERY, STATUS_QUERY
 from quorker_core.jobs.restore_keys import LARGE_VALUES_KEY
+from quorker_transport.loggers import get_logger
 from quorker_transport.machine import this_machine
 
-logger = logging.getLogger("quorker.worker")
+logger = get_logger("quorker.worker")
 
 SWEEP_MS: Final = 3_600_000
 CHECK_SECONDS: Final = 60.0

@@ -17,6 +17,7 @@ from typing import NamedTuple
 
 from quorker.telemetry.task_logging import DefaultHandler, about_current_job, all_loggers, only_collects
 from quorker_core.packing import Decoded
+from quorker_transport.loggers import handle_or_print
 
 
 class LoggerSetup(NamedTuple):
@@ -62,7 +63,7 @@ def write_forwarded(name: str, fields: str) -> None:
     record = logging.makeLogRecord(json.loads(fields))
     for handler in _writers(logging.getLogger(name)):
         if record.levelno >= handler.level:
-            handler.handle(record)
+            handle_or_print(handler, record)
 
 
 def _writers(logger: logging.Logger) -> list[logging.Handler]:

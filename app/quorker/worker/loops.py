@@ -6,7 +6,6 @@ opened the connection, such as that of a web server, or else in a loop with a th
 
 from __future__ import annotations
 
-import logging
 import operator
 import threading
 import time
@@ -29,10 +28,11 @@ from quorker.runtime.loop_choice import host_loop
 from quorker.values.aliases import CoroutineOf, UserFunction
 from quorker.worker.stacks import stack_of_coroutine
 from quorker_core.errors import abridged
+from quorker_transport.loggers import get_logger
 from quorker_transport.side_work import SideWork, keep_running_sync
 from quorker_transport.threads import in_thread
 
-logger = logging.getLogger("quorker.worker")
+logger = get_logger("quorker.worker")
 CLEAN_UP_SECONDS: Final = 5.0
 Start: TypeAlias = Callable[[], Awaitable[object]]
 

@@ -14,7 +14,6 @@ connection:
 from __future__ import annotations
 
 import inspect
-import logging
 import os
 from collections.abc import Mapping
 from concurrent.futures import Future
@@ -41,8 +40,9 @@ from quorker.worker.child_protocol import (
 )
 from quorker.worker.reloaders import WorkerGateway
 from quorker_core.packing import Decoded
+from quorker_transport.loggers import get_logger
 
-logger = logging.getLogger("quorker.worker")
+logger = get_logger("quorker.worker")
 
 
 @runtime_checkable

@@ -51,11 +51,12 @@ from quorker.worker.watchdog_process import now
 from quorker_core.frozen import record
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_transport.descriptors import is_exhausted
+from quorker_transport.loggers import get_logger
 from quorker_transport.machine import this_machine
 from quorker_transport.resident_memory import resident_mib
 from quorker_transport.side_work import keep_running
 
-logger = logging.getLogger("quorker.worker")
+logger = get_logger("quorker.worker")
 
 RUN_SECONDS: Final = 0.02
 RUN_JOBS_MAX: Final = 64

@@ -14,7 +14,6 @@ which renews the leases, nor a slot.
 
 from __future__ import annotations
 
-import logging
 import sys
 import threading
 import time
@@ -36,6 +35,7 @@ from quorker_core.jobs.commands.bounds import BadCommand
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
 from quorker_transport.client.session_driver import LEVEL_HINT
 from quorker_transport.clock import wall_ms
+from quorker_transport.loggers import get_logger
 from quorker_transport.side_work import side_thread
 from quorker_transport.threads import in_thread
 
@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from quorker.outbox import BaseOutbox, OpenTable, OutboxTable, Row
     from quorker.tasks import AppHost
 
-logger = logging.getLogger("quorker.outbox")
+logger = get_logger("quorker.outbox")
 
 PAGE_ROWS: Final = 200
 PAUSE_SECONDS: Final = 1.0  # after an error, a refusal, or a row that another relay has sent

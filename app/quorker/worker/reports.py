@@ -52,8 +52,9 @@ from quorker_core.jobs.commands.catalogue import (
 from quorker_core.jobs.records.lifecycle import DELETED, ENQUEUED, FAILED, SCHEDULED, SUCCEEDED, UNFINISHED
 from quorker_transport.client.session_driver import LEVEL_HINT, needs_higher_level
 from quorker_transport.connection import WorkerHandle
+from quorker_transport.loggers import get_logger
 
-logger = logging.getLogger("quorker.worker")
+logger = get_logger("quorker.worker")
 
 _STATES: Final[dict[type, str]] = {Succeed: SUCCEEDED, Delete: DELETED, GiveBack: ENQUEUED}
 REASON_CHARS_MAX: Final = 1000

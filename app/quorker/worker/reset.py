@@ -10,7 +10,6 @@ its signal handlers again for the next job.
 from __future__ import annotations
 
 import locale
-import logging
 import os
 import signal
 import sys
@@ -30,8 +29,9 @@ from quorker.worker.databases import (
 )
 from quorker_core.errors import abridged
 from quorker_transport.assumptions import assumption
+from quorker_transport.loggers import get_logger
 
-logger = logging.getLogger("quorker.worker")
+logger = get_logger("quorker.worker")
 T = TypeVar("T")
 
 State: TypeAlias = dict[str, dict[Any, Any]]

@@ -8,7 +8,6 @@ waits in a timer that all runners share until it may be needed.
 
 from __future__ import annotations
 
-import logging
 import math
 from types import TracebackType
 from typing import Self
@@ -16,8 +15,9 @@ from typing import Self
 import trio
 
 from quorker.worker.stacks import stack_of_cancelled
+from quorker_transport.loggers import get_logger
 
-logger = logging.getLogger("quorker.worker")
+logger = get_logger("quorker.worker")
 
 
 class ReusedScope:

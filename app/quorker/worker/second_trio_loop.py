@@ -11,7 +11,6 @@ receiving jobs meanwhile.
 
 from __future__ import annotations
 
-import logging
 import math
 import os
 import threading
@@ -29,8 +28,9 @@ from quorker.runtime.importing import Postponed
 from quorker.worker.backlog import GrantedJob
 from quorker.worker.loops import Start
 from quorker.worker.reports import POSTPONE_MS
+from quorker_transport.loggers import get_logger
 
-logger = logging.getLogger("quorker.worker")
+logger = get_logger("quorker.worker")
 TURN_SECONDS: Final = 5.0
 STUCK_SECONDS: Final = 0.5
 """Once a turn has taken too long, further jobs wait only this long for its end."""

@@ -5,7 +5,6 @@ The store and the session decide about leases, retries and the next job.
 
 from __future__ import annotations
 
-import logging
 import os
 import threading
 from collections import Counter
@@ -54,12 +53,13 @@ from quorker_core.jobs.commands.bounds import BadCommand
 from quorker_core.jobs.commands.catalogue import JobGrant
 from quorker_core.version import VERSION
 from quorker_transport.connection import LENT_MAX, Connection, WorkerHandle
+from quorker_transport.loggers import get_logger
 from quorker_transport.machine import this_machine
 from quorker_transport.member.workers import QUERY
 from quorker_transport.resident_memory import resident_mib
 from quorker_transport.side_work import keep_running
 
-logger = logging.getLogger("quorker.worker")
+logger = get_logger("quorker.worker")
 
 REPORT_SECONDS: Final = 5.0
 TEAR_DOWN_SECONDS: Final = 1.0

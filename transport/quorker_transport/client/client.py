@@ -12,7 +12,6 @@ both cases, the client gives up its session.
 
 from __future__ import annotations
 
-import logging
 import math
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Generator, Sequence
 from contextlib import (
@@ -86,6 +85,7 @@ from quorker_transport.client.session_driver import JobReceiver, SessionDriver, 
 from quorker_transport.clock import monotonic_ms
 from quorker_transport.connection import Consistency, QueryResult, Status
 from quorker_transport.lock_waits import LockWaits
+from quorker_transport.loggers import get_logger
 from quorker_transport.network.certificate_reports import report_certificate
 from quorker_transport.network.credential_files import open_secrets
 from quorker_transport.network.endpoint import parse_addresses
@@ -94,7 +94,7 @@ from quorker_transport.network.reachability import naming_this_side, out_of_reac
 from quorker_transport.network.tls import Tls, TlsPaths
 from quorker_transport.side_work import keep_running
 
-log = logging.getLogger("quorker.transport.client")
+log = get_logger("quorker.transport.client")
 
 CLOSE_SECONDS: Final = 1.0
 TTL_SECONDS: Final = 10.0

@@ -12,7 +12,6 @@ that address at every turn, even while an earlier attempt still waits there.
 from __future__ import annotations
 
 import errno
-import logging
 import math
 from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager
@@ -35,6 +34,7 @@ from quorker_core.wire.requests import (
     Encoder,
     WireRecord,
 )
+from quorker_transport.loggers import get_logger
 from quorker_transport.machine import this_machine
 from quorker_transport.network.endpoint import LOCALHOST, UNIX_PREFIX, Endpoint, parse_endpoint
 from quorker_transport.network.handshake import (
@@ -50,7 +50,7 @@ from quorker_transport.network.sockets import dial_tcp, dial_unix
 from quorker_transport.network.stream import ConnectionLost, FrameStream
 from quorker_transport.side_work import SideWork
 
-log = logging.getLogger("quorker.transport.client")
+log = get_logger("quorker.transport.client")
 
 STABLE_SECONDS: Final = 10.0  # a connection that lasted this long counts as stable
 NEXT_DIAL_SECONDS: Final = 0.5

@@ -6,7 +6,6 @@ the member continues.
 
 from __future__ import annotations
 
-import logging
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -32,8 +31,9 @@ from quorker_core.wire.recording import (
     state_fingerprint,
     to_primitive,
 )
+from quorker_transport.loggers import get_logger
 
-log = logging.getLogger("quorker.transport.recorder")
+log = get_logger("quorker.transport.recorder")
 
 RECORDINGS_MAX: Final = 10_000  # each start of a member records to a new, numbered file
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Awaitable, Callable
 from typing import Final
 
@@ -22,11 +21,12 @@ from quorker_transport.directory.disk import Disk
 from quorker_transport.directory.disk_thread import DiskThread, TimeSlice, run_beside
 from quorker_transport.directory.snapshot_receiver import SnapshotReceiver
 from quorker_transport.directory.snapshot_sender import Channel, SnapshotSender
+from quorker_transport.loggers import get_logger
 from quorker_transport.memory_pauses import freeze_along, freeze_store, return_free_memory, short_turns
 from quorker_transport.status_log import log_if_slow
 from quorker_transport.threads import in_thread
 
-log = logging.getLogger("quorker.transport.node")
+log = get_logger("quorker.transport.node")
 
 STOP_SECONDS: Final = 10.0
 SPACED_MS_MAX: Final = 20 * 60_000  # after this long, snapshots return to their usual spacing

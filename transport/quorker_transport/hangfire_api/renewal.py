@@ -12,7 +12,6 @@ a burst of renewals.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
@@ -37,8 +36,9 @@ from quorker_transport.lease_watch import (
     until_lost,
     why_lost,
 )
+from quorker_transport.loggers import get_logger
 
-log = logging.getLogger("quorker.storage")
+log = get_logger("quorker.storage")
 RETRY_MS: Final = 50
 TAKEN_BACK: Final = "the store has taken the job back"
 

@@ -13,7 +13,6 @@ REFUSED therefore keeps the refused incarnation, which the member shows until it
 
 from __future__ import annotations
 
-import logging
 import re
 import shlex
 from contextlib import suppress
@@ -28,6 +27,7 @@ from quorker_core.disk.storage_open import read_identity
 from quorker_core.errors import IdentityMismatch, QuorkerError
 from quorker_core.wire.handshake import Hello, PeerIdentity
 from quorker_core.wire.requests import DiallerRole
+from quorker_transport.loggers import get_logger
 from quorker_transport.machine import LockedDirectory
 from quorker_transport.member.config import NodeConfig
 from quorker_transport.network.address_book import AddressBook, read_hints, replace_hints
@@ -39,7 +39,7 @@ from quorker_transport.network.sockets import dial_tcp
 from quorker_transport.network.stream import ConnectionLost
 from quorker_transport.network.tls import Tls
 
-log = logging.getLogger("quorker.transport.node")
+log = get_logger("quorker.transport.node")
 
 ASK_SECONDS: Final = 1.0  # A start waits this long if the former address drops packets, as a pod's does.
 REFUSED: Final = "REFUSED"

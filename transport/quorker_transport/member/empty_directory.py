@@ -22,7 +22,6 @@ nobody to ask therefore listens for `ALONE_SECONDS` before it begins a cluster.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -39,6 +38,7 @@ from quorker_transport.client.client import open_client
 from quorker_transport.connection import Status
 from quorker_transport.descriptors import PatientListener
 from quorker_transport.directory.snapshots import BOOTSTRAP_INDEX
+from quorker_transport.loggers import get_logger
 from quorker_transport.machine import LockedDirectory
 from quorker_transport.member.config import NodeConfig
 from quorker_transport.member.votes import count_votes
@@ -56,7 +56,7 @@ from quorker_transport.network.stream import ConnectionLost
 from quorker_transport.network.tls import Tls
 from quorker_transport.side_work import SideWork
 
-log = logging.getLogger("quorker.transport.node")
+log = get_logger("quorker.transport.node")
 
 ASK_AGAIN_SECONDS: Final = 0.5
 STATUS_SECONDS: Final = 5.0

@@ -9,7 +9,6 @@ yet at its next start.
 from __future__ import annotations
 
 import itertools
-import logging
 import re
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
@@ -28,9 +27,10 @@ from quorker_core.member.replica import Replica
 from quorker_core.raft.messages import Entry, NodeId
 from quorker_core.wire.handshake import PeerIdentity, Reason, Refusal
 from quorker_core.wire.roster import Roster
+from quorker_transport.loggers import get_logger
 from quorker_transport.network.address_book import read_hints, replace_hints
 
-log = logging.getLogger("quorker.transport.node")
+log = get_logger("quorker.transport.node")
 
 REJOINED: Final = "REJOINED"
 _REJOINED_LINE: Final = re.compile(

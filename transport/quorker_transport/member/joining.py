@@ -5,7 +5,6 @@ After `quorker member add`, the leader connects to this node and sends it everyt
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Sequence
 from typing import Final
 
@@ -14,6 +13,7 @@ import trio
 from quorker_core.raft.messages import NodeId
 from quorker_core.wire.handshake import Hello, PeerIdentity, Reason, Refusal
 from quorker_core.wire.requests import DiallerRole
+from quorker_transport.loggers import get_logger
 from quorker_transport.member.identity import with_advice
 from quorker_transport.network.endpoint import Endpoint
 from quorker_transport.network.handshake import ConnectionRefused, Credentials, handshake_dialled
@@ -21,7 +21,7 @@ from quorker_transport.network.peers import dialled
 from quorker_transport.network.sockets import dial_tcp
 from quorker_transport.network.stream import ConnectionLost
 
-log = logging.getLogger("quorker.transport.node")
+log = get_logger("quorker.transport.node")
 
 KNOCK_SECONDS: Final = 2.0
 PATIENT: Final = (Reason.UNKNOWN_MEMBER, Reason.TOO_MANY_CONNECTIONS)  # temporary refusals

@@ -17,7 +17,6 @@ A new cluster takes the same steps with the empty state, and its first command w
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Collection, Iterator
 from typing import Final, NamedTuple
 
@@ -28,10 +27,11 @@ from quorker_core.member.replica import Replica
 from quorker_core.member.state_machine import MachineCommand, SwitchCode
 from quorker_core.member.upgrade import HOLD
 from quorker_core.raft.messages import NOBODY, NodeId
+from quorker_transport.loggers import get_logger
 from quorker_transport.machine import this_machine
 from quorker_transport.member.machine_reports import TRIAL, VERSIONS, Reports
 
-log = logging.getLogger("quorker.transport.node")
+log = get_logger("quorker.transport.node")
 
 FIRST_CALL_ELECTIONS: Final = 3
 """The first call of a new cluster waits for at most this many election timeouts, which a session

@@ -7,7 +7,6 @@ Any member takes a change and forwards it to the leader, which judges it
 
 from __future__ import annotations
 
-import logging
 import math
 from collections.abc import Callable
 from typing import Final
@@ -33,6 +32,7 @@ from quorker_core.wire.roster import Roster
 from quorker_transport.client.client import open_client
 from quorker_transport.client.operator_requests import check_change
 from quorker_transport.clock import monotonic_ms, wall_ms
+from quorker_transport.loggers import get_logger
 from quorker_transport.member.config import NodeConfig
 from quorker_transport.member.driver import Driver
 from quorker_transport.network.address_book import AddressBook
@@ -40,7 +40,7 @@ from quorker_transport.network.endpoint import Endpoint, parse_address, parse_en
 from quorker_transport.network.listener import Listener
 from quorker_transport.network.peers import PeerLinks
 
-log = logging.getLogger("quorker.transport.node")
+log = get_logger("quorker.transport.node")
 
 CHECK_SECONDS: Final = 0.1  # how often to check whether a learner has caught up
 UNDER_WAY_SECONDS: Final = 1.0  # how long to wait for another membership change to finish

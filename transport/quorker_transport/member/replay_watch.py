@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-import logging
 from typing import Protocol
 
 from quorker_core.errors import EXIT_CORRUPT, QuorkerError
 from quorker_core.member.machine_store import MachineStore
 from quorker_core.member.replay_check import ReplayCheck
 from quorker_core.member.replica import Replica
+from quorker_transport.loggers import get_logger
 
-log = logging.getLogger("quorker.transport.node")
+log = get_logger("quorker.transport.node")
 
 
 class ReplayDiffers(QuorkerError):

@@ -8,7 +8,6 @@ their sessions, jobs and locks.
 
 from __future__ import annotations
 
-import logging
 import os
 import platform
 from collections.abc import AsyncGenerator, Callable
@@ -23,13 +22,14 @@ from quorker_core.errors import ConfigurationError, NotApplied, QuorkerError
 from quorker_transport.client.client import Client, open_client
 from quorker_transport.connection import Connection
 from quorker_transport.directory.disk import DirectoryInUse, read_lock
+from quorker_transport.loggers import get_logger
 from quorker_transport.member.config import NodeConfig
 from quorker_transport.member.node import Node
 from quorker_transport.member.sharing_terms import why_not_shared
 from quorker_transport.member.start import open_node
 from quorker_transport.network.endpoint import UNIX_PREFIX
 
-log = logging.getLogger("quorker.transport.node")
+log = get_logger("quorker.transport.node")
 
 AGAIN_SECONDS: Final = 0.02  # the time between attempts to lock the directory
 SHUTDOWN_SECONDS: Final = 2.0

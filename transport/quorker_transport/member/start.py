@@ -6,7 +6,6 @@ Configuration errors are reported before the member votes or acknowledges anythi
 
 from __future__ import annotations
 
-import logging
 import os
 import shlex
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
@@ -42,6 +41,7 @@ from quorker_transport.clock import monotonic_ms, wall_ms
 from quorker_transport.directory.disk import Disk, lock_directory
 from quorker_transport.directory.flight_recorder import Recorder, start_recorded
 from quorker_transport.directory.snapshots import BOOTSTRAP_INDEX, SnapshotMover
+from quorker_transport.loggers import get_logger
 from quorker_transport.machine import LockedDirectory, this_machine
 from quorker_transport.member.config import NodeConfig
 from quorker_transport.member.copied_directory import RefusedStarts, check_original
@@ -85,7 +85,7 @@ from quorker_transport.side_work import SideWork, cause_of, keep_running
 from quorker_transport.systems import refuse_windows
 from quorker_transport.threads import in_thread
 
-log = logging.getLogger("quorker.transport.node")
+log = get_logger("quorker.transport.node")
 
 ANNOUNCE_SECONDS: Final = 3600.0
 ANNOUNCE_PAUSE_SECONDS: Final = 1.0

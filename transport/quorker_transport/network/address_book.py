@@ -12,7 +12,6 @@ addresses too, possibly to the very address that a member has now returned to.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -21,10 +20,11 @@ from typing import Final
 from quorker_core.disk.filesystem import TEMPORARY
 from quorker_core.member.changes import MemberEntry, MemberTable
 from quorker_core.raft.messages import NodeId
+from quorker_transport.loggers import get_logger
 from quorker_transport.machine import this_machine
 from quorker_transport.syncs import sync_file
 
-log = logging.getLogger("quorker.transport.node")
+log = get_logger("quorker.transport.node")
 
 PEERS: Final = "PEERS"
 _HEAD: Final = (

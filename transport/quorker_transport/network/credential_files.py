@@ -12,7 +12,6 @@ is a next secret, the dialling side offers the two files as they are.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
@@ -21,8 +20,9 @@ from typing import Final, Generic, TypeAlias, TypeVar
 from quorker_core.errors import ConfigurationError
 from quorker_core.text_files import decode_text
 from quorker_core.wire.handshake import SECRET_BYTES_MIN, SECRETS_MAX, Secret, check_secrets
+from quorker_transport.loggers import get_logger
 
-log = logging.getLogger("quorker.transport.credentials")
+log = get_logger("quorker.transport.credentials")
 
 NEXT: Final = ".next"
 """Ends the name of the file with the next secret. A second line in the same file would not do:

@@ -49,12 +49,13 @@ from quorker_core.wire.requests import (
 from quorker_core.wire.roster import Roster
 from quorker_transport.clock import wall_ms
 from quorker_transport.descriptors import PatientListener
+from quorker_transport.loggers import get_logger
 from quorker_transport.network.handshake import ConnectionRefused, Credentials, handshake_accepted
 from quorker_transport.network.sockets import keep_from_children
 from quorker_transport.network.stream import ConnectionLost, FrameStream
 from quorker_transport.side_work import SideWork
 
-log = logging.getLogger("quorker.transport.listener")
+log = get_logger("quorker.transport.listener")
 
 NUMBERED: Final = (
     Submit,

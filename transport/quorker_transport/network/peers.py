@@ -7,7 +7,6 @@ the newest heartbeat.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
 from random import Random
@@ -28,6 +27,7 @@ from quorker_core.wire.handshake import Hello, PeerIdentity, Refusal
 from quorker_core.wire.records import ELEMENTS_MAX
 from quorker_core.wire.requests import RAFT, DiallerRole, Encoder, PeerMessage, Propose
 from quorker_core.wire.roster import Roster
+from quorker_transport.loggers import get_logger
 from quorker_transport.machine import this_machine
 from quorker_transport.network.endpoint import Endpoint
 from quorker_transport.network.handshake import ConnectionRefused, Credentials, handshake_dialled
@@ -36,7 +36,7 @@ from quorker_transport.network.sockets import dial_tcp
 from quorker_transport.network.stream import ConnectionLost, FrameStream
 from quorker_transport.side_work import SideWork
 
-log = logging.getLogger("quorker.transport.peers")
+log = get_logger("quorker.transport.peers")
 
 PAUSE_MIN: Final = 0.05  # seconds
 PAUSE_MAX: Final = 1.0

@@ -44,9 +44,10 @@ from quorker_transport.client.client import Client, open_client
 from quorker_transport.client.direct_sender import DirectSender
 from quorker_transport.connection import Consistency
 from quorker_transport.forks import call_in_forked_child
+from quorker_transport.loggers import get_logger
 from quorker_transport.network.endpoint import parse_addresses
 
-log = logging.getLogger("quorker.broker")
+log = get_logger("quorker.broker")
 T = TypeVar("T")
 
 CALL_SECONDS: Final = 10.0  # This is longer than the election of a new leader.

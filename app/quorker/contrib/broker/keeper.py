@@ -11,7 +11,6 @@ The worker is late if it has not renewed for half a lease. It keeps its prefetch
 from __future__ import annotations
 
 import json
-import logging
 import os
 import subprocess
 import sys
@@ -28,9 +27,10 @@ from quorker.runtime.interpreter import python_executable
 from quorker_core.jobs.commands.catalogue import KeepAlive
 from quorker_core.session_terms import LEASE_SHARE
 from quorker_transport.client.client import Client
+from quorker_transport.loggers import get_logger
 from quorker_transport.side_work import keep_running
 
-log = logging.getLogger("quorker.broker")
+log = get_logger("quorker.broker")
 
 HANG_SECONDS: Final = 3600.0  # The default of `hang_timeout` is Celery's visibility timeout on Redis.
 _STARTER: Final = (

@@ -10,7 +10,6 @@ under a lock, and wake it only when it has to send something or to start its tim
 
 from __future__ import annotations
 
-import logging
 import os
 import threading
 import time
@@ -42,9 +41,10 @@ from quorker_core.jobs.commands.catalogue import (
 )
 from quorker_transport.client.client import Client
 from quorker_transport.client.session_driver import JobReceiver
+from quorker_transport.loggers import get_logger
 from quorker_transport.side_work import keep_running
 
-log = logging.getLogger("quorker.broker")
+log = get_logger("quorker.broker")
 
 ACKNOWLEDGED: Final = "Acknowledged"
 """An entry with this name in a job's state history says that the job's task has started and must

@@ -6,7 +6,6 @@
 from __future__ import annotations
 
 import json
-import logging
 from collections.abc import Sequence
 from functools import partial
 from secrets import token_hex
@@ -28,8 +27,9 @@ from quorker.contrib.celery.results import ResultConsumer
 from quorker_core.errors import NotApplied, Unknown
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import ExpireHash, PersistHash, RemoveHash, Transaction
+from quorker_transport.loggers import get_logger
 
-log = logging.getLogger("quorker.broker")
+log = get_logger("quorker.broker")
 _base: Untyped = celery.backends.base
 _asynchronous: Untyped = celery.backends.asynchronous
 _errors: Untyped = kombu.exceptions

@@ -9,7 +9,6 @@ parts) after each part, so a chord of a thousand parts would take minutes.
 
 from __future__ import annotations
 
-import logging
 from itertools import count
 from typing import Final
 
@@ -33,8 +32,9 @@ from quorker_core.jobs.commands.catalogue import (
     SetRangeInHash,
     Transaction,
 )
+from quorker_transport.loggers import get_logger
 
-log = logging.getLogger("quorker.broker")
+log = get_logger("quorker.broker")
 _canvas: Untyped = celery.canvas
 _errors: Untyped = celery.exceptions
 _results: Untyped = celery.result

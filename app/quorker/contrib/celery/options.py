@@ -7,7 +7,6 @@ TLS files, because the messages would travel in plain text.
 
 from __future__ import annotations
 
-import logging
 import re
 from collections.abc import Mapping
 from functools import cache
@@ -19,8 +18,9 @@ from quorker.contrib.celery import Untyped
 from quorker.runtime.environment import ClientSettings
 from quorker.runtime.unsupported import refuse_green_threads
 from quorker_core.errors import ConfigurationError
+from quorker_transport.loggers import get_logger
 
-log = logging.getLogger("quorker.broker")
+log = get_logger("quorker.broker")
 
 PREFIXES: Final = ("global_keyprefix", "queue_name_prefix")  # These are the options of Redis and of SQS.
 APPLIED_BY_KOMBU: Final = frozenset(

@@ -10,7 +10,6 @@ the processes that listen at that moment.
 from __future__ import annotations
 
 import json
-import logging
 import os
 import re
 import struct
@@ -25,8 +24,9 @@ from quorker.contrib.broker.messages import shortened
 from quorker_core.errors import QuorkerError, Rejected
 from quorker_core.jobs.commands.catalogue import AddToSet, RemoveFromSet
 from quorker_core.wire.requests import BROADCAST_BYTES_MAX
+from quorker_transport.loggers import get_logger
 
-log = logging.getLogger("quorker.broker")
+log = get_logger("quorker.broker")
 
 REMOTE_CONTROL_SUFFIX: Final = ".pidbox"  # The names of the exchanges for remote control end with this.
 CACHE_SECONDS: Final = 1.0

@@ -7,7 +7,6 @@ belongs to the whole process, so it is kept in this module and not in the backen
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from copy import deepcopy
 from functools import cache, cached_property
@@ -39,8 +38,9 @@ from quorker.runtime.importing import import_attribute
 from quorker.tasks import RegisteredTask
 from quorker.tasks import Task as AppTask
 from quorker_core.errors import ConfigurationError, InvalidInput
+from quorker_transport.loggers import get_logger
 
-logger = logging.getLogger("quorker.django")
+logger = get_logger("quorker.django")
 
 P = ParamSpec("P")
 R = TypeVar("R")

@@ -24,9 +24,10 @@ from django.core.signals import request_finished
 from quorker.contrib.django.backend import configured_backends, opener_of
 from quorker.runtime.django_connections import close_django_connections
 from quorker.runtime.unsupported import green_threads_problem
+from quorker_transport.loggers import get_logger
 from quorker_transport.machine import REAL, this_machine
 
-logger = logging.getLogger("quorker.django")
+logger = get_logger("quorker.django")
 RETRY_SECONDS_MAX: Final = 300
 FORK_SECONDS: Final = 10  # The start itself may be the one that forks.
 _has_tried: Final = threading.Event()

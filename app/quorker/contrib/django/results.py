@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import builtins
 import inspect
-import logging
 from contextlib import suppress
 from datetime import UTC, datetime
 from functools import update_wrapper
@@ -46,8 +45,9 @@ from quorker_core.jobs.commands.bounds import JOB_ID, BadCommand
 from quorker_core.jobs.queries.rows import JobDetailRow
 from quorker_core.jobs.records.lifecycle import ENDED, PROCESSING, SUCCEEDED
 from quorker_transport.assumptions import assumption
+from quorker_transport.loggers import get_logger
 
-logger = logging.getLogger("quorker.django")
+logger = get_logger("quorker.django")
 
 P = ParamSpec("P")
 R = TypeVar("R")

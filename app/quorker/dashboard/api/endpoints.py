@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import re
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
@@ -34,8 +33,9 @@ from quorker_core.errors import InvalidInput, QuorkerError, Rejected
 from quorker_core.jobs.queries.search import COUNTED_BY
 from quorker_core.member.changes import Action
 from quorker_core.version import VERSION
+from quorker_transport.loggers import get_logger
 
-logger = logging.getLogger("quorker.dashboard")
+logger = get_logger("quorker.dashboard")
 
 CACHE_BUSTER: Final = "_"  # jQuery and other clients add this parameter to bypass caches.
 STALE_HEADER: Final = "Quorker-Stale"

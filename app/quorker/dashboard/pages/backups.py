@@ -7,7 +7,6 @@ A backup has everything in the store, including hidden arguments. So it is reque
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Sequence
 from functools import partial
 from typing import Final
@@ -25,8 +24,9 @@ from quorker_core.errors import InvalidInput, NotApplied, QuorkerError, Rejected
 from quorker_transport.client.client import Client
 from quorker_transport.client.route import text_of
 from quorker_transport.connection import Connection
+from quorker_transport.loggers import get_logger
 
-logger = logging.getLogger("quorker.dashboard")
+logger = get_logger("quorker.dashboard")
 
 
 async def show(request: SiteRequest) -> Response:

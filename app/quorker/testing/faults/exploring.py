@@ -23,13 +23,14 @@ from quorker.testing.faults.world import World, open_world
 from quorker.testing.loop_state import NO_LOOP, seeming
 from quorker_core.errors import ConfigurationError, InvalidInput
 from quorker_core.signatures import signature_of
+from quorker_transport.loggers import get_logger
 
 Scenario: TypeAlias = Callable[[World], object]
 RUNS: Final = 300
 SECONDS: Final = 60.0
 WORKERS: Final = 2
 
-log = logging.getLogger("quorker.testing")
+log = get_logger("quorker.testing")
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,0 +1,58 @@
+"""Provides loggers that never raise the error of a program's filter, handler or record factory.
+
+Python passes such an error to the code that logs. A filter that reads the current request works in
+a program's views, but would end the thread of a connection. Only quorker's own loggers are changed.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import sys
+from contextlib import suppress
+from functools import partial
+from traceback import walk_tb
+from typing import Any, Final
+
+FORMAT: Final = "%(asctime)s %(levelname)s %(name)s: %(message)s"
+
+
+def get_logger(name: str) -> logging.Logger:
+    logger = logging.getLogger(name)
+    vars(logger).update(handle=partial(handle_or_print, logger), makeRecord=partial(_make_record, logger))
+    return logger
+
+
+def _make_record(logger: logging.Logger, *fields: Any, **named: Any) -> logging.LogRecord:
+    """Make a record, without the program's factory if that fails."""
+    try:
+        return type(logger).makeRecord(logger, *fields, **named)
+    except Exception:  # noqa: BLE001  # The factory may raise anything.
+        *first, extra, stack = fields
+        record = logging.LogRecord(*(*first, stack))
+        vars(record).update(extra or {})
+        return record
+
+
+def handle_or_print(target: logging.Logger | logging.Handler, record: logging.LogRecord) -> None:
+    """Give a record to a logger or a handler. If that fails, print the record and the reason."""
+    kind: Any = type(target)  # Other libraries patch the class at any time.
+    try:
+        kind.handle(target, record)
+    except Exception as error:  # noqa: BLE001  # A filter or handler may raise anything.
+        with suppress(Exception):  # The record itself may be what fails.
+            print_unlogged(logging.Formatter(FORMAT).format(record), error)
+
+
+def print_unlogged(text: str, error: BaseException) -> None:
+    """Print a text that could not be logged because of `error`. This avoids `sys.stderr`, which
+    Celery redirects to a logger."""
+    places = [(frame.f_code.co_filename, line) for frame, line in walk_tb(error.__traceback__)]
+    file, line = next(
+        (each for each in places[1:] if each[0] not in (logging.__file__, __file__)), places[-1]
+    )
+    text += f"\n(printed here, because a log filter or handler raised {error!r:.80} at {file}:{line})"
+    lines = [each if each.isprintable() else repr(each)[1:-1] for each in text.split("\n")]
+    if sys.__stderr__ is not None:
+        with suppress(OSError, ValueError):
+            os.write(sys.__stderr__.fileno(), "\n  ".join(lines).encode() + b"\n")

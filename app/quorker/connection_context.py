@@ -3,18 +3,22 @@
 On trio it runs in the caller's event loop. Elsewhere it gets a trio loop in its own thread, so that
 a busy app cannot delay its heartbeats. If asyncio code opens it, asyncio tasks still run in the
 caller's event loop, so that they can share clients and pools with that code.
+
+An unexpected error may end a connection. On trio, it ends the caller's block too. A thread has no
+such way to tell its program, so it opens a new client, but never a member (decision 141).
 """
 
 from __future__ import annotations
 
+import math
 import os
 import threading
 from collections.abc import AsyncGenerator, Callable, Sequence
-from concurrent.futures import Future
+from concurrent.futures import Future, InvalidStateError
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeAlias, cast
 
 from quorker.admin.declared_schedules import declaring
 from quorker.client.gateway import (
@@ -25,6 +29,7 @@ from quorker.client.gateway import (
     inherited_gateways,
     refuse_blocking,
 )
+from quorker.errors import NotConnected
 from quorker.options import WorkerSettings
 from quorker.runtime.importing import OpenedDuringImport, locate_function
 from quorker.runtime.late_imports import asyncio, platform, trio
@@ -32,10 +37,12 @@ from quorker.runtime.loop_choice import enter_internal_loop
 from quorker.runtime.unsupported import refuse_green_threads, refuse_system
 from quorker.tasks import AppHost
 from quorker.telemetry.task_logging import enable_own_loggers
-from quorker.values.failure import error_line, sole_member, type_names
-from quorker_core.errors import ConfigurationError
+from quorker.values.failure import describe, one_line, sole_member
+from quorker_core.errors import ConfigurationError, QuorkerError
+from quorker_transport.clock import monotonic_ms
 from quorker_transport.connection import Connection, Status
-from quorker_transport.loggers import get_logger
+from quorker_transport.loggers import get_logger, print_unlogged
+from quorker_transport.side_work import cause_of, keep_running
 
 if TYPE_CHECKING:  # Clients and worker processes start sooner without these imports.
     from pathlib import Path
@@ -53,6 +60,8 @@ logger = get_logger("quorker.worker")
 
 THREAD_NAME: Final = "quorker"
 SIGNAL_CHECK_SECONDS: Final = 0.1
+REOPEN_SECONDS: Final = (0, 1, 2, 5, 10, 30)  # the pause after each failure in a row
+STABLE_MS: Final = 60_000  # A connection that lasts this long ends a row of failures.
 
 
 class OpenConnection:
@@ -73,6 +82,14 @@ class OpenConnection:
 
     def set_address(self, address: str) -> None:
         self.address = address
+
+    @property
+    def gateway(self) -> LoopGateway:
+        return self._gateway
+
+    def follow(self, newer: OpenConnection) -> None:
+        """Represent `newer` from now on, because this client has failed."""
+        self.monitor, self._worker, self._gateway = newer.monitor, newer._worker, newer._gateway
 
     def report_to(self, monitor: Monitor, plan: WorkerSettings) -> None:
         """Let `monitor` serve the metrics of this connection's worker, if there is one."""
@@ -111,6 +128,14 @@ class OpenConnection:
     async def astatus(self) -> Status:
         """Like `status`, for async code."""
         return cast("Status", await self._gateway.request(ReadStatus()))
+
+
+class Former(NamedTuple):
+    """Describes what a new client replaces: the last client, and the gateway of the first, which
+    has kept its place among the app's connections."""
+
+    client: Client
+    gateway: LoopGateway
 
 
 @dataclass(frozen=True, slots=True)
@@ -195,6 +220,7 @@ async def open_client_connection(
     shares_http: bool = False,
     enqueue_seconds: float | None = None,
     lease: float | None = None,
+    former: Former | None = None,
 ) -> AsyncGenerator[OpenConnection]:
     """Open a client in this event loop. `open_client` explains `wait` and `warns`, and
     `LoopGateway` explains `enqueue_seconds`. With `shares_http`, other processes may use the same
@@ -221,6 +247,7 @@ async def open_client_connection(
         wait=wait,
         warns=warns,
         follows_leader=True,
+        replaces=former.client if former else None,
     )
     pages = None if http is None else new_monitor(http)
     async with (
@@ -237,6 +264,7 @@ async def open_client_connection(
             enqueue_seconds=enqueue_seconds,
             driver=connection.driver,
             direct=direct,
+            former=former,
         ) as opened,
         declaring(app, connection) if settings.slots else nullcontext(),
     ):
@@ -299,6 +327,7 @@ async def attach(
     enqueue_seconds: float | None = None,
     driver: SessionDriver | None = None,
     direct: DirectSender | None = None,
+    former: Former | None = None,
 ) -> AsyncGenerator[OpenConnection]:
     """Let the app use `connection` while the block runs, and run jobs if `settings` has worker
     slots. `enqueue_seconds` is the default timeout for enqueueing, unless the app has its own."""
@@ -313,17 +342,19 @@ async def attach(
             driver=driver,
             direct=direct,
         )
-        app.add_gateway(gateway)
+        app.add_gateway(gateway, former.gateway if former else None)
         try:
             if settings.slots and not node_id:  # A member reports its own version and memory.
                 from quorker.worker.worker import report_worker
-                from quorker_transport.side_work import keep_running
 
                 nursery.start_soon(keep_running, "the worker's report", lambda: report_worker(connection))
             async with _worker(gateway, app, settings) as worker:
                 yield OpenConnection(gateway, address, node_id, worker)
         finally:
-            app.remove_gateway(gateway)
+            if gateway.kept_until is None:
+                app.remove_gateway(gateway)
+            else:
+                gateway.kept_until.add_done_callback(lambda _: app.remove_gateway(gateway))
             nursery.cancel_scope.cancel()
 
 
@@ -364,13 +395,20 @@ def _require_importable_tasks(app: AppHost, settings: WorkerSettings) -> None:
 Open: TypeAlias = Callable[[], AbstractAsyncContextManager[OpenConnection]]
 
 
+class Reopen(Protocol):
+    """Opens a client in place of one that has failed, without waiting for the cluster."""
+
+    def __call__(self, *, former: Former) -> AbstractAsyncContextManager[OpenConnection]: ...
+
+
 class ConnectionContext:
     """Opens a member or a client for a `with` or `async with` block, which receives an
     `OpenConnection`.
 
     `open_at_once` opens it without waiting for the cluster, and defaults to `open_on_trio`.
     `client_settings` describes the cluster of a client, and is None for a member.
-    `only_connects` is true for a client that runs no jobs.
+    `only_connects` is true for a client that runs no jobs. With `reopens`, both functions
+    also accept the argument of `Reopen`.
     """
 
     def __init__(
@@ -381,23 +419,30 @@ class ConnectionContext:
         open_at_once: Open | None = None,
         client_settings: ClientSettings | None = None,
         only_connects: bool = False,
+        reopens: bool = False,
     ) -> None:
         self.client_settings = client_settings
         self.only_connects = only_connects
         self._open = open_on_trio
         self._open_at_once = open_at_once or open_on_trio
+        self._reopen = cast("Reopen", open_on_trio) if reopens else None
         self._made_by = made_by
         self._context: AbstractAsyncContextManager[OpenConnection] | None = None
         self._thread: LoopThread | None = None
 
     def without_waiting(self) -> ConnectionContext:
         """Return a context that opens even if the cluster is unreachable, as a web server needs."""
-        return ConnectionContext(self._open_at_once, made_by=self._made_by, only_connects=self.only_connects)
+        return ConnectionContext(
+            self._open_at_once,
+            made_by=self._made_by,
+            only_connects=self.only_connects,
+            reopens=bool(self._reopen),
+        )
 
     def __enter__(self) -> OpenConnection:
         refuse_blocking(f"async with {self._made_by}(...):")
         refuse_green_threads()
-        self._thread = LoopThread(self._open)
+        self._thread = LoopThread(self._open, self._reopen)
         return self._thread.start()
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
@@ -408,7 +453,7 @@ class ConnectionContext:
     async def __aenter__(self) -> OpenConnection:
         if async_library() == "asyncio":
             refuse_green_threads()
-            self._thread = LoopThread(self._open)
+            self._thread = LoopThread(self._open, self._reopen)
             return await self._thread.astart()
         self._context = self._open()
         try:
@@ -440,10 +485,25 @@ class LoopThread:
 
     The thread ends when that is closed, unless a task ignores its cancellation: trio waits for that
     task, `stop` does not.
+
+    If an error ends the connection, its calls raise `NotConnected` with that cause, and `reopen` is
+    tried until `stop`. `on_failure` gets each such `NotConnected`, and the number of failures in a
+    row. The old session is not closed, because holders of its leases may still be running.
     """
 
-    def __init__(self, open_on_trio: Open) -> None:
+    def __init__(
+        self,
+        open_on_trio: Open,
+        reopen: Reopen | None = None,
+        on_failure: Callable[[NotConnected, int], None] = lambda _error, _count: None,
+    ) -> None:
         self._open = open_on_trio
+        self._reopen = reopen
+        self._on_failure = on_failure
+        self._first_gateway: LoopGateway
+        self._failures = self._began_ms = 0
+        self._has_left_tasks = False
+        self._stopping: Future[None] = Future()
         self._opened: Future[OpenConnection] = Future()
         self._closed: Future[None] = Future()
         self._error: BaseException | None = None
@@ -485,17 +545,17 @@ class LoopThread:
             raise
 
     def stop(self) -> None:
-        """Close gracefully and wait for it. Raises the error that ended the loop earlier, if there
-        was one. In a forked child there is nothing to close: the thread stayed in the parent."""
+        """Close gracefully and wait for it. Raises an error of closing, or the one that has ended
+        a member. In a forked child there is nothing to close: the thread stayed in the parent."""
         if os.getpid() == self._process:
-            self._run_there(self._stop.set)
+            self._request_stop()
             self._closed.result()
             self._end()
 
     async def astop(self) -> None:
         """Like `stop`, on asyncio."""
         if os.getpid() == self._process:
-            self._run_there(self._stop.set)
+            self._request_stop()
             await asyncio.shield(asyncio.wrap_future(self._closed))
             self._end()
 
@@ -511,7 +571,7 @@ class LoopThread:
             self._thread.join()
 
     def _end(self) -> None:
-        if not self._opened.result().running_tasks:
+        if not self._has_left_tasks:
             self._join()
         if self._error is not None:
             raise self._error
@@ -519,7 +579,12 @@ class LoopThread:
     def _abandon(self) -> None:
         """Stop opening the connection, because nobody waits for it any more."""
         if not self._opened.cancel():  # Opening has just finished, so the connection must be closed.
-            self._run_there(self._stop.set)
+            self._request_stop()
+
+    def _request_stop(self) -> None:
+        with suppress(InvalidStateError):
+            self._stopping.set_result(None)
+        self._run_there(lambda: self._stop.set())  # Each run of trio has its own event.
 
     def _run_there(self, act: Callable[[], object]) -> None:
         if self._token is not None:
@@ -528,38 +593,78 @@ class LoopThread:
 
     def _run(self) -> None:
         try:
-            trio.run(self._main)
-        except BaseException as error:  # noqa: BLE001  # raised again in the thread that waits
-            if self._opened.done():
-                self._fail(error)
-            else:
-                self._opened.set_exception(sole_member(error))
+            self._run_trio()
+            while self._will_reopen:  # The event loop itself has failed.
+                with suppress(TimeoutError):
+                    self._stopping.result(self._pause_seconds)
+                self._scope, self._stop = trio.CancelScope(), trio.Event()
+                self._run_trio()
         finally:
             self._notify_closed()
 
+    def _run_trio(self) -> None:
+        try:
+            trio.run(self._main)
+        except BaseException as error:  # noqa: BLE001  # raised again in the thread that waits
+            if self._opened.done():
+                self._fail((isinstance(error, trio.TrioInternalError) and error.__cause__) or error)
+            else:
+                self._opened.set_exception(sole_member(error))
+
     async def _main(self) -> None:
+        """Clients are replaced within one run of trio, which an abandoned task may prolong."""
         enter_internal_loop(self._host)
         self._token = trio.lowlevel.current_trio_token()
         self._opened.add_done_callback(self._on_opened)
         with self._scope:
-            await self._stay_open()
-        if not self._opened.cancelled() and self._opened.result().running_tasks:
+            while not self._opened.done() or self._will_reopen:
+                await self._stay_open()
+                with trio.move_on_after(self._pause_seconds if self._will_reopen else 0):
+                    await self._stop.wait()
+        if self._has_left_tasks:
             self._notify_closed()
+
+    @property
+    def _will_reopen(self) -> bool:
+        return self._reopen is not None and self._failures > 0 and not self._stopping.done()
+
+    @property
+    def _pause_seconds(self) -> float:
+        return REOPEN_SECONDS[: self._failures][-1]
 
     async def _stay_open(self) -> None:
         try:
-            async with self._open() as opened:
-                if self._opened.set_running_or_notify_cancel():
-                    self._opened.set_result(opened)
+            async with self._opening() as opened:
+                if self._publish(opened):
                     await self._stop.wait()
         except BaseException as error:
-            if self._opened.cancelled() or not self._opened.done():
+            is_cancelled = trio.current_effective_deadline() == -math.inf
+            if is_cancelled or self._opened.cancelled() or not self._opened.done():
                 raise
             self._fail(error)
+        if not self._opened.cancelled() and self._opened.result(0).running_tasks:
+            self._has_left_tasks = True
+
+    def _opening(self) -> AbstractAsyncContextManager[OpenConnection]:
+        if self._reopen is None or not self._failures:
+            return self._open()
+        client = cast("Client", self._opened.result().connection)
+        return self._reopen(former=Former(client, self._first_gateway))
+
+    def _publish(self, opened: OpenConnection) -> bool:
+        """Hand a connection to the program. Return False if nobody waits for it any more."""
+        self._began_ms = monotonic_ms()
+        if self._failures:
+            self._opened.result().follow(opened)
+        elif self._opened.set_running_or_notify_cancel():
+            self._first_gateway = opened.gateway
+            opened.gateway.kept_until = self._stopping
+            self._opened.set_result(opened)
+        return not self._opened.cancelled()
 
     def _on_opened(self, opened: Future[OpenConnection]) -> None:
         if opened.cancelled():
-            self._run_there(self._stop.set)
+            self._request_stop()
             self._run_there(self._scope.cancel)
 
     def _notify_closed(self) -> None:
@@ -567,12 +672,35 @@ class LoopThread:
             self._closed.set_result(None)
 
     def _fail(self, error: BaseException) -> None:
-        """Keep the error for `stop` to raise, and log it now, because `stop` may come much
-        later."""
-        self._error = found = sole_member(error)
-        if not self._stop.is_set():
-            why = error_line(type_names(type(found))[0], str(found))
-            logger.error("node or client stopped, calls from this process will fail: %s", why)
+        error, is_final = sole_member(error), self._reopen is None
+        is_closing = self._stopping.done() or self._opened.cancelled()
+        if is_final or is_closing:
+            self._error = error
+        if is_closing:
+            return
+        was_stable = self._began_ms and monotonic_ms() - self._began_ms >= STABLE_MS
+        self._failures, self._began_ms = 1 if was_stable else self._failures + 1, 0
+        what = (
+            "the member of this process has stopped, and calls will fail until you restart the process"
+            if is_final
+            else f"the client of this process has failed, and connects again after {self._pause_seconds:g} s"
+        )
+        why = cause_of(error) if isinstance(error, BaseExceptionGroup) else one_line(describe(error))
+        failure = NotConnected(f"{what}: {why}")
+        failure.__cause__ = error
+        for gateway in (self._first_gateway, self._opened.result().gateway):
+            gateway.failure, gateway.has_ended = failure, is_final
+        self._on_failure(failure, self._failures)
+        _log_failure(failure)
+
+
+def _log_failure(failure: NotConnected) -> None:
+    enable_own_loggers()
+    cause = failure.__cause__
+    try:
+        logger.error("%s", failure, exc_info=None if isinstance(cause, QuorkerError) else cause)
+    except BaseException as error:  # noqa: BLE001  # The logger lets only errors such as SystemExit pass.
+        print_unlogged(str(failure), error)
 
 
 Lifespan: TypeAlias = Callable[[Any], AbstractAsyncContextManager[Any]]

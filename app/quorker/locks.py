@@ -113,11 +113,13 @@ class Lock:
     def _take_on_loop(self, gateway: LoopGateway) -> Operation[HeldLock]:
         """Take the lock, and let the event loop of the connection watch it."""
         hold, name = Hold(self._request, self._on_lost), self._request.resource
+        hold.outlives_loop = not gateway.is_loop_of_caller()
         holding = gateway.start(HoldLock(hold))
         holding.add_done_callback(hold.on_ended)
         try:
             held: GrantedLock = yield hold.granted
         except BaseException:
+            hold.outlives_loop = False
             holding.cancel()
             raise
 

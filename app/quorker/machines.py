@@ -16,7 +16,7 @@ from typing import Final, TypeAlias, TypeVar, cast
 import trio
 
 from quorker.client.gateway import LoopGateway, RunThere, async_library, refuse_blocking
-from quorker.connection_context import NO_MEMBERS, ConnectionContext, OpenConnection
+from quorker.connection_context import NO_MEMBERS, ConnectionContext, Former, OpenConnection
 from quorker_core.errors import InvalidInput, NotApplied, Rejected, Unknown
 from quorker_core.jobs.commands.catalogue import KeepAlive
 from quorker_core.member.machine_store import check_machine
@@ -35,7 +35,7 @@ from quorker_core.member.state_machine import (
 )
 from quorker_core.packing import UserValue
 from quorker_core.wire.handshake import Secret
-from quorker_transport.client.client import open_client
+from quorker_transport.client.client import Client, open_client
 from quorker_transport.connection import Connection, Status
 from quorker_transport.machine import this_machine
 from quorker_transport.member.config import NodeConfig
@@ -53,7 +53,7 @@ __all__ = [
 ]
 
 T = TypeVar("T")
-Open: TypeAlias = Callable[[], AbstractAsyncContextManager[Connection]]
+Open: TypeAlias = Callable[..., AbstractAsyncContextManager[Connection]]
 
 # A connection has at most this many commands in flight, because this many results of the largest
 # size fit into one message.
@@ -262,23 +262,32 @@ class MachineContext:
     """Keeps a member or a client open for a block. On trio it runs in the caller's event loop, and
     elsewhere in a thread of its own."""
 
-    def __init__(self, open_connection: Open, timeout: float, made_by: str) -> None:
+    def __init__(self, open_connection: Open, timeout: float, made_by: str, *, reopens: bool = False) -> None:
         self._open = open_connection
         self._timeout = timeout
-        self._in_thread = ConnectionContext(self._open_with_gateway, made_by=made_by)
+        self._in_thread = ConnectionContext(self._open_with_gateway, made_by=made_by, reopens=reopens)
         self._context: AbstractAsyncContextManager[object] = self._in_thread
-        self._gateway: LoopGateway
+        self._for_sync: SyncMachineConnection
+        self._for_asyncio: MachineConnection
 
     @asynccontextmanager
-    async def _open_with_gateway(self) -> AsyncGenerator[OpenConnection]:
-        async with self._open() as connection, trio.open_nursery() as nursery:
-            self._gateway = LoopGateway(connection, nursery, NO_MEMBERS)
-            yield OpenConnection(self._gateway, "", 0)
+    async def _open_with_gateway(self, former: Former | None = None) -> AsyncGenerator[OpenConnection]:
+        opening = self._open(former.client) if former else self._open()
+        async with opening as connection, trio.open_nursery() as nursery:
+            gateway = LoopGateway(connection, nursery, NO_MEMBERS)
+            for_sync = SyncMachineConnection(MachineConnection(connection, self._timeout), gateway)
+            for_asyncio = MachineConnection(connection, self._timeout, gateway)
+            if former:  # The block keeps the object that it has received.
+                vars(self._for_sync).update(vars(for_sync))
+                vars(self._for_asyncio).update(vars(for_asyncio))
+            else:
+                self._for_sync, self._for_asyncio = for_sync, for_asyncio
+            yield OpenConnection(gateway, "", 0)
             nursery.cancel_scope.cancel()
 
     def __enter__(self) -> SyncMachineConnection:
-        connection = self._in_thread.__enter__().connection
-        return SyncMachineConnection(MachineConnection(connection, self._timeout), self._gateway)
+        self._in_thread.__enter__()
+        return self._for_sync
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         self._in_thread.__exit__(kind, error, trace)
@@ -286,8 +295,8 @@ class MachineContext:
     async def __aenter__(self) -> MachineConnection:
         if async_library() == "asyncio":
             self._context = self._in_thread
-            opened = await self._in_thread.__aenter__()
-            return MachineConnection(opened.connection, self._timeout, self._gateway)
+            await self._in_thread.__aenter__()
+            return self._for_asyncio
         self._context = context = self._open()
         return MachineConnection(await context.__aenter__(), self._timeout)
 
@@ -360,7 +369,7 @@ def connect(
         timeout: The default for each call, in seconds.
     """
 
-    def open_connection() -> AbstractAsyncContextManager[Connection]:
+    def open_connection(replaces: Client | None = None) -> AbstractAsyncContextManager[Connection]:
         check_machine(machine)
         return open_client(
             addresses.split(",") if isinstance(addresses, str) else [*addresses],
@@ -371,6 +380,7 @@ def connect(
             name=f"client-{this_machine().random.getrandbits(64):016x}",
             default_timeout=timeout,
             follows_leader=True,
+            replaces=replaces,
         )
 
-    return MachineContext(open_connection, timeout, "connect")
+    return MachineContext(open_connection, timeout, "connect", reopens=True)

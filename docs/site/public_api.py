@@ -12,7 +12,7 @@ INTERNAL = {
     "HeldLock": "end see_lost",
     "Hosts": "resolved roles faults outline",
     "LeasedJob": "settled settlement",
-    "OpenConnection": "running_tasks clients report_to token",
+    "OpenConnection": "running_tasks clients report_to token gateway follow",
     "Performed": "packed",
     "QuorkerBackend": "validate_task app capture check app_task new_connection open_connection",
     "RenewedLease": "kept",

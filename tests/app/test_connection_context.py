@@ -11,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
 from types import ModuleType
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -236,7 +237,7 @@ def failing_door(at: str, error: Exception) -> ConnectionContext:
         async with trio.open_nursery():
             if at == "start":
                 raise error
-            yield OpenConnection(None, "", 0)  # type: ignore[arg-type]  # the test never uses the connection
+            yield OpenConnection(Mock(), "", 0)
             raise error
 
     return ConnectionContext(opening)
@@ -267,7 +268,7 @@ def test_unexpected_end_of_the_node_is_logged(own_threads, caplog: pytest.LogCap
     async def opening() -> AsyncGenerator[OpenConnection]:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(fail)
-            yield OpenConnection(None, "", 0)  # type: ignore[arg-type]  # the test never uses the connection
+            yield OpenConnection(Mock(), "", 0)
 
     connection = ConnectionContext(opening)
     connection.__enter__()

@@ -51,7 +51,9 @@ def threads_in(path):
 
 class Injector(trio.abc.Instrument):
     """Once armed, raises `Injected` in one task of `site`, at the point where that task waits. A
-    task that only holds a nursery runs no code, so its oldest child gets the error."""
+    task that only holds a nursery runs no code, so its oldest child gets the error if `descends`."""
+
+    descends = True
 
     def __init__(self, site):
         self.site, self.seen, self.struck = site, set(), trio.Event()
@@ -74,7 +76,11 @@ class Injector(trio.abc.Instrument):
 
     def after_task_step(self, task):
         if self._aims_at(task):
-            while task.child_nurseries and (nursery := task.child_nurseries[-1])._parent_waiting_in_aexit:
+            while (
+                self.descends
+                and task.child_nurseries
+                and (nursery := task.child_nurseries[-1])._parent_waiting_in_aexit
+            ):
                 task = min(nursery.child_tasks, key=lambda each: each._counter)
             if task._abort_func is not None:
                 task._attempt_abort(self._raise)

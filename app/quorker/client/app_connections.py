@@ -8,6 +8,7 @@ from __future__ import annotations
 import sys
 from abc import abstractmethod
 from collections.abc import Mapping
+from contextlib import suppress
 
 from quorker.body_scope import current_body, origin_of_thread, thread_origin
 from quorker.client.gateway import Gateway, LoopGateway, inherited_gateways
@@ -35,7 +36,7 @@ class AppConnections:
     def is_connected(self) -> bool:
         """Return whether this process has an open node, client or test store. A worker process uses
         the connection that its worker has to the cluster of this app."""
-        return bool(self._gateways) or self._inherited_gateway() is not None
+        return not has_stopped_member(self) if self._gateways else self._inherited_gateway() is not None
 
     def connected_cluster(self) -> str:
         return self.gateway().cluster if self.is_connected else ""
@@ -96,7 +97,12 @@ class AppConnections:
         twins = [each for each in main.values() if isinstance(each, AppConnections) and each is not self]
         return any(each.name == self.name and each.is_connected for each in twins)
 
-    def add_gateway(self, gateway: Gateway) -> None:
+    def add_gateway(self, gateway: Gateway, after: Gateway | None = None) -> None:
+        """Add a connection as the newest, or directly `after` one that it replaces."""
+        if after is not None:
+            with suppress(ValueError):  # Its block has just ended.
+                self._gateways.insert(self._gateways.index(after) + 1, gateway)
+                return
         self._gateways.append(gateway)
 
     def remove_gateway(self, gateway: Gateway) -> None:
@@ -108,6 +114,14 @@ class AppConnections:
         here = [gateway for gateway in self._gateways if not isinstance(gateway, LoopGateway)]
         self._left_behind = len(here) < len(self._gateways)
         self._gateways = here
+
+
+def has_stopped_member(app: AppConnections) -> bool:
+    """Return whether the app's calls go to a member that an error has ended."""
+    with suppress(IndexError):
+        gateway = app._gateways[-1]  # pyright: ignore[reportPrivateUsage]  # A method would be public in `App`.
+        return isinstance(gateway, LoopGateway) and gateway.has_ended
+    return False
 
 
 def _leave_gateways_in_child() -> None:

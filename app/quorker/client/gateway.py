@@ -293,6 +293,7 @@ class _Call:
 
 
 _Answered: TypeAlias = "tuple[asyncio.Future[object], object, Exception | None]"
+_CLOSED: Final = "the node or client of this connection was closed"
 _NOT_SENT: Final = "the connection was closed before the request was sent"
 _NOT_ANSWERED: Final = "the connection was closed before the answer arrived"
 
@@ -309,7 +310,14 @@ class LoopGateway:
 
     `enqueue_seconds` is how long new jobs may wait for the cluster unless their call has a timeout;
     None means the default of the connection. `clients` reach the other members of the cluster.
+
+    After an error has ended the connection, calls raise `failure`. The app keeps the gateway until
+    `kept_until` is done, so that they do not go to another of its connections.
     """
+
+    failure: NotConnected | None = None
+    has_ended = False  # It has failed, and no other connection will replace it.
+    kept_until: Future[None] | None = None
 
     def __init__(
         self,
@@ -369,7 +377,7 @@ class LoopGateway:
         call = _Call(request, partial(_settle_future, future))
         scope = call.scope  # The callback must not form a reference cycle (see `wait_for`).
         future.add_done_callback(lambda done: self._cancel(scope if done.cancelled() else None))
-        _run_in_loop(self.token, self._start_calls, [call])
+        self._hand_over([call])
         return future
 
     def run_there(self, act: Callable[[], object]) -> None:
@@ -432,9 +440,20 @@ class LoopGateway:
     def _send_turn(self, loop: asyncio.AbstractEventLoop) -> None:
         turn = self._unsent.pop(loop)
         try:
-            _run_in_loop(self.token, self._start_calls, [call for call, _ in turn])
-        except NotConnected as error:
-            _settle_on_asyncio([(future, None, copy(error)) for _, future in turn])
+            self._hand_over([call for call, _ in turn])
+        except NotConnected:
+            _settle_on_asyncio([(future, None, self._not_connected(_CLOSED)) for _, future in turn])
+
+    def _hand_over(self, calls: list[_Call]) -> None:
+        try:
+            self.token.run_sync_soon(self._start_calls, calls)
+        except trio.RunFinishedError:
+            raise self._not_connected(_CLOSED)  # noqa: B904  # It has its own cause.
+
+    def _not_connected(self, otherwise: str) -> NotConnected:
+        error = NotConnected(str(self.failure or otherwise))
+        error.__cause__ = self.failure.__cause__ if self.failure else None
+        return error
 
     def _cancel(self, scope: trio.CancelScope | None) -> None:
         if scope is not None:
@@ -459,7 +478,7 @@ class LoopGateway:
         try:
             self._nursery.start_soon(self._perform, call)
         except RuntimeError:
-            raise NotConnected(_NOT_SENT) from None
+            self._finish(call, None, self._not_connected(_NOT_SENT))
 
     async def _perform(self, call: _Call) -> None:
         try:
@@ -567,13 +586,6 @@ async def wait_for(future: Future[T]) -> T:
         return future.result()
     finally:
         del future
-
-
-def _run_in_loop(token: trio.lowlevel.TrioToken, act: Callable[..., object], *args: object) -> None:
-    try:
-        token.run_sync_soon(act, *args)
-    except trio.RunFinishedError:
-        raise NotConnected("the node or client of this connection was closed") from None
 
 
 def _run_in_loop_if_any(token: trio.lowlevel.TrioToken, act: Callable[[], object]) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import sys
-import threading
 import time
 from collections.abc import Awaitable, Generator
 from contextlib import contextmanager, nullcontext, suppress
@@ -18,6 +17,7 @@ from quorker.durable.threads import interrupt_body
 from quorker.runtime.late_imports import asyncio, in_trio_run, trio
 from quorker_core.jobs.commands.catalogue import Command, StepRecord
 from quorker_core.replay import keyed_place, stem_for
+from quorker_transport.side_work import side_thread
 
 SWALLOWED_MAX: Final = 3
 REPEATED_MAX: Final = 1000
@@ -238,7 +238,7 @@ class Branch:
         if self.is_suspended or self.is_called_by_owner:
             return
         if not self.run.code.is_async:
-            threading.Thread(target=self._stop_owner_thread, name="quorker stuck body", daemon=True).start()
+            side_thread("quorker stuck body", self._stop_owner_thread).start()
         elif (task := self._asyncio_task) is not None:
             with suppress(RuntimeError):  # The event loop has closed.
                 loop = task.get_loop()

@@ -713,9 +713,11 @@ class Forks:
 
 def die_with_descendants() -> NoReturn:
     """End this process and the programs that its tasks have started."""
-    if os.getsid(0) == os.getpid():
-        kill_with_descendants(os.getpid())
-    os._exit(1)
+    try:
+        if os.getsid(0) == os.getpid():
+            kill_with_descendants(os.getpid())
+    finally:
+        os._exit(1)
 
 
 def prepare_exit() -> None:

@@ -2,23 +2,29 @@
 
 import asyncio
 import os
+import sys
+import threading
+from queue import SimpleQueue
 from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
 
-from quorker import App
-from quorker.contrib.broker import keeper_process, reader
+from quorker.client.gateway import LoopGateway, RunThere
+from quorker.contrib.broker import keeper
+from quorker.contrib.broker.client import open_session
+from quorker.durable.branch import Branch
 from quorker.members.loopback_addresses import free_addresses
+from quorker.runtime import exiting
 from quorker.runtime.environment import ClientSettings
 from quorker.runtime.importing import Postponed
 from quorker.worker import child, relay
 from quorker.worker.loops import AsyncioLoop
-from quorker_jepsen_like.waiting import wait_until
+from quorker_jepsen_like.waiting import until, wait_until
 from quorker_transport import side_work
 from quorker_transport.directory.disk import RealFileSystem
 from quorker_transport.directory.disk_thread import DiskThread
-from tests.support.task_sites import Injected, forever
+from tests.support.task_sites import Injected
 
 
 @pytest.fixture(autouse=True)
@@ -99,23 +105,67 @@ async def test_error_of_the_disk_thread_reaches_its_caller():
         await DiskThread().run(Mock(side_effect=Injected))
 
 
-def test_lease_keeper_ends_with_the_error_of_its_connection(monkeypatch):
-    for name in ("logging", "Pipes"):
-        monkeypatch.setattr(keeper_process, name, Mock())
-    monkeypatch.setattr(keeper_process.Keeper, "run", forever)
-    monkeypatch.setattr(keeper_process.Route, "run", AsyncMock(side_effect=Injected))
-    with pytest.RaisesGroup(Injected):
-        keeper_process.main(os.getpid(), 1000, 1000, (0, 0), free_addresses(1), None, None, None)
-
-
 @pytest.mark.slow
 @pytest.mark.trio
-async def test_thread_of_a_connection_names_its_cause(tmp_path, monkeypatch, caplog):
-    monkeypatch.setattr(reader._Session, "_send_when_due", AsyncMock(side_effect=Injected))
-    (address,) = free_addresses(1)
-    queues = reader.QueueReader(ClientSettings((address,), None, None, None), Mock(), runs_tasks=False)
-    async with App("shop").node(tmp_path, listen=address, profile="fast", workers=0):
-        await trio.to_thread.run_sync(queues.subscribe, ("a",), reader.Prefetch(1))
-        await wait_until(lambda: "will fail" in caplog.text and "Injected" in caplog.text, "the cause")
+async def test_lease_keeper_is_replaced_after_an_error_of_its_connection(monkeypatch, capfd):
+    failing = (
+        "import quorker.contrib.broker.keeper_process as k; k.RESTART_SECONDS = 0; k.Route.run = None; main("
+    )
+    monkeypatch.setattr(keeper, "_STARTER", keeper._STARTER.replace("main(", failing))
+    settings = ClientSettings(tuple(free_addresses(1)), None, None, None)
+    async with open_session(settings, wait=False) as client, keeper.open_keeper(client, settings) as keeping:
+        first = keeping._process
+        await wait_until(lambda: keeping._process is not first, "the end of the keeper", 60)
+        assert keeping._process is not None
+    assert "TypeError" in capfd.readouterr().err
+
+
+@pytest.mark.trio
+async def test_error_of_a_request_reaches_the_thread_that_waits():
+    async with trio.open_nursery() as nursery:
+        gateway, request = LoopGateway(Mock(), nursery, Mock()), RunThere(AsyncMock(side_effect=Injected))
         with pytest.raises(Injected):
-            await trio.to_thread.run_sync(queues.close)
+            await trio.to_thread.run_sync(gateway.request_blocking, request)
+        with pytest.raises(Injected):
+            await trio.to_thread.run_sync(trio.run, gateway._from_trio, request)
+
+
+@pytest.fixture
+def printed(monkeypatch):
+    """Collects the errors that end threads, which Python prints."""
+    errors = SimpleQueue()
+    monkeypatch.setattr(threading, "excepthook", lambda ended: errors.put(ended.exc_type))
+    return errors
+
+
+def test_thread_that_stops_a_stuck_body_starts_again(caplog):
+    stuck = Mock(is_suspended=False, is_called_by_owner=False, **{"run.code.is_async": False})
+    stuck._stop_owner_thread.side_effect = [Injected, None]
+    Branch._stop_owner_soon(stuck)
+    until(lambda: stuck._stop_owner_thread.call_count == 2)
+    assert "Injected" in caplog.text
+
+
+def test_second_timer_of_an_exit_outlives_the_first(monkeypatch, printed):
+    monkeypatch.setattr(exiting, "atexit", Mock(**{"_run_exitfuncs.side_effect": Injected}))
+    monkeypatch.setattr(threading, "_register_atexit", lambda begin: begin())
+    exiting.exit_despite_threads((ended := threading.Event()).set, 0, 0.01)
+    assert printed.get(timeout=60) is Injected
+    assert ended.wait(60)
+
+
+def test_notes_that_a_timer_cannot_send_arrive_at_the_end(monkeypatch, printed):
+    monkeypatch.setattr(child, "time", Mock(monotonic=lambda: 0))
+    notes = child.PipeJobLog(pipe := Mock())
+    notes._writer, notes._sent = Mock(**{"take.side_effect": [Injected, ["a line"]]}), 0
+    notes._on_notes()
+    assert printed.get(timeout=60) is Injected
+    notes.close()
+    pipe.send.assert_called_once_with("notes", "a line")
+
+
+def test_worker_process_ends_although_it_cannot_kill_its_descendants(monkeypatch):
+    monkeypatch.setattr(child, "kill_with_descendants", Mock(side_effect=Injected))
+    monkeypatch.setattr(child, "os", Mock(getsid=lambda _: 7, getpid=lambda: 7, _exit=sys.exit))
+    with pytest.raises(SystemExit):
+        child.die_with_descendants()

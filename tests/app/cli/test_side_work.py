@@ -8,6 +8,7 @@ data or break a lease. If not, run it with `quorker_transport.side_work`.
 import asyncio
 import logging
 import os
+import re
 import sys
 import time
 from contextlib import asynccontextmanager, suppress
@@ -121,6 +122,8 @@ STOPS = {
     "member/log_writer: _seal_in_thread": "with_slow_disk",
     "member/machine_service: _run": "machine",
     "member/shared_member: standby.run": "standby",
+    "member/start: _run_parts": "holding_parts",
+    "member/start: work": "removed",
     "member/start: _announce": "joining",
     "member/start: driver.run": "member",
     "member/start: driver.run_timer": "member",
@@ -142,6 +145,8 @@ STOPS = {
     "worker/worker: _receive": "worker",
     "worker/worker: _release_when_overdue": "prefetching",
     "worker/worker: _runner": "worker",
+    # This only holds a port open. A thread opens the client again, with its port.
+    "telemetry/monitor: _serve_unless_taken": "holding_metrics",
     # These end the process when they should.
     "cli/dashboard: connect": "dashboard",
     "cli/machine_node: serve": "machine",
@@ -162,38 +167,51 @@ FAILS_A_CALL = {
 }
 # These tasks, and all threads, get their error in the named test.
 ELSEWHERE = {
-    "broker/keeper_process: keeper.route.run": "test_lease_keeper_ends_with_the_error_of_its_connection",
-    "broker/reader: _send_when_due": "test_thread_of_a_connection_names_its_cause",
+    "broker/keeper_process: keeper.route.run": "test_lease_keeper_is_replaced_after_an_error_of_its_connection",
+    "broker/reader: _send_when_due": "test_consumer_that_keeps_failing_raises_the_cause",
+    "client/gateway: request": "test_error_of_a_request_reaches_the_thread_that_waits",
     "client/large_values: target": "test_callers_get_quorker_errors_instead_of_driver_errors",
     "directory/disk: _free": "test_error_of_freeing_a_file_is_logged",
     "directory/disk_thread: call": "test_error_of_the_disk_thread_reaches_its_caller",
     "django/first_request: _start": "test_each_failure_is_logged_once_and_only_that_of_a_member_is_an_error",
     "member/request_handler: _send_notices_later": "test_client_whose_notices_cannot_be_sent_is_disconnected",
-    "quorker/connection_context: _run": "test_thread_of_a_connection_names_its_cause",
+    "quorker/connection_context: _run": "test_client_connects_again_and_runs_jobs",
     "quorker_transport/side_work: keep_running_sync": "test_side_thread_starts_again",
+    "runtime/exiting: after": "test_second_timer_of_an_exit_outlives_the_first",
     "telemetry/opentelemetry_metrics: run_in_turns": "test_error_while_collecting_is_logged_and_the_member_goes_on",
     "worker/child: _read_or_exit": "test_worker_process_that_cannot_read_its_pipe_ends",
+    "worker/child: _send": "test_notes_that_a_timer_cannot_send_arrive_at_the_end",
+    "worker/child: die_with_descendants": "test_worker_process_ends_although_it_cannot_kill_its_descendants",
     "worker/loops: _send_in_next_turn": "test_job_that_cannot_reach_the_asyncio_loop_is_postponed",
     "worker/loops: _serve": "test_asyncio_loop_goes_on",
     "worker/relay: RelayThread": "test_relay_opens_its_table_again",
     "worker/second_trio_loop: _run": "test_crashed_loop_ends_its_jobs_and_is_replaced",
     "worker/second_trio_loop: call": "test_request_from_a_nested_asyncio_loop_fails_only_its_job",
 }
-NOT_INJECTED = {
-    "It only starts or holds other tasks of these tables.": (
-        "client/gateway: request",
-        "member/start: _run_parts",
-        "member/start: work",
-        "telemetry/monitor: _serve_unless_taken",
-    ),
-    "The thread waits and then acts once. Python prints its error, and the process goes on.": (
-        "durable/branch: _stop_owner_thread",
-        "runtime/exiting: after",
-        "worker/child: _send",
-        "worker/child: die_with_descendants",
-    ),
+LISTED = {*GOES_ON, *STOPS, *FAILS_A_CALL, *ELSEWHERE}
+
+OPENS = r"(?<!def )\b(LoopThread|ConnectionContext|PerProcessConnection|open_client(_connection)?)\(|route = Route\("
+# Each module that opens a connection has the test that ends it, or the task above that gets the
+# connection's error.
+OWNERS = {
+    "broker/client": "test_client_of_a_broker_connects_and_listens_again",
+    "broker/keeper_process": "broker/keeper_process: keeper.route.run",
+    "broker/reader": "test_worker_connects_again_and_exits_if_it_keeps_failing",
+    "cli/options": "cli/dashboard: connect",
+    "cli/worker": "client/client: _run_task",
+    "client/client": "test_block_on_trio_ends_with_the_cause",
+    "contrib/django_dashboard": "test_web_process_connects_again",
+    "contrib/flask": "test_web_process_connects_again",
+    "django/backend": "test_web_process_connects_again",
+    "member/empty_directory": "test_block_on_trio_ends_with_the_cause",
+    "member/job_history": "member/start: node.job_history.repair",
+    "member/membership": "member/request_handler: _finish",
+    "member/shared_member": "test_member_is_never_started_again",
+    "members/dev_server": "members/dev_server: _restart",
+    "quorker/application": "test_client_connects_again_and_runs_jobs",
+    "quorker/connection_context": "test_lifespan_connects_again",
+    "quorker/machines": "test_client_of_a_state_machine_connects_again",
 }
-LISTED = {*GOES_ON, *STOPS, *FAILS_A_CALL, *ELSEWHERE}.union(*NOT_INJECTED.values())
 
 
 async def echo(text):
@@ -371,6 +389,18 @@ class Situation:
         async with Monitor(self.third).serve_when_free():
             await self.injector.struck.wait()
 
+    async def holding_parts(self):
+        self.injector.descends = False
+        await self.member()
+
+    async def holding_metrics(self):
+        async def hold(*_):
+            async with until_stopped("the program", at_eof=False), Monitor(self.third).serve_when_free():
+                self.injector.arm()
+                await trio.sleep_forever()
+
+        self.nursery.start_soon(self._run, hold, None)
+
     async def with_busy_disk(self):
         self.patch(DiskThread, "is_needed", lambda *_: True)
         self.patch(DiskThread, "run", after_a_turn(DiskThread.run))
@@ -453,7 +483,9 @@ class Situation:
         is_subject.set(True)
         self.patch(reader, "LoopThread", Mock())  # The injector sees only the loop of the test.
         settings, arrived = ClientSettings((self.own,), None, None, None), []
-        session = reader._Session(settings, ("a",), reader.Prefetch(1), arrived.extend, runs_tasks=True)
+        session = reader._Session(
+            settings, ("a",), reader.Prefetch(1), arrived.extend, Mock(), runs_tasks=True
+        )
         async with session._open():
             await self.injector.struck.wait()
             session.change(("b",), reader.Prefetch(1), at_once=False)
@@ -515,9 +547,17 @@ def test_each_task_is_listed():
     assert found | threads == LISTED
 
 
+def test_each_owner_of_a_connection_is_listed():
+    files = [file for folder in SOURCE for file in Path(folder).rglob("*.py")]
+    assert {f"{each.parent.name}/{each.stem}" for each in files if re.search(OPENS, each.read_text())} == {
+        *OWNERS
+    }
+
+
 def test_named_tests_exist():
     tests = "".join(file.read_text() for file in ROOT.glob("tests/**/test_*.py"))
-    assert not [name for name in ELSEWHERE.values() if f"def {name}(" not in tests]
+    names = {*ELSEWHERE.values(), *OWNERS.values()} - LISTED
+    assert not [name for name in names if f"def {name}(" not in tests]
 
 
 @pytest.mark.trio

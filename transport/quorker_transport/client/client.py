@@ -454,6 +454,13 @@ class Client:
 
     # ------------------------------------------------------------------ tasks
 
+    def inherit(self, former: Client) -> None:
+        """Take over the listeners of a failed client, and what it knew of the cluster."""
+        self.seen_index, self._replied_index = former.seen_index, former._replied_index
+        self.cluster_identity, self._epoch = former.cluster_identity, former._epoch
+        self._listening = former._listening
+        self.route.learn(str(each) for each in former.route.addresses if not isinstance(each, Path))
+
     def start(self, nursery: trio.Nursery) -> None:
         """Start the client's tasks in `nursery`. Only `stop` ends them, because a cancelled caller
         that releases what it holds still waits for an answer or a timeout."""
@@ -777,6 +784,7 @@ async def open_client(
     wait: bool = True,
     warns: bool = True,
     follows_leader: bool = False,
+    replaces: Client | None = None,
 ) -> AsyncGenerator[Client]:
     """Connect to a member at one of these addresses: "host:port", or "unix:PATH" on this machine.
 
@@ -787,7 +795,8 @@ async def open_client(
 
     With `wait`, the block is entered once the client is connected. Otherwise each call waits for
     the connection within its own timeout, and `warns` logs the reason if there is still no
-    connection after `default_timeout`.
+    connection after `default_timeout`. A client that `replaces` a failed one never waits, and has a
+    new session.
 
     Raises `InvalidInput` or `ConfigurationError` for wrong arguments, the members' reason if all of
     them refuse, and `NotApplied` if none answers within `default_timeout` seconds, or within
@@ -804,6 +813,8 @@ async def open_client(
     client.follows_leader, client.tls = follows_leader, credentials.tls
     role = DiallerRole.OBSERVER if observer else DiallerRole.CLIENT
     client.route = Route(parsed, credentials, role, party, name, client.on_records, client.on_up)
+    if replaces is not None:
+        client.inherit(replaces)
     failure: Exception | None = None
     async with trio.open_nursery() as nursery:
         try:
@@ -811,7 +822,7 @@ async def open_client(
             if client.tls is not None:
                 nursery.start_soon(report_certificate, client.tls, client.query)
             connecting = partial(client.wait_connected, f"cluster '{cluster}'", no_listener_seconds)
-            if wait:
+            if wait and replaces is None:
                 await connecting()
             elif warns:
                 nursery.start_soon(

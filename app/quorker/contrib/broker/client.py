@@ -22,7 +22,7 @@ import trio
 from quorker.admin import bulk, changes
 from quorker.client.gateway import LoopGateway, QueryRequest, RunThere, SubmitOne
 from quorker.client.operations import Operation, run_operation_sync
-from quorker.connection_context import NO_MEMBERS, LoopThread, OpenConnection, client_name
+from quorker.connection_context import NO_MEMBERS, Former, LoopThread, OpenConnection, client_name
 from quorker.runtime.environment import ClientSettings, client_settings, tls_paths
 from quorker.runtime.unsupported import refuse_green_threads
 from quorker.values.checks import author_or_default, in_seconds, read_lease
@@ -96,7 +96,9 @@ def repeat_in_outage(request: Callable[[], T]) -> T:
 
 
 @asynccontextmanager
-async def open_session(settings: ClientSettings, *, wait: bool = True) -> AsyncGenerator[Client]:
+async def open_session(
+    settings: ClientSettings, former: Former | None = None, *, wait: bool = True
+) -> AsyncGenerator[Client]:
     """Open a client that has its own session, and that reconnects to whichever member is the
     leader."""
     async with open_client(
@@ -111,6 +113,7 @@ async def open_session(settings: ClientSettings, *, wait: bool = True) -> AsyncG
         wait=wait,
         warns=False,
         follows_leader=True,
+        replaces=former.client if former else None,
     ) as client:
         yield client
 
@@ -123,22 +126,29 @@ class ClusterClient:
         """Start the connection's thread, without waiting for the cluster."""
         refuse_green_threads()
         self.gateway: LoopGateway
-        self._thread = LoopThread(partial(self._open, settings))
+        self.is_closed, self.is_running = False, threading.Event()
+        opening = partial(self._open, settings)
+        self._thread = LoopThread(opening, opening)
         self._thread.start()
 
     @asynccontextmanager
-    async def _open(self, settings: ClientSettings) -> AsyncGenerator[OpenConnection]:
-        async with open_session(settings, wait=False) as self.connection, trio.open_nursery() as nursery:
+    async def _open(
+        self, settings: ClientSettings, former: Former | None = None
+    ) -> AsyncGenerator[OpenConnection]:
+        async with (
+            open_session(settings, former, wait=False) as self.connection,
+            trio.open_nursery() as nursery,
+        ):
             direct = DirectSender(self.connection)
             self.gateway = LoopGateway(
                 self.connection, nursery, NO_MEMBERS, driver=self.connection.driver, direct=direct
             )
-            self.is_open = True
+            self.is_running.set()
             try:
                 with direct.opened():
                     yield OpenConnection(self.gateway, "", 0)
             finally:
-                self.is_open = False
+                self.is_running.clear()
                 nursery.cancel_scope.cancel()
 
     def wait_connected(self) -> None:
@@ -261,6 +271,7 @@ class ClusterClient:
         return run_operation_sync(operation, self.gateway)
 
     def close(self) -> None:
+        self.is_closed = True
         self._thread.stop()
 
 
@@ -269,13 +280,15 @@ _lock = threading.Lock()
 
 
 def client_of(settings: ClientSettings) -> ClusterClient:
-    """Return this process's client for a cluster. Open a new client if there is none or it has
-    failed."""
+    """Return this process's client for a cluster. If it has failed, wait for its new connection as
+    long as for a request. After that, its calls raise the cause."""
     with _lock:
         found = _clients.get(settings)
-        if found is None or not found.is_open:
+        if found is None or found.is_closed:
             found = _clients[settings] = ClusterClient(settings)
-        return found
+    if not found.is_running.is_set():
+        found.is_running.wait(PATIENT_SECONDS if patience.get() else CALL_SECONDS)
+    return found
 
 
 def _close_all() -> None:

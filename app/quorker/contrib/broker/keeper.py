@@ -21,7 +21,7 @@ from typing import Final
 
 import trio
 
-from quorker.contrib.broker.keeper_process import CHECK_SHARE, Pipes
+from quorker.contrib.broker.keeper_process import CHECK_SHARE, CONNECTION_FAILED, Pipes
 from quorker.runtime.environment import ClientSettings
 from quorker.runtime.interpreter import python_executable
 from quorker_core.jobs.commands.catalogue import KeepAlive
@@ -101,14 +101,15 @@ class LeaseKeeper:
         return sent_ms + int(self._ttl_ms * LEASE_SHARE) if is_current else 0
 
     async def run(self) -> None:
-        """Keep the keeper informed, and replace it if somebody kills it."""
+        """Keep the keeper informed, and replace it if somebody kills it or its connection fails."""
         while self._process is not None and self._pipes is not None:
             self._tell()
             await self._pipes.wait(self._ttl_ms * CHECK_SHARE / 1000)
             self._take_reports()
             if (code := self._process.poll()) is not None:
                 self.close()
-                self.start() if code < 0 else _warn(f"has ended with exit code {code}")
+                may_recover = code < 0 or code == CONNECTION_FAILED
+                self.start() if may_recover else _warn(f"has ended with exit code {code}")
 
     def _tell(self) -> None:
         session = self._client.driver.session

@@ -17,7 +17,9 @@ import logging
 import os
 import secrets
 import subprocess
+import sys
 import time
+import traceback
 from collections.abc import Sequence
 from contextlib import suppress
 from itertools import count
@@ -38,9 +40,11 @@ from quorker_transport.network.credential_files import open_secrets
 from quorker_transport.network.endpoint import parse_addresses
 from quorker_transport.network.handshake import Credentials
 from quorker_transport.network.tls import Tls, TlsPaths
+from quorker_transport.side_work import RESTART_SECONDS
 
 CHECK_SHARE: Final = 0.1  # The worker reports after each such share of a lease.
 LATE_SHARE: Final = RENEW_SHARE + 1.5 * CHECK_SHARE
+CONNECTION_FAILED: Final = 75  # After this exit code, the worker starts another keeper.
 STEP_SECONDS: Final = 0.5
 STUCK_MS: Final = 1500  # After this time without a reply, the keeper tries another member.
 
@@ -227,4 +231,9 @@ def main(
             await keeper.run()
             nursery.cancel_scope.cancel()
 
-    trio.run(keep)
+    try:
+        trio.run(keep)
+    except Exception:  # noqa: BLE001  # It is printed.
+        traceback.print_exc()
+        time.sleep(RESTART_SECONDS)
+        sys.exit(CONNECTION_FAILED)

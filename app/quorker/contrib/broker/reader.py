@@ -22,10 +22,11 @@ from typing import Final, NamedTuple
 import trio
 
 from quorker.client.gateway import LoopGateway
-from quorker.connection_context import NO_MEMBERS, LoopThread, OpenConnection
+from quorker.connection_context import NO_MEMBERS, Former, LoopThread, OpenConnection
 from quorker.contrib.broker.client import open_session
 from quorker.contrib.broker.keeper import open_keeper
 from quorker.contrib.broker.messages import failed
+from quorker.errors import NotConnected
 from quorker.runtime.environment import ClientSettings
 from quorker.values.failure import describe
 from quorker_core.errors import OperationError, Rejected
@@ -54,6 +55,7 @@ SETTLE_SECONDS: Final = 0.1
 COALESCE_SECONDS: Final = 0.01  # An acknowledgement waits this long for others, to be sent together.
 RESUBSCRIBE_SECONDS: Final = 5.0
 CLOSE_SECONDS: Final = 2.0
+FAILURES_MAX: Final = 3
 _NOT_HELD: Final = frozenset(
     {"lease_lost", "not_found", "wrong_state", "precondition_failed", "session_expired"}
 )
@@ -113,11 +115,20 @@ class QueueReader:
 
     `on_arrival` is called in the threads of the sessions. If this process `runs_tasks`, each
     session gets a lease keeper.
+
+    If an unexpected error ends a session, its leases are lost and a new session subscribes. From
+    `FAILURES_MAX` failures in a row on, `on_broken` gets each error, so that a worker can exit.
     """
 
     def __init__(
-        self, settings: ClientSettings, on_arrival: Callable[[list[JobLease]], None], *, runs_tasks: bool
+        self,
+        settings: ClientSettings,
+        on_arrival: Callable[[list[JobLease]], None],
+        on_broken: Callable[[NotConnected], None],
+        *,
+        runs_tasks: bool,
     ) -> None:
+        self._on_broken = on_broken
         self._runs_tasks = runs_tasks
         self._settings = settings
         self._on_arrival = on_arrival
@@ -133,7 +144,14 @@ class QueueReader:
         for start in range(0, len(queues), size):
             own = queues[start : start + size]
             self._sessions.append(
-                _Session(self._settings, own, prefetch, self._on_arrival, runs_tasks=self._runs_tasks)
+                _Session(
+                    self._settings,
+                    own,
+                    prefetch,
+                    self._on_arrival,
+                    self._on_broken,
+                    runs_tasks=self._runs_tasks,
+                )
             )
 
     def close(self) -> None:
@@ -152,9 +170,11 @@ class _Session:
         queues: tuple[str, ...],
         prefetch: Prefetch,
         on_arrival: Callable[[list[JobLease]], None],
+        on_broken: Callable[[NotConnected], None],
         *,
         runs_tasks: bool,
     ) -> None:
+        self._on_broken = on_broken
         self._runs_tasks = runs_tasks
         self._leases: dict[int, JobLease] = {}  # The key is the token of the lease.
         self._settings = settings
@@ -174,7 +194,7 @@ class _Session:
         self._client: Client
         self._receiver: JobReceiver
         self._process = os.getpid()
-        self._thread = LoopThread(self._open)
+        self._thread = LoopThread(self._open, self._open, self._on_failure)
         self._thread.start()
 
     @property
@@ -245,17 +265,18 @@ class _Session:
     # ------------------------------------------------------------------ in the session's thread
 
     @asynccontextmanager
-    async def _open(self) -> AsyncGenerator[OpenConnection]:
+    async def _open(self, former: Former | None = None) -> AsyncGenerator[OpenConnection]:
         self._token = trio.lowlevel.current_trio_token()
         queues, slots, allocation = self._subscribed = self._subscription()
         async with (
-            open_session(self._settings) as self._client,
+            open_session(self._settings, former) as self._client,
             open_keeper(self._client, self._settings) if self._runs_tasks else nullcontext() as self._keeper,
             self._client.worker(queues, slots, self._on_lost, allocation) as self._receiver,
             trio.open_nursery() as nursery,
         ):
             self._receiver.on_arrival = self._on_grants
-            await self._client.submit(KeepAlive())  # Wait until the store has applied the subscription.
+            if former is None:
+                await self._client.submit(KeepAlive())  # Wait until the store has applied the subscription.
             nursery.start_soon(keep_running, "updating the subscription", self._keep_subscribed)
             nursery.start_soon(self._send_when_due)
             yield OpenConnection(LoopGateway(self._client, nursery, NO_MEMBERS), "", 0)
@@ -263,6 +284,15 @@ class _Session:
             with trio.move_on_after(CLOSE_SECONDS):
                 await self._receiver.wait_reported()
             nursery.cancel_scope.cancel()
+
+    def _on_failure(self, error: NotConnected, in_a_row: int) -> None:
+        with self._lock:
+            for lease in (*self._leases.values(), *[each.lease for each in self._reports]):
+                lease.lost_reason = lease.lost_reason or "its connection has failed"
+        self._changed, self._has_pending = trio.Event(), trio.Event()
+        self._has_pending.set()  # The request to start the timer may have been dropped.
+        if in_a_row >= FAILURES_MAX:
+            self._on_broken(error)
 
     def _subscription(self) -> tuple[tuple[str, ...], int, SlotAllocation]:
         queues, prefetch = self._wanted

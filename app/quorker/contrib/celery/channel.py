@@ -261,8 +261,14 @@ class QuorkerChannel(_virtual.Channel):  # type: ignore[misc]
         return QueueReader(
             self.connection.settings,
             lambda leases: inbox.put([partial(self._deliver, each) for each in leases]),
+            lambda error: inbox.put([partial(self._raise, error)]),
             runs_tasks="celery.worker.consumer" in sys.modules,
         )
+
+    def _raise(self, error: Exception) -> None:
+        """Raise in the thread that drains the connection. Celery's worker then exits."""
+        if not self.closed:
+            raise error
 
     def _open_mailboxes(self) -> Mailboxes:
         inbox = self.connection.inbox

@@ -7,10 +7,11 @@ from __future__ import annotations
 
 import os
 import time
+from signal import SIGTERM, raise_signal
 from typing import Final
 
 from dramatiq import Broker, Middleware
-from dramatiq.errors import BrokerError, ConnectionClosed, QueueJoinTimeout
+from dramatiq.errors import BrokerError, ConnectionClosed, ConnectionFailed, QueueJoinTimeout
 from dramatiq.middleware import SkipMessage
 
 from quorker.admin.search import JobSearch, search_page
@@ -30,12 +31,15 @@ class QuorkerBroker(Broker):
     `quorker://` reads the environment. Each process connects when it first uses the broker.
     """
 
+    _is_worker_process = False
+    _failure: Exception | None = None
+
     def __init__(self, url: str = "quorker://", *, middleware: list[Middleware] | None = None) -> None:
         refuse_green_threads()
         super().__init__(middleware)
         self.queues: set[str] = set()
         self._settings: Final = read_urls([url])
-        self._inbox = Inbox(self._settings)
+        self._inbox = Inbox(self._settings, self._stop_worker)
 
     @property
     def client(self) -> ClusterClient:
@@ -44,6 +48,16 @@ class QuorkerBroker(Broker):
     def close(self) -> None:
         """Stop receiving. Unacknowledged messages return to their queues."""
         self._inbox.close()
+        if self._failure is not None:  # This gives the worker process its exit code.
+            raise ConnectionFailed(
+                "the worker exits, because its connection keeps failing"
+            ) from self._failure
+
+    def _stop_worker(self, error: Exception) -> None:
+        """Stop a process of the command `dramatiq`. No error of a consumer would end it."""
+        if self._is_worker_process and self._failure is None:
+            self._failure = error
+            raise_signal(SIGTERM)
 
     # ------------------------------------------------------------------ queues
 
@@ -125,6 +139,7 @@ class QuorkerBroker(Broker):
         of a finished message, the error is recorded on that message."""
         message = args[0] if signal in ("process_message", "skip_message") else None
         if not isinstance(message, HeldMessage):
+            self._is_worker_process |= signal == "process_boot"
             return super().emit_after(signal, *args, **kwargs)
         if message.is_skipped:  # `emit_before` skipped the message, so no middleware has seen it.
             return None
@@ -143,5 +158,5 @@ class QuorkerBroker(Broker):
         """Return a consumer of a queue, which waits up to `timeout` milliseconds for each
         message."""
         if self._inbox.process != os.getpid():
-            self._inbox = Inbox(self._settings)
+            self._inbox = Inbox(self._settings, self._stop_worker)
         return QueueConsumer(self._inbox, queue_name, prefetch, timeout)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import queue
 import threading
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -83,12 +83,12 @@ class Inbox:
     """Shares one `QueueReader` among the consumers of a process. The reader closes when the last
     consumer closes, unless a worker thread still holds a message."""
 
-    def __init__(self, settings: ClientSettings) -> None:
+    def __init__(self, settings: ClientSettings, on_broken: Callable[[Exception], None]) -> None:
         self.process: Final = os.getpid()
         self.settings: Final = settings
         self.held: Final[set[JobLease]] = set()
         self._consumers: dict[str, QueueConsumer] = {}  # The key is the name of the queue in the store.
-        self._reader = QueueReader(settings, self._deliver, runs_tasks=True)
+        self._reader = QueueReader(settings, self._deliver, on_broken, runs_tasks=True)
         self._changing = threading.Lock()
         self._delivering = threading.Lock()  # Never wait for the reader's thread while holding this.
 

@@ -2,12 +2,16 @@
 assumption."""
 
 import ast
+import json
 import re
 import subprocess
 import sys
+import threading
 from pathlib import Path
 
 import pytest
+
+from tests.support.inherited_names import inherited_names
 
 pytestmark = pytest.mark.slow
 
@@ -21,7 +25,7 @@ SOURCES = [
     if {"mutants", "oracles"}.isdisjoint(path.parts)  # They reach into quorker itself.
 ]
 DOCUMENTED = {"_exit", "_getframe", "_current_frames", "_asdict", "_field_defaults", "_fields", "_make", "_replace"}  # fmt: skip
-OWN = {"_made_by", "_quorker"}  # Another file of quorker defines these.
+OWN = {"_made_by", "_number", "_quorker", "_requires_determinism"}  # Another file of quorker defines these.
 PRIVATE = re.compile(r"_[A-Za-z]\w*")
 PATCHES = re.compile(
     r"\b(settrace|setprofile|get_referents|get_referrers|opname|setLogRecordFactory|meta_path"
@@ -41,7 +45,7 @@ def private_apis(source):
                 defined.add(name)
             case ast.Attribute(value=ast.Call(func=ast.Name(id="super"))):
                 pass
-            case ast.Attribute(attr=name):
+            case ast.Attribute(attr=name) | ast.keyword(arg=str(name)):
                 used.add(name)
             case ast.Call(
                 func=ast.Name(id="getattr" | "hasattr" | "setattr"), args=[_, ast.Constant(name), *_]
@@ -71,7 +75,7 @@ from asyncio import _enter_task
 class Own:
     def _method(self, other):
         other._method(), self._field, os._exit(1), task._fut_waiter, getattr(future, "_children")
-        sys.modules["_signal"], sys.settrace(None)
+        sys.modules["_signal"], sys.settrace(None), change(result, _value=1)
 """
     assert private_apis(source) == {
         "_state",
@@ -79,20 +83,34 @@ class Own:
         "_fut_waiter",
         "_children",
         "_signal",
+        "_value",
         "settrace",
     }
 
 
+def test_search_finds_what_a_class_inherits_from_a_library():
+    source = """
+class Own(threading.Thread):
+    def _bootstrap(self):
+        self._target, self._field, self._method(), super()._delete()
+        self._daemonic = True
+    def _method(self): ...
+"""
+    found = inherited_names(source, lambda: {"threading": threading})
+    assert found == {"_bootstrap", "_target", "_delete", "_daemonic"}
+
+
 def test_page_names_every_private_api_beside_its_file():
-    missing = []
+    command = [sys.executable, "-m", "tests.support.inherited_names", *SOURCES]
+    missing, inherited = [], json.loads(subprocess.check_output(command, cwd=ROOT))
     for path in SOURCES:
         file = path.relative_to(ROOT).as_posix()
         text = " ".join(what + check for listed, what, check in ROWS if listed == file)
-        parts = {*private_apis(path.read_text()), *checks_in(path)}
+        parts = {*private_apis(path.read_text()), *checks_in(path), *inherited[str(path)]} - DOCUMENTED
         missing += [
             f"{file}: {part}" for part in sorted(parts) if not re.search(rf"\b{part}\b", text, re.IGNORECASE)
         ]
-    assert missing == []
+    assert not missing, "\n".join(missing)
 
 
 def test_each_listed_check_exists_and_is_called():

@@ -51,7 +51,7 @@ def threads_in(path):
 
 class Injector(trio.abc.Instrument):
     """Once armed, raises `Injected` in one task of `site`, at the point where that task waits. A
-    task that only holds a nursery runs no code, so its oldest child gets the error if `descends`."""
+    task that only holds a nursery runs no code, so its oldest child gets it if `descends`."""
 
     descends = True
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 from collections.abc import Sequence
 from functools import partial
+from inspect import getmembers, isfunction
 from secrets import token_hex
 from typing import Final
 
@@ -27,6 +28,7 @@ from quorker.contrib.celery.results import ResultConsumer
 from quorker_core.errors import NotApplied, Unknown
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import ExpireHash, PersistHash, RemoveHash, Transaction
+from quorker_transport.assumptions import assumption
 from quorker_transport.loggers import get_logger
 
 log = get_logger("quorker.broker")
@@ -50,9 +52,15 @@ class ResultBackend(_base.BaseKeyValueStoreBackend, _asynchronous.AsyncBackendMi
         self._settings = read_urls(url.split(";"))
         running_tasks.make_patient()
         check_backend_settings(self.app.conf, self._settings)
-        self.result_consumer = ResultConsumer(
-            self, self.app, self.accept, self._pending_results, self._pending_messages
-        )
+        _celery_passes_states()
+        if hasattr(self, "_pending_results") and hasattr(self, "_pending_messages"):
+            self.result_consumer = ResultConsumer(
+                self, self.app, self.accept, self._pending_results, self._pending_messages
+            )
+        else:
+            _celery_lists_pending_results()
+            for name, method in getmembers(_base.SyncBackendMixin, isfunction):  # These methods poll.
+                setattr(self, name, partial(method, self))
 
     @property
     def client(self) -> ClusterClient:
@@ -178,6 +186,22 @@ class ResultBackend(_base.BaseKeyValueStoreBackend, _asynchronous.AsyncBackendMi
         if request.group and request.id:
             with patiently():
                 Chord(self, request.group).finish_part(request, state, result)
+
+
+@assumption(
+    "Celery's _set_with_state",
+    otherwise="a full store evicts no results, and those of very large groups cannot be stored",
+)
+def _celery_passes_states() -> bool:
+    return hasattr(_base.BaseKeyValueStoreBackend, "_set_with_state")
+
+
+@assumption(
+    "Celery's _pending_results and _pending_messages",
+    otherwise="get() polls for results, and on_message and then() do not work",
+)
+def _celery_lists_pending_results() -> bool:
+    return {"_pending_results", "_pending_messages"} <= {*_base.Backend.__init__.__code__.co_names}
 
 
 def _as_text(value: str | bytes) -> str:

@@ -37,6 +37,7 @@ from quorker_core.jobs.commands.bounds import JOBS_PER_COMMAND_MAX, SESSION_SLOT
 from quorker_core.jobs.commands.catalogue import Command, NewJob, ReleaseJob
 from quorker_core.jobs.records.lifecycle import ENQUEUED
 from quorker_core.packing import Decoded
+from quorker_transport.assumptions import assumption
 
 _virtual: Untyped = kombu.transport.virtual
 OperationalError: Final[Untyped] = kombu.exceptions.OperationalError
@@ -61,6 +62,11 @@ def _as_kombu(request: Callable[..., Decoded], *args: object) -> Decoded:
         raise OperationalError(str(error)) from error
 
 
+@assumption("kombu's Channel._size", otherwise="queue_declare reports every queue as empty")
+def _kombu_asks_for_sizes() -> bool:
+    return hasattr(_virtual.Channel, "_size")
+
+
 class QuorkerChannel(_virtual.Channel):  # type: ignore[misc]
     """Publishes and consumes messages. As in all virtual transports, `connection` is the
     transport."""
@@ -72,6 +78,7 @@ class QuorkerChannel(_virtual.Channel):  # type: ignore[misc]
 
     def __init__(self, connection: Untyped, **kwargs: object) -> None:
         super().__init__(connection, **kwargs)
+        _kombu_asks_for_sizes()
         self._prefix: str = connection.prefix
         self._prefetch = 0
         self._process = os.getpid()
@@ -217,12 +224,12 @@ class QuorkerChannel(_virtual.Channel):  # type: ignore[misc]
         elif not (if_empty and self._size(queue)):
             for binding in list(self.state.queue_bindings(queue)):
                 self.queue_unbind(queue, binding.exchange, binding.routing_key, binding.arguments)
-            self._purge(queue)
+            self.queue_purge(queue)
 
     def _size(self, queue: str) -> int:
         return self.client.llen(queue)
 
-    def _purge(self, queue: str) -> int:
+    def queue_purge(self, queue: str, **_: object) -> int:
         """Delete the messages that are due, and return their number. Messages with a later ETA
         stay."""
         return self.cluster.purge(self._stored(queue), (ENQUEUED,))
@@ -260,7 +267,7 @@ class QuorkerChannel(_virtual.Channel):  # type: ignore[misc]
         inbox = self.connection.inbox
         return QueueReader(
             self.connection.settings,
-            lambda leases: inbox.put([partial(self._deliver, each) for each in leases]),
+            lambda leases: inbox.put([partial(self._deliver_job, each) for each in leases]),
             lambda error: inbox.put([partial(self._raise, error)]),
             runs_tasks="celery.worker.consumer" in sys.modules,
         )
@@ -281,7 +288,7 @@ class QuorkerChannel(_virtual.Channel):  # type: ignore[misc]
         if not self.closed:
             self.connection.inbox.put([function])
 
-    def _deliver(self, lease: JobLease) -> None:
+    def _deliver_job(self, lease: JobLease) -> None:
         consumer = self._by_queue.get(lease.grant.queue)
         if self.closed or consumer is None or lease.lost_reason:
             lease.release()

@@ -10,6 +10,7 @@ import sys
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from importlib import import_module
 from typing import Final, TypeAlias
 
 import kombu.exceptions
@@ -21,6 +22,7 @@ from quorker.contrib.celery.channel import QuorkerChannel
 from quorker.contrib.celery.options import check_broker_settings, name_prefix, queue_order, refuse_pools
 from quorker_core.errors import NotApplied
 from quorker_core.version import VERSION
+from quorker_transport.assumptions import assumption
 
 _virtual: Untyped = kombu.transport.virtual
 _errors: Untyped = kombu.exceptions
@@ -164,6 +166,12 @@ def _enable_mingle_and_gossip() -> None:
     """Enable Celery's startup steps Mingle and Gossip, so that a new worker learns from other
     workers which tasks are revoked. Celery runs these steps only for the transports on its list. It
     reads that list after creating the transport, so this one can still be added."""
-    if consumer := sys.modules.get("celery.worker.consumer"):
+    if (consumer := sys.modules.get("celery.worker.consumer")) and _steps_list_their_transports():
         for step in (consumer.Mingle, consumer.Gossip):
             step.compatible_transports.add(Transport.driver_type)
+
+
+@assumption("Celery's compatible_transports", otherwise="a new worker may not learn which tasks are revoked")
+def _steps_list_their_transports() -> bool:
+    consumer = import_module("celery.worker.consumer")
+    return all(isinstance(step.compatible_transports, set) for step in (consumer.Mingle, consumer.Gossip))

@@ -18,7 +18,13 @@ from quorker.application import App
 from quorker.client.operations import run_async, run_operation_sync
 from quorker.connection_context import ConnectionContext
 from quorker.contrib.django.registering import register
-from quorker.contrib.django.results import change, new_result, read_details, result_of
+from quorker.contrib.django.results import (
+    change,
+    new_result,
+    read_details,
+    result_of,
+    return_values_can_be_set,
+)
 from quorker.contrib.django.tasks_api import (
     AnyResult,
     AnyTask,
@@ -103,6 +109,7 @@ class QuorkerBackend(BaseTaskBackend):
         self.options = {"app": "quorker.contrib.django_app:app", **self.options}
         if mistake := _mistake_in(self.options):
             raise InvalidTaskBackend(f"OPTIONS of the task backend {alias!r}: {mistake}")
+        return_values_can_be_set()
 
     @cached_property
     def app(self) -> App:

@@ -14,7 +14,7 @@ from typing import Any, Final
 from dramatiq.rate_limits import RateLimiterBackend
 from dramatiq.results import ResultBackend, ResultMissing, ResultTimeout
 from dramatiq.results.backend import DEFAULT_TIMEOUT
-from dramatiq.results.result import wrap_exception
+from dramatiq.results.result import wrap_exception, wrap_result
 
 from quorker.contrib.broker.client import ClusterClient, client_of, read_urls
 from quorker.contrib.broker.messages import shortened, whole_ms
@@ -53,7 +53,13 @@ class QuorkerResults(ResultBackend):
         unwrap: Any = self.unwrap_result
         return unwrap(self.encoder.decode(text.encode(BYTES_AS_TEXT)))
 
-    def _store(self, message_key: str, result: UserValue, ttl: int) -> None:
+    def store_result(self, message: AnyMessage, result: UserValue, ttl: int) -> None:
+        self._store_outcome(self.build_message_key(message), wrap_result(result), ttl)
+
+    def store_exception(self, message: AnyMessage, exception: Exception, ttl: int) -> None:
+        self._store_outcome(self.build_message_key(message), wrap_exception(exception), ttl)
+
+    def _store_outcome(self, message_key: str, result: UserValue, ttl: int) -> None:
         text = self.encoder.encode(result).decode(BYTES_AS_TEXT)
         if len(text) > WIDE_VALUE_MAX:
             why = f"its result has {len(text)} bytes, at most {WIDE_VALUE_MAX}: store it elsewhere and return its key"

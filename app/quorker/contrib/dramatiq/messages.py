@@ -102,12 +102,21 @@ class HeldMessage(MessageProxy):
         self.is_skipped = False
         # This error says why the actor's result or follow-up message was not stored.
         self.follow_up_error: Exception | None = None
+        self._actor_error: BaseException | None = None
         self._retry_ms: int | None = None
         self._edit: EditJob | None = None
         self._is_replaced = False
         self._thread_id: int | None = None
         self._interrupting = threading.Lock()
         lease.on_lost = self._interrupt_if_cancelled
+
+    def stuff_exception(self, exception: BaseException) -> None:
+        super().stuff_exception(exception)
+        self._actor_error = exception
+
+    def clear_exception(self) -> None:
+        super().clear_exception()
+        self._actor_error = None
 
     def set_running(self, is_running: bool) -> None:
         """Note that the actor starts or ends in the current thread."""
@@ -123,7 +132,7 @@ class HeldMessage(MessageProxy):
         """Plan to run this job again as `message`, with the changes that middleware has made.
         Return False if the message needs a job of its own."""
         grant = self.lease.grant
-        if self._exception is None or self._retry_ms is not None:
+        if self._actor_error is None or self._retry_ms is not None:
             return False
         stored = message_of(grant, message.queue_name)
         options = {name: value for name, value in message.options.items() if name not in _RETRY_OPTIONS}
@@ -148,8 +157,8 @@ class HeldMessage(MessageProxy):
             return ReleaseJob(grant.job_id, grant.token)
         if error is not None:
             return failed(grant, describe(error), RUN_AGAIN_MS if _is_temporary(error) else self._retry_ms)
-        if self._exception is not None:
-            failure = describe(self._exception)
+        if self._actor_error is not None:
+            failure = describe(self._actor_error)
             if self._is_replaced:
                 return discarded(grant, "retried as a new job", failure)
             return failed(grant, failure, self._retry_ms)

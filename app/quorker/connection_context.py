@@ -685,7 +685,8 @@ class LoopThread:
             if is_final
             else f"the client of this process has failed, and connects again after {self._pause_seconds:g} s"
         )
-        why = cause_of(error) if isinstance(error, BaseExceptionGroup) else one_line(describe(error))
+        is_group = issubclass(type(error), BaseExceptionGroup)
+        why = cause_of(error) if is_group else one_line(describe(error))
         failure = NotConnected(f"{what}: {why}")
         failure.__cause__ = error
         for gateway in (self._first_gateway, self._opened.result().gateway):

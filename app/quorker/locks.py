@@ -21,6 +21,7 @@ from quorker_core.errors import InvalidInput, QuorkerError, Rejected
 from quorker_core.jobs.commands.catalogue import ReleaseLock
 from quorker_transport.clock import monotonic_ms
 from quorker_transport.lease_watch import WATCH_SECONDS, OnLost, why_over
+from quorker_transport.machine import REAL, this_machine
 from quorker_transport.side_work import side_thread
 
 
@@ -113,7 +114,8 @@ class Lock:
     def _take_on_loop(self, gateway: LoopGateway) -> Operation[HeldLock]:
         """Take the lock, and let the event loop of the connection watch it."""
         hold, name = Hold(self._request, self._on_lost), self._request.resource
-        hold.outlives_loop = not gateway.is_loop_of_caller()
+        # A simulated crash also cancels the connection's tasks, and must run no code of the holder.
+        hold.outlives_loop = this_machine() is REAL and not gateway.is_loop_of_caller()
         holding = gateway.start(HoldLock(hold))
         holding.add_done_callback(hold.on_ended)
         try:

@@ -97,6 +97,14 @@ def test_lifespan_connects_again(app, address):
     asyncio.run(serve())
 
 
+def test_failures_that_lie_far_apart_do_not_add_up(app, address, monkeypatch, caplog):
+    monkeypatch.setattr(connection_context, "STABLE_MS", 0)
+    with app.connect(address) as opened:
+        for _ in range(2):
+            replace(lambda: opened.gateway)
+    assert caplog.text.count("connects again after 0 s") == 2
+
+
 def test_web_process_connects_again(app, address):
     opener = init_flask(web := flask.Flask("shop"), app, app.connect(address))
     web.add_url_rule("/", "order", lambda: app.echo.enqueue("a").id)
@@ -109,13 +117,14 @@ def test_web_process_connects_again(app, address):
 def test_calls_raise_the_cause_until_the_client_can_connect(app, address, monkeypatch):
     with app.testing(), app.connect(address) as opened:  # No call may reach the outer store.
         former = app.gateway()
-        with monkeypatch.context() as patch:
-            patch.setattr(Client, "start", start := Mock(side_effect=OSError("too many files")))
-            in_a_task(former)
-            until(lambda: start.call_count > 3)
-            for call in (opened.status, lambda: app.echo.enqueue("a"), lambda: asyncio.run(opened.astatus())):
-                with pytest.raises(NotConnected, match="OSError: too many files"):
-                    call()
+        real = Client.start
+        monkeypatch.setattr(Client, "start", start := Mock(side_effect=OSError("too many files")))
+        in_a_task(former)
+        until(lambda: start.call_count > 3)
+        for call in (opened.status, lambda: app.echo.enqueue("a"), lambda: asyncio.run(opened.astatus())):
+            with pytest.raises(NotConnected, match="OSError: too many files"):
+                call()
+        monkeypatch.setattr(Client, "start", real)
         until(lambda: app.gateway() is not former)
         app.echo.enqueue("a")
 

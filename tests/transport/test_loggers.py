@@ -38,7 +38,7 @@ def test_record_that_cannot_be_logged_is_printed(part, handler, monkeypatch, cap
         log.warning("job %s", "7\x1b\nfaked")
     first, second, reason = capfd.readouterr().err.splitlines()
     assert (first.partition(" WARNING ")[2], second) == ("quorker.worker: job 7\\x1b", "  faked")
-    assert f"LookupError('no request') at {__file__}:" in reason
+    assert f"LookupError at {__file__}:" in reason
 
 
 def test_record_is_logged_without_a_factory_that_fails(monkeypatch, caplog):

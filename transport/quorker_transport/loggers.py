@@ -29,7 +29,8 @@ def _make_record(logger: logging.Logger, *fields: Any, **named: Any) -> logging.
         return type(logger).makeRecord(logger, *fields, **named)
     except Exception:  # noqa: BLE001  # The factory may raise anything.
         *first, extra, stack = fields
-        record = logging.LogRecord(*(*first, stack))
+        first.append(stack)
+        record = logging.LogRecord(*first)
         vars(record).update(extra or {})
         return record
 
@@ -51,7 +52,9 @@ def print_unlogged(text: str, error: BaseException) -> None:
     file, line = next(
         (each for each in places[1:] if each[0] not in (logging.__file__, __file__)), places[-1]
     )
-    text += f"\n(printed here, because a log filter or handler raised {error!r:.80} at {file}:{line})"
+    text += (
+        f"\n(printed here, because a log filter or handler raised {type(error).__name__} at {file}:{line})"
+    )
     lines = [each if each.isprintable() else repr(each)[1:-1] for each in text.split("\n")]
     if sys.__stderr__ is not None:
         with suppress(OSError, ValueError):

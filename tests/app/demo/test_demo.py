@@ -130,6 +130,7 @@ def test_ledger_records_each_attempt_and_how_it_ended(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.essential
 def test_small_demo_loses_no_job(capsys: pytest.CaptureFixture[str]) -> None:
     """Three real members run jobs while the leader is killed, then all members."""
     code = main(["demo", "--jobs", "200", "--kills", "1"])

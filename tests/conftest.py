@@ -16,6 +16,7 @@ from types import ModuleType
 from typing import Final
 
 import pytest
+from _pytest.logging import LogCaptureHandler
 from hypothesis import HealthCheck, given, settings, strategies
 
 from quorker_core import self_checks
@@ -42,6 +43,9 @@ _HANDLERS: Final = {signal.SIGINT: signal.default_int_handler, signal.SIGCHLD: s
 _reset_inherited_signals()
 
 self_checks.ON = True
+
+# quorker's loggers catch any `Exception` of a handler, which would hide a wrong format string.
+LogCaptureHandler.handleError = lambda _, record: pytest.fail(f"cannot format the log message {record.msg!r}")
 
 gc.set_threshold(20_000)  # With the default, the collector takes a fifth of the import time.
 

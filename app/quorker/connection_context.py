@@ -41,7 +41,7 @@ from quorker.values.failure import describe, one_line, sole_member
 from quorker_core.errors import ConfigurationError, QuorkerError
 from quorker_transport.clock import monotonic_ms
 from quorker_transport.connection import Connection, Status
-from quorker_transport.loggers import get_logger, print_unlogged
+from quorker_transport.loggers import Cause, get_logger, print_unlogged
 from quorker_transport.side_work import cause_of, keep_running
 
 if TYPE_CHECKING:  # Clients and worker processes start sooner without these imports.
@@ -699,7 +699,7 @@ def _log_failure(failure: NotConnected) -> None:
     enable_own_loggers()
     cause = failure.__cause__
     try:
-        logger.error("%s", failure, exc_info=None if isinstance(cause, QuorkerError) else cause)
+        logger.error(Cause(failure), exc_info=None if isinstance(cause, QuorkerError) else cause)
     except BaseException as error:  # noqa: BLE001  # The logger lets only errors such as SystemExit pass.
         print_unlogged(str(failure), error)
 

@@ -30,26 +30,27 @@ def handler(caplog):
 
 
 @pytest.mark.parametrize("part", ["handler", "filter of a handler", "filter of a logger"])
-def test_record_that_cannot_be_logged_is_printed(part, handler, monkeypatch, capfd):
+def test_record_that_cannot_be_logged_is_printed_without_its_values(part, handler, monkeypatch, capfd):
     if part != "handler":
         monkeypatch.setattr(handler if part == "filter of a handler" else log, "filters", [fail])
     with monkeypatch.context() as patch:
         patch.setattr(sys, "stderr", Mock(write=fail))  # Celery redirects it to a logger.
-        log.warning("job %s", "7\x1b\nfaked")
+        log.warning("job %s\x1b\nfaked", "secret", exc_info=ValueError("secret"))
     first, second, reason = capfd.readouterr().err.splitlines()
-    assert (first.partition(" WARNING ")[2], second) == ("quorker.worker: job 7\\x1b", "  faked")
+    assert (first.partition(" WARNING ")[2], second) == ("quorker.worker: job %s\\x1b", "  faked")
     assert f"LookupError at {__file__}:" in reason
 
 
 def test_record_is_logged_without_a_factory_that_fails(monkeypatch, caplog):
     monkeypatch.setattr(logging, "_logRecordFactory", fail)
-    log.warning("job %s", 7, extra={"queue": "mail"})
+    log.warning("job %s", "secret", exc_info=ValueError("secret"))
     (record,) = caplog.records
-    assert (record.message, record.queue, record.pathname) == ("job 7", "mail", __file__)
+    assert (record.message.partition(" (")[0], record.pathname) == ("job %s", __file__)
+    assert "secret" not in caplog.text
 
 
 def test_record_that_cannot_be_printed_either_is_dropped(handler, monkeypatch):
-    log.warning("job %s", Mock(__str__=fail))
+    log.warning(Mock(__str__=fail), 7)
     monkeypatch.setattr(sys, "__stderr__", None)
     log.warning("job 7")
 
@@ -64,8 +65,8 @@ def test_interrupts_and_errors_of_other_loggers_are_raised(handler, monkeypatch)
 
 
 def test_record_of_a_worker_process_is_printed_too(handler, capfd):
-    write_forwarded("quorker", '{"levelno": 30, "msg": "order 7"}')
-    assert "order 7" in capfd.readouterr().err
+    write_forwarded("quorker", '{"levelno": 30, "msg": "secret", "pathname": "shop.py", "lineno": 7}')
+    assert ": a message from shop.py:7\n" in capfd.readouterr().err
 
 
 @pytest.mark.slow
@@ -80,7 +81,12 @@ def test_member_outlives_a_failing_handler(handler, tmp_path, capfd):
         with pytest.raises(JobFailed):
             task.enqueue().result(timeout=60)
         with app.lock("a"):
-            assert "failed in attempt 1" in capfd.readouterr().err
+            assert "failed in attempt" in capfd.readouterr().err
+
+
+def test_wrong_format_still_fails_one_of_our_tests():
+    with pytest.raises(pytest.fail.Exception):
+        log.error("job %d", "seven")
 
 
 def test_each_logger_is_guarded():

@@ -2,6 +2,9 @@
 
 Python passes such an error to the code that logs. A filter that reads the current request works in
 a program's views, but would end the thread of a connection. Only quorker's own loggers are changed.
+
+The code that has failed may be what hides secrets. So such a record loses its values and its
+traceback, and only the template of its message remains.
 """
 
 from __future__ import annotations
@@ -17,6 +20,11 @@ from typing import Any, Final
 FORMAT: Final = "%(asctime)s %(levelname)s %(name)s: %(message)s"
 
 
+class Cause(str):
+    """Marks a message that says why a connection has ended. It is kept even if logging fails, just
+    as Python prints the error that ends a thread."""
+
+
 def get_logger(name: str) -> logging.Logger:
     logger = logging.getLogger(name)
     vars(logger).update(handle=partial(handle_or_print, logger), makeRecord=partial(_make_record, logger))
@@ -28,11 +36,15 @@ def _make_record(logger: logging.Logger, *fields: Any, **named: Any) -> logging.
     try:
         return type(logger).makeRecord(logger, *fields, **named)
     except Exception:  # noqa: BLE001  # The factory may raise anything.
-        *first, extra, stack = fields
-        first.append(stack)
-        record = logging.LogRecord(*first)
-        vars(record).update(extra or {})
+        record = _without_values(logging.LogRecord(*fields[:7]))
+        record.msg += " (without values, because the log record factory has failed)"
         return record
+
+
+def _without_values(record: logging.LogRecord) -> logging.LogRecord:
+    is_kept = bool(record.args) or isinstance(record.msg, Cause)
+    text = str(record.msg) if is_kept else f"a message from {record.pathname}:{record.lineno}"
+    return logging.LogRecord(record.name, record.levelno, record.pathname, record.lineno, text, (), None)
 
 
 def handle_or_print(target: logging.Logger | logging.Handler, record: logging.LogRecord) -> None:
@@ -42,7 +54,7 @@ def handle_or_print(target: logging.Logger | logging.Handler, record: logging.Lo
         kind.handle(target, record)
     except Exception as error:  # noqa: BLE001  # A filter or handler may raise anything.
         with suppress(Exception):  # The record itself may be what fails.
-            print_unlogged(logging.Formatter(FORMAT).format(record), error)
+            print_unlogged(logging.Formatter(FORMAT).format(_without_values(record)), error)
 
 
 def print_unlogged(text: str, error: BaseException) -> None:

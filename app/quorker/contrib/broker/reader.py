@@ -382,7 +382,7 @@ class _Session:
             return
         grant, reason = lease.grant, error.reason if isinstance(error, Rejected) else ""
         if not lease.lost_reason:
-            log.warning("the outcome of job %s was not stored: %s", grant.job_id, error)
+            log.warning("the outcome of job %s was not confirmed: %s", grant.job_id, error)
         if reason == "bad_command":
             self.call_soon(self._client.submit_nowait, failed(grant, describe(error)), _log_refusal)
         elif reason not in _NOT_HELD:
@@ -393,4 +393,4 @@ class _Session:
 
 def _log_refusal(_: object, error: Exception | None) -> None:
     if error is not None:
-        log.warning("a change of a message's job was not stored: %s", error)
+        log.warning("a change of a message's job was not confirmed: %s", error)

@@ -25,7 +25,7 @@ from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.member.disk_trouble import RECLAIM_AFTER_MS, SpaceReclaimer
 from quorker_core.member.hung_workers import keeper_groups
 from quorker_core.member.member import DISK_SLOW, Notices, Replies, SendToClient
-from quorker_core.member.reads import UNKNOWN, Wait
+from quorker_core.member.reads import NEVER, UNKNOWN, Wait
 from quorker_core.member.shutdown import OPENING_MS, STOP_MS, Shutdown
 from quorker_core.member.state_machine import CHANGE_MARK
 from quorker_core.raft.effects import Persist
@@ -367,6 +367,65 @@ def test_client_whose_connection_ended_gets_no_new_job_until_it_returns(workers:
     workers.sessions[3].on_route_changed()  # it has connected again
     workers.settle()
     assert set(takers(workers, 1, 10)) == {1, 2, 3}
+
+
+def take_slots_from_member_3(cluster, how):
+    """Return a command with which the session of member 3 gets its slots back."""
+    if how == "suspended":
+        cluster.members[1].peer_unreachable(3)
+    else:
+        cluster.submit(3, Subscribe((), 0))
+    cluster.advance(ELECTION_MS + 100)
+    return IncrementCounter("c", 1) if how == "suspended" else Subscribe(("default",), 100)
+
+
+def append_without_commit(cluster, command):
+    """Let the command of member 3 reach the leader, but no follower."""
+    session, cluster.cut = cluster.sessions[3], {2, 3}
+    session.submit(command, cluster.now_ms, cluster.now_ms + 60_000, lambda *_: None)
+    cluster.replicas[1].submit(session.take_group(), 3)
+    cluster.settle()
+    cluster.sessions[3] = ClientSession(SessionConfig("dead"), nonce=1)
+    return cluster.replicas[1].store.sessions[session.session_id]
+
+
+@pytest.mark.parametrize("how", ["suspended", "not subscribed"])
+@pytest.mark.parametrize("dies", ["member", "client of a follower"])
+def test_session_that_dies_with_a_command_in_flight_is_suspended(workers, how, dies):
+    session = append_without_commit(workers, take_slots_from_member_3(workers, how))
+    assert not session.slots
+    workers.cut = set()
+    if dies == "member":
+        workers.members[1].peer_unreachable(3)
+    else:
+        workers.members[3].detach(0)
+    workers.advance(300)
+    assert (session.asked, session.slots) == (100, 0)
+
+
+@pytest.mark.parametrize("how", ["suspended", "not subscribed"])
+def test_new_leader_suspends_a_dead_session_whose_command_it_commits(workers, how):
+    session = append_without_commit(workers, take_slots_from_member_3(workers, how))
+    while workers.replicas[1].is_leader:
+        workers.advance(10)
+    workers.cut = {3}
+    while not workers.replicas[1].is_leader:
+        workers.advance(10)
+    assert (session.asked, session.slots) == (100, 0)
+
+
+def test_refused_suspension_is_repeated_although_the_command_in_flight_commits_late(workers):
+    session = append_without_commit(workers, take_slots_from_member_3(workers, "suspended"))
+    leader = workers.replicas[1]
+    config, leader.config = leader.config, replace(leader.config, pending_groups_max=0, reserved_groups=0)
+    workers.members[1].peer_unreachable(3)
+    leader.config = config
+    workers.members[1].absences.check()
+    workers.cut = {3}
+    workers.advance(ELECTION_MS + 100)
+    assert not session.slots
+    workers.advance(ELECTION_MS)
+    assert workers.members[1].absences.check_at_ms == NEVER
 
 
 def test_leader_does_not_suspend_the_session_of_its_own_worker(cluster: Any) -> None:

@@ -671,7 +671,7 @@ async def _announce(prepared: _Prepared) -> None:
 async def _stop(node: Node) -> None:
     """Release jobs and locks, and hand leadership over."""
     shutdown = Shutdown(node.member, [node.own], monotonic_ms())
-    while not node.faulted and not shutdown.is_over(node.driver.connected, monotonic_ms()):
+    while not node.faulted and not shutdown.is_over(node.responsive, monotonic_ms()):
         node.wake()
         await trio.sleep(SHUTDOWN_POLL_SECONDS)
     if not node.faulted:

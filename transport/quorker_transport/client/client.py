@@ -557,7 +557,7 @@ class Client:
                 self._received_ms = now
             self._flush()
             if is_stuck and not self._is_patient:
-                self.route.give_up()
+                self.route.give_up(self._stuck_ms)
 
     # ------------------------------------------------------------------ from the route
 

@@ -7,6 +7,10 @@ address alone: after `NEXT_DIAL_SECONDS` it dials the next one too, and uses the
 If the only configured address is not a member's own, it may be a load balancer. Each connection to
 it can reach another member, and the members' own addresses may be unreachable. So the route dials
 that address at every turn, even while an earlier attempt still waits there.
+
+With a single address, a new connection helps only if the old one was dropped, as by a firewall. It
+would restart the transfers of a slow member or link. So the route pings first, dials beside a
+connection on which no byte arrives, and switches only if the new connection answers first.
 """
 
 from __future__ import annotations
@@ -23,6 +27,7 @@ import trio
 
 from quorker_core.errors import ConfigurationError, NotApplied, ProtocolError, QuorkerError
 from quorker_core.raft.messages import NodeId
+from quorker_core.timing import STUCK_MS
 from quorker_core.wire import requests
 from quorker_core.wire.frames import Frame
 from quorker_core.wire.handshake import TLS_OPTIONS, Hello, PeerIdentity
@@ -54,6 +59,7 @@ log = get_logger("quorker.transport.client")
 
 STABLE_SECONDS: Final = 10.0  # a connection that lasted this long counts as stable
 NEXT_DIAL_SECONDS: Final = 0.5
+PING_SHARE: Final = 0.1  # A ping may take this share of the silence that came before it.
 WARN_SECONDS: Final = 10.0  # warn after this long without a connection; a restart or an election is faster
 WARN_AGAIN_SECONDS: Final = 300.0
 NEAR_PAUSE_MAX: Final = 0.1  # seconds between attempts if all addresses are on this machine
@@ -99,8 +105,10 @@ class Route:
         self._encoder = Encoder()
         self._stream: FrameStream | None = None
         self._address: Endpoint | Path | None = None  # the address of the latest connection
+        self._doubted: FrameStream | None = None  # the connection that `_dial_beside` is testing
+        self._replacement: FrameStream | None = None  # the latest connection that `_dial_beside` made
         self._turn = 0  # the position of the address to dial next
-        self._dialling: list[Endpoint | Path] = []  # the address of each attempt and connection
+        self._dialling: list[Endpoint | Path] = []  # the attempts and connections of `_start_attempt`
         self._balancer: Endpoint | None = None  # the only configured address, if it may be a load balancer
         # The member that was given up, once for each of the next attempts that must not end there.
         self._avoided: list[NodeId] = []
@@ -146,12 +154,37 @@ class Route:
         if self._stream is not None:
             await self._stream.wait_capacity()
 
-    def give_up(self) -> None:
-        """Disconnect from a member that does not answer, if there is another address to dial."""
-        if self._stream is not None and self.remote is not None and len(self.addresses) > 1:
+    def give_up(self, silent_ms: int = STUCK_MS) -> None:
+        """Disconnect from a member that has not answered for `silent_ms`. If there is no other
+        address, replace the connection only if it was dropped."""
+        stream = self._stream
+        if stream is None or self.remote is None:
+            return
+        if len(self.addresses) > 1:
             self._avoided = [self.remote.node_id] * (len(self.addresses) - 1)
             self._backoff.reset()
-            self._stream.close()
+            stream.close()
+            return
+        # An older member is silent during a slow upload, which must not start again for ever.
+        is_resending = stream is self._replacement and stream.last_pong is None
+        if isinstance(self._address, Endpoint) and stream is not self._doubted and not is_resending:
+            self._doubted = stream
+            self._nursery.start_soon(self._dial_beside, stream, silent_ms / 1000)
+
+    async def _dial_beside(self, doubted: FrameStream, silent_seconds: float) -> None:
+        """Dial the only address again, unless something arrives on the connection `doubted`."""
+        heard_at = doubted.received_at
+
+        def is_silent() -> bool:
+            return self._stream is doubted and doubted.received_at == heard_at
+
+        doubted.ping()
+        await trio.sleep(PING_SHARE * silent_seconds)
+        await trio.sleep_until(heard_at + silent_seconds)
+        if is_silent():
+            await self._attempt(self.addresses[0], None, is_silent)
+        if self._doubted is doubted:
+            self._doubted = None
 
     async def move_to(self, member: str) -> None:
         """Reconnect to the address `member`, if it is one of the configured addresses and it
@@ -277,18 +310,25 @@ class Route:
     def _start_attempt(
         self, address: Endpoint | Path, *, avoided: NodeId | None = None, replaces: bool = False
     ) -> None:
+        async def attempt() -> None:
+            await self._attempt(address, avoided, lambda: replaces)
+            self._dialling.remove(address)
+
         if address not in self._dialling or address == self._balancer:
             self._dialling.append(address)
-            self._nursery.start_soon(self._attempt, address, avoided, replaces)
+            self._nursery.start_soon(attempt)
 
-    async def _attempt(self, address: Endpoint | Path, avoided: NodeId | None, replaces: bool) -> None:
+    async def _attempt(
+        self, address: Endpoint | Path, avoided: NodeId | None, replaces: Callable[[], bool]
+    ) -> None:
         """Dial an address and use the connection until it ends. Record its error. The connection is
         not used if it reaches the member `avoided`, or if there is one that it does not replace."""
         text = text_of(address)
         before = str(self._errors.get(text, ""))
         try:
             async with self._connected(address) as framed:
-                if replaces and self._stream is not None:
+                if self._stream is not None and replaces():
+                    self._replacement = framed if self._stream is self._doubted else None
                     self._stream.close()
                     await self.wait_down()
                 if not self.is_up and framed.established.remote.node_id != avoided:
@@ -311,7 +351,6 @@ class Route:
             self._errors.pop(text, None)
         if text in self._errors and str(self._errors[text]) != before:
             log.info("%s: %s", text, self._errors[text])
-        self._dialling.remove(address)
         self._notify()
 
     def _hint(self, address: Endpoint | Path) -> str:
@@ -337,6 +376,8 @@ class Route:
         began = trio.current_time()
         try:
             self._on_up()
+            if framed is self._replacement:
+                framed.ping()  # The answer shows that the resent requests are getting through.
             self._notify()
             await framed.run(self._on_frames)
         finally:

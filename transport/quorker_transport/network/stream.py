@@ -2,6 +2,9 @@
 
 Sending never blocks. On a socket it is one system call, with or without TLS. What the kernel does
 not take waits in a bounded queue for the writer task. Pings keep a quiet connection alive.
+
+A client's ping waits behind a large frame, so the client could not tell a slow link from a dropped
+connection. A member therefore pings a client while a frame of that client arrives slowly.
 """
 
 from __future__ import annotations
@@ -19,7 +22,7 @@ import trio
 from quorker_core.wire import requests
 from quorker_core.wire.frames import Frame, FrameReader, FrameWriter, Outgoing, WireLimits
 from quorker_core.wire.handshake import Established
-from quorker_core.wire.requests import Ping, Pong
+from quorker_core.wire.requests import DiallerRole, Ping, Pong
 from quorker_transport.clock import monotonic_ms
 from quorker_transport.network.certificates import Lifetime
 from quorker_transport.systems import IS_WINDOWS
@@ -27,6 +30,7 @@ from quorker_transport.systems import IS_WINDOWS
 READ_BYTES: Final = 64 << 10
 WRITE_BYTES: Final = 256 << 10
 BEHIND_BYTES: Final = 1 << 20  # with this many bytes in its send queue, a connection counts as behind
+PROGRESS_SECONDS: Final = 0.2  # below the silence that a client with the shortest lease accepts
 _PONG: Final = requests.encode(Pong(0, 0, 0))[0]
 _OF_PINGS: Final = frozenset({requests.PING, _PONG})
 _KIND: Final = itemgetter(0)
@@ -185,7 +189,7 @@ class StreamConfig:
     send_limit: int  # the largest payload of a frame, in bytes
     queued_messages_max: int
     queued_bytes_max: int
-    pings: bool  # whether this side sends pings, which the side that dialled does
+    pings: bool  # whether this side sends regular pings, which the side that dialled does
 
 
 class FrameStream:
@@ -199,6 +203,7 @@ class FrameStream:
         followed the handshake."""
         self.established = established
         self.dropped = 0  # messages that found the queue full
+        self.received_at = 0.0  # when the latest bytes arrived, on trio's clock
         self.rtt_ms: int | None = None
         self.last_pong: Pong | None = None
         # Under TLS, the accepting side notes the names and the lifetime of the other's certificate.
@@ -213,7 +218,9 @@ class FrameStream:
         self._rest = b""
         self._queue: deque[Outgoing] = deque()
         self._queued_bytes = 0
-        self._received_at = 0.0
+        self._pings_sent = 0
+        self._shows_progress = not config.pings and established.role is not DiallerRole.PEER
+        self._progress_at = 0.0  # when to ping if the frame that arrives is still incomplete, or 0
         self._now = trio.current_time
         self._on_frames: Callable[[list[Frame]], None] | None = None
         self._latest: dict[int, Outgoing] = {}
@@ -323,11 +330,11 @@ class FrameStream:
         async with trio.open_nursery() as nursery:
             # Calling the clock directly is three times as fast as `trio.current_time`.
             self._now = trio.lowlevel.current_clock().current_time
-            self._received_at = self._now()
+            self.received_at = self._now()
             nursery.start_soon(self._watch)
             nursery.start_soon(self._write)
             if self._config.pings:
-                nursery.start_soon(self._ping)
+                nursery.start_soon(self._keep_pinging)
             nursery.start_soon(self._guarded_read, on_frames, nursery.cancel_scope)
 
     def close(self) -> None:
@@ -363,7 +370,7 @@ class FrameStream:
             data = await self._pipe.receive()
             if not data:
                 return
-            self._received_at = self._now()
+            self.received_at = self._now()
 
     def read_now(self) -> None:
         """Deliver the frames that have arrived, without waiting for the reader task to be
@@ -372,13 +379,17 @@ class FrameStream:
             return
         try:
             if data := self._pipe.read_some():
-                self._received_at = self._now()
+                self.received_at = self._now()
                 self._deliver(self._on_frames, data)
         except Exception as error:  # noqa: BLE001  # raised again by `run`
             self._fail(error)
 
     def _deliver(self, on_frames: Callable[[list[Frame]], None], data: bytes) -> None:
         frames = self._reader.feed(data)
+        if frames:
+            self._progress_at = 0.0
+        elif data and self._shows_progress:
+            self._show_progress()
         if not _OF_PINGS.isdisjoint(map(_KIND, frames)):
             frames = self._without_pings(frames)
         if frames:
@@ -389,8 +400,8 @@ class FrameStream:
         for each packet would cost too much."""
         idle_seconds = self._config.limits.read_idle_ms / 1000
         received_at = -1.0
-        while received_at != self._received_at:
-            received_at = self._received_at
+        while received_at != self.received_at:
+            received_at = self.received_at
             await trio.sleep_until(received_at + idle_seconds)
         self._fail(ConnectionLost(f"nothing was heard for {self._config.limits.read_idle_ms} ms"))
 
@@ -430,12 +441,24 @@ class FrameStream:
 
     # ------------------------------------------------------------------ pings
 
-    async def _ping(self) -> None:
-        number = 0
+    def ping(self) -> None:
+        """Send a ping behind the queued frames."""
+        self.send((self._next_ping(),))
+
+    def _next_ping(self) -> Outgoing:
+        self._pings_sent += 1
+        return requests.encode(Ping(self._pings_sent, monotonic_ms()))
+
+    async def _keep_pinging(self) -> None:
         while True:
             await trio.sleep(self._config.limits.ping_ms / 1000)
-            number += 1
-            self.send_latest(requests.PING, requests.encode(Ping(number, monotonic_ms())))
+            self.send_latest(requests.PING, self._next_ping())
+
+    def _show_progress(self) -> None:
+        if self.received_at >= self._progress_at:
+            if self._progress_at:
+                self.send_latest(requests.PING, self._next_ping())
+            self._progress_at = self.received_at + PROGRESS_SECONDS
 
     def _without_pings(self, frames: list[Frame]) -> list[Frame]:
         for kind, payload in frames:

@@ -46,7 +46,7 @@ CHECK_SHARE: Final = 0.1  # The worker reports after each such share of a lease.
 LATE_SHARE: Final = RENEW_SHARE + 1.5 * CHECK_SHARE
 CONNECTION_FAILED: Final = 75  # After this exit code, the worker starts another keeper.
 STEP_SECONDS: Final = 0.5
-STUCK_MS: Final = 1500  # After this time without a reply, the keeper tries another member.
+STUCK_MS: Final = 1500  # After this time without a reply, the keeper tries another connection.
 
 
 class Pipes:
@@ -157,7 +157,7 @@ class Keeper:
         groups = keeper_groups(self._session, self._ttl_ms, self._silent_ms, self._nonce)
         if self._sent_ms and now >= self._stuck_at_ms:
             self._stuck_at_ms = now + STUCK_MS
-            self.route.give_up()
+            self.route.give_up(STUCK_MS)
         elif self.route.send_together([Submit(next(self._requests), group) for group in groups]):
             self._pipes.send("sent")
             if not self._sent_ms:

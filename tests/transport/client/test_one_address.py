@@ -1,0 +1,137 @@
+"""A client with one address replaces a connection that was dropped, and keeps one that is slow."""
+
+import math
+from contextlib import asynccontextmanager, suppress
+
+import pytest
+import trio
+import trio.testing
+
+from quorker_core.jobs.commands.catalogue import EnqueueJobs, KeepAlive, NewJob
+from quorker_transport.client.client import open_client
+from tests.support.loopback_members import Mood
+from tests.support.virtual_members import virtual_members
+
+pytestmark = [pytest.mark.slow, pytest.mark.trio]
+LARGE_JOB = EnqueueJobs((NewJob("send", bytes(80_000), "default"),))
+SLOW = 10_000  # bytes a second
+
+
+class Firewall:
+    """Relays the connections of a virtual network. Each has its own bandwidth."""
+
+    def __init__(self, network, nursery):
+        self.dials = self._forgotten = 0
+        self.rates = {"up": math.inf, "down": math.inf}
+        self.holds_until = 0
+        self._dial, network.dial, self._nursery = network.dial, self.dial, nursery
+
+    def forget(self):
+        self._forgotten = self.dials
+
+    async def dial(self, port):
+        number = self.dials = self.dials + 1
+        far, (ours, near) = await self._dial(port), trio.testing.memory_stream_pair()
+        self._nursery.start_soon(self._relay, number, "up", near, far)
+        self._nursery.start_soon(self._relay, number, "down", far, near)
+        return ours
+
+    async def _relay(self, number, way, source, sink):
+        with suppress(trio.BrokenResourceError, trio.ClosedResourceError):
+            while data := await source.receive_some(2_000):
+                await trio.sleep_until(
+                    max(self.holds_until, trio.current_time() + len(data) / self.rates[way])
+                )
+                if number > self._forgotten:
+                    await sink.send_all(data)
+        if number > self._forgotten:
+            await sink.aclose()
+
+
+@asynccontextmanager
+async def behind_firewall(**options):
+    async with virtual_members(1) as (members, network), trio.open_nursery() as nursery:
+        firewall = Firewall(network, nursery)
+        async with open_client(members.addresses, **options) as client:
+            await client.submit(KeepAlive())
+            yield client, firewall, members.all[0], network
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("lease", [1, 5, 10, 60])
+@pytest.mark.parametrize("since_renewal", [0, 0.2, 0.33])
+async def test_job_outlasts_dropped_connections(autojump_clock, lease, since_renewal):
+    stopped = []
+    async with (
+        behind_firewall(session_ttl=lease) as (client, firewall, *_),
+        client.worker(["default"], 1, lambda _, reason: stopped.append(reason)) as worker,
+    ):
+        await client.submit(EnqueueJobs((NewJob("send", b"", "default"),)))
+        await worker.receive()
+        for _ in range(3):
+            await client.submit(KeepAlive())
+            await trio.sleep(since_renewal * lease)
+            firewall.forget()
+            await trio.sleep(lease)
+        assert (stopped, firewall.dials) == ([], 4)
+
+
+async def test_calls_outlast_dropped_connections(autojump_clock):
+    async with behind_firewall(default_timeout=4) as (client, firewall, *_):
+        firewall.forget()
+        assert await client.submit(LARGE_JOB)
+        await trio.sleep(0.1)
+        firewall.forget()
+        assert await client.status()
+
+
+async def test_member_that_commits_nothing_is_not_dialled_again(autojump_clock):
+    async with behind_firewall() as (_, firewall, member, _):
+        member.mood = Mood.DEAF
+        await trio.sleep(60)
+        assert firewall.dials == 1
+
+
+@pytest.mark.parametrize(("seconds", "dials"), [(4, 2), (8, 2), (13, 3)])
+async def test_frozen_member_keeps_its_connection_and_gets_one_dial_at_a_time(autojump_clock, seconds, dials):
+    async with behind_firewall(default_timeout=20) as (client, firewall, *_):
+        firewall.holds_until = trio.current_time() + seconds
+        await client.submit(KeepAlive())
+        await trio.sleep(20)
+        assert (client.route.connections, firewall.dials) == (1, dials)
+
+
+@pytest.mark.parametrize("way", ["up", "down"])
+async def test_slow_transfer_is_not_restarted(autojump_clock, way):
+    async with (
+        behind_firewall(session_ttl=60) as (client, firewall, *_),
+        client.worker(["default"], 1, lambda *_: None) as worker,
+    ):
+        firewall.rates[way] = SLOW
+        await client.submit(LARGE_JOB)
+        if way == "down":
+            await client.submit(KeepAlive())  # Its answer waits behind the job.
+        assert await worker.receive()
+        assert firewall.dials == 1
+
+
+async def test_slow_upload_to_a_member_of_an_older_version_is_restarted_only_once(
+    autojump_clock, monkeypatch
+):
+    monkeypatch.setattr("quorker_transport.network.stream.PROGRESS_SECONDS", math.inf)
+    async with behind_firewall(default_timeout=20) as (client, firewall, *_):
+        firewall.rates["up"] = SLOW
+        assert await client.submit(LARGE_JOB)
+        assert firewall.dials == 2
+
+
+async def test_dial_that_hangs_does_not_delay_the_client_once_its_connection_has_ended(autojump_clock):
+    async with behind_firewall() as (client, firewall, _, network):
+        firewall.forget()
+        network.frozen.add(1)
+        client.submit_nowait(KeepAlive(), lambda *_: None)
+        await trio.sleep(3.5)
+        assert firewall.dials == 2
+        network.frozen.clear()
+        client.route._stream.close()
+        await client.submit(KeepAlive(), timeout=0.5)

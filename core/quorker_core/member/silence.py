@@ -1,6 +1,6 @@
 """Notices members that are connected but do not answer, such as a frozen process.
 
-Their connections time out much later. The status and the shutdown use this; Raft has its own timers.
+Their connections time out much later. The status and the shutdown use this, but Raft does not.
 """
 
 from __future__ import annotations

@@ -505,6 +505,13 @@ RULES: Final[Mapping[FaultKind, FaultRule]] = {
         lasts=False,
         members=3,
     ),
+    K.LINE_DROP: FaultRule(
+        "the target's connections to clients stay open but deliver nothing, for good; new ones work",
+        "a firewall forgets the connections between {who} and its clients",
+        on=On.APP,
+        lasts=False,
+        of="clients",
+    ),
 }
 
 

@@ -38,7 +38,7 @@ class Trouble(StrEnum):
     * Cancelled: its jobs are deleted or requeued, or its calls are cancelled at one moment after
       another.
     * New leader: the leader fails, mostly for the whole lease of a timing profile.
-    * Reconnected: its connection breaks with messages in it, or its member fails.
+    * Reconnected: its connection breaks with messages in it or is dropped, or its member fails.
     * Shut down: it shuts down, and may lose its lease while it waits for its jobs.
     * Snapshot: its member misses entries, and catches up from a snapshot.
     * Killed: it dies, and restarts at once or long after its lease. Leaders may change meanwhile.

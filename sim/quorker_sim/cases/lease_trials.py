@@ -51,6 +51,7 @@ TIMINGS: Final = (*3 * (("default", 10_000),), ("fast", 5_000))  # each with its
 SETTLED_NS: Final = 5 * SECOND  # By then, clients with the default timing have moved to the leader.
 MOMENTS: Final = (1, 16)  # the first and the last moment at which a call is cancelled
 LEASE_MS: Final = 1_000  # the shortest lease that a client can have
+DROPPED_LEASES_MS: Final = (3_000, 3_000, 5_000, 10_000)  # These leave time for even a slow handshake.
 FETCHES: Final = ("fetch", "renewed-fetch", "renewed-fetch")
 FETCH_PERCENTS: Final = (50, 50, 100, 400)  # A fetch may end before its session, with it or after it.
 OUTAGE_TIMEOUTS: Final = (1, 1, 1, 2, 2, 2, 3, 8)
@@ -189,7 +190,10 @@ class _Trial:
             self._fault(40, F.CRASH, self._length - 100)
 
     def _reconnected(self) -> None:
-        """The connection breaks with messages in it, or its member fails."""
+        """The connection breaks with messages in it or is dropped, or its member fails."""
+        if self._case.seed % 3 == 0:  # So each round has a drop, and three rounds have one for each holder.
+            self._drop_connections()
+            return
         if not self._draw.below(6):
             self._one_member_fails(Target.FOLLOWER)
             return
@@ -200,6 +204,13 @@ class _Trial:
             self._fault(stall - 1, F.LINE_RESET, 1)
         else:  # The session outlasts its local deadline, and its member repeats the grants.
             self._fault(30, F.CRASH, self._length - 30)
+
+    def _drop_connections(self) -> None:
+        """The connections to the only member go silent, which alone must cost no lease."""
+        self._length = self._draw.choice(DROPPED_LEASES_MS)
+        self._aftermath, self._may_add_event = LEASE_MS, not self._draw.below(2)
+        self._set(ttl_ms=self._length)
+        self._fault(0, F.LINE_DROP, 1)
 
     def _shut_down(self) -> None:
         """The process shuts down, and may lose its lease while it waits for its jobs. If only its

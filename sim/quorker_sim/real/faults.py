@@ -35,7 +35,7 @@ TRANSFER_WAIT_SECONDS: Final = 1.0
 TRANSFER_POLL_SECONDS: Final = 0.002
 OF_PROCESSES: Final = (
     K.CRASH, K.STOP, K.PAUSE, K.CLIENT_CRASH, K.CLIENT_PAUSE, K.CAMPAIGN, K.SNAPSHOT, K.FILE_FULL, K.FILE_ERROR,
-    K.FSYNC_ERROR, K.CONNECTION_RESET, K.LINE_RESET, K.SILENT_CRASH,
+    K.FSYNC_ERROR, K.CONNECTION_RESET, K.LINE_RESET, K.LINE_DROP, K.SILENT_CRASH,
 )  # fmt: skip
 
 
@@ -377,6 +377,12 @@ class Strike:
         name = self._process.name
         clients = self._clients()
         await self._cut([link for client in clients for link in ((name, client), (client, name))])
+
+    async def line_drop(self) -> None:
+        for socket in self._process.sockets:
+            if socket.other.process.name in self._clients():
+                socket.drop()
+                socket.other.drop()
 
     async def flapping(self) -> None:
         seconds = max(1, self._fault.amount) / 1000

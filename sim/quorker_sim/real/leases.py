@@ -169,9 +169,14 @@ class LeaseChecks:
 def _answers_promptly(case: Case, lease_ms: int) -> bool:
     """Return whether the cluster always answers a healthy client in a small part of this lease."""
     spares_members = all(fault.kind in OF_CLIENTS for fault in case.plan) and len(case.nodes) == 1
+    return spares_members and _is_fast(case, lease_ms)
+
+
+def _is_fast(case: Case, lease_ms: int) -> bool:
+    """Return whether a member without faults answers in a small part of this lease."""
     is_fast = max(case.network.median_ns, case.disk.median_ns) * LATENCIES_PER_LEASE <= lease_ms * MS
     is_alone = case.jobs is not None and not case.jobs.colocated
-    return spares_members and is_fast and is_alone and not case.machine.snapshot_failure_ppm
+    return is_fast and is_alone and not case.machine.snapshot_failure_ppm
 
 
 def _is_short_outage(case: Case, lease_ms: int) -> bool:
@@ -179,6 +184,16 @@ def _is_short_outage(case: Case, lease_ms: int) -> bool:
     the lease, and more than another third remains until the local deadline."""
     is_outage = all(fault.kind is FaultKind.CLIENT_ISOLATE for fault in case.plan) and not case.simulation
     return is_outage and sum(fault.for_ns / MS + RECONNECT_MS for fault in case.plan) <= lease_ms / 3
+
+
+def _is_harmless_drop(case: Case, lease_ms: int) -> bool:
+    """Return whether the only fault drops the connections to a lone member, and leaves time to
+    renew this lease. A client dials again by the length of its session, and then has a sixth of it
+    left."""
+    ttl_ms = (case.jobs or JobsKnobs()).ttl_ms
+    kinds = [fault.kind for fault in case.plan if fault.kind is not FaultKind.CLIENT_CANCEL]
+    is_drop = kinds == [FaultKind.LINE_DROP] and len(case.nodes) == 1 and not case.simulation
+    return is_drop and lease_ms >= ttl_ms and _is_fast(case, ttl_ms // 6)
 
 
 def _spares_leases(case: Case) -> bool:
@@ -277,7 +292,8 @@ class Holder:
         is_struck = self.process.name in self._site.struck and not _is_short_outage(
             case, min(lease_ms, self._ttl_ms)
         )
-        return not is_struck and not self._leases.first_token and _answers_promptly(case, lease_ms)
+        is_served = _answers_promptly(case, lease_ms) or _is_harmless_drop(case, lease_ms)
+        return not is_struck and not self._leases.first_token and is_served
 
     def check_session(self, store: JobStore) -> None:
         """Check that a healthy process keeps a session in which it holds or awaits something."""

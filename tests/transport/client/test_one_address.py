@@ -85,6 +85,16 @@ async def test_calls_outlast_dropped_connections(autojump_clock):
         assert await client.status()
 
 
+async def test_call_outlasts_a_dropped_connection_if_the_members_own_address_is_unreachable(autojump_clock):
+    async with behind_firewall(default_timeout=4) as (client, firewall, member, network):
+        member.status = {**member.status(), "addresses": [(1, "127.0.0.1:2")]}.copy
+        network.frozen.add(2)
+        await trio.sleep(3)
+        assert len(client.route.addresses) == 2
+        firewall.forget()
+        await client.submit(KeepAlive())
+
+
 async def test_member_that_commits_nothing_is_not_dialled_again(autojump_clock):
     async with behind_firewall() as (_, firewall, member, _):
         member.mood = Mood.DEAF

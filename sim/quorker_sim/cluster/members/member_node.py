@@ -371,7 +371,10 @@ class MemberNode(MemberHost):
         if self.raft is None:
             connection.break_now()  # the member's process is down
         else:
-            self._do(lambda: self.member.submit(connection, group))
+            self._do(lambda: self.take_group(connection, group))
+
+    def take_group(self, connection: SimConnection, group: bytes) -> None:
+        self.member.submit(connection, group)
 
     def on_attach(self, connection: SimConnection, session_id: int) -> None:
         if self.raft is None:

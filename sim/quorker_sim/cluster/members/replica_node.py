@@ -86,8 +86,12 @@ class ReplicaNode(MemberNode):
         return has_more
 
     def on_forwarded(self, message: Forwarded) -> None:
-        self.jobs.absent.on_forwarded(self.replica, session_of(message.group))
+        self.jobs.absent.on_heard(self.replica, session_of(message.group))
         super().on_forwarded(message)
+
+    def take_group(self, connection: SimConnection, group: bytes) -> None:
+        self.jobs.absent.on_heard(self.replica, session_of(group))
+        super().take_group(connection, group)
 
     def lose(self, peer: NodeId) -> None:
         self.jobs.absent.on_member_gone(self.replica, peer, self.world.kernel.now)

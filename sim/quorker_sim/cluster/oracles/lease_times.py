@@ -18,7 +18,7 @@ A lease of `d` lasts at least `d / (1 + rho)` after its client sent the last ack
 
 `AbsentSessions` checks that a leader grants no job to the sessions of a member that is gone [T5].
 These sessions keep their running jobs until their leases end. A session gets jobs again after its
-next command.
+next command, but not after one that the leader already had when the member disconnected.
 """
 
 # pyright: reportPrivateUsage=false
@@ -319,6 +319,7 @@ class LeaseGaps:
 # ---------------------------------------------------------------- sessions of a member that is gone
 
 AMPLE_GROUPS: Final = 1_000
+SUSPENSION_BYTES: Final = 200  # enough for a command that suspends all sessions of a run
 ON_THE_WAY: Final = 3
 """After a member disconnects, the leader may append this many entries with client commands before
 it must stop granting jobs to that member's sessions. Maintenance entries do not count."""
@@ -360,29 +361,32 @@ class AbsentSessions:
             entries_ahead = len(work)
         else:
             entries_ahead = len(waiting) if replica._groups_bytes > replica.config.batch_bytes_max else 0
+        # In a full queue, the suspension overtakes the waiting commands, which then undo it.
+        config, size = replica.config, replica._groups_bytes + SUSPENSION_BYTES
+        is_full = len(waiting) >= config.pending_groups_max or size > config.pending_bytes_max
+        overtaken = {each.session for each in waiting if is_full}
         for session_id, through in replica.connected_through.items():
-            session = store.sessions.get(session_id)
-            if through == peer and session is not None and session.slots:
+            if through == peer and session_id in store.sessions and session_id not in overtaken:
                 self._gone[session_id] = (now_ns, replica.raft.term, -entries_ahead)
                 self._ways[session_id] = replica, peer
 
-    def on_forwarded(self, replica: Replica, session_id: int) -> None:
+    def on_heard(self, replica: Replica, session_id: int) -> None:
         """Record that a session has reached the leader again, perhaps through the same member."""
         if session_id in self._gone and self._ways[session_id][0] is replica:
             del self._gone[session_id]
 
-    def _came_another_way(self, session_id: int) -> bool:
-        """Return whether the session has reached the leader by another route. It then counts as
-        connected, even if its commands were refused."""
-        leader, peer = self._ways[session_id]
-        return leader.connected_through.get(session_id, peer) != peer
+    def _is_paused(self, session_id: int) -> bool:
+        """Return whether an operator has paused the worker, which the store does not suspend."""
+        store = self._ways[session_id][0].store
+        session = store.sessions.get(session_id)
+        return session is not None and session.name in store.paused_workers
 
     def on_entry(self, made_ns: int, term: int, spoke: Collection[int], granted: Iterable[int]) -> None:
         """Check that a log entry grants no job to a session whose member is gone. `spoke` lists the
         sessions with commands in the entry, with 0 for the leader, and `granted` those that got a
         job."""
         for session_id, (gone_ns, gone_term, followed) in list(self._gone.items()):
-            if session_id in spoke or term != gone_term or self._came_another_way(session_id):
+            if term != gone_term or self._is_paused(session_id):
                 del self._gone[session_id]
             elif made_ns > gone_ns and any(spoke):
                 self._gone[session_id] = (gone_ns, gone_term, followed + 1)

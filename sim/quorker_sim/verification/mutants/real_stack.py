@@ -112,6 +112,10 @@ def new_leader_trial(seed: int) -> Case:
     return _trial_of(seed, Trouble.NEW_LEADER)
 
 
+def reconnect_trial(seed: int) -> Case:
+    return _trial_of(seed, Trouble.RECONNECTED)
+
+
 def no_worker_trial(seed: int) -> Case:
     return _trial_of(seed, Trouble.NO_WORKER)
 
@@ -262,6 +266,9 @@ REAL_STACK: Final = (
     bug("real-client-redials-a-silent-member", "A client that gives up a member dials it again, and waits for it.",
         before(f"{ROUTE}.Route", "_warn_if_cut_off", _dial_again),
         instead(ROUTE, "NEXT_DIAL_SECONDS", 60), oracles=("one failure costs no lease",), case=new_leader_trial, known="quorker 0.5.0"),
+    bug("real-client-keeps-a-dropped-connection", "A client with one address does not dial again when its connection goes silent.",
+        around(f"{ROUTE}.Route", "give_up", lambda give_up, route, silent_ms: len(route.addresses) > 1 and give_up(route, silent_ms)),
+        oracles=("leases last [T2]", "renewals keep a fetch"), budget=30, case=reconnect_trial, known="quorker 0.9.0"),
     bug("real-cancelled-caller-keeps-its-lock", "A lock stays taken if its reply meets the cancellation of its caller.",
         instead("quorker_transport.grants._Request", "_abandon", lambda call: setattr(call, "_is_abandoned", True)),
         oracles=("calls leave nothing behind",), budget=60, case=trial, known="quorker 0.5.0"),

@@ -26,7 +26,15 @@ from quorker_sim.cases.case import (
     RaftKnobs,
     by_time,
 )
-from quorker_sim.verification.mutants.mutant import after, always, bug, instead, when_restored
+from quorker_sim.verification.mutants.mutant import (
+    Original,
+    after,
+    always,
+    around,
+    bug,
+    instead,
+    when_restored,
+)
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
 
@@ -100,7 +108,23 @@ def dying_members(seed: int) -> Case:
     )
 
 
+def dying_again(seed: int) -> Case:
+    """Return a case in which members 1 and 2 come back in turn, and die at their first commands."""
+    draw, plan = Stream(seed, "dying again"), list[Fault]()
+    for node, at_ms in ((1, 500), (2, 1_200)):
+        plan.append(Fault(at_ms * MS, FaultKind.CRASH, 60 * MS, node=node))
+        plan.append(Fault((at_ms + draw.between(80, 160)) * MS, FaultKind.CRASH, 400 * MS, node=node))
+    return replace(dying_members(seed), plan=tuple(plan), disk=DiskKnobs(median_ns=10 * MS))
+
+
 # ---------------------------------------------------------------------- bugs
+
+
+def _skip_sessions_without_slots(on_gone: Original, absences: Absences, session_ids: list[int]) -> None:
+    sessions = absences._replica.store.sessions
+    for each in session_ids:
+        absences._replica.connected_through.pop(each, None)
+    on_gone(absences, [each for each in session_ids if each in sessions and sessions[each].slots])
 
 
 def _of_connected(upgrade: Upgrade) -> dict[int, int]:
@@ -156,4 +180,7 @@ UPGRADES: Final = (
     bug("dead-members-get-new-jobs", "The leader grants jobs to a member whose connection is gone.",
         instead(Absences, "on_member_gone", always(None)),
         oracles=("no job for who is gone [T5]",), case=dying_members),
+    bug("dead-sessions-come-back", "A dead session is not suspended if the command that gives it slots is still in flight.",
+        around(Absences, "on_gone", _skip_sessions_without_slots),
+        oracles=("no job for who is gone [T5]",), budget=30, case=dying_again, known="quorker 0.9.0"),
 )  # fmt: skip

@@ -196,4 +196,5 @@ def sample_real_stack(seen, cluster):
             states["link", pair] = site.cuts[one, other] or (one, other) in site.delays
             sockets = [each for each in deployment.processes[one].sockets if each.other.process.name == other]
             seen.note_connections(pair, now, sockets)
+            states["dropped", pair] = any(each.is_dropped for each in sockets)
     return states

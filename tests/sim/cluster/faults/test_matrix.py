@@ -62,6 +62,7 @@ EXPECTED = {  # the arguments besides target 2, the symptom, who has it, and fro
     "client-wall-jump": ({"member": 1, "amount": "5s"}, "wall", {"c1"}, ONCE),
     "line-reset": ({}, "reset", LINES, ONCE),
     "line-stall": ({}, "link", LINES, LASTS),
+    "line-drop": ({}, "dropped", LINES, FOR_GOOD),
     "lose-suffix": ({"amount": 1}, "down", {2}, LASTS),
     "spoil-snapshot": ({}, "down", {2}, LASTS),
     "wipe": ({}, "down", {2}, LASTS),
@@ -92,7 +93,9 @@ def expected_on(on, kind):
         symptom = "link"
     if on not in OF_MEMBERS and kind == "throttle":
         span = FOR_GOOD  # Later messages wait behind those that the narrow link has taken.
-    if (on is On.MACHINE and kind == "line-stall") or (on in OF_MEMBERS and kind == "line-reset"):
+    if (on is On.MACHINE and kind == "line-stall") or (
+        on in OF_MEMBERS and kind in ("line-reset", "line-drop")
+    ):
         who = [{*some} for count in (1, 2, 3) for some in combinations(LINES, count)]  # those at n2
     if on is On.PROGRAMS and kind == "swizzle":
         who = [

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from quorker_core.jobs.commands.batch import encode_group
-from quorker_core.jobs.commands.catalogue import KeepAlive, encode
+from quorker_core.jobs.commands.catalogue import KeepAlive, SuspendSessions, encode
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.member.replica import ReplicaConfig
 from quorker_core.raft.config import RaftConfig
@@ -55,11 +55,21 @@ def test_oracle_rejects_granting_a_job_to_a_session_whose_member_has_disconnecte
         absent.on_entry(GONE_NS + 1, TERM, (other,), (session,))
 
 
+def test_command_in_flight_does_not_excuse_a_grant_to_a_suspended_session(lone):
+    session = lone.worker()
+    lone.do(SuspendSessions((session,)))
+    absent = told(lone, session, Leader(1, 0, 0))
+    for _ in range(ON_THE_WAY):
+        absent.on_entry(GONE_NS + 1, TERM, (session,), ())
+    with pytest.raises(Violation, match=r"^no job for who is gone: "):
+        absent.on_entry(GONE_NS + 1, TERM, (session + 1,), (session,))
+
+
 def test_oracle_accepts_a_grant_after_the_session_reconnects_or_during_a_handover(lone: LoneStore) -> None:
     session = lone.worker()
     leaves = told(lone, session, Leader(1, 0, 0, transfer_to=2))
     absent = told(lone, session, Leader(1, 0, 0))
-    absent.on_entry(GONE_NS + 1, TERM, (session,), ())
+    absent.on_heard(absent._ways[session][0], session)
     for _ in range(ON_THE_WAY + 2):
-        leaves.on_entry(GONE_NS + 1, TERM, (), (session,))
-        absent.on_entry(GONE_NS + 1, TERM, (), (session,))
+        leaves.on_entry(GONE_NS + 1, TERM, (session,), (session,))
+        absent.on_entry(GONE_NS + 1, TERM, (session,), (session,))

@@ -89,7 +89,7 @@ def late_messages(seed: int) -> Case:
     ops += [_op(at, K.INCREMENT, client) for at in (-30, 1) for client in (1, 2, 3)]
     plan.append(_fault(795, F.PAUSE, 15))  # The member reads the old messages together with new jobs.
     case = _case(seed, 1_500, ops, plan, clients=4, visitors=1, ttl_ms=ttl_ms)
-    return replace(case, spares=1)  # A client gives up a member only if it has another address.
+    return replace(case, spares=1)  # With another address, a client gives up its connection at once.
 
 
 def prefetch_runs(seed: int) -> Case:

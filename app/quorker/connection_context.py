@@ -351,10 +351,10 @@ async def attach(
             async with _worker(gateway, app, settings) as worker:
                 yield OpenConnection(gateway, address, node_id, worker)
         finally:
-            if gateway.kept_until is None:
+            if gateway.closing is None or not gateway.is_kept:
                 app.remove_gateway(gateway)
             else:
-                gateway.kept_until.add_done_callback(lambda _: app.remove_gateway(gateway))
+                gateway.closing.add_done_callback(lambda _: app.remove_gateway(gateway))
             nursery.cancel_scope.cancel()
 
 
@@ -653,12 +653,12 @@ class LoopThread:
 
     def _publish(self, opened: OpenConnection) -> bool:
         """Hand a connection to the program. Return False if nobody waits for it any more."""
-        self._began_ms = monotonic_ms()
+        self._began_ms, opened.gateway.closing = monotonic_ms(), self._stopping
         if self._failures:
             self._opened.result().follow(opened)
         elif self._opened.set_running_or_notify_cancel():
             self._first_gateway = opened.gateway
-            opened.gateway.kept_until = self._stopping
+            opened.gateway.is_kept = True
             self._opened.set_result(opened)
         return not self._opened.cancelled()
 

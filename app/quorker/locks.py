@@ -116,6 +116,7 @@ class Lock:
         hold, name = Hold(self._request, self._on_lost), self._request.resource
         # A simulated crash also cancels the connection's tasks, and must run no code of the holder.
         hold.outlives_loop = this_machine() is REAL and not gateway.is_loop_of_caller()
+        hold.closing = gateway.closing
         holding = gateway.start(HoldLock(hold))
         holding.add_done_callback(hold.on_ended)
         try:

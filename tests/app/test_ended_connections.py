@@ -20,7 +20,7 @@ import kombu
 import pytest
 import trio
 
-from quorker import App, LockLost, NotConnected, connection_context, machines
+from quorker import App, LockLost, LockTimeout, NotConnected, connection_context, machines
 from quorker.contrib.broker import reader
 from quorker.contrib.broker.client import client_of, read_urls
 from quorker.contrib.flask import init_flask
@@ -162,6 +162,16 @@ def test_lock_stays_lost_and_its_holder_is_told(end, app, address):
     with app.connect(address), pytest.raises(LockLost), app.lock(end.__name__, on_lost=reasons.append):
         replace(app.gateway, end)
     assert reasons == ["its connection was closed"]
+
+
+@pytest.mark.parametrize("ttl", [None, 600])
+def test_lock_is_released_by_closing_but_not_by_a_failure(ttl, app, address):
+    with app.connect(address, lease=600):
+        app.lock(f"failed {ttl}", ttl=ttl).__enter__()
+        replace(app.gateway, in_the_loop)
+        app.lock(f"closed {ttl}", ttl=ttl).__enter__()
+    with app.connect(address), app.lock(f"closed {ttl}", timeout=60), pytest.raises(LockTimeout):
+        app.lock(f"failed {ttl}", timeout=0).__enter__()
 
 
 def test_running_job_is_stopped_and_a_stubborn_one_delays_nothing(app, address, monkeypatch):

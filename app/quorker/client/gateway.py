@@ -311,13 +311,14 @@ class LoopGateway:
     `enqueue_seconds` is how long new jobs may wait for the cluster unless their call has a timeout;
     None means the default of the connection. `clients` reach the other members of the cluster.
 
-    After an error has ended the connection, calls raise `failure`. The app keeps the gateway until
-    `kept_until` is done, so that they do not go to another of its connections.
+    After an error has ended the connection, calls raise `failure`. If the gateway `is_kept`, the
+    app keeps it until `closing` is done, so that they do not go to another of its connections.
     """
 
     failure: NotConnected | None = None
     has_ended = False  # It has failed, and no other connection will replace it.
-    kept_until: Future[None] | None = None
+    is_kept = False
+    closing: Future[None] | None = None  # It is done once the program stops the connection's thread.
 
     def __init__(
         self,

@@ -174,6 +174,13 @@ def test_lock_is_released_by_closing_but_not_by_a_failure(ttl, app, address):
         app.lock(f"failed {ttl}", timeout=0).__enter__()
 
 
+def test_block_of_a_lock_ends_although_on_lost_has_ended_the_connection(app, address):
+    with app.connect(address):
+        former = app.gateway()
+        with pytest.raises(LockLost), app.lock("exit", ttl=1, on_lost=lambda _: sys.exit(1)):
+            until(lambda: former.failure)
+
+
 def test_running_job_is_stopped_and_a_stubborn_one_delays_nothing(app, address, monkeypatch):
     for name in ("TEAR_DOWN_SECONDS", "CLEAN_UP_SECONDS"):
         monkeypatch.setattr(f"quorker.worker.worker.{name}", 0.05)

@@ -489,7 +489,7 @@ class LoopGateway:
                 self._finish(call, None, Unknown("the caller gave up before the answer arrived"))
         except Exception as error:  # noqa: BLE001  # raised again where the caller waits
             self._finish(call, None, error)
-        except trio.Cancelled:
+        except BaseException:
             self._finish(call, None, Unknown(_NOT_ANSWERED))
             raise
 

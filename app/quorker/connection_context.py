@@ -546,7 +546,8 @@ class LoopThread:
 
     def stop(self) -> None:
         """Close gracefully and wait for it. Raises an error of closing, or the one that has ended
-        a member. In a forked child there is nothing to close: the thread stayed in the parent."""
+        a member or keeps a client from opening again. In a forked child there is nothing to close:
+        the thread stayed in the parent."""
         if os.getpid() == self._process:
             self._request_stop()
             self._closed.result()
@@ -655,6 +656,7 @@ class LoopThread:
         """Hand a connection to the program. Return False if nobody waits for it any more."""
         self._began_ms, opened.gateway.closing = monotonic_ms(), self._stopping
         if self._failures:
+            self._error, self._first_gateway.is_down = None, False
             self._opened.result().follow(opened)
         elif self._opened.set_running_or_notify_cancel():
             self._first_gateway = opened.gateway
@@ -674,7 +676,8 @@ class LoopThread:
     def _fail(self, error: BaseException) -> None:
         error, is_final = sole_member(error), self._reopen is None
         is_closing = self._stopping.done() or self._opened.cancelled()
-        if is_final or is_closing:
+        is_down = is_final or not self._began_ms
+        if is_down or is_closing:
             self._error = error
         if is_closing:
             return
@@ -690,7 +693,7 @@ class LoopThread:
         failure = NotConnected(f"{what}: {why}")
         failure.__cause__ = error
         for gateway in (self._first_gateway, self._opened.result().gateway):
-            gateway.failure, gateway.has_ended = failure, is_final
+            gateway.failure, gateway.is_down = failure, is_down
         self._on_failure(failure, self._failures)
         _log_failure(failure)
 

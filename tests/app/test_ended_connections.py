@@ -127,6 +127,7 @@ def test_calls_raise_the_cause_until_the_client_can_connect(app, address, monkey
         monkeypatch.setattr(Client, "start", real)
         until(lambda: app.gateway() is not former)
         app.echo.enqueue("a")
+        assert app.is_connected
 
 
 @pytest.mark.parametrize("end", [in_a_task, in_the_loop])
@@ -136,6 +137,18 @@ def test_closing_does_not_wait_for_the_next_attempt(end, app, address, monkeypat
         end(app.gateway())
         until(lambda: app.gateway().failure)
     assert not app.is_connected
+
+
+def test_worker_that_cannot_start_again_is_not_connected_and_its_block_raises(app, address):
+    starts = iter([1])
+    app.on_worker_start(lambda: 1 / next(starts, 0))
+    (context := app.connect(address, workers=1)).__enter__()
+    try:
+        in_a_task(first := app.gateway())
+        until(lambda: "ZeroDivisionError" in str(first.failure) and not app.is_connected)
+    finally:
+        with pytest.raises(ZeroDivisionError):
+            context.__exit__(None, None, None)
 
 
 def test_new_connection_does_not_overtake_an_inner_one(app, address):

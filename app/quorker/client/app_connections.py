@@ -36,7 +36,7 @@ class AppConnections:
     def is_connected(self) -> bool:
         """Return whether this process has an open node, client or test store. A worker process uses
         the connection that its worker has to the cluster of this app."""
-        return not has_stopped_member(self) if self._gateways else self._inherited_gateway() is not None
+        return not has_failed_connection(self) if self._gateways else self._inherited_gateway() is not None
 
     def connected_cluster(self) -> str:
         return self.gateway().cluster if self.is_connected else ""
@@ -116,11 +116,11 @@ class AppConnections:
         self._gateways = here
 
 
-def has_stopped_member(app: AppConnections) -> bool:
-    """Return whether the app's calls go to a member that an error has ended."""
+def has_failed_connection(app: AppConnections) -> bool:
+    """Return whether the app's calls go to a failed connection that nothing could replace."""
     with suppress(IndexError):
         gateway = app._gateways[-1]  # pyright: ignore[reportPrivateUsage]  # A method would be public in `App`.
-        return isinstance(gateway, LoopGateway) and gateway.has_ended
+        return isinstance(gateway, LoopGateway) and gateway.is_down
     return False
 
 

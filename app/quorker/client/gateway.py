@@ -316,7 +316,7 @@ class LoopGateway:
     """
 
     failure: NotConnected | None = None
-    has_ended = False  # It has failed, and no other connection will replace it.
+    is_down = False  # Its member has failed, or the last attempt to replace its client.
     is_kept = False
     closing: Future[None] | None = None  # It is done once the program stops the connection's thread.
 

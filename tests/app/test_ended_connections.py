@@ -22,10 +22,10 @@ import trio
 
 from quorker import App, LockLost, LockTimeout, NotConnected, connection_context, machines
 from quorker.contrib.broker import reader
-from quorker.contrib.broker.client import client_of, read_urls
+from quorker.contrib.broker.client import client_of, patience, read_urls
 from quorker.contrib.flask import init_flask
 from quorker.members.loopback_addresses import free_addresses
-from quorker_core.jobs.commands.catalogue import CompleteJob
+from quorker_core.jobs.commands.catalogue import CompleteJob, KeepAlive
 from quorker_jepsen_like.waiting import until
 from quorker_transport.client.client import Client
 from tests.support.task_sites import Injected
@@ -287,6 +287,25 @@ def test_client_of_a_broker_connects_and_listens_again(end, address):
     client_of(settings).broadcast("control", b"ping")
     assert heard.get(timeout=60) == b"ping"
     client_of(settings).close()
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        lambda client: client.submit_repeatable(KeepAlive()),
+        lambda client: client.query("store_limits"),
+        lambda client: client.broadcast("control", b"ping"),
+    ],
+    ids=["command", "query", "broadcast"],
+)
+def test_call_of_a_task_is_repeated_on_the_new_connection(call, address, request):
+    request.addfinalizer((client := client_of(read_urls([f"quorker://{address}"]))).close)
+    request.addfinalizer(lambda before=patience.set(True): patience.reset(before))  # noqa: B008
+    client.wait_connected()
+    former = client.gateway
+    former.connection.route.send = lambda _: in_a_task(former)
+    call(client)
+    assert client.gateway is not former
 
 
 @each_end

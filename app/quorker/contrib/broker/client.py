@@ -20,9 +20,10 @@ from urllib.parse import parse_qsl
 import trio
 
 from quorker.admin import bulk, changes
-from quorker.client.gateway import LoopGateway, QueryRequest, RunThere, SubmitOne
+from quorker.client.gateway import LoopGateway, LoopRequest, QueryRequest, RunThere, SubmitOne
 from quorker.client.operations import Operation, run_operation_sync
 from quorker.connection_context import NO_MEMBERS, Former, LoopThread, OpenConnection, client_name
+from quorker.errors import NotConnected
 from quorker.runtime.environment import ClientSettings, client_settings, tls_paths
 from quorker.runtime.unsupported import refuse_green_threads
 from quorker.values.checks import author_or_default, in_seconds, read_lease
@@ -151,20 +152,28 @@ class ClusterClient:
                 self.is_running.clear()
                 nursery.cancel_scope.cancel()
 
+    def _request(self, request: LoopRequest) -> Decoded:
+        """Make a request once. If the connection has just failed, wait briefly for the next one."""
+        deadline = time.monotonic() + CALL_SECONDS
+        while not self.is_closed and time.monotonic() < deadline:
+            if not (gateway := self.gateway).connection.end_reason:
+                with suppress(NotConnected):  # Nothing was sent.
+                    return gateway.request_blocking(request)
+            time.sleep(RETRY_SECONDS)
+        return self.gateway.request_blocking(request)
+
     def wait_connected(self) -> None:
         """Block until a member is connected. Raises the same errors as `open_client`."""
-        self.call(partial(self.connection.wait_connected, "this process", NO_LISTENER_SECONDS))
+        self.call(lambda: self.connection.wait_connected("this process", NO_LISTENER_SECONDS))
 
     def call(self, function: Callable[[], Awaitable[T]]) -> T:
         """Run an async function in the thread of the connection, and return its result. The
         function must be safe to repeat."""
-        result: T = repeat_in_outage(partial(self.gateway.request_blocking, RunThere(function)))
+        result: T = repeat_in_outage(partial(self._request, RunThere(function)))
         return result
 
     def submit(self, command: Command, timeout: float | None = None) -> Decoded:
-        return self.gateway.request_blocking(
-            SubmitOne(command, PATIENT_SECONDS if patience.get() else timeout)
-        )
+        return self._request(SubmitOne(command, PATIENT_SECONDS if patience.get() else timeout))
 
     def fetch(self, queue: str) -> JobGrant | None:
         """Lease the next job of a queue. If the caller is interrupted or the cluster answers too
@@ -256,16 +265,16 @@ class ClusterClient:
         return [] if job is None else JobDetailRow.of(job).history
 
     def query(self, name: str, consistency: Consistency = "local", **args: object) -> Decoded:
-        return repeat_in_outage(partial(self.gateway.request_blocking, QueryRequest(name, args, consistency)))
+        return repeat_in_outage(partial(self._request, QueryRequest(name, args, consistency)))
 
     def broadcast(self, topic: str, data: bytes) -> None:
         """Send data to the clients that listen to a topic now. The data is not stored."""
-        self.call(partial(self.connection.broadcast, topic, data))
+        self.call(lambda: self.connection.broadcast(topic, data))
 
     def listen(self, callback: Callable[[str, bytes], None], prefixes: Sequence[str]) -> None:
         """Call `callback`, in the connection's thread, for each broadcast whose topic has one of
         the prefixes."""
-        self.call(partial(self.connection.listen, callback, prefixes))
+        self.call(lambda: self.connection.listen(callback, prefixes))
 
     def run(self, operation: Operation[T]) -> T:
         return run_operation_sync(operation, self.gateway)

@@ -2,10 +2,13 @@
 
 import subprocess
 import sys
+from unittest.mock import Mock
 
 import pytest
+from dramatiq import Message
 
 from quorker import App
+from quorker.contrib.dramatiq import QuorkerResults
 
 pytestmark = pytest.mark.slow
 
@@ -72,6 +75,16 @@ assert divide.send().get_result(block=True, timeout=30_000) == 7
 worker.stop()
 """
     assert run_renamed("_exception _store", program) == 0
+
+
+def test_subclass_can_override_the_method_that_dramatiq_documents():
+    class Recording(QuorkerResults):
+        _store, client = Mock(), None
+
+    backend, message = Recording("quorker://127.0.0.1:1"), Message("default", "add", (), {}, {})
+    backend.store_result(message, 7, 1000)
+    backend.store_exception(message, KeyError(), 1000)
+    assert Recording._store.call_count == 2
 
 
 def test_django_warns_runs_tasks_and_returns_no_wrong_value(run_renamed):

@@ -54,12 +54,12 @@ class QuorkerResults(ResultBackend):
         return unwrap(self.encoder.decode(text.encode(BYTES_AS_TEXT)))
 
     def store_result(self, message: AnyMessage, result: UserValue, ttl: int) -> None:
-        self._store_outcome(self.build_message_key(message), wrap_result(result), ttl)
+        self._store(self.build_message_key(message), wrap_result(result), ttl)
 
     def store_exception(self, message: AnyMessage, exception: Exception, ttl: int) -> None:
-        self._store_outcome(self.build_message_key(message), wrap_exception(exception), ttl)
+        self._store(self.build_message_key(message), wrap_exception(exception), ttl)
 
-    def _store_outcome(self, message_key: str, result: UserValue, ttl: int) -> None:
+    def _store(self, message_key: str, result: UserValue, ttl: int) -> None:
         text = self.encoder.encode(result).decode(BYTES_AS_TEXT)
         if len(text) > WIDE_VALUE_MAX:
             why = f"its result has {len(text)} bytes, at most {WIDE_VALUE_MAX}: store it elsewhere and return its key"

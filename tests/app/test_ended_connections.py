@@ -12,7 +12,7 @@ import sys
 import threading
 from contextlib import suppress
 from queue import SimpleQueue
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock, Mock, patch
 
 import celery
 import flask
@@ -25,6 +25,7 @@ from quorker.contrib.broker import reader
 from quorker.contrib.broker.client import client_of, patience, read_urls
 from quorker.contrib.flask import init_flask
 from quorker.members.loopback_addresses import free_addresses
+from quorker.worker.other_apps import RequestRouter
 from quorker_core.jobs.commands.catalogue import CompleteJob, KeepAlive
 from quorker_jepsen_like.waiting import until
 from quorker_transport.client.client import Client
@@ -244,6 +245,8 @@ def test_member_is_never_started_again(is_shared, app, tmp_path, request):
     with pytest.raises(NotConnected, match="Injected") as raised:
         app.echo.enqueue("a")
     assert isinstance(raised.value.__cause__, Injected)
+    with patch("quorker.worker.other_apps.find_app", return_value=app):
+        assert RequestRouter(Mock(), Mock())._gateway_of(app.identity) is app.gateway()
     with pytest.raises(Injected):
         node.__exit__(None, None, None)
 

@@ -4,7 +4,7 @@ A worker process has no connections: its worker carries out its requests. A task
 than the one that runs it, and these may belong to other clusters. The worker chooses the
 connection:
 
-1. If the other App is connected in the worker, the request uses that connection.
+1. If the other App is connected in the worker, the request uses that connection, even a failed one.
 2. If not, the request uses the worker's own connection, provided that the other App evidently
    belongs to this cluster: it has the name of the worker's App or of the cluster, it stands in
    for the worker's App in a module of tasks, or the cluster knows its tasks.
@@ -19,10 +19,11 @@ from collections.abc import Mapping
 from concurrent.futures import Future
 from dataclasses import replace
 from functools import partial
-from typing import Protocol, cast, runtime_checkable
+from typing import cast
 
 import trio
 
+from quorker.client.app_connections import AppConnections, has_failed_connection
 from quorker.client.gateway import Gateway, LoopGateway, Request, RunThere, TakeLock, WaitFinished, wait_for
 from quorker.client.lock_requests import submit_release
 from quorker.client.operations import Operation, all_rows, run_operation
@@ -43,13 +44,6 @@ from quorker_core.packing import Decoded
 from quorker_transport.loggers import get_logger
 
 logger = get_logger("quorker.worker")
-
-
-@runtime_checkable
-class ConnectableApp(Protocol):
-    @property
-    def is_connected(self) -> bool: ...
-    def gateway(self) -> Gateway: ...
 
 
 class RequestRouter:
@@ -80,7 +74,7 @@ class RequestRouter:
         app: object = find_app(identity)
         if app is cast("object", self._app):
             return self._gateway
-        if isinstance(app, ConnectableApp) and app.is_connected:
+        if isinstance(app, AppConnections) and (app.is_connected or has_failed_connection(app)):
             return app.gateway()
         return self._gateway if identity in self._in_this_cluster else None
 

@@ -316,7 +316,7 @@ def test_reader_subscribes_again_and_its_leases_stay_lost(end, app, address):
     arrived, task = SimpleQueue(), app.echo.using(queue=end.__name__)
     settings = read_urls([f"quorker://{address}?lease=600"])
     queues = reader.QueueReader(settings, arrived.put, Mock(), runs_tasks=False)
-    queues.subscribe((end.__name__,), reader.Prefetch(8))
+    queues.subscribe((end.__name__,), reader.Prefetch(1))  # The failed session has no slot for "b".
     with app.connect(address):
         first, (lost,) = task.enqueue("a"), arrived.get(timeout=60)
         replace(lambda: queues._sessions[0]._thread._opened.result().gateway, end)

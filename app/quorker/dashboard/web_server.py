@@ -17,7 +17,7 @@ import math
 import socket
 import struct
 from collections.abc import Generator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from functools import partial
 from typing import Any, Final
 
@@ -136,19 +136,29 @@ class _HttpConnection:
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         has_more_body = True
+        # Hypercorn reports a disconnect while it ends a response. Starlette would then cancel that
+        # send, and leave the connection open. With HTTP/1.0, the response would have no end.
+        ending = trio.Lock()
 
         async def receive_counted() -> Message:
             nonlocal has_more_body
             if not has_more_body:  # The site only watches for a disconnect.
-                return await receive()
+                message = await receive()
+                async with ending:
+                    return message
             with self._waiting_for_client():
                 message = await receive()
             has_more_body = message.get("more_body", False)
             return message
 
+        async def send_whole(message: Message) -> None:
+            may_cancel = message.get("more_body") or scope["http_version"] == "2"
+            async with nullcontext() if may_cancel else ending:
+                await self._send(scope, send, message)
+
         self._count_working(1)
         with self._requests, self._watching_download(scope, send), suppress(ClientDisconnect):
-            await self._site(scope, receive_counted, partial(self._send, scope, send))
+            await self._site(scope, receive_counted, send_whole)
         self._count_working(-1)
 
     @contextmanager

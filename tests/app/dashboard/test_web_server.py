@@ -186,6 +186,14 @@ async def test_complete_download_without_chunks_ends_without_a_reset():
         assert b"".join([data async for data in stream]).endswith(bytes(6000))
 
 
+async def test_streamed_response_without_chunks_ends_with_its_connection():
+    async with serving() as site:
+        site.may_end.set()
+        for _ in range(10):  # The order of the server's tasks varies.
+            async with site.request(b"GET /events HTTP/1.0\r\n\r\n") as stream:
+                assert b"".join([data async for data in stream]).endswith(b"event")
+
+
 async def test_long_bound_of_a_download_ends_with_it(monkeypatch):
     async with serving() as site, site.request(http1("GET /file?3600")) as stream:
         await site.ended.wait()

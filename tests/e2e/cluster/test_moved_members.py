@@ -4,6 +4,7 @@ carries out the plans of `quorker doctor` for them."""
 from dataclasses import replace
 
 import pytest
+import trio
 
 from quorker.members.loopback_addresses import free_addresses
 from quorker_core.errors import ConfigurationError, IdentityMismatch, QuorkerError
@@ -93,6 +94,15 @@ async def test_copies_exit_unchanged_while_their_originals_run(cluster, tmp_path
             with pytest.raises(IdentityMismatch, match=r"still runs at .* stop it first"):
                 await start_and_stop(replace(config, moved=config.members))
             assert (config.data_dir / "STATE.0").read_bytes() == before
+
+
+@pytest.mark.parametrize("option", ["rejoin", "rejoin_if_empty"])
+async def test_member_that_has_lost_its_disk_asks_at_the_new_addresses(cluster, tmp_path, option):
+    await count_up(await cluster.elect(1))
+    cluster.configs[3] = replace(cluster.configs[3], data_dir=tmp_path / "empty", **{option: True})
+    with trio.fail_after(40):
+        await restart_at(cluster, new := new_addresses(), moved=new)
+    await wait_until(lambda: not cluster[3].status_now().rejoining, "it has its vote again")
 
 
 async def test_member_whose_data_was_left_behind_begins_no_cluster(tmp_path):

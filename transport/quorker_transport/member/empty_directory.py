@@ -129,7 +129,11 @@ class _Survey:
         self._config = config
         self._own = config.node_id
         self._answering = SideWork("a connection to this member")
-        self._others = {node: address for node, address in config.members.items() if node != self._own}
+        self._others = {
+            node: config.moved.get(node, address)
+            for node, address in config.members.items()
+            if node != self._own
+        }
         self._addresses = dict.fromkeys([*self._others.values(), *config.join])
         tls = None if config.tls is None else Tls(config.tls)
         self._credentials = Credentials(open_secrets(config.secret), tls, cluster=config.cluster)

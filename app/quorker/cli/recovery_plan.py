@@ -25,6 +25,10 @@ from quorker_transport.member.votes import Votes, count_votes
 from quorker_transport.network.endpoint import UNIX_PREFIX, parse_endpoint
 
 CHECK_AGAIN: Final = "Wait a few seconds, and run `quorker doctor` again."
+_END_MOVE: Final = (
+    "Remove --moved from the members' options, and put the new addresses into all other options, "
+    "including --address of workers and clients."
+)
 _UNKNOWN_ADDRESS: Final = "HOST:PORT"
 _LOST_VOTES: Final = DataLoss.HARD_STATE.name.lower()
 
@@ -206,11 +210,6 @@ def _updates(addresses: Mapping[int, str], members: Sequence[MemberState]) -> It
     asked = shlex.quote(max(answering, key=lambda address: answering[address].role == "leader"))
     for node in sorted(addresses):
         yield f"Run `quorker member update {_as_option({node: addresses[node]})} --address {asked}`."
-    if addresses:
-        yield (
-            "Remove --moved from the members' options, and put the new addresses into all other options, "
-            "including --address of workers and clients."
-        )
 
 
 def _move_all(members: Sequence[MemberState], moved: Mapping[int, str]) -> Iterator[str]:
@@ -220,26 +219,32 @@ def _move_all(members: Sequence[MemberState], moved: Mapping[int, str]) -> Itera
     yield "Stop all members, including any that still run at the old addresses. Restore nothing."
     yield f"Start each member on its data, with its new --listen address and `--moved {_as_option(addresses)}`."
     yield from _updates(addresses, members)
+    yield _END_MOVE
 
 
 def _finish_move(
     members: Sequence[MemberState], statuses: Mapping[int, Status], moved: Mapping[int, str]
 ) -> Iterator[str]:
-    """Yield the steps for a cluster with a leader. Only addresses that work are to be stored."""
-    addresses, unstored = _new_addresses(members, moved), dict[int, str]()
+    """Yield the steps for a cluster with a leader. Only addresses that work are to be stored, and
+    `--moved` has to stay until all are."""
+    addresses, unstored, failing = _new_addresses(members, moved), dict[int, str](), dict[int, str]()
     for node, status in statuses.items():
         given = {peer: address for peer, address in status.addresses if peer in status.moved}
         working = {peer: address for peer, address in given.items() if _is_reached(peer, address, members)}
         corrected = {peer: addresses[peer] for peer in _misdialled(status, members) if peer not in given}
+        wrong = {peer: addresses[peer] for peer in given if peer in statuses and peer not in working}
         unstored |= working | (corrected if status.leader == node else {})
-        if absent := given.keys() - working.keys():
-            yield (
-                f"Start {_named(absent)} where --moved of member {node} says. If that option is out of date, "
-                f"restart member {node} without it."
-            )
-        elif corrected and status.leader != node and status.leader not in status.connected:
-            yield f"Restart member {node} with `--moved {_as_option(given | corrected)}`."
+        failing |= {peer: address for peer, address in given.items() if peer not in working}
+        if wrong or (corrected and status.leader not in (node, *status.connected)):
+            yield f"Restart member {node} with `--moved {_as_option(given | corrected | wrong)}`."
+    for node in sorted(failing.keys() - statuses.keys()):
+        yield (
+            f"Start member {node} at {failing[node]}, or correct that address in --moved. If it runs there, "
+            "check its log, and that any TLS certificate names its new host."
+        )
     yield from _updates(unstored, members)
+    if failing or unstored:
+        yield CHECK_AGAIN if failing else _END_MOVE
 
 
 def _ask_for_addresses(members: Sequence[MemberState]) -> Iterator[str]:

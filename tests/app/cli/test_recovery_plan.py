@@ -1,4 +1,4 @@
-"""The plan of `quorker doctor`. tests/e2e/remedies/ carries its steps out on real members."""
+"""The plan of `quorker doctor`. test_member_advice.py carries its steps out on real members."""
 
 import json
 import shutil
@@ -10,7 +10,7 @@ import trio
 from quorker.cli import main
 from quorker.cli.check_results import print_results
 from quorker.cli.doctor import _plan_rows
-from quorker.cli.recovery_plan import MemberState, make_plan
+from quorker.cli.recovery_plan import CHECK_AGAIN, MemberState, make_plan
 from quorker.members.loopback_addresses import free_addresses
 from quorker_core.raft import rejoin
 from quorker_core.wire.handshake import Reason, Refusal
@@ -115,8 +115,23 @@ def test_address_that_only_this_machine_reaches_is_not_proposed_for_a_move(addre
 def test_address_of_a_forgotten_moved_option_is_not_stored():
     stale = dialling(1, "old", (2, 3), moved=(1, 2, 3))
     plan = plan_of(stale, dialling(2, "m", leader=2), dialling(3, "m", leader=2))
-    assert "member update" not in str(plan)
-    assert "restart member 1 without it" in plan.steps[0]
+    assert plan.steps == ("Restart member 1 with `--moved 1=m1:7701,2=m2:7701,3=m3:7701`.", CHECK_AGAIN)
+
+
+def test_wrong_address_in_moved_is_corrected_and_the_others_are_kept():
+    typed = ((1, "m1:7701"), (2, "m2:7701"), (3, "typo:7701"))
+    plan = plan_of(*(up(node, leader=1, addresses=typed, moved=(1, 2, 3)) for node in (1, 2, 3)))
+    assert plan.steps[0] == "Restart member 1 with `--moved 1=m1:7701,2=m2:7701,3=m3:7701`."
+    assert "typo" not in str(plan.steps)
+
+
+def test_moved_stays_until_the_address_of_a_missing_member_is_stored():
+    plan = plan_of(*(dialling(node, "m", (3,), leader=1, moved=(1, 2, 3)) for node in (1, 2)), down(3))
+    start, *updates, last = plan.steps
+    assert start.startswith("Start member 3 at m3:7701")
+    assert "certificate" in start
+    assert [step.split()[4] for step in updates] == ["1=m1:7701", "2=m2:7701"]
+    assert last == CHECK_AGAIN
 
 
 @pytest.mark.parametrize("leader", [0, 1])

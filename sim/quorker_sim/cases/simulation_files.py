@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import atexit
+import gc
 import importlib
 import os
 from collections.abc import Mapping
@@ -49,6 +51,10 @@ def import_file(reference: str) -> ModuleType:
     file, _ = split(reference)
     if file.suffix != ".py" or not file.is_file():
         raise InvalidInput(f"simulation {reference!r}: no such Python file; write FILE.py or FILE.py:NAME")
+    # The command has frozen the heap. A frozen object, such as the root logger, could keep the
+    # user's module alive at exit, and then its open files would not be flushed.
+    atexit.unregister(gc.unfreeze)
+    atexit.register(gc.unfreeze)
     module = importlib.import_module(make_importable(file.resolve()))
     if Path(module.__file__ or "").resolve() != file.resolve():
         raise InvalidInput(f"simulation {reference!r}: {module!r} has the same name; rename your file")

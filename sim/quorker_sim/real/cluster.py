@@ -16,7 +16,7 @@ from quorker_sim.world.violation import Violation
 
 
 class RealCluster(RealStack):
-    """Runs the operations of a case, or the App of the self-tests, under the planned faults."""
+    """Runs the operations of a case, or the App of `application`, under the planned faults."""
 
     @contextmanager
     def _workload(self) -> Generator[None]:

@@ -124,7 +124,7 @@ def shrink(
     Raises NothingToShrink if `case` breaks none, and Interrupted on Ctrl-C.
     """
     if run is None:
-        from quorker_sim.runs.cluster import run_case  # late, because it loads quorker's self-tests
+        from quorker_sim.runs.cluster import run_case  # late, because it loads the reference model
 
         run = run_case
     # Each move of a store has its own random numbers, so another seed would only lose the failure.

@@ -6,11 +6,15 @@ from contextlib import asynccontextmanager, suppress
 import pytest
 import trio
 import trio.testing
+import trustme
 
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, KeepAlive, NewJob
 from quorker_transport.client.client import open_client
+from quorker_transport.network.handshake import Credentials
+from quorker_transport.network.tls import Tls
 from tests.support.loopback_members import Mood
 from tests.support.virtual_members import virtual_members
+from tests.transport.client.test_route import paths_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.trio]
 LARGE_JOB = EnqueueJobs((NewJob("send", bytes(80_000), "default"),))
@@ -121,6 +125,22 @@ async def test_slow_transfer_is_not_restarted(autojump_clock, way):
         await client.submit(LARGE_JOB)
         if way == "down":
             await client.submit(KeepAlive())  # Its answer waits behind the job.
+        assert await worker.receive()
+        assert firewall.dials == 1
+
+
+@pytest.mark.parametrize("way", ["up", "down"])
+async def test_slow_tls_record_does_not_restart_a_transfer(autojump_clock, monkeypatch, tmp_path, way):
+    paths = paths_of(ca := trustme.CA(), ca, tmp_path / "tls")
+    monkeypatch.setattr("tests.support.loopback_members.Credentials", lambda *_: Credentials((), Tls(paths)))
+    async with (
+        behind_firewall(session_ttl=120, tls=paths) as (client, firewall, *_),
+        client.worker(["default"], 1, lambda *_: None) as worker,
+    ):
+        firewall.rates[way] = 4_000  # A record takes four seconds.
+        await client.submit(LARGE_JOB)
+        if way == "down":
+            await client.submit(KeepAlive())
         assert await worker.receive()
         assert firewall.dials == 1
 

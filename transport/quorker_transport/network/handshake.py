@@ -131,7 +131,10 @@ async def handshake_dialled(
     # A client does not repeat a dropped read, so its queue must hold all its open requests.
     queued = limits.queued_messages_max if is_peer else limits.client_queued_messages_max
     config = StreamConfig(limits, send_limit, queued, limits.queued_bytes_max, pings=True)
-    return FrameStream(pipe, reader, established, config)
+    framed = FrameStream(pipe, reader, established, config)
+    if isinstance(pipe, TlsPipe):
+        pipe.on_partial_record = framed.on_progress
+    return framed
 
 
 async def handshake_accepted(
@@ -175,6 +178,7 @@ async def handshake_accepted(
     config = StreamConfig(limits, limits.frame_answer_bytes, queued, queued_bytes, pings=False)
     framed = FrameStream(pipe, reader, established, config)
     if isinstance(pipe, TlsPipe):
+        pipe.on_partial_record = framed.on_progress
         framed.certificate = ", ".join(certificate_names(pipe.peer_certificate()))
         framed.lifetime = pipe.peer_lifetime()
     return framed

@@ -388,8 +388,8 @@ class FrameStream:
         frames = self._reader.feed(data)
         if frames:
             self._progress_at = 0.0
-        elif data and self._shows_progress:
-            self._show_progress()
+        elif data:
+            self.on_progress()
         if not _OF_PINGS.isdisjoint(map(_KIND, frames)):
             frames = self._without_pings(frames)
         if frames:
@@ -454,8 +454,10 @@ class FrameStream:
             await trio.sleep(self._config.limits.ping_ms / 1000)
             self.send_latest(requests.PING, self._next_ping())
 
-    def _show_progress(self) -> None:
-        if self.received_at >= self._progress_at:
+    def on_progress(self) -> None:
+        """Record that bytes have arrived which complete no frame."""
+        self.received_at = self._now()
+        if self._shows_progress and self.received_at >= self._progress_at:
             if self._progress_at:
                 self.send_latest(requests.PING, self._next_ping())
             self._progress_at = self.received_at + PROGRESS_SECONDS

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 import ssl
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -132,6 +132,7 @@ class TlsPipe:
 
     def __init__(self, inner: Pipe, tls: Tls, host: str | None = None) -> None:
         """The dialling side passes the `host` that the other side's certificate must name."""
+        self.on_partial_record: Callable[[], None] = lambda: None
         self._inner = inner
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         context = tls.server if host is None else tls.client
@@ -174,7 +175,8 @@ class TlsPipe:
     async def receive(self) -> bytes:
         data = self._decrypt(b"") if self._incoming.pending else b""  # data that arrived with the handshake
         while not data and (encrypted := await self._inner.receive()):
-            data = self._decrypt(encrypted)
+            if not (data := self._decrypt(encrypted)):
+                self.on_partial_record()
         return data
 
     def read_some(self) -> bytes:

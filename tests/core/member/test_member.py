@@ -428,6 +428,21 @@ def test_refused_suspension_is_repeated_although_the_command_in_flight_commits_l
     assert workers.members[1].absences.check_at_ms == NEVER
 
 
+def test_other_disconnections_do_not_postpone_the_repetition_of_a_suspension(workers):
+    workers.submit(2, Subscribe((), 0))
+    workers.advance(2 * ELECTION_MS)
+    leader = workers.replicas[1]
+    session = leader.store.sessions[workers.sessions[3].session_id]
+    config, leader.config = leader.config, replace(leader.config, pending_groups_max=0, reserved_groups=0)
+    workers.cut = {3}
+    workers.members[1].peer_unreachable(3)
+    leader.config = config
+    for _ in range(3):
+        workers.members[1].absences.on_gone([workers.sessions[2].session_id])
+        workers.advance(ELECTION_MS // 2)
+    assert not session.slots
+
+
 def test_leader_does_not_suspend_the_session_of_its_own_worker(cluster: Any) -> None:
     leader, session_id = cluster.replicas[1], cluster.sessions[1].session_id
     assert leader.raise_level(NEWEST)

@@ -27,7 +27,7 @@ class Firewall:
     def __init__(self, network, nursery):
         self.dials = self._forgotten = 0
         self.rates = {"up": math.inf, "down": math.inf}
-        self.holds_until = 0
+        self.holds_until = self.refuses_until = 0
         self._dial, network.dial, self._nursery = network.dial, self.dial, nursery
 
     def forget(self):
@@ -35,6 +35,8 @@ class Firewall:
 
     async def dial(self, port):
         number = self.dials = self.dials + 1
+        if trio.current_time() < self.refuses_until:
+            raise ConnectionRefusedError
         far, (ours, near) = await self._dial(port), trio.testing.memory_stream_pair()
         self._nursery.start_soon(self._relay, number, "up", near, far)
         self._nursery.start_soon(self._relay, number, "down", far, near)
@@ -87,6 +89,14 @@ async def test_calls_outlast_dropped_connections(autojump_clock):
         await trio.sleep(0.1)
         firewall.forget()
         assert await client.status()
+
+
+async def test_dial_that_fails_is_repeated_soon(autojump_clock):
+    async with behind_firewall(default_timeout=4.5) as (client, firewall, *_):
+        firewall.forget()
+        firewall.refuses_until = trio.current_time() + 3.5
+        await client.submit(KeepAlive())
+        assert firewall.dials == 3
 
 
 async def test_call_outlasts_a_dropped_connection_if_the_members_own_address_is_unreachable(autojump_clock):

@@ -181,8 +181,9 @@ class Route:
         doubted.ping()
         await trio.sleep(PING_SHARE * silent_seconds)
         await trio.sleep_until(heard_at + silent_seconds)
-        if is_silent():
+        while is_silent():
             await self._attempt(self.addresses[0], None, is_silent)
+            await trio.sleep(NEXT_DIAL_SECONDS)
         if self._doubted is doubted:
             self._doubted = None
 

@@ -376,10 +376,10 @@ class AbsentSessions:
             del self._gone[session_id]
 
     def _is_paused(self, session_id: int) -> bool:
-        """Return whether an operator has paused the worker, which the store does not suspend."""
+        """Return whether the worker was paused before its suspension, which then has no effect."""
         store = self._ways[session_id][0].store
         session = store.sessions.get(session_id)
-        return session is not None and session.name in store.paused_workers
+        return session is not None and session.name in store.paused_workers and not session.suspended
 
     def on_entry(self, made_ns: int, term: int, spoke: Collection[int], granted: Iterable[int]) -> None:
         """Check that a log entry grants no job to a session whose member is gone. `spoke` lists the

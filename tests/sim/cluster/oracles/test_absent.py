@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from quorker_core.jobs.commands.batch import encode_group
-from quorker_core.jobs.commands.catalogue import KeepAlive, SuspendSessions, encode
+from quorker_core.jobs.commands.catalogue import KeepAlive, SetServerPaused, SuspendSessions, encode
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.member.replica import ReplicaConfig
 from quorker_core.raft.config import RaftConfig
@@ -55,9 +55,11 @@ def test_oracle_rejects_granting_a_job_to_a_session_whose_member_has_disconnecte
         absent.on_entry(GONE_NS + 1, TERM, (other,), (session,))
 
 
-def test_command_in_flight_does_not_excuse_a_grant_to_a_suspended_session(lone):
+@pytest.mark.parametrize("paused", [False, True])
+def test_command_in_flight_does_not_excuse_a_grant_to_a_suspended_session(lone, paused):
     session = lone.worker()
     lone.do(SuspendSessions((session,)))
+    lone.do(SetServerPaused(lone.store.sessions[session].name, paused))
     absent = told(lone, session, Leader(1, 0, 0))
     for _ in range(ON_THE_WAY):
         absent.on_entry(GONE_NS + 1, TERM, (session,), ())

@@ -109,11 +109,13 @@ def dying_members(seed: int) -> Case:
 
 
 def dying_again(seed: int) -> Case:
-    """Return a case in which members 1 and 2 come back in turn, and die at their first commands."""
+    """Return a case in which members 1 and 2 come back in turn, and die at their first commands.
+    These subscribe a new session after a crash, and resume a suspended one after a partition."""
+    kind, back_ms = (FaultKind.CRASH, (80, 160)) if seed % 2 else (FaultKind.ISOLATE, (60, 120))
     draw, plan = Stream(seed, "dying again"), list[Fault]()
     for node, at_ms in ((1, 500), (2, 1_200)):
-        plan.append(Fault(at_ms * MS, FaultKind.CRASH, 60 * MS, node=node))
-        plan.append(Fault((at_ms + draw.between(80, 160)) * MS, FaultKind.CRASH, 400 * MS, node=node))
+        plan.append(Fault(at_ms * MS, kind, 60 * MS, node=node))
+        plan.append(Fault((at_ms + draw.between(*back_ms)) * MS, FaultKind.CRASH, 400 * MS, node=node))
     return replace(dying_members(seed), plan=tuple(plan), disk=DiskKnobs(median_ns=10 * MS))
 
 

@@ -10,7 +10,6 @@ any case.
 
 from __future__ import annotations
 
-import atexit
 import gc
 import os
 import select
@@ -103,7 +102,6 @@ def serve_forks(descriptor: int, fork: Callable[[], int]) -> Descriptors:
     worker closes it. The function returns only in the forked processes."""
     statuses: dict[int, int] = {}  # the status pipes, by process id
     gc.freeze()  # A garbage collection would write to all objects, so forks could no longer share them.
-    atexit.unregister(gc.unfreeze)  # Nor should each fork finalize them.
     with ExitStack() as stack:
         requests = stack.enter_context(socket.socket(fileno=descriptor))
         exits = _watch_exits(stack)

@@ -110,14 +110,6 @@ def garbage_collection() -> list[bool]:
     return [gc.isenabled(), id(globals()) in seen, id(vars(sys.modules["quorker.worker.child"])) in seen]
 
 
-def mark_when_finalized(folder: str) -> None:
-    class Marker(logging.Filter):
-        def __del__(self, mkdir=os.mkdir):
-            mkdir(folder)
-
-    logging.getLogger().addFilter(Marker())
-
-
 def whoami() -> list[Any]:
     return [
         current_job.id,

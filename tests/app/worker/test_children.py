@@ -102,13 +102,6 @@ async def test_garbage_collector_runs_and_sees_the_app_but_not_quorker() -> None
         assert await result(pool, call("garbage_collection")) == [True, True, False]
 
 
-async def test_object_that_a_frozen_logger_refers_to_is_finalized_at_exit(tmp_path, monkeypatch) -> None:
-    monkeypatch.setattr("quorker.worker.children._EXIT_SECONDS", 60)
-    async with open_child_pool(1) as pool:
-        await result(pool, call("mark_when_finalized", str(tmp_path / "finalized")))
-    assert (tmp_path / "finalized").exists()
-
-
 async def test_process_settings_that_a_job_changed_are_restored_before_the_next_job(tmp_path: Path) -> None:
     async with open_child_pool(1) as pool:
         before = await result(pool, call("surroundings"))

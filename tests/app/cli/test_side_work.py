@@ -44,6 +44,7 @@ from quorker_transport import side_work
 from quorker_transport.client.client import open_client
 from quorker_transport.client.session_driver import SessionDriver
 from quorker_transport.directory.disk_thread import DiskThread
+from quorker_transport.member import start
 from quorker_transport.member.log_writer import LogWriter
 from quorker_transport.member.request_handler import RequestHandler
 from quorker_transport.network.tls import TlsPaths
@@ -82,11 +83,13 @@ GOES_ON = {
     "client/client: report_certificate": "worker_with_tls",
     "client/client: _warn_if_it_fails": "with_early_client",
     "client/gateway: _explain": "with_failed_call",
-    "client/route: _attempt": "starting_worker",
+    "client/route: _dial_beside": "with_silent_connection",
+    "client/route: attempt": "starting_worker",
     "dashboard/web_server: _close_when_cancelled": "with_pages",
     "dashboard/web_server: accept": "with_pages",
     "member/empty_directory: trio.serve_listeners": "waiting",
     "member/request_handler: _finish": "with_client",
+    "member/start: _follow_move": "moved",
     "member/start: _join": "joining",
     "member/start: _warn_if_unprotected": "member",
     "member/start: node.job_history.repair": "member",
@@ -98,7 +101,7 @@ GOES_ON = {
     "network/listener: trio.serve_listeners": "with_client",
     "network/peers: _keep": "with_peer",
     "network/stream: _guarded_read": "with_client",
-    "network/stream: _ping": "with_peer",
+    "network/stream: _keep_pinging": "with_peer",
     "network/stream: _watch": "with_client",
     "network/stream: _write": "with_client",
     "quorker/connection_context: report_worker": "worker",
@@ -458,6 +461,21 @@ class Situation:
         is_subject.set(True)
         async with open_client([self.own], wait=False) as client:
             assert (await client.status()).leader == 1
+
+    async def with_silent_connection(self):
+        await self.member()
+        is_subject.set(True)
+        async with open_client([self.own]) as client:
+            client.route.give_up()
+            await self.injector.struck.wait()
+            assert (await client.status()).leader == 1
+
+    async def moved(self):
+        self.patch(start, "_follow_move", after_a_turn(start._follow_move))
+        async with App("shop").node(self.home / "own", listen=self.other, profile="fast", workers=0):
+            pass
+        self.injector.arm()
+        await self.member(moved=(f"1={self.own}",))
 
     async def with_failed_call(self):
         await self.member()

@@ -594,7 +594,7 @@ async def _start(prepared: _Prepared, nursery: trio.Nursery, stack: ExitStack) -
     driver.wake()
     await _replay(node)
     if config.moved:
-        nursery.start_soon(_follow_move, prepared)
+        nursery.start_soon(keep_running, "following --moved", lambda: _follow_move(prepared))
     node.own.open()
     if config.machine is not None:
         node.machine_service.start(nursery, lambda: driver.connected)

@@ -116,6 +116,7 @@ class ClientSession:
     # The packed `CloseSession` command for an idle session. If it is lost, the session expires.
     _closing_group: bytes | None = None
     _first_deadline_ms: int = 0  # no outstanding command has an earlier deadline
+    _uploading_ms: int = -1  # when the member last reported that commands are still arriving
     _retry_at_ms: int = 0
     _overtaking_retry_at_ms: int = 0
     _refused: str = ""  # the last reason for which a group of commands was refused
@@ -299,6 +300,11 @@ class ClientSession:
             self._renew()
         self.on_route_changed()
 
+    def on_uploading(self, at_ms: int) -> None:
+        """Postpone resending, because commands were still arriving at the member at this time.
+        Copies would only fill the slow link."""
+        self._uploading_ms = at_ms
+
     def on_route_changed(self) -> None:
         """Resend all unanswered commands, which a new leader or connection may not have received. A
         repeated command still takes effect only once."""
@@ -402,7 +408,7 @@ class ClientSession:
         """Return when to resend the oldest unanswered command. If it is already queued for sending,
         return when to check again."""
         oldest, retransmit_ms = next(iter(self._outstanding.values())), self.config.retransmit_ms
-        at_ms = oldest.last_sent_ms + retransmit_ms
+        at_ms = max(oldest.last_sent_ms, self._uploading_ms) + retransmit_ms
         is_waiting = oldest.last_sent_ms < 0 or (self.now_ms >= at_ms and oldest in self._unsent)
         return self.now_ms + retransmit_ms if is_waiting else at_ms
 

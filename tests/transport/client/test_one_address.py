@@ -155,6 +155,13 @@ async def test_slow_tls_record_does_not_restart_a_transfer(autojump_clock, monke
         assert firewall.dials == 1
 
 
+async def test_slow_upload_is_not_repeated_ahead_of_the_next_call(autojump_clock):
+    async with behind_firewall(session_ttl=60) as (client, firewall, *_):
+        firewall.rates["up"] = SLOW
+        await client.submit(LARGE_JOB)
+        await client.submit(KeepAlive(), timeout=1)
+
+
 async def test_slow_upload_to_a_member_of_an_older_version_is_restarted_only_once(
     autojump_clock, monkeypatch
 ):

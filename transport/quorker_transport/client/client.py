@@ -551,6 +551,8 @@ class Client:
             await self._alarm.wait()
             now = monotonic_ms()
             self._start_silence_timer()
+            if (uploading_ms := self.route.uploading_ms) is not None:
+                self.driver.session.on_uploading(uploading_ms)
             self.driver.tick(now)
             is_stuck = self._is_waiting and now - self._received_ms >= self._stuck_ms
             if is_stuck:

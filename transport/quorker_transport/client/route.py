@@ -53,7 +53,7 @@ from quorker_transport.network.peers import PAUSE_MAX, Backoff, dialled
 from quorker_transport.network.reachability import reason_of
 from quorker_transport.network.sockets import dial_tcp, dial_unix
 from quorker_transport.network.stream import ConnectionLost, FrameStream
-from quorker_transport.side_work import SideWork
+from quorker_transport.side_work import SideWork, keep_running
 
 log = get_logger("quorker.transport.client")
 
@@ -150,6 +150,11 @@ class Route:
         """Return whether the client is connected, and the member keeps up with what is sent."""
         return self._stream is not None and not self._stream.is_behind
 
+    @property
+    def uploading_ms(self) -> int | None:
+        """Return when the member last pinged, which it does only during a slow upload."""
+        return None if self._stream is None else self._stream.pinged_ms
+
     async def wait_sent(self) -> None:
         if self._stream is not None:
             await self._stream.wait_capacity()
@@ -169,7 +174,9 @@ class Route:
         is_resending = stream is self._replacement and stream.last_pong is None
         if isinstance(self._address, Endpoint) and stream is not self._doubted and not is_resending:
             self._doubted = stream
-            self._nursery.start_soon(self._dial_beside, stream, silent_ms / 1000)
+            self._nursery.start_soon(
+                keep_running, "dialling a member again", lambda: self._dial_beside(stream, silent_ms / 1000)
+            )
 
     async def _dial_beside(self, doubted: FrameStream, silent_seconds: float) -> None:
         """Dial the only address again, unless something arrives on the connection `doubted`."""

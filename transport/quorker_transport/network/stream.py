@@ -204,6 +204,7 @@ class FrameStream:
         self.established = established
         self.dropped = 0  # messages that found the queue full
         self.received_at = 0.0  # when the latest bytes arrived, on trio's clock
+        self.pinged_ms: int | None = None  # when the other side's latest ping arrived
         self.rtt_ms: int | None = None
         self.last_pong: Pong | None = None
         # Under TLS, the accepting side notes the names and the lifetime of the other's certificate.
@@ -470,7 +471,8 @@ class FrameStream:
 
     def _on_ping(self, record: requests.WireRecord) -> None:
         if isinstance(record, Ping):
-            answer = Pong(record.number, record.clock_ms, monotonic_ms())
+            self.pinged_ms = monotonic_ms()
+            answer = Pong(record.number, record.clock_ms, self.pinged_ms)
             self.send_latest(_PONG, requests.encode(answer))
         elif isinstance(record, Pong):
             self.last_pong = record

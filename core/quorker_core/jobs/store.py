@@ -52,6 +52,8 @@ class JobStore(Tables):
     begins.
     """
 
+    accepts_workers = True
+
     def __init__(self, limits: StoreLimits | None = None, epoch: int = 0, level: int = FIRST_LEVEL) -> None:
         assert 0 <= epoch <= EPOCH_MAX
         super().__init__(LEVELS[level], epoch)

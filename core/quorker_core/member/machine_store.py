@@ -61,6 +61,8 @@ class SavedMachineStore(JobStore):
     code that applied the earlier commands can go. `is_unused` is true while this member knows that
     the machine has never had a command."""
 
+    accepts_workers = False
+
     @staticmethod
     def host() -> SavedMachine:
         return SavedMachine()

@@ -24,6 +24,7 @@ from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.member.disk_trouble import RECLAIM_AFTER_MS, SpaceReclaimer
 from quorker_core.member.hung_workers import keeper_groups
+from quorker_core.member.machine_store import SavedMachineStore
 from quorker_core.member.member import DISK_SLOW, Notices, Replies, SendToClient
 from quorker_core.member.reads import NEVER, UNKNOWN, Wait
 from quorker_core.member.shutdown import OPENING_MS, STOP_MS, Shutdown
@@ -583,3 +584,11 @@ def test_group_without_commands_is_harmless(lone):
 
 def test_job_store_ends_a_wait_for_the_change_of_a_state_machine_at_once(lone):
     assert Caller(lone, 1, job_id=f"{CHANGE_MARK}99").is_over
+
+
+def test_lost_client_of_a_state_machine_costs_no_log_entry(workers):
+    leader = workers.replicas[1]
+    leader.store.accepts_workers, before = SavedMachineStore.accepts_workers, leader.raft.last_index
+    workers.members[1].peer_unreachable(3)
+    workers.advance(50)
+    assert leader.raft.last_index == before

@@ -1,4 +1,4 @@
-"""`make test-changed`: runs the slow tests that belong to the changed files.
+"""`make test-changed`: runs the slow tests that belong to the changed files, also the costly ones.
 
     python tests/changed.py [BASE] [ARGUMENTS OF PYTEST]
 
@@ -11,7 +11,7 @@ These tests belong to it:
 3. The tests that import the file, or have its name in their text.
 4. The tests that `ALSO` lists for it.
 
-The rule does not follow imports further, so only CI runs every test that a change can break.
+The rule does not follow imports further, so only `.ci/run full` has all that a change can break.
 """
 
 import re
@@ -23,16 +23,57 @@ from pathlib import Path
 
 ROOT = Path(__file__).absolute().parents[1]
 SOURCE_ROOTS = ("core", "transport", "sim", "app", "jepsen_like")
+SIM = "sim/quorker_sim"
+PRINTED_RUNS = ["project/test_simulation_guides.py", "project/test_notebooks.py"]
+SIMULATED_CLUSTER = [
+    *PRINTED_RUNS,
+    "sim/scenarios/*",
+    "sim/test_regressions.py",
+    "sim/verification/mutants/*",
+    "sim/verification/guarantees/*",
+    "sim/stories/narration/*",
+]
+REAL_CLUSTER = ["e2e/cluster/*", "e2e/upgrades/*", "jepsen_like/*", "limits/*"]
+FAULT_MATRIX = "sim/cluster/faults/test_matrix.py"
 ALSO = {
-    "*.py": ["project/test_tidy.py", "project/test_names.py"],
-    "*.md": ["project/test_names.py"],
+    "*.py": ["project/test_tidy.py", "project/test_names.py", "project/test_private_apis.py"],
+    "*.md": ["project/test_names.py", "project/test_docs.py", "project/test_code_in_docs.py"],
+    "Makefile": ["project/test_nightly.py", "project/test_run_listed.py"],
+    "tests/cost*": ["project/test_costs.py", "project/test_changed.py"],
+    "docs/internals/*": ["project/test_simulation_guides.py"],
+    "pyproject.toml": ["project/test_installed.py"],
+    "docs/*": ["project/test_site.py"],
     "docs/*.md": ["project/test_guide.py"],
-    "notebooks/*": ["project/test_notebooks.py"],
+    "docs/operate/*": ["project/test_command_guide.py", "jepsen_like/test_rehearsal.py"],
+    "docs/simulate/*": ["project/test_simulation_guides.py"],
+    "notebooks/*": ["project/test_notebooks.py", "project/test_jupyter.py"],
+    "bench/*": ["project/test_bench.py"],
     "deploy/*": ["deploy/*"],
     "examples/*": ["e2e/examples/*"],
-    "core/*": ["sim/verification/mutants/*", "sim/test_regressions.py"],
-    "core/quorker_core/jobs/*": ["e2e/upgrades/test_same_log.py", "sim/cluster/store_fuzzer/*"],
-    "tests/released/*": ["released/test_released.py"],
+    "core/*": [*SIMULATED_CLUSTER, *REAL_CLUSTER, "sim/runs/*"],
+    "core/quorker_core/jobs/*": ["sim/cluster/store_fuzzer/*", "sim/cluster/model/*"],
+    "core/quorker_core/raft/*": ["sim/verification/exhaustive/*"],
+    "transport/*": [*SIMULATED_CLUSTER, *REAL_CLUSTER, "sim/real/*", "platforms/*"],
+    "app/*": ["project/test_guide.py", "project/test_typing.py", "platforms/*"],
+    "app/*outbox*": ["e2e/outbox/*", "e2e/examples/test_outbox*"],
+    "app/pytest_quorker.py": ["project/test_installed.py"],
+    "app/quorker/cli/*": ["project/test_command_guide.py", "jepsen_like/test_rehearsal.py"],
+    "app/quorker/cli/sim/*": PRINTED_RUNS,
+    "app/quorker/client/*": ["sim/real/*", "e2e/cluster/*"],
+    "app/quorker/durable/*": ["sim/real/*", "released/sleeping/*", "e2e/*/test_durable*"],
+    "app/quorker/values/*": ["released/sleeping/*"],
+    "app/quorker/worker/*": ["sim/real/*", "e2e/cluster/*"],
+    "jepsen_like/*": ["e2e/cluster/*"],
+    f"{SIM}-stubs/*": ["project/test_installed.py"],
+    **{
+        f"{SIM}/{each}/*": [*SIMULATED_CLUSTER, FAULT_MATRIX]
+        for each in ("world", "cases", "cluster", "real", "runs")
+    },
+    f"{SIM}/experiments/*": PRINTED_RUNS,
+    f"{SIM}/framework/*": [*PRINTED_RUNS, FAULT_MATRIX, "e2e/examples/*"],
+    f"{SIM}/stories/*": [*PRINTED_RUNS, "sim/stories/*", "sim/scenarios/*"],
+    f"{SIM}/verification/*": ["app/cli/sim/*"],
+    "tests/released/*": ["released/*"],
 }
 """Patterns of changed files, and patterns of tests that use these files without naming them."""
 

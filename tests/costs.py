@@ -17,7 +17,7 @@ import pytest
 
 LIST = "tests/costly.txt"
 HEADING = "# The CPU seconds of the costly tests. `make test-costs` writes this file; see costs.py."
-COSTLY_SECONDS = 0
+COSTLY_SECONDS = 0.5  # A slower machine lists more tests. On a faster one, check the time of `.ci/run`.
 
 
 def file_of(test):

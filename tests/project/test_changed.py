@@ -2,10 +2,12 @@
 
 import subprocess
 from fnmatch import fnmatch
+from pathlib import Path
 
 import pytest
 
-from tests.changed import ALSO, ROOT, choose, main, slow_files
+from tests.changed import ALSO, ROOT, SOURCE_ROOTS, choose, main, matching_folder, slow_files
+from tests.costs import file_of, read_costs
 
 SLOW = "import pytest\n@pytest.mark.slow\ndef test_slow(): {}\n"
 FILES = {
@@ -92,6 +94,23 @@ def test_only_the_chosen_slow_tests_run_and_decide_the_exit_code(root, capfd, mo
     assert capfd.readouterr().out.startswith("tests/core/raft/test_log.py has changed\n")
     change(root, "tests/core/test_session.py")
     assert main(root=root) == 1
+
+
+@pytest.mark.slow
+def test_each_costly_test_belongs_to_some_source():
+    """Otherwise only the full run would notice that it fails. An import alone is too weak a link,
+    because these tests run far more code than they import."""
+    sources = [path.relative_to(ROOT) for top in SOURCE_ROOTS for path in (ROOT / top).rglob("*.py")]
+    mirrored = {matching_folder(ROOT, each) for each in sources}
+    patterns = [f"tests/{each}" for tests in ALSO.values() for each in tests]
+    files = {file for file in map(file_of, read_costs(ROOT)) if Path(file).parent not in mirrored}
+    assert {file for file in files if not any(fnmatch(file, each) for each in patterns)} == set(), (
+        "extend ALSO"
+    )
+
+
+def test_listed_sources_exist():
+    assert [each for each in ALSO if not any(ROOT.glob(each.partition("*")[0] + "*"))] == []
 
 
 def test_listed_patterns_match_slow_tests():

@@ -288,6 +288,7 @@ def newest_level_of(version):
     return max(level for since, level in RELEASED.items() if [*map(int, since.split("."))] <= number)
 
 
+@pytest.mark.essential
 def test_every_release_gives_the_same_outcome_for_every_drawn_entry():
     new = applied(drawn_logs())
     for version, wheel in sorted(WHEELS.items(), reverse=True):

@@ -62,7 +62,9 @@ def stories() -> list[Story]:
     return [told(expand(seed, profile))[0] for profile, seed in RUNS]
 
 
-@pytest.mark.parametrize(("profile", "seed"), [*RUNS, (LONG, 1)], ids=str)
+@pytest.mark.parametrize(
+    ("profile", "seed"), [*RUNS, (LONG, 1)], ids=lambda each: getattr(each, "name", None)
+)
 def test_recording_the_events_does_not_change_the_run(profile: Profile, seed: int) -> None:
     story, report = told(expand(seed, profile))
     plain = run_case(expand(seed, profile))

@@ -22,14 +22,25 @@ def ci(tmp_path):
         (tmp_path / name).write_text(f'#!/bin/sh\necho {name} "$@"\n')
         (tmp_path / name).chmod(0o700)
     environment = os.environ | {"PATH": f"{tmp_path}:{os.environ['PATH']}", "PY": "python3"}
-    return lambda *part: subprocess.run(
-        ["bash", ROOT / ".ci/run", *part], env=environment, capture_output=True, text=True, check=False
+    return lambda *part, script=ROOT / ".ci/run": subprocess.run(
+        ["bash", script, *part], env=environment, capture_output=True, text=True, check=False
     )
 
 
 def test_short_run_has_the_quick_tests_the_types_and_the_cheaper_slow_tests(ci):
     steps = "make test\nmake verify ARGS=--time 1m\nmake test-slow SLOW=slow and not costly CHECKS=types\n"
     assert steps in ci().stdout
+
+
+@pytest.mark.parametrize("has_failed", [False, True])
+def test_minute_that_leaves_a_guarantee_untested_is_continued_but_a_failure_is_not(ci, tmp_path, has_failed):
+    (tmp_path / "make").write_text('#!/bin/sh\necho make "$@"\n[ "$2" != "ARGS=--time 1m" ]\n')
+    (script := tmp_path / "project/.ci/run").parent.mkdir(parents=True)
+    script.write_text((ROOT / ".ci/run").read_text())
+    if has_failed:
+        (tmp_path / "project/failures/case.toml").mkdir(parents=True)
+    ran = ci(script=script)
+    assert (ran.returncode, "\nmake verify\n" in ran.stdout) == (int(has_failed), not has_failed)
 
 
 def test_full_run_has_the_quick_and_all_slow_tests(ci):

@@ -67,6 +67,7 @@ def wait_for_code(till, version):
 
 
 @pytest.mark.slow
+@pytest.mark.essential
 @pytest.mark.parametrize(("deployed", "version", "later"), [("Third", 3, "Third"), ("Broken", 1, "First")])
 def test_log_and_backup_of_the_release_give_the_same_state(tmp_path, deployed, version, later):
     data, restored = str(tmp_path / "data"), str(tmp_path / "restored")

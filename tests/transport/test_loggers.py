@@ -4,6 +4,7 @@ import logging
 import re
 import sys
 from pathlib import Path
+from traceback import walk_stack
 from unittest.mock import Mock
 
 import pytest
@@ -39,6 +40,14 @@ def test_record_that_cannot_be_logged_is_printed_without_its_values(part, handle
     first, second, reason = capfd.readouterr().err.splitlines()
     assert (first.partition(" WARNING ")[2], second) == ("quorker.worker: job %s\\x1b", "  faked")
     assert f"LookupError at {__file__}:" in reason
+
+
+def test_handler_that_walks_the_stack_finds_the_code_that_logged(handler):
+    """This is how loguru's handler for the standard library finds the origin of a record."""
+    files = []
+    handler.emit = lambda _: files.extend(each.f_code.co_filename for each, _ in walk_stack(sys._getframe(1)))
+    log.warning("job 7")
+    assert next(each for each in files if each != logging.__file__) == __file__
 
 
 def test_record_is_logged_without_a_factory_that_fails(monkeypatch, caplog):

@@ -57,6 +57,10 @@ def handle_or_print(target: logging.Logger | logging.Handler, record: logging.Lo
             print_unlogged(logging.Formatter(FORMAT).format(_without_values(record)), error)
 
 
+# A handler such as loguru's takes the first frame outside `logging` for the origin of a record.
+handle_or_print.__code__ = handle_or_print.__code__.replace(co_filename=logging.__file__)
+
+
 def print_unlogged(text: str, error: BaseException) -> None:
     """Print a text that could not be logged because of `error`. This avoids `sys.stderr`, which
     Celery redirects to a logger."""

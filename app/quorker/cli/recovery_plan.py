@@ -216,7 +216,7 @@ def _move_all(members: Sequence[MemberState], moved: Mapping[int, str]) -> Itera
     if not moved:
         return
     addresses = _new_addresses(members, moved)
-    yield "Stop all members, including any that still run at the old addresses. Restore nothing."
+    yield "Stop the workers, and then all members, including any at the old addresses. Restore nothing."
     yield f"Start each member on its data, with its new --listen address and `--moved {_as_option(addresses)}`."
     yield from _updates(addresses, members)
     yield _END_MOVE

@@ -110,7 +110,7 @@ class Quota:
         in_use: Counter[str] = request.app.state.sources.long_requests
         if in_use[self.what] >= self.at_most:
             raise Busy(
-                f"this dashboard already serves {self.at_most} {self.what}, which is its limit: try again shortly, or start another `quorker dashboard`"
+                f"this dashboard already serves {self.at_most} {self.what}, which is its limit: wait until one of them has ended, or start another `quorker dashboard`"
             )
         in_use[self.what] += 1
         try:

@@ -155,7 +155,7 @@ async def test_plan_for_members_that_all_have_new_addresses(operator, three, job
     _, steps = await operator.plan()
     assert steps.startswith("If the members have new addresses")
     plan = await operator.carries_out(steps, "run `quorker doctor` with all new addresses", options=given)
-    assert "step 1: Stop all members" in plan
+    assert "step 1: Stop the workers, and then all members" in plan
     assert "repair the network from" not in plan.lower()
     await three.stop(1, 2, 3)
     await operator.carries_out(plan, "with its new --listen address and `--moved {}`", member=(1, 2, 3))

@@ -291,7 +291,7 @@ def newest_level_of(version):
 @pytest.mark.essential
 def test_every_release_gives_the_same_outcome_for_every_drawn_entry():
     new = applied(drawn_logs())
-    for version, wheel in sorted(WHEELS.items(), reverse=True):
+    for version, wheel in sorted(WHEELS.items(), key=lambda each: [-int(n) for n in each[0].split(".")]):
         logs = shared_with(newest_level_of(version), drawn_logs())
         assert list(differences(applied(logs, python_with(wheel)), new)) == [], version
 

@@ -11,6 +11,7 @@ from tests.support.postgres import needs_postgres
 
 
 @pytest.mark.slow
+@pytest.mark.essential
 @needs_postgres
 def test_saved_report_replays_its_calls_and_finds_both_bugs(tmp_path):
     file = Path(__file__).with_name("0.8.0.toml")

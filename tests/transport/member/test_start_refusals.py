@@ -9,9 +9,13 @@ from quorker_core.errors import ConfigurationError
 from quorker_core.wire.handshake import Reason, Refusal
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.member import start
-from quorker_transport.member.identity import Refusals
+from quorker_transport.member.identity import Refusals, with_advice
 from quorker_transport.member.unfinished_restore import UNFINISHED
 from tests.support.local_cluster import cluster_configs, local_cluster
+
+
+def test_member_that_finds_another_member_at_an_address_is_told_of_moved():
+    assert "pass --moved" in with_advice(Refusal(Reason.WRONG_NODE, "this is node 3, not node 2")).detail
 
 
 @pytest.mark.trio

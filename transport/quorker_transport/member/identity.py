@@ -131,6 +131,8 @@ def save_rejoined(data_dir: Path, parties: Iterable[PeerIdentity]) -> None:
 def with_advice(refusal: Refusal) -> Refusal:
     """Return the refusal with advice to rejoin, if the directory was wiped or restored. A copied
     directory gets no such advice, because the original member may still run."""
+    if refusal.reason is Reason.WRONG_NODE:
+        return replace(refusal, detail=f"{refusal.detail}. If the members have new addresses, pass --moved")
     if refusal.detail.endswith("its data directory was copied"):
         return replace(refusal, detail=f"{refusal.detail}. {_IF_PUT_BACK}")
     if not _NOT_LEFT_BEHIND.search(refusal.detail):

@@ -1,4 +1,4 @@
-"""Defines the timing profiles, which real members and the simulator share."""
+"""Defines the timing profiles and default timeouts, which production and the simulator share."""
 
 from __future__ import annotations
 
@@ -29,6 +29,9 @@ TIMINGS: Final[Mapping[Profile, Timing]] = MappingProxyType(
 )
 
 
+CALL_SECONDS: Final = 30.0  # how long a call waits for the cluster by default
+SHUTDOWN_SECONDS: Final = 15.0  # how long running jobs may continue at a shutdown by default
+LEASE_SECONDS: Final = (5, 24 * 3600)  # A shorter lease would not outlast the election of a leader.
 ELECTION_MS_MIN: Final = 400
 """The election timeout cannot be lower, because a member often pauses for nearly this long when it
 saves a snapshot or runs on a busy machine."""

@@ -16,6 +16,7 @@ from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import BadCommand
 from quorker_core.jobs.records.lifecycle import STATES
 from quorker_core.packing import UserValue
+from quorker_core.timing import LEASE_SECONDS
 
 T = TypeVar("T")
 Duration: TypeAlias = float | timedelta | str
@@ -73,9 +74,6 @@ def in_seconds(value: Duration, what: str) -> float:
             f"ms, s, m, h and d), from 0 to {bounds.DURATION_MAX // 1000} s"
         )
     return float(seconds)
-
-
-LEASE_SECONDS: Final = (5, 24 * 3600)  # A shorter lease would not outlast the election of a leader.
 
 
 def read_lease(lease: Duration | None) -> float | None:

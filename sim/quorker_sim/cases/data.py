@@ -30,7 +30,7 @@ from quorker_sim.cases.case import (
     Target,
 )
 from quorker_sim.cases.fault_table import OF_CLIENTS, OF_SIDES, advice_on_kind, rule_of
-from quorker_sim.cases.numbered_ops import FORMER_KEYS, op_from_number, parts_of
+from quorker_sim.cases.numbered_ops import FORMER_KEYS, OF_DEPLOYMENTS, op_from_number, parts_of
 from quorker_sim.cases.units import (
     CHANCE,
     FRACTION,
@@ -113,7 +113,7 @@ def to_table(item: object, form: bool = READABLE) -> Table:
     if isinstance(item, Op) and given[-1].default is MISSING and given[-1] is not slots[-1]:
         # Write one option even though it has its default value. An operation without any option
         # would be read back as `amount = 1`, which may mean other values.
-        given.append(slots[-1])
+        given.append(next(slot for slot in reversed(slots) if (kind, slot.attribute) not in OF_DEPLOYMENTS))
     table = {slot.key: _write(getattr(item, slot.attribute), _unit(slot, kind, form), form) for slot in given}
     if isinstance(item, JobsKnobs):
         table |= {"supports": item.supports, "upgrades_to": item.upgrades_to}

@@ -9,10 +9,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from quorker_sim.cases.case import EVENTS_LIMIT, Case, OpKind
+from quorker_sim.cases.case import EVENTS_LIMIT, HOUR_NS, Case, OpKind
 from quorker_sim.world.kernel import MS, SECOND
 
 SHORT_WORK_MS: Final = 5_000
+LONGEST_WORK_NS: Final = 2 * HOUR_NS  # A deployment is followed for this long after its last line.
 USUAL: Final = Case()
 CUT_SHORT: Final = "reliable job cut short"
 # The event budget of a scenario has these shares for each member and client.
@@ -26,6 +27,8 @@ def waiting_ns(case: Case) -> int:
     jobs = case.jobs
     if jobs is None or case.simulation:
         return 0
+    if case.deployment:
+        return LONGEST_WORK_NS
     # A new leader renews all sessions, so that of a dead client may last twice its time to live.
     longest_ns = (jobs.work_ms * (1 if jobs.reliable else 4) + 2 * jobs.ttl_ms) * MS
     outlasts_default = longest_ns >= case.calm_ns == USUAL.calm_ns

@@ -21,6 +21,7 @@ ACTS: Final = ("every", "cron", "pause", "resume", "trigger", "remove", "every",
 K = OpKind
 PLAIN: Final = (K.READ, K.ADD_VOTER, K.ADD_LEARNER, K.ADD_MEMBER, K.REMOVE, K.CLOSE)
 OF_SCRIPTED_FETCH: Final = ("wait_for_ms", "work_ms", "renew", "then")
+OF_DEPLOYMENTS: Final = ((K.ENQUEUE, "work_ms"), (K.LOCK, "lock_name"))
 USUAL: Final = Op(0, K.FETCH, 0)
 
 
@@ -43,7 +44,7 @@ PARTS: Final[Mapping[OpKind, Parts]] = {
         "key": (10, range(2)),
         "jitter": (11, FLAG),
         "patience_ms": (12, (80, 400, 2_000, 10_000)),
-        **_written("asks_existed"),
+        **_written("asks_existed", "work_ms"),
         "poison": (20, FLAG),  # Seeds never draw numbers with this bit.
     },
     K.SEND: {"count": (0, range(1, 5)), "queue": (2, QUEUES)},
@@ -52,7 +53,7 @@ PARTS: Final[Mapping[OpKind, Parts]] = {
         "resource": (0, range(2)),
         "wait": (1, FLAG),
         "hold_ms": (2, range(1, 257)),
-        **_written("wait_for_ms"),
+        **_written("wait_for_ms", "lock_name"),
     },
     K.FETCH: {"draw": WHOLE, **_written(*OF_SCRIPTED_FETCH)},
     K.INCREMENT: {"draw": WHOLE, **_written("counter", "patience_ms")},

@@ -160,6 +160,7 @@ ORACLES: Final[dict[str, str]] = {
     "full leader hands over [D5]": "a leader whose disk alone is full leaves the lead to a member with room",
     "stopped leader hands over [A1]": "a stopped leader is replaced before its election timeout",
     "succession [A1]": "a dead or deaf leader is replaced in time",
+    "only what the file says": "each start, stop, cut and clock change of a deployment belongs to a line of its file, or is the product's own doing",
     "event budget": "a run ends within its limit of events",
     "fatal": "no member finds itself in an impossible state",
     "invariant": "the core's own invariants hold after every step",
@@ -245,6 +246,7 @@ _BY_LOSS: Final = {
         "members answer at once", "clients retry on time", "stable leader", "stalled leader hands over",
         "full leader hands over", "stopped leader hands over", "succession",
     ),
+    "A process could stop, or lose its connections, without a cause.": ("only what the file says",),
     "The cluster could stop serving calls and running jobs.": (
         "a full disk is not fatal", "members look after their disks", "a full leader makes no jobs",
         "liveness", "event budget", "fatal", "exception",

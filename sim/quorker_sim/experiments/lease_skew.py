@@ -163,7 +163,7 @@ class MeasuredBeliefs(Beliefs):
         del holder, may_overlap
         self.handovers += what in self._tokens
         self._tokens[what] = token
-        self._believed.setdefault(what, {})[token] = self._world.now_ns()
+        self._believed.setdefault(what, {})[token] = self._world.run_ns()
 
     def let_go(self, what: str, token: int) -> None:
         """Record that a holder has given up its lease. Until now it has overlapped with every later
@@ -173,7 +173,7 @@ class MeasuredBeliefs(Beliefs):
         if since is None:
             return
         for later in held.values():
-            self.longest_ns = max(self.longest_ns, self._world.now_ns() - max(later, since))
+            self.longest_ns = max(self.longest_ns, self._world.run_ns() - max(later, since))
 
     def forget(self, holder: Believer) -> None:
         del holder

@@ -19,13 +19,15 @@ from quorker_sim.cluster.disks.crash_states import ForgetfulFileSystem, Image
 from quorker_sim.cluster.disks.disk import DurableLog
 from quorker_sim.experiments.views import ClusterAtInstant, NodeView, view_of_core, view_of_disk
 from quorker_sim.real.cluster import RealCluster
+from quorker_sim.real.forecast.run import ForecastCluster
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import SECOND
 
 
 def real_view(case: Case, at_ns: int) -> ClusterAtInstant:
     """Run the case until all events of `at_ns` have happened, or to its end."""
-    cluster, views = RealCluster(case, Trace()), list[ClusterAtInstant]()
+    cluster = (ForecastCluster if case.deployment else RealCluster)(case, Trace())
+    views = list[ClusterAtInstant]()
     site, jump, end = cluster.site, cluster.site.clock.deadline_to_sleep_time, cluster.site.end
 
     def look(now_ns: int, *, is_over: bool) -> None:
@@ -34,16 +36,18 @@ def real_view(case: Case, at_ns: int) -> ClusterAtInstant:
             views.append(ClusterAtInstant(now_ns, nodes, cluster.deployment.log.commit_index, is_over))
 
     def jump_or_stop(deadline: float) -> float:
-        if views or deadline * SECOND < at_ns + 0.5:  # times are rounded to nanoseconds
+        if views or deadline * SECOND - site.hidden_ns < at_ns + 0.5:  # times are rounded to nanoseconds
             return jump(deadline)
         look(at_ns, is_over=False)
         end()
         return 0
 
     def look_and_end() -> None:
-        look(site.now_ns(), is_over=True)
+        look(site.run_ns(), is_over=True)
         end()
 
+    if isinstance(cluster, ForecastCluster):
+        cluster.on_answer = look_and_end
     with (
         patch.object(site.clock, "deadline_to_sleep_time", jump_or_stop),
         patch.object(site, "end", look_and_end),

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from contextlib import contextmanager
 
 import trio
@@ -11,6 +11,7 @@ from quorker_sim.cases.fault_rules import length_of
 from quorker_sim.real.commands import CommandWorkload
 from quorker_sim.real.loop import JumpingClock
 from quorker_sim.real.stack import RealStack
+from quorker_sim.real.trial_operator import TrialOperator
 from quorker_sim.world.kernel import SECOND
 from quorker_sim.world.violation import Violation
 
@@ -24,6 +25,7 @@ class RealCluster(RealStack):
         if self.site.case.application:
             from quorker_sim.real.application.workload import open_workload  # late, because it is slow
 
+            assert isinstance(self._operator, TrialOperator)
             with open_workload(deployment, self._operator) as deployment.workload:
                 yield
         else:
@@ -31,10 +33,7 @@ class RealCluster(RealStack):
             yield
 
     async def _phases(self) -> None:
-        assert isinstance(self.site.clock, JumpingClock)
-        self.site.clock.before_jump.append(self._check_bounds)
-        if self.site.trace.story is not None:
-            self.site.clock.before_jump.append(self._tell_commits)
+        self._watch_time()
         self.deployment.start_all()
         self._operator.start()
         async with trio.open_nursery() as operations:
@@ -46,6 +45,15 @@ class RealCluster(RealStack):
         if self.site.case.restores and self._operator.restore(self.site.case.seed):
             self.site.note("final restore")
             await self._recover("the cluster is restored from a backup")
+
+    def _watch_time(self) -> None:
+        self._before_jump(self._check_bounds)
+        if self.site.trace.story is not None:
+            self._before_jump(self._tell_commits)
+
+    def _before_jump(self, act: Callable[[float], None]) -> None:
+        assert isinstance(self.site.clock, JumpingClock)
+        self.site.clock.before_jump.append(act)
 
     def _tell_commits(self, _: float) -> None:
         """Date the commits after which the leader has sent and written nothing."""

@@ -13,6 +13,7 @@ from typing import Any, Final
 import trio
 
 from quorker_sim.cases.case import Fault, FaultKind, Target
+from quorker_sim.cases.deployments.faults import Link
 from quorker_sim.cases.fault_rules import HARMFUL, PAUSE_ENDED, struck_client
 from quorker_sim.cases.fault_table import OF_CLIENTS, OF_NO_MEMBER, OF_PAIRS, UNNOTICED
 from quorker_sim.cases.fault_words import NO_HOLDER, fault_words
@@ -20,7 +21,7 @@ from quorker_sim.cluster.disks.crash_states import UNLIMITED
 from quorker_sim.cluster.faults.damage import DAMAGE
 from quorker_sim.cluster.faults.network import draws_of, links_across, peer_of, unseen
 from quorker_sim.real.deployment import Deployment, address_of
-from quorker_sim.real.devices import Harm, Link, Process
+from quorker_sim.real.devices import Harm, Process
 from quorker_sim.real.disk_checks import is_receiving
 from quorker_sim.real.repairs import RESTART_SECONDS, DirectoryCopy, damage_files
 from quorker_sim.stories.story import NEMESIS, NOTHING, EventKind, end_words

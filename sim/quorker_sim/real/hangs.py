@@ -17,6 +17,7 @@ import trio
 from trio.lowlevel import Task
 
 from quorker_sim.cases.case import DURATION_MAX_NS
+from quorker_sim.cases.long_work import waiting_ns
 from quorker_sim.real.devices import Site
 from quorker_sim.world.kernel import SECOND
 from quorker_sim.world.violation import Violation
@@ -43,7 +44,8 @@ class HangDetector:
         chaos_ns = max([site.case.chaos_ns, *(op.at_ns for op in site.case.ops)])
         if site.case.simulation:
             chaos_ns += 2 * DURATION_MAX_NS  # for a long setup, and for long injected faults
-        self._deadline = (chaos_ns + RECOVERIES * site.case.calm_ns) / SECOND + SPARE_SECONDS
+        recovery_ns = RECOVERIES * site.case.calm_ns + 2 * waiting_ns(site.case)
+        self._deadline = (chaos_ns + recovery_ns) / SECOND + SPARE_SECONDS
         self.scope = trio.CancelScope(deadline=self._deadline)
         self._site = site
         self._counts_until, self._turns_left = 0.0, TURNS_MAX

@@ -93,7 +93,9 @@ class LocalDeadlines:
         deadline = self._site.seconds() + (LOCAL_SHARE * length_ms + ROUNDING_MS) * self._ms
         self._deadlines[lease] = max(deadline, self._deadlines.get(lease, 0))
         if (story := self._site.trace.story) is not None:
-            story.facts.deadlines[lease, store.applied_index] = round(self._deadlines[lease] * SECOND)
+            story.facts.deadlines[lease, store.applied_index] = self._site.told_ns(
+                round(self._deadlines[lease] * SECOND)
+            )
 
     def late_holder(self, until: float) -> Violation | None:
         """Return which running process would be past its deadline at the time `until`, if any."""
@@ -101,7 +103,7 @@ class LocalDeadlines:
             for token, what in holder.tokens.items():
                 deadline = self._deadline_of(token)
                 if deadline < until and not holder.paused and not holder.process.is_dead:
-                    at_ns = round(deadline * SECOND)
+                    at_ns = self._site.told_ns(round(deadline * SECOND))
                     late = f"keeps using {what} beyond its local deadline of {instant_words(at_ns)}, when it must stop"
                     return Violation("no overlap [T3]", f"{holder.lane} {late}", at_ns=at_ns, token=token)
         return None

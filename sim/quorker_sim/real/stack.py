@@ -24,6 +24,7 @@ from quorker_sim.real.loop import JumpingClock, run_loop
 from quorker_sim.real.operator import Operator
 from quorker_sim.real.phrase import Phrase
 from quorker_sim.real.small_limits import small_limits
+from quorker_sim.real.trial_operator import TrialOperator
 from quorker_sim.stories.recordings.replay import replay
 from quorker_sim.stories.story import RUN, EventKind
 from quorker_sim.stories.trace import Trace
@@ -44,7 +45,9 @@ class RealStack(ABC):
         assert case.jobs is not None, "real members have a job store"
         self.site = Site(case, trace, clock or JumpingClock())
         self.deployment = deploy(self.site, case.jobs)
-        self._operator = Operator(self.deployment)
+        self._operator = (TrialOperator if self.deployment.troubles.tests_changes else Operator)(
+            self.deployment
+        )
         if trace.story is not None:
             trace.story.now = self.site.run_ns
 
@@ -110,7 +113,7 @@ class RealStack(ABC):
         """Wait until each client is served and all jobs have ended."""
         site, deployment = self.site, self.deployment
         site.tell(RUN, EventKind.PHASE, text)
-        deadline_ns = site.now_ns() + site.case.calm_ns + waiting_ns(site.case)
+        deadline_ns = site.now_ns() + self._recovery_ns()
         deployment.workload.begin_recovery()
         self._set_wall_clocks()
         while missing := self._missing():
@@ -120,6 +123,9 @@ class RealStack(ABC):
             await trio.sleep(POLL_SECONDS)
             if deployment.workload.latest_wt() > self._wall_ms() + 1_000:
                 self._set_wall_clocks()
+
+    def _recovery_ns(self) -> int:
+        return self.site.case.calm_ns + waiting_ns(self.site.case)
 
     def _wall_ms(self) -> int:
         return max(each.clock.wall_ms(self.site.now_ns()) for each in self.deployment.computers.values())

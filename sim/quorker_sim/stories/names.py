@@ -13,6 +13,16 @@ _NAMED: Final = re.compile(r"\btoken (\d+)\b|(?:\bjob )?\b(\w{13})\b")  # A job 
 _SHORTENED: Final = re.compile(r"\btoken …(\d+)")  # An explanation shows only the last digits.
 
 
+def later_name(lane: str, start: int) -> str:
+    """Return the name of a restarted client's session. Each start of a real client has a new name,
+    so its former session lasts until it expires."""
+    return f"{lane}#{start}"
+
+
+def lane_of(session_name: str) -> str:
+    return session_name.partition("#")[0]
+
+
 @dataclass(slots=True)
 class Names:
     """Maps job ids to letters, and tokens to small numbers. What the story does not name keeps its

@@ -8,6 +8,7 @@ real members become stories too.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from copy import copy
 from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import wraps
@@ -115,6 +116,7 @@ class Story:
         self.names = Names()
         self.ledger: Ledger | None = None  # set when a scenario is narrated
         self.is_of_programs = False
+        self.start_events = 0  # how many events a deployment has before its time zero
         self.sentences: list[tuple[int, str]] = []  # a scenario's story: event numbers and sentences
         self.subjects: frozenset[Subject] | None = None  # of the violation; None if only its text has them
         self.breach = ""  # the violation's detail, in the names of the sentences
@@ -202,6 +204,18 @@ class Story:
                 fault.details["for_ns"] = lasted_ns
                 if of_process:  # Nothing is left to tell at its planned end.
                     fault.details["ends"] = ""
+
+    def bookmark(self) -> Callable[[], None]:
+        """Stop passing events to the sink, and return a function that drops all that follows."""
+        events, marks, calls = len(self.events), len(self.marks), [*map(copy, self.calls)]
+        rewind_facts, self.sink = self.facts.bookmark(), None
+
+        def rewind() -> None:
+            del self.events[events:], self.marks[marks:]
+            self.calls[:] = calls
+            rewind_facts()
+
+        return rewind
 
     def mark(self, situation: str) -> None:
         """Record when the run reaches a situation that it counts for coverage."""

@@ -3,7 +3,7 @@
 import pytest
 
 from quorker.cli import main
-from quorker.options import SHUTDOWN_SECONDS
+from quorker_core.timing import SHUTDOWN_SECONDS
 from quorker_sim import SimulationWarning, run
 from quorker_sim.cases.scenario import parse
 

@@ -166,7 +166,7 @@ def test_oracle_rejects_prefetched_jobs_that_return_to_their_queue_in_the_wrong_
 
 
 def test_overwritten_membership_change_is_not_acknowledged_after_a_snapshot_replaced_it(monkeypatch):
-    monkeypatch.setattr("quorker_sim.real.operator.is_cut_off", lambda _: True)
+    monkeypatch.setattr("quorker_sim.real.trial_operator.is_cut_off", lambda _: True)
     case = using(
         "read", *6 * ["enqueue"], voters=3, spares=1, every_ms=200, machine=MachineKnobs(snapshot_every=5, keep_entries=0),
         ops=[Op(1_100 * MS, OpKind.ADD_MEMBER, 4)],

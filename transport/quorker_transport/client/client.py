@@ -42,7 +42,7 @@ from quorker_core.member.reads import UNKNOWN
 from quorker_core.packing import Decoded
 from quorker_core.session import SessionConfig, SessionState
 from quorker_core.session_terms import Resolve
-from quorker_core.timing import stuck_ms
+from quorker_core.timing import CALL_SECONDS, TIMINGS, stuck_ms
 from quorker_core.wire import requests
 from quorker_core.wire.handshake import PeerIdentity, Secret, cluster_id_of
 from quorker_core.wire.notices import GRANT_KINDS, grants_in
@@ -97,7 +97,7 @@ from quorker_transport.side_work import keep_running
 log = get_logger("quorker.transport.client")
 
 CLOSE_SECONDS: Final = 1.0
-TTL_SECONDS: Final = 10.0
+TTL_SECONDS: Final = TIMINGS["default"].session_ttl_ms / 1000
 # Of each second of a request's timeout, the member gets this many ms. The member therefore times
 # out before the client does, and can say why.
 MEMBER_SHARE_MS: Final = 900
@@ -779,7 +779,7 @@ async def open_client(
     tls: TlsPaths | None = None,
     cluster: str | None = None,
     name: str = "client",
-    default_timeout: float = 30.0,
+    default_timeout: float = CALL_SECONDS,
     session_ttl: float | None = None,
     observer: bool = False,
     no_listener_seconds: float = math.inf,

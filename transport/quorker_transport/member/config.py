@@ -14,7 +14,14 @@ from quorker_core.jobs.levels import NEWEST
 from quorker_core.member.changes import MEMBER_ID_MAX
 from quorker_core.member.state_machine import CLUSTER_MARK, StateMachine
 from quorker_core.member.upgrade import RAISE_AFTER_MS
-from quorker_core.timing import HEARTBEATS_PER_ELECTION, TIMINGS, Profile, Timing, election_range_ms
+from quorker_core.timing import (
+    CALL_SECONDS,
+    HEARTBEATS_PER_ELECTION,
+    TIMINGS,
+    Profile,
+    Timing,
+    election_range_ms,
+)
 from quorker_core.wire.handshake import Secret
 from quorker_transport.network.credential_files import open_secrets
 from quorker_transport.network.tls import TlsPaths
@@ -75,7 +82,7 @@ class NodeConfig:
     rejoin_if_empty: bool = False
     unix_socket: bool = True
     shared: bool = False
-    default_timeout: float = 30.0
+    default_timeout: float = CALL_SECONDS
     segment_bytes: int = 16 << 20
     snapshot_after_bytes: int = SNAPSHOT_BYTES
     snapshot_after_entries: int = SNAPSHOT_ENTRIES

@@ -59,7 +59,7 @@ from quorker_sim.cases.scenario import (
     shipped,
     unreached,
 )
-from quorker_sim.experiments.experiment import warn_of_idle_faults
+from quorker_sim.experiments.experiment import warn_of_idle_faults, warn_of_twins
 from quorker_sim.runs.determinism import can_run_app, check, everywhere
 from quorker_sim.runs.failure_story import retold, without_story
 from quorker_sim.verification.mutants import matrix
@@ -115,6 +115,7 @@ def run(
     if scenario.expect.mutant:
         mutant_named(scenario.expect.mutant, f"{file}.expect.mutant")
     cases = scenario.cases() if seed is None else [replace(scenario.case, seed=checked_seed(seed, "--seed"))]
+    warn_of_twins(scenario.case)
     if mutant:
         return _run_with(
             mutant_named(mutant, "--mutant"), scenario, cases, real=real, trace=trace, output=output

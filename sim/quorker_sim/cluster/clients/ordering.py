@@ -58,7 +58,7 @@ class EnqueuingClient(ABC):
         """Return a new job, and the `Order` that tracks the outcome of enqueueing it. The oracles
         identify the job by its arguments."""
         self._ordered += 1
-        order = Order(shared=op.unique)
+        order = Order(shared=op.unique, work_ms=op.work_ms)
         payload = b"job %d.%d.%d" % (self.id, self.incarnation, self._ordered)
         if op.kind is OpKind.SEND:
             payload = PLAIN + payload

@@ -26,6 +26,10 @@ def settlement(then: str, job_id: str, token: int) -> c.Command | None:
     return c.RequeueFetched(token) if then == "requeue" else None
 
 
+def resource_of(op: Op) -> str:
+    return op.lock_name or f"resource {op.resource}"
+
+
 def lock_wait_ms(op: Op) -> int:
     """Return how long a real client waits for the lock of this operation."""
     return op.wait_for_ms or (op.hold_ms if op.wait else 0)

@@ -22,6 +22,7 @@ from quorker_sim.cluster.members.world import SimWorld
 from quorker_sim.cluster.network.connection import SimConnection
 from quorker_sim.cluster.network.recording import inbox_for
 from quorker_sim.cluster.oracles.prompt.sessions import WatchedSession
+from quorker_sim.stories.names import later_name
 from quorker_sim.stories.story import EventKind
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.kernel import MS, Callback
@@ -55,6 +56,7 @@ class SessionClient(ABC):
         self.home = home
         self.incarnation = 0
         self.alive = self.paused = self.waking = self.calm = False
+        self._starts = 0
         self.inbox = inbox_for(world.trace.story)
         self.session: ClientSession
         self.idle_ms = 0  # see `SessionConfig`
@@ -107,13 +109,15 @@ class SessionClient(ABC):
     # ------------------------------------------------------------------ process
 
     def start(self) -> None:
-        """Start a new process, whose session replaces the previous one."""
+        """Start a new process. Its session replaces the previous one, unless the case has `timing`
+        and the client is remote."""
         self.alive = True
         if self._world.trace.story is not None:
             self._world.trace.story.started(f"c{self.id}", "starts")
-        config = SessionConfig(
-            f"c{self.id}", self._knobs.ttl_ms, self._knobs.retransmit_ms, idle_ms=self.idle_ms
-        )
+        self._starts += 1
+        is_renamed = self._world.case.timing and not self.home and self._starts > 1
+        name = later_name(f"c{self.id}", self._starts) if is_renamed else f"c{self.id}"
+        config = SessionConfig(name, self._knobs.ttl_ms, self._knobs.retransmit_ms, idle_ms=self.idle_ms)
         self.session = (WatchedSession if self._world.case.prompt else ClientSession)(config, 0, self.now_ms)
         self._on_started()
         self._dial()

@@ -24,12 +24,14 @@ ON_REAL_STACK: Final = OF_SWITCHES | {
 class Overlaps:
     """Holds back the ends of overlapping faults until the last of them is over.
 
-    This applies to a `Simulation`, whose seeds draw faults beside those that the user injects.
+    This applies to a deployment, and to a `Simulation`, whose seeds draw faults beside the user's.
     Other cases keep the course that they were saved with, and `doubts_of` warns of an overlap.
     """
 
     def __init__(self, case: Case) -> None:
-        self._kinds = (ON_REAL_STACK if case.real else OF_SWITCHES) if case.simulation else ()
+        self._kinds = (
+            (ON_REAL_STACK if case.real else OF_SWITCHES) if case.simulation or case.deployment else ()
+        )
         self._open = Counter[object]()
         self._held: dict[object, list[Callable[[], None]]] = {}
 

@@ -69,7 +69,7 @@ class SimWorld:
     def _note_duplicate(self, name: int) -> None:
         self.note(f"duplicate of {kind_of(name)}")
 
-    def now_ns(self) -> int:
+    def run_ns(self) -> int:
         return self.kernel.now
 
     def note(self, what: str) -> None:

@@ -34,7 +34,7 @@ class Surroundings(Protocol):
 
     trace: Trace
 
-    def now_ns(self) -> int: ...
+    def run_ns(self) -> int: ...
     def note(self, what: str) -> None: ...
 
 
@@ -106,7 +106,7 @@ class Beliefs:
                     f"but c{other.holder.id} has held it with token {other.token} since {instant_words(other.since_ns)} and has not stopped",
                     token=(token, other.token),
                 )
-        others[token] = Belief(holder, token, self._world.now_ns(), may_overlap)
+        others[token] = Belief(holder, token, self._world.run_ns(), may_overlap)
         story = self._world.trace.story
         if story is not None:
             story.add(

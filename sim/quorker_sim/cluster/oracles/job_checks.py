@@ -82,6 +82,7 @@ class Order:
     shared: bool = False  # true if a job with the same unique key may be returned instead
     brief: bool = False  # true if the job is evicted soon after its end
     is_probe: bool = False  # true if the job only tests the recovery
+    work_ms: int = 0  # how long the job takes, if its operation says so
     ids: list[str] = field(default_factory=list[str])
     batch: list[Order] = field(default_factory=list["Order"])  # all jobs of its batch, itself included
 

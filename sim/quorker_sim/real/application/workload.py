@@ -50,8 +50,8 @@ from quorker_sim.real.copies import check_copied_files
 from quorker_sim.real.deployment import Deployment
 from quorker_sim.real.devices import Process
 from quorker_sim.real.leases import Holder
-from quorker_sim.real.operator import Operator
 from quorker_sim.real.phrase import Phrase, gaps_words
+from quorker_sim.real.trial_operator import TrialOperator
 from quorker_sim.real.worker import RESTART_SECONDS
 from quorker_sim.real.workload import BackupContents, RealWorkload, TakenBackup
 from quorker_sim.stories.ledger import fetch_of
@@ -65,7 +65,7 @@ STREAK_MIN: Final = 4  # Real workers prefetch only after 16 short jobs in a row
 
 
 @contextmanager
-def open_workload(deployment: Deployment, operator: Operator) -> Generator[AppWorkload]:
+def open_workload(deployment: Deployment, operator: TrialOperator) -> Generator[AppWorkload]:
     """Yield the workload of a run, and remove its large values afterwards."""
     files, root = import_module("fsspec").url_to_fs(FOLDER)
     with ExitStack() as undo:
@@ -117,7 +117,7 @@ class AppWorkload(RealWorkload):
     """Passes the actions of a test case to the client programs and the simulated operator, and
     checks the outcome."""
 
-    def __init__(self, deployment: Deployment, operator: Operator) -> None:
+    def __init__(self, deployment: Deployment, operator: TrialOperator) -> None:
         self._deployment, self._operator, self._site = deployment, operator, deployment.site
         self._ledger = Ledger(self._site)
         self._ledger.may_have_gaps |= _harms_disks(self._site.case)

@@ -76,11 +76,7 @@ class Narration:
     def __init__(self, case: Case, story: Story, own_instants: Container[int] = ()) -> None:
         self.sentences: list[Sentence] = []
         self.in_flight: dict[int, StoryEvent] = {}  # messages between members, by their event number
-        if jobs := case.jobs:
-            numbers = range(1, jobs.clients + 1)
-            story.facts.hosts = {
-                f"c{each}": f"{'n' if each <= jobs.colocated else 'c'}{each}" for each in numbers
-            }
+        story.facts.hosts = {f"c{number}": host for number, host in enumerate(case.hosts_of_clients, 1)}
         self.ledger = Ledger(story.facts)
         self.board = JobBoard(story.facts, self.ledger, self._say)
         counters = {op.counter for op in case.ops if op.counter}
@@ -94,6 +90,7 @@ class Narration:
         self._committed_at: dict[int, int] = {}  # how many entries were committed when each fault began
         self._kills: dict[str, StoryEvent] = {}  # for each real process, the told event that will end it
         self._configurations: set[str] = set()
+        self._ended: set[str] = set()  # the lanes in which a process has ended
         self._restarted: list[str] = []  # the members that the last sentence says have started
 
     @property
@@ -113,7 +110,8 @@ class Narration:
         subject: str = "",
         about: frozenset[Subject] = frozenset(),
     ) -> None:
-        self.sentences.append(Sentence(self._at_ns, text, tone, is_minor, self._number, subject, about))
+        if not 0 < self._number <= self._story.start_events:
+            self.sentences.append(Sentence(self._at_ns, text, tone, is_minor, self._number, subject, about))
         self._restarted = []
 
     def follow(self, last: int | None = None) -> None:
@@ -123,6 +121,7 @@ class Narration:
             self._at_ns, self._number = event.at_ns, event.number
             if event.kind is EventKind.CRASH:
                 self._roles.pop(event.lane, None)
+                self._ended.add(event.lane)
                 self.clients.on_crash(event.lane)
             if event.kind in (EventKind.SEND, EventKind.DELIVER):
                 self._follow_message(event)
@@ -148,7 +147,8 @@ class Narration:
         self.tell(f"{verdict}: “{sentence_of(ORACLES.get(violation.oracle, str(violation)))}”", "bad")
 
     def _is_news(self, event: StoryEvent) -> bool:
-        return event.at_ns > 0 and event.at_ns not in self._own_instants and not PROBE.fullmatch(event.lane)
+        is_start = not (event.at_ns or event.kind is EventKind.FAULT or self._case.deployment)
+        return not is_start and event.at_ns not in self._own_instants and not PROBE.fullmatch(event.lane)
 
     def _follow_log(self, count: int) -> None:
         for _ in range(count):
@@ -211,6 +211,8 @@ class Narration:
             case EventKind.CONFIG if self._roles.get(who) == "leader" and text not in self._configurations:
                 self._configurations.add(text)
                 return f"the cluster now {text.partition(' since ')[0]}"
+            case EventKind.OPERATION if "news" in event.details and self._case.timing:
+                return str(event.details["news"])
             case EventKind.OPERATION if re.match("is asked to (add|remove) ", text):
                 return f"{who} {text}"
             case EventKind.NOTE if event.lane == who and not text.startswith(
@@ -223,10 +225,13 @@ class Narration:
     def _on_fault(self, event: StoryEvent) -> None:
         words = event.text.partition(": ")[2]
         if "missed" in event.details:
-            self._say(f"The planned fault `{event.details['fault']}` has no effect.", "warn")
+            word = event.details.get("word", event.details["fault"])
+            self._say(f"The planned fault `{word}` has no effect.", "warn")
         elif event.kind is EventKind.FAULT:
             self._committed_at[event.number] = self.ledger.position
-            if self._case.real and event.details["fault"] in KILLS:
+            if self._case.real and (
+                event.details["fault"] in KILLS or event.details.get("word") == "lost-disk"
+            ):
                 self._kills.update(dict.fromkeys(lanes_named(words) or self._roles, event))
             self._say(sentence_of(words or event.text), "action")
         elif event.kind is EventKind.FAULT_END and self._start_of(event).details.get("ends"):
@@ -236,7 +241,7 @@ class Narration:
             meanwhile = f" Meanwhile, the cluster committed {counted(count, 'entry', 'entries')}."
             self._say(sentence_of(words) + (meanwhile if is_long else ""), "action", is_minor=not is_long)
         elif event.kind is EventKind.PHASE:
-            self._say(sentence_of(event.text), "action")
+            self._say(sentence_of(self.board.names.renamed(event.text)), "action")
 
     def _start_of(self, end: StoryEvent) -> StoryEvent:
         return self._story[int(str(end.details["began"]))]
@@ -254,7 +259,7 @@ class Narration:
         """Tell of a crash, unless its fault has just done so."""
         fault = self._kills.pop(event.lane, None)
         if fault is None:
-            verb = "stops" if event.text.startswith(("stops", "ends")) else "crashes"
+            verb = "stops" if event.text.startswith(("stops", "ends", "is turned off")) else "crashes"
             self._say(sentence_of(f"{event.lane} {verb}"), "warn")
         elif fault.at_ns < event.at_ns:
             what = "power cut" if fault.details["fault"] == "power-cut" else f"crash of {event.lane}"
@@ -263,6 +268,10 @@ class Narration:
 
     def _on_start(self, event: StoryEvent) -> None:
         """Tell of a restart. Members that start together share one sentence."""
+        self._kills.pop(event.lane, None)  # Its fault has found the process dead.
+        if event.lane not in self._ended:
+            self._say(sentence_of(f"{event.lane} starts"))
+            return
         together = self._restarted if self.sentences and self.sentences[-1].at_ns == event.at_ns else []
         if event.lane[0] != "n":
             if not together:  # A member's own worker starts with it.

@@ -9,13 +9,14 @@ from typing import Any, Final
 import trio
 
 from quorker_sim.cases.case import Fault
+from quorker_sim.cases.deployments.faults import Link
 from quorker_sim.cases.fault_table import OF_CLIENTS, OF_SIDES, On, Strikes, kinds_on, rule_of
 from quorker_sim.cluster.disks.crash_states import UNLIMITED
 from quorker_sim.cluster.faults.network import links_across
 from quorker_sim.framework.programs.network.sockets import UNNAMED
 from quorker_sim.framework.programs.processes.hosts import ProgramDeployment
 from quorker_sim.framework.programs.processes.process import ProgramProcess
-from quorker_sim.real.devices import Link, Socket
+from quorker_sim.real.devices import Socket
 from quorker_sim.real.faults import Strike
 from quorker_sim.world.kernel import SECOND
 

@@ -1,0 +1,74 @@
+"""Says what a deployment's faults strike, for the simulator, its stories and real processes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Any, Final, TypeAlias
+
+from quorker_sim.cases.case import FOREVER_NS, HOUR_MS, Case, Fault, FaultKind, Target
+from quorker_sim.cases.deployments.vocabulary import FAULTS, WORDS
+from quorker_sim.world.kernel import MS, US
+from quorker_sim.world.phrases import listed, time_words
+
+F = FaultKind
+Link: TypeAlias = tuple[str, str]  # the names of a sender and a receiver
+ENDLESS_WAIT_MS: Final = HOUR_MS  # Such a wait for a job or a lock does not keep a run going.
+
+
+def planned_ns(case: Case) -> int:
+    """Return when the last line of the file has begun, and each fault with `for` has ended."""
+    ends = (fault.at_ns + fault.for_ns * (fault.for_ns < FOREVER_NS) for fault in case.plan)
+    return max([0, *ends, *(op.at_ns for op in case.ops)])
+
+
+def links_of(fault: Fault, struck: Sequence[str]) -> list[Link]:
+    """Return the links that a fault cuts or slows down, if it strikes these processes."""
+    outgoing = [(one, other) for one in struck for other in fault.others if other not in struck]
+    incoming = [(other, one) for one, other in outgoing]
+    return {F.DEAF: incoming, F.MUTE: outgoing}.get(fault.kind, outgoing + incoming)
+
+
+def delay_ns(fault: Fault, case: Case) -> int:
+    """Return the `delay` of a slow link or disk."""
+    return fault.amount * (US if fault.kind is F.SLOW_PAIR else case.disk.median_ns)
+
+
+def usual_delays(case: Case) -> dict[Link, float]:
+    """Return the seconds that each link between zones takes."""
+    pairs = (((each.one, each.other), each.time_ns / 2e9) for each in case.round_trips)
+    return {link: seconds for pair, seconds in pairs for link in (pair, (pair[1], pair[0]))}
+
+
+def deployment_words(fault: Fault, struck: Sequence[str], case: Case) -> tuple[str, dict[str, Any]]:
+    """Return the text and the details of the event with which a fault begins."""
+    others = [name for name in fault.others if name not in struck]
+    is_rest = {*struck, *others} == {*case.process_names}
+    size_ns = abs(fault.amount) * MS if fault.kind is F.CLOCK_WRONG_FOR_GOOD else delay_ns(fault, case)
+    time = time_words(fault.for_ns) if fault.for_ns < FOREVER_NS else "the rest of the run"
+    values = {
+        "who": listed(struck) if struck else f"the {fault.target}",
+        "others": "all others" if is_rest and len(others) > 1 else listed(others),
+        "time": time,
+        "again": f"may start again after {time}" if fault.for_ns < FOREVER_NS else "will not start again",
+        "amount": time_words(size_ns),
+        "way": "ahead" if fault.amount > 0 else "back",
+    }
+    word, members = FAULTS[WORDS[fault.kind]], [int(name[1:]) for name in struck if name[0] == "n"]
+    details = {"fault": str(fault.kind), "for_ns": fault.for_ns, "ends": word.ends.format_map(values)}
+    node = members[0] if len(members) == len(struck) == 1 else 0
+    return f"{fault.kind}: {word.begins.format_map(values)}", {
+        **details,
+        "word": WORDS[fault.kind],
+        "node": node,
+    }
+
+
+def why_impossible(fault: Fault, case: Case) -> Iterator[str]:
+    """Yield why a deployment cannot have this fault. No line of a file causes these reasons, but a
+    saved run may have been edited."""
+    if fault.kind not in WORDS:
+        yield f"kind: a deployment has no {fault.kind}; one of: {', '.join(WORDS)}"
+    if unknown := {*fault.group, *fault.others} - {*case.process_names}:
+        yield f"group: {min(unknown)!r} must be one of: {', '.join(case.process_names)}"
+    if bool(fault.group) == (fault.target in (Target.LEADER, Target.FOLLOWER, Target.HOLDER)):
+        yield 'group: give either a group, or the target "leader", "follower" or "holder"'

@@ -1,0 +1,289 @@
+"""Turns the lines of `[[plan]]` and `[[ops]]` into the faults and operations of a case."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+from typing import Final, NamedTuple
+
+from quorker_core.errors import InvalidInput
+from quorker_sim.cases.case import (
+    FOREVER_NS,
+    HOUR_MS,
+    HOUR_NS,
+    NODES_MAX,
+    Case,
+    DiskKnobs,
+    Fault,
+    FaultKind,
+    Op,
+    OpKind,
+    Target,
+    by_time,
+)
+from quorker_sim.cases.data import Table
+from quorker_sim.cases.deployments.cluster_table import FAST_DISK, ROUND_TRIP_MAX_NS, ClusterTable
+from quorker_sim.cases.deployments.faults import ENDLESS_WAIT_MS, planned_ns
+from quorker_sim.cases.deployments.values import Values, advice, table_at
+from quorker_sim.cases.deployments.vocabulary import (
+    ALIASES,
+    CHANGES,
+    FAULT_KEYS,
+    FAULTS,
+    FORMER_FAULT_KEYS,
+    FORMER_OP_KEYS,
+    OF_WORKERS,
+    OP_KEYS,
+    OPS,
+    TARGETS,
+    Alias,
+    FaultWord,
+    Key,
+)
+from quorker_sim.cases.fault_table import YEAR_MS
+from quorker_sim.cases.units import duration_text
+from quorker_sim.world.kernel import MS, SECOND, US
+
+F, K = FaultKind, OpKind
+OF_ALL_LINES: Final = dict.fromkeys(("at", "kind"), Key(None, ""))
+NEW_ID: Final = "new_id"  # Only the names of other scenario files say which id a new member has.
+MOVING_TARGETS: Final = (Target.LEADER, Target.FOLLOWER, Target.HOLDER)
+
+
+class Line(NamedTuple):
+    word: str
+    at_ns: int
+    values: Values
+
+
+def case_of_deployment(cluster: ClusterTable, items: Sequence[tuple[str, object]]) -> Case:
+    """Return the case with these lines, which each come after their place in the file. Raises
+    `InvalidInput`."""
+    lines = sorted(
+        (_line(table_at(item, where), where) for where, item in items), key=lambda each: each.at_ns
+    )
+    changes = [op for line in lines if line.word in CHANGES for op in _changes(line, cluster)]
+    faults = [(line, fault) for line in lines if line.word in FAULTS for fault in _faults(line, cluster)]
+    for line, _ in [each for each in faults if each[1].kind is F.WIPE][cluster.case.voters >= 3 :]:
+        line.values.refuse("kind", "may strike one member in a file, and needs at least three members")
+    calls = [_call(line, cluster) for line in lines if line.word in OPS]
+    case = replace(
+        cluster.case,
+        spares=len(cluster.members) - cluster.case.voters,
+        plan=tuple(fault for _, fault in faults),
+        ops=by_time([*changes, *calls]),
+    )
+    round_trips = tuple(cluster.round_trips(case.process_names))
+    return replace(case, chaos_ns=max(1, planned_ns(case)), round_trips=round_trips)
+
+
+def _line(given: Table, where: str) -> Line:
+    """Return a line in the words of the vocabulary, even if it is written with other names."""
+    words, name = [*FAULTS, *CHANGES, *OPS], given.get("kind")
+    if name is None:
+        raise InvalidInput(f"{where}: 'kind' is missing")
+    word, renamed, implied = ALIASES.get(str(name), Alias(str(name)))
+    if word not in words:
+        is_of_search = name in (*FaultKind, *OpKind)
+        problem = (
+            "belongs to the search, and not to a file with [cluster]" if is_of_search else "is not allowed"
+        )
+        raise InvalidInput(f"{where}.kind: {name!r} {problem}; {advice(name, words)}")
+    former = {**(FORMER_OP_KEYS if word in OPS else FORMER_FAULT_KEYS), **renamed}
+    former |= {"node": NEW_ID} if word == "add-member" else {}
+    table: Table = {}
+    for key, value in given.items():
+        if (new := former.get(key, key)) in table:
+            raise InvalidInput(f"{where}.{key}: the line has this key twice, under two names; keep {new!r}")
+        table[new] = value
+    if name == F.DISK_SLOW and type(factor := table.get("amount")) is int:
+        del table["amount"]
+        table["delay"] = duration_text(factor * DiskKnobs().median_ns)
+    if table.get("target") == Target.ANY:
+        del table["target"]
+    keys = {**OF_ALL_LINES, **_keys_of(word), **({NEW_ID: Key(None, "")} if NEW_ID in table else {})}
+    values = Values({**implied, **table}, where, keys)
+    return Line(word, values.ns("at"), values)
+
+
+def _keys_of(word: str) -> Mapping[str, Key]:
+    if word in OPS:
+        return {key: OP_KEYS[key] for key in ("worker", *OPS[word].keys)}
+    names = CHANGES[word].keys if word in CHANGES else (*TARGETS, "for", *FAULTS[word].keys)
+    return {key: FAULT_KEYS[key] for key in names}
+
+
+def _zone(values: Values, cluster: ClusterTable) -> str:
+    if not cluster.zones:
+        values.refuse("zone", "is unknown; add `zones` to [cluster]")
+    return values.word("zone", sorted({*cluster.zones.values()}))
+
+
+# ---------------------------------------------------------------------- changes of the members
+
+
+def _changes(line: Line, cluster: ClusterTable) -> Iterator[Op]:
+    """Yield the operator's steps, and add a new member to `cluster`."""
+    word, at_ns, values = line
+    zone = _zone(values, cluster) if "zone" in values else cluster.zones.get(cluster.client)
+    if word != "add-member":
+        old = values.number("member", 1, len(cluster.members))
+        zone = cluster.zones.get(f"n{old}")
+        yield Op(at_ns, K.REMOVE, old)
+    if word != "remove-member":
+        if (new := len(cluster.members) + 1) > NODES_MAX:
+            values.refuse("kind", f"would add member {new}, and a file may have {NODES_MAX} members")
+        if NEW_ID in values and values[NEW_ID] != new:
+            raise InvalidInput(
+                f"{values.where}.node: {values[NEW_ID]!r} is not the next id, {new}; leave it out"
+            )
+        cluster.members.append(f"n{new}")
+        cluster.zones |= {f"n{new}": zone} if zone else {}
+        yield Op(at_ns, K.ADD_MEMBER, new)
+
+
+# ---------------------------------------------------------------------- faults
+
+
+def _faults(line: Line, cluster: ClusterTable) -> Iterator[Fault]:
+    word, values = FAULTS[line.word], line.values
+    target, names = _targets(line, cluster)
+    for_ns = (
+        values.ns("for", 0, HOUR_NS - line.at_ns, ", so that it ends within an hour")
+        if "for" in values
+        else FOREVER_NS
+    )
+    others, amount = _other_side(line, cluster), _amount(line)
+    if others and not {*others} - {*names}:
+        values.refuse("kind", "has nobody on its other side; name fewer targets, or change `from`")
+    for group in [(name,) for name in names] if word.of_each and names else [tuple(names)]:
+        is_of_workers = all(name[0] == "c" for name in group) if group else target is Target.HOLDER
+        kind = OF_WORKERS.get(word.kind, word.kind) if is_of_workers else word.kind
+        yield Fault(line.at_ns, kind, for_ns, target, amount=amount, others=others, group=group)
+
+
+def _targets(line: Line, cluster: ClusterTable) -> tuple[Target, list[str]]:
+    """Return a target that is chosen when the fault begins, or else the struck processes."""
+    word, values = FAULTS[line.word], line.values
+    given = [key for key in TARGETS if key in values]
+    if not given and word.kind is F.POWER_CUT:
+        return Target.ANY, cluster.members
+    if not given:
+        raise InvalidInput(
+            f"{values.where}: say whom this {line.word} strikes, with one of: {', '.join(TARGETS)}"
+        )
+    if "target" in values and len(given) > 1:
+        values.refuse("target", f"contradicts `{given[1]}`; leave one of the two out")
+    chosen = (
+        values.word("target", (*map(str, MOVING_TARGETS), "members", "workers")) if "target" in values else ""
+    )
+    if "worker" in values or chosen in (Target.HOLDER, "workers"):
+        _require_workers(values, "worker" if "worker" in values else "target", word, cluster)
+    if chosen in MOVING_TARGETS:
+        return Target(chosen), []
+    names = [*{"members": cluster.members, "workers": cluster.workers}.get(chosen, ())]
+    if "member" in values:
+        names += _named(values, "member", cluster.members, "members")
+    if "worker" in values:
+        names += _named(values, "worker", cluster.workers, "workers")
+    if "zone" in values:
+        names += _in_zone(_zone(values, cluster), word, cluster)
+    if not names:
+        values.refuse("zone", "has no member")
+    return Target.ANY, [*dict.fromkeys(names)]
+
+
+def _require_workers(values: Values, key: str, word: FaultWord, cluster: ClusterTable) -> None:
+    if not word.of_workers:
+        values.refuse(key, f"cannot be struck by {values['kind']}, which strikes only members")
+    if not cluster.workers:
+        values.refuse(key, "names a worker, and [cluster] has workers = 0")
+
+
+def _named(values: Values, key: str, names: Sequence[str], what: str) -> list[str]:
+    return [names[number - 1] for number in values.numbers(key, range(1, len(names) + 1), what)]
+
+
+def _in_zone(zone: str, word: FaultWord, cluster: ClusterTable) -> list[str]:
+    """Return the processes of a zone that this fault can strike. Only the network's faults
+    concern the client."""
+    names = [*cluster.members, *(cluster.workers if word.of_workers else ())]
+    names += [cluster.client] if "from" in word.keys else []
+    return [name for name in names if cluster.zones[name] == zone]
+
+
+def _other_side(line: Line, cluster: ClusterTable) -> tuple[str, ...]:
+    word, values = FAULTS[line.word], line.values
+    everybody = [*dict.fromkeys([*cluster.members, *cluster.workers, cluster.client])]
+    if "from" not in word.keys:
+        return tuple(
+            {F.POWER_CUT: everybody, F.DEAF: cluster.members, F.MUTE: cluster.members}.get(word.kind, ())
+        )
+    if not isinstance(values["from"], str):
+        return tuple(_named(values, "from", cluster.members, "members"))
+    sides = {"all": everybody, "members": cluster.members, "clients": everybody[len(cluster.members) :]}
+    sides |= {zone: _in_zone(zone, word, cluster) for zone in cluster.zones.values()}
+    return tuple(dict.fromkeys(sides[values.word("from", sides)]))
+
+
+def _amount(line: Line) -> int:
+    """Return the amount in the unit of the fault's kind."""
+    match FAULTS[line.word].kind:
+        case F.SLOW_PAIR:
+            return line.values.ns("delay", US, ROUND_TRIP_MAX_NS) // US
+        case F.DISK_SLOW:
+            return line.values.ns("delay", MS, 60 * SECOND) // FAST_DISK.median_ns
+        case F.CLOCK_WRONG_FOR_GOOD:
+            return line.values.ms("by", -YEAR_MS, YEAR_MS) or line.values.refuse(
+                "by", "would change no clock"
+            )
+        case _:
+            return 0
+
+
+# ---------------------------------------------------------------------- calls
+
+
+def _call(line: Line, cluster: ClusterTable) -> Op:
+    word, at_ns, values = line
+    holds = word in ("fetch", "lock")
+    if (holds or "worker" in values) and not cluster.workers:
+        values.refuse("kind", "is made by a worker here, and [cluster] has workers = 0")
+    caller = 1 if holds else len(cluster.workers) + 1
+    caller = values.number("worker", 1, len(cluster.workers)) if "worker" in values else caller
+    if word == "read":
+        is_local = values.word("consistency", ("local", "linearizable")) == "local"
+        return Op(
+            at_ns, K.READ_LOCAL if is_local else K.READ_LINEAR, caller, counter=values.name("name", "counter")
+        )
+    wait_ms = (
+        ENDLESS_WAIT_MS if holds and "wait_for" not in values else values.ms("wait_for", not holds, HOUR_MS)
+    )
+    match word:
+        case "enqueue":
+            work_ms, delay_ms, priority = (
+                values.ms("work"),
+                values.ms("delay"),
+                values.number("priority", -100, 100),
+            )
+            return Op(
+                at_ns,
+                K.ENQUEUE,
+                caller,
+                work_ms=work_ms,
+                delay_ms=delay_ms,
+                priority=priority,
+                patience_ms=wait_ms,
+            )
+        case "fetch":
+            then, renew = values.word("then", ("acknowledge", "requeue", "forget")), values.flag("renew")
+            return Op(
+                at_ns, K.FETCH, caller, wait_for_ms=wait_ms, work_ms=values.ms("work"), renew=renew, then=then
+            )
+        case "lock":
+            name = values.name("name", "resource")
+            return Op(at_ns, K.LOCK, caller, wait_for_ms=wait_ms, hold_ms=values.ms("work"), lock_name=name)
+        case "write":
+            return Op(at_ns, K.INCREMENT, caller, patience_ms=wait_ms, counter=values.name("name", "counter"))
+        case _:
+            return Op(at_ns, K.OFFER, caller, patience_ms=wait_ms)

@@ -1,0 +1,245 @@
+"""Lists the words of a file with `[cluster]`, for its reader, stories and `quorker sim keys`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final, NamedTuple
+
+from quorker_core.jobs.records.limits import DEFAULT_LIMITS
+from quorker_core.timing import CALL_SECONDS, SHUTDOWN_SECONDS, TIMINGS
+from quorker_sim.cases.case import FaultKind, OpKind
+
+F, K = FaultKind, OpKind
+
+
+class Key(NamedTuple):
+    """Describes a key. A `default` of None depends on other keys, and the meaning says how."""
+
+    default: object
+    meaning: str
+
+
+CLUSTER: Final[Mapping[str, Key]] = {
+    "members": Key(3, "the number of members"),
+    "workers": Key(1, "the number of processes of `quorker worker`"),
+    "embedded": Key(False, "worker 1 runs inside member 1, and so on"),
+    "leader": Key(1, "the member that leads at time zero"),
+    "slots": Key(10, "how many jobs a worker runs at a time (--workers)"),
+    "profile": Key("default", f"the members' timing profile: {' or '.join(TIMINGS)}"),
+    "election_timeout": Key(None, "the profile's by default"),
+    "lease": Key(f"{TIMINGS['default'].session_ttl_ms / 1000:g}s", "of workers; if embedded, the profile's by default"),
+    "shutdown_timeout": Key(f"{SHUTDOWN_SECONDS:g}s", "how long jobs may continue after SIGTERM"),
+    "fetch_lease": Key(f"{DEFAULT_LIMITS.invisibility_ms / 60_000:g}m", "a fetch that is not renewed ends after this time"),
+    "max_lost": Key(DEFAULT_LIMITS.max_lost_deliveries, "a job that loses this many workers is quarantined"),
+    "zones": Key(None, 'the zone of each member, as ["a", "a", "b"]; the client is in the first zone'),
+    "worker_zones": Key(None, "the zone of each worker; by default, worker N is beside member N"),
+    "round_trip": Key("0s", 'between zones, or else between all processes; or by pair, as { a.b = "30ms" }'),
+}  # fmt: skip
+TARGETS: Final[Mapping[str, Key]] = {
+    "target": Key(None, '"leader", "follower", "holder" (of a job or lock), "members" or "workers"'),
+    "member": Key(None, "instead of `target`: a member's number, or a list of numbers"),
+    "worker": Key(None, "instead of `target`: a worker's number, or a list of numbers"),
+    "zone": Key(None, "instead of `target`: all members and workers of this zone"),
+}
+FAULT_KEYS: Final[Mapping[str, Key]] = {
+    **TARGETS,
+    "for": Key(None, "how long the fault lasts; by default, to the end of the run"),
+    "from": Key("all", 'the other side: "all", "members", "clients" (workers too), a zone, or members\' numbers'),
+    "delay": Key(None, "a duration"),
+    "by": Key(None, 'a duration, such as "10m" or "-30s"'),
+}  # fmt: skip
+OP_KEYS: Final[Mapping[str, Key]] = {
+    "worker": Key(None, "who makes the call; by default the client, or worker 1 for a fetch or lock"),
+    "work": Key("0s", "how long the job takes, or how long the fetch or lock is held"),
+    "delay": Key("0s", "the job starts this much later"),
+    "priority": Key(0, "a job with a higher priority starts first"),
+    "wait_for": Key(f"{CALL_SECONDS:g}s", "how long the caller waits; a fetch or lock waits without a limit by default"),
+    "renew": Key(True, "renew the fetch during the work"),
+    "then": Key("acknowledge", 'what follows the work: "acknowledge", "requeue" or "forget"'),
+    "name": Key(None, "of the lock or the counter"),
+    "consistency": Key("local", '"local" or "linearizable"'),
+}  # fmt: skip
+
+
+class FaultWord(NamedTuple):
+    """Describes a kind of line in `[[plan]]`. `begins` and `ends` are for stories. A fault that
+    is not `of_each` process strikes all its targets together."""
+
+    kind: FaultKind
+    meaning: str
+    begins: str
+    ends: str = ""
+    keys: tuple[str, ...] = ()
+    of_workers: bool = True
+    of_each: bool = True
+
+
+FAULTS: Final[Mapping[str, FaultWord]] = {
+    "kill": FaultWord(
+        F.CRASH, "SIGKILL; the process starts again after `for`", "{who} is killed, and stays down for {time}"
+    ),
+    "sigterm": FaultWord(
+        F.STOP,
+        "the process shuts down, and starts again when it has ended and `for` has passed",
+        "{who} gets SIGTERM, and {again}",
+    ),
+    "freeze": FaultWord(F.PAUSE, "SIGSTOP, and SIGCONT after `for`", "{who} is frozen for {time}", "{who} runs again"),
+    "power-cut": FaultWord(
+        F.POWER_CUT,
+        "like kill, but no connection is closed; the default target is all members",
+        "a power cut strikes {who} for {time}",
+        of_each=False,
+    ),
+    "partition": FaultWord(
+        F.ISOLATE,
+        "nothing passes between the targets and the other side",
+        "the network separates {who} from {others} for {time}",
+        "the network connects {who} again",
+        ("from",),
+        of_each=False,
+    ),
+    "deaf": FaultWord(
+        F.DEAF,
+        "a member sends, but receives nothing from the other members",
+        "{who} receives nothing from the other members for {time}",
+        "the network connects {who} again",
+        of_workers=False,
+    ),
+    "mute": FaultWord(
+        F.MUTE,
+        "a member receives, but nothing that it sends reaches the other members",
+        "nothing from {who} reaches the other members for {time}",
+        "the network connects {who} again",
+        of_workers=False,
+    ),
+    "slow-link": FaultWord(
+        F.SLOW_PAIR,
+        "each packet between the targets and the other side takes `delay` longer, in each direction",
+        "packets between {who} and {others} take {amount} longer for {time}",
+        "the links of {who} are fast again",
+        ("from", "delay"),
+        of_each=False,
+    ),
+    "slow-disk": FaultWord(
+        F.DISK_SLOW,
+        "each sync of a member takes `delay`",
+        "each sync of {who} takes {amount} for {time}",
+        "the disk of {who} is fast again",
+        ("delay",),
+        of_workers=False,
+    ),
+    "stalled-disk": FaultWord(
+        F.DISK_STALL,
+        "no sync of a member returns",
+        "the disk of {who} finishes no write for {time}",
+        "the disk of {who} works again",
+        of_workers=False,
+    ),
+    "full-disk": FaultWord(
+        F.FILE_FULL,
+        "a member's disk has no free space",
+        "the disk of {who} is full for {time}",
+        "the disk of {who} has space again",
+        of_workers=False,
+    ),
+    "lost-disk": FaultWord(
+        F.WIPE,
+        "a member dies, and rejoins with an empty disk after `for`",
+        "{who} loses its disk, and stays down for {time}",
+        of_workers=False,
+    ),
+    "wrong-clock": FaultWord(
+        F.CLOCK_WRONG_FOR_GOOD,
+        "the wall clock is set ahead or back, as `by` says",
+        "the wall clock of {who} is set {way} by {amount} for {time}",
+        "the wall clock of {who} is set right",
+        ("by",),
+    ),
+}  # fmt: skip
+OF_WORKERS: Final = {F.CRASH: F.CLIENT_CRASH, F.PAUSE: F.CLIENT_PAUSE, F.ISOLATE: F.CLIENT_ISOLATE}
+"""These faults have a kind of their own for clients, by which the oracles know that the members are
+healthy."""
+WORDS: Final = {
+    kind: name for name, word in FAULTS.items() for kind in (word.kind, OF_WORKERS.get(word.kind)) if kind
+}
+
+
+class Word(NamedTuple):
+    """Describes a change of the members, or an operation."""
+
+    meaning: str
+    keys: tuple[str, ...]
+
+
+CHANGES: Final[Mapping[str, Word]] = {
+    "add-member": Word("a new member with the next id starts and joins", ("zone",)),
+    "remove-member": Word("the member is removed, and turned off", ("member",)),
+    "replace-member": Word("remove-member, and then add-member in the same zone", ("member",)),
+}
+OPS: Final[Mapping[str, Word]] = {
+    "enqueue": Word("enqueue a job, which a worker runs", ("work", "delay", "priority", "wait_for")),
+    "offer": Word("create a job for the storage API, which only a fetch takes", ("wait_for",)),
+    "fetch": Word("take an offered job, and work on it", ("work", "wait_for", "renew", "then")),
+    "lock": Word("take a lock, and hold it during the work", ("name", "work", "wait_for")),
+    "write": Word("add 1 to a counter", ("name", "wait_for")),
+    "read": Word("read a counter", ("name", "consistency")),
+}
+
+
+class Alias(NamedTuple):
+    """Says what a name of the other scenario files means here. `keys` renames its keys, and
+    `implies` has the values that the name stands for."""
+
+    word: str
+    keys: Mapping[str, str] = {}
+    implies: Mapping[str, object] = {}
+
+
+_OF_WORKER: Final = {"node": "worker"}
+ALIASES: Final[Mapping[str, Alias]] = {
+    F.CRASH: Alias("kill"),
+    F.CLIENT_CRASH: Alias("kill", _OF_WORKER),
+    F.STOP: Alias("sigterm"),
+    K.CLOSE: Alias("sigterm", _OF_WORKER, {"for": "0s"}),
+    F.PAUSE: Alias("freeze"),
+    F.CLIENT_PAUSE: Alias("freeze", _OF_WORKER),
+    F.ISOLATE: Alias("partition", implies={"from": "members"}),
+    F.SPLIT: Alias("partition", {"amount": "member"}, {"from": "members"}),
+    F.LINE_STALL: Alias("partition", implies={"from": "clients"}),
+    F.CLIENT_ISOLATE: Alias("partition", _OF_WORKER),
+    F.SLOW_PAIR: Alias("slow-link", {"amount": "delay", "peer": "from"}),
+    F.DISK_SLOW: Alias("slow-disk"),
+    F.DISK_STALL: Alias("stalled-disk"),
+    F.FILE_FULL: Alias("full-disk"),
+    F.WIPE: Alias("lost-disk"),
+    F.WALL_JUMP: Alias("wrong-clock", {"amount": "by"}),
+    F.CLOCK_WRONG_FOR_GOOD: Alias("wrong-clock", {"amount": "by"}),
+    F.CLIENT_WALL_JUMP: Alias("wrong-clock", {"amount": "by", **_OF_WORKER}),
+    K.REMOVE: Alias("remove-member"),
+    K.SWAP: Alias("replace-member", {"replaces": "member", "node": "new_id"}),
+    K.INCREMENT: Alias("write"),
+    K.READ_LOCAL: Alias("read", implies={"consistency": "local"}),
+    K.READ_LINEAR: Alias("read", implies={"consistency": "linearizable"}),
+}
+FORMER_FAULT_KEYS: Final = {"node": "member", "client": "worker"}
+FORMER_OP_KEYS: Final = {
+    "node": "worker",
+    "patience": "wait_for",
+    "hold": "work",
+    "counter": "name",
+    "resource": "name",
+}
+SEARCH_SETTINGS: Final[Mapping[str, str]] = {
+    "real": "it always runs production code; leave the key out",
+    "timing": "it has production's timeouts; write `profile` in [cluster]",
+    "chaos": "it lasts until its work has ended; leave the key out",
+    "calm": "it lasts until its work has ended; leave the key out",
+    "voters": "it has `members` in [cluster] instead",
+    "spares": "it needs no spare machine for add-member; leave the key out",
+    "jobs": "it has `workers`, `slots` and `lease` in [cluster], and `work` in each operation",
+    "raft": "it has only `election_timeout` in [cluster]",
+    "network": "it has `round_trip` in [cluster], and the fault slow-link",
+    "disk": "it has production's files, and the faults slow-disk and full-disk",
+    "clocks": "it has the fault wrong-clock instead",
+}
+"""Says why a file with `[cluster]` refuses these keys of the search."""

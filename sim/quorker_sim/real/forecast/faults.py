@@ -1,0 +1,116 @@
+"""Performs the faults of a deployment, each exactly at its time."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+from typing import Final
+
+import trio
+
+from quorker_sim.cases.case import Fault, FaultKind, Target
+from quorker_sim.cases.deployments.faults import delay_ns, deployment_words, links_of
+from quorker_sim.real.deployment import Deployment
+from quorker_sim.real.faults import Strike
+from quorker_sim.stories.story import NEMESIS, EventKind, end_words
+from quorker_sim.world.kernel import SECOND
+
+K = FaultKind
+OF_RUNNING_PROCESSES: Final = (K.STOP, K.PAUSE, K.CLIENT_PAUSE, K.FILE_FULL)
+
+
+class PlannedFault(Strike):
+    """Performs one line of the plan. `struck` names its processes once it has begun."""
+
+    def __init__(self, deployment: Deployment, fault: Fault) -> None:
+        super().__init__(deployment, fault)
+        self.fault, self.struck = fault, list[str]()
+
+    async def perform(self, length_ns: int, position: int | None = None) -> None:
+        site, fault, self._length_ns = self._site, self.fault, length_ns
+        await trio.sleep_until((site.origin_ns + fault.at_ns) / SECOND)
+        self.struck = self._targets()
+        text, details = deployment_words(fault, self.struck, site.case)
+        if not self.struck:
+            site.tell(NEMESIS, EventKind.FAULT, text, missed=1, **details | {"for_ns": 0})
+            return
+        for name in self.struck:
+            self._process = self._deployment.processes[name]
+            self._count(name, position)
+        began = site.tell(NEMESIS, EventKind.FAULT, text, **details)
+        is_switch = fault.kind not in (K.CRASH, K.CLIENT_CRASH, K.POWER_CUT, K.SLOW_PAIR)
+        with ExitStack() as ending, trio.move_on_at((site.origin_ns + fault.at_ns + length_ns) / SECOND):
+            target = self._process if is_switch else self
+            ending.callback(site.overlaps.begin(fault.kind, target, self._undo.close))
+            ending.callback(site.tell, NEMESIS, EventKind.FAULT_END, end_words(details), began, began=began)
+            await getattr(self, fault.kind.name.lower())()
+            await trio.sleep_forever()
+
+    def _targets(self) -> list[str]:
+        """Return the processes that the fault strikes now. A member that has not been added yet, or
+        was removed, has none."""
+        deployment, target = self._deployment, self.fault.target
+        awake = {name: node for name, node in deployment.nodes.items() if not self._is_frozen(name)}
+        leaders = sorted((node.replica.raft.term, name) for name, node in awake.items() if node.is_leader)
+        names = self.fault.group
+        if target is Target.LEADER:
+            names = [name for _, name in leaders[-1:]]
+        elif target is Target.FOLLOWER:
+            names = [name for name in self._members if name in awake and not awake[name].is_leader][:1]
+        elif target is Target.HOLDER and (holder := deployment.leases.beliefs.job_holder()):
+            names = [deployment.hosts_of_clients[holder - 1]]
+        known = [
+            name
+            for name in names
+            if name in deployment.processes and not deployment.computers[name].is_retired
+        ]
+        must_run = self.fault.kind in OF_RUNNING_PROCESSES
+        return [name for name in known if not (must_run and deployment.processes[name].is_dead)]
+
+    def _is_frozen(self, name: str) -> bool:
+        process = self._deployment.processes[name]
+        return process in self._site.frozen and not process.is_syncing
+
+    def _hold_down(self) -> None:
+        """Keep the processes from starting until this fault and each overlapping one have ended."""
+        deployment = self._deployment
+
+        def release(name: str) -> None:
+            deployment.computers[name].held_down -= 1
+            deployment.processes[name].restart_seconds = 0  # It may still be shutting down.
+            deployment.start(name)
+
+        for name in reversed(self.struck):  # The callbacks run in reverse.
+            deployment.computers[name].held_down += 1
+            self._undo.callback(release, name)
+
+    async def crash(self) -> None:
+        self._hold_down()
+        self._deployment.kill(*self.struck)
+
+    async def stop(self) -> None:
+        self._hold_down()
+        self._process.stop(0)
+
+    async def power_cut(self) -> None:
+        await self.crash()
+        await self.isolate()  # The cut links also hold back the end of each connection.
+
+    async def wipe(self) -> None:
+        await self.crash()
+        await super().wipe()
+
+    async def isolate(self) -> None:
+        await self._cut(links_of(self.fault, self.struck))
+
+    async def slow_pair(self) -> None:
+        seconds, delays = delay_ns(self.fault, self._site.case) / SECOND, self._site.delays
+
+        def add(change: float) -> None:
+            for link in links_of(self.fault, self.struck):
+                delays[link] = max(0, round(delays.get(link, (0, 0))[0] + change, 9)), 0
+
+        add(seconds)
+        self._undo.callback(add, -seconds)
+
+    client_crash = crash
+    client_isolate = deaf = mute = isolate

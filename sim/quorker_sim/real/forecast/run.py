@@ -1,0 +1,145 @@
+"""Leads a deployment through its run: the start, the lines of the file, and the final checks.
+
+The story begins at time zero, when the cluster is healthy, and ends with the work. The final checks
+then end all faults and test the recovery. Their events are dropped, unless they find a violation.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Callable
+from typing import Final
+
+import trio
+
+from quorker_core.jobs.levels import NEWEST
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.deployments.faults import planned_ns, usual_delays
+from quorker_sim.real.cluster import RealCluster
+from quorker_sim.real.commands import CommandWorkload
+from quorker_sim.real.forecast.ending import Ending
+from quorker_sim.real.forecast.faults import PlannedFault
+from quorker_sim.real.forecast.unplanned import UnplannedEvents
+from quorker_sim.stories.story import RUN, EventKind
+from quorker_sim.stories.trace import Trace
+from quorker_sim.world.kernel import MS, SECOND
+from quorker_sim.world.violation import Violation
+
+POLL_SECONDS: Final = 0.1
+START_POLL_SECONDS: Final = 0.01
+SETTLE_SECONDS: Final = 0.25  # for the members to learn the last commit, and to measure each other
+
+
+class ForecastCluster(RealCluster):
+    """Runs a case that has `deployment`. `on_answer` is called when its story ends."""
+
+    def __init__(self, case: Case, trace: Trace) -> None:
+        super().__init__(case, trace)
+        self.on_answer: Callable[[], None] = lambda: None
+        self.site.hidden_ns = math.inf
+        self._rewind: Callable[[], None] = lambda: None
+
+    def run(self) -> None:
+        super().run()
+        if self.site.violation is None:
+            self._rewind()
+
+    @property
+    def _clients(self) -> CommandWorkload:
+        assert isinstance(self.deployment.workload, CommandWorkload)
+        return self.deployment.workload
+
+    async def _phases(self) -> None:
+        site, case = self.site, self.site.case
+        faults = [PlannedFault(self.deployment, fault) for fault in case.plan]
+        self._watch_time()
+        await self._start()
+        self._before_jump(UnplannedEvents(self.deployment, faults).check)
+        async with trio.open_nursery() as lines:
+            for position, each in enumerate(faults):
+                lines.start_soon(each.perform, each.fault.for_ns, position)
+            await self._ask_all()
+            await trio.sleep_until((site.origin_ns + planned_ns(case)) / SECOND + POLL_SECONDS)
+            ending = Ending(self.deployment, self._clients, self._operator)
+            while not (words := ending.verdict()):  # noqa: ASYNC110  # It has no event.
+                await trio.sleep(POLL_SECONDS)
+            self._answer(words)
+            lines.cancel_scope.cancel()
+        await self._recover("the final checks end all faults")
+
+    # ------------------------------------------------------------------ before time zero
+
+    async def _start(self) -> None:
+        """Elect the leader, and connect the clients in the order of their numbers. The latencies
+        begin only then, so that even a cluster with too slow links begins healthy."""
+        site, deployment, case = self.site, self.deployment, self.site.case
+        assert case.deployment is not None
+        leader = f"n{case.deployment.leader}"
+        deployment.start(*deployment.members)
+        await self._until(self._are_connected)
+        if not deployment.nodes[leader].is_leader:
+            deployment.nodes[leader].replica.campaign()
+            deployment.nodes[leader].wake()
+        await self._until(lambda: deployment.log.store.level == NEWEST)
+        for number, name in enumerate(deployment.hosts_of_clients, 1):
+            deployment.start(name)
+            await self._until(lambda number=number: self._is_ready(number, leader))
+        await trio.sleep(SETTLE_SECONDS)
+        await trio.sleep_until(math.ceil(site.now_ns() / MS) * MS / SECOND)
+        site.delays = {link: (seconds, 0) for link, seconds in usual_delays(case).items()}
+        site.origin_ns = site.hidden_ns = site.now_ns()
+        self._operator.start()
+        if (story := site.trace.story) is not None:
+            story.start_events = len(story.events)
+        site.tell(RUN, EventKind.PHASE, f"the cluster is healthy, and {leader} leads")
+
+    async def _until(self, is_true: Callable[[], bool]) -> None:
+        while not is_true():
+            if self.site.now_ns() > self.site.case.calm_ns:
+                raise Violation("liveness", "the cluster does not start", who=self.deployment.members)
+            await trio.sleep(START_POLL_SECONDS)
+
+    def _are_connected(self) -> bool:
+        nodes, members = self.deployment.nodes, self.deployment.members
+        others = {name: {int(each[1:]) for each in members if each != name} for name in members}
+        return all(name in nodes and others[name] <= {*nodes[name].driver.connected} for name in members)
+
+    def _is_ready(self, number: int, leader: str) -> bool:
+        """Return whether a client is connected to the leader, and a worker has its slots."""
+        client, holder = self._clients.clients.get(number), self.deployment.leases.holders.get(number)
+        if client is None or holder is None or not client.is_running or client.open_calls:
+            return False
+        session, process = self.deployment.log.store.sessions.get(holder.session_id), holder.process
+        is_placed = process.name[0] == "n" or [each.other.process.name for each in process.sockets] == [
+            leader
+        ]
+        return is_placed and (not client.takes_jobs or (session is not None and session.slots > 0))
+
+    # ------------------------------------------------------------------ after the answer
+
+    def _answer(self, words: str) -> None:
+        """End the story, and prepare the final checks."""
+        site, deployment, story = self.site, self.deployment, self.site.trace.story
+        site.tell(RUN, EventKind.PHASE, words)
+        self.on_answer()
+        ended_ns, sometimes, committed = site.run_ns(), Counter(site.sometimes), deployment.committed
+        rewind_story = story.bookmark() if story else lambda: None
+
+        def rewind() -> None:
+            site.ended_ns, site.sometimes, deployment.committed = ended_ns, sometimes, committed
+            rewind_story()
+
+        self._rewind, site.is_calm = rewind, True
+        for number, client in self._clients.clients.items():
+            if client.open_calls or client.in_hand:  # The recovery would wait for these calls.
+                site.struck.add(name := deployment.hosts_of_clients[number - 1])
+                deployment.processes[name].restart_seconds = 0
+                deployment.kill(name)
+
+    async def _recover(self, text: str) -> None:
+        self.site.delays = {}
+        await super()._recover(text)
+
+    def _recovery_ns(self) -> int:
+        return self.site.case.calm_ns + 2 * self.deployment.knobs.ttl_ms * MS

@@ -1,0 +1,81 @@
+"""Checks that each start, stop, cut and clock change of a deployment belongs to a line of its file.
+
+The check looks at the machines before each jump of the clock, so it also sees what any other part
+of the simulator does to them. It takes from a fault only its times and whom it has struck.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple
+
+from quorker_sim.cases.case import FaultKind, OpKind
+from quorker_sim.real.deployment import Deployment
+from quorker_sim.real.devices import Process
+from quorker_sim.real.forecast.faults import PlannedFault
+from quorker_sim.world.violation import Violation
+
+K = FaultKind
+ORACLE: Final = "only what the file says"
+OF_LIFE: Final = (K.CRASH, K.CLIENT_CRASH, K.STOP, K.POWER_CUT, K.WIPE)
+OF_LINKS: Final = (K.ISOLATE, K.CLIENT_ISOLATE, K.DEAF, K.MUTE, K.POWER_CUT)
+OF_FREEZES: Final = (K.PAUSE, K.CLIENT_PAUSE)
+
+
+class Life(NamedTuple):
+    process: Process | None
+    is_running: bool
+    is_dead: bool
+
+
+class UnplannedEvents:
+    """Watches the machines from time zero on."""
+
+    def __init__(self, deployment: Deployment, faults: Sequence[PlannedFault]) -> None:
+        self._deployment, self._site, self._faults = deployment, deployment.site, faults
+        self._lives = {name: self._life_of(name) for name in deployment.computers}
+
+    def check(self, _: float) -> None:
+        for name, what in () if self._site.is_calm else self._unplanned():
+            self._site.fail(
+                Violation(ORACLE, f"{name} {what}, although no line of the file says so", who=name)
+            )
+
+    def _unplanned(self) -> Iterator[tuple[str, str]]:
+        site = self._site
+        for name, computer in self._deployment.computers.items():
+            before, life = self._lives[name], self._life_of(name)
+            self._lives[name] = life
+            if life != before and not self._may_change(name, before):
+                yield name, "starts" if before.is_dead else "stops"
+            if computer.clock.wall_offset_ms and not self._is_struck(name, K.CLOCK_WRONG_FOR_GOOD):
+                yield name, "has a wrong clock"
+        for process in site.frozen:
+            if not process.is_syncing and not self._is_struck(process.name, *OF_FREEZES):
+                yield process.name, "is frozen"
+        for one, other in +site.cuts:
+            if not self._is_struck(one, *OF_LINKS) and not self._is_struck(other, *OF_LINKS):
+                yield one, f"is cut off from {other}"
+
+    def _life_of(self, name: str) -> Life:
+        process = self._deployment.processes.get(name)
+        return Life(process, bool(process and process.is_running), not process or process.is_dead)
+
+    def _may_change(self, name: str, before: Life) -> bool:
+        """Return whether this process may start or stop now. After SIGTERM, it decides by itself
+        when it ends."""
+        now_ns, is_shutting_down = self._site.run_ns(), not before.is_running and not before.is_dead
+        change = OpKind.ADD_MEMBER if before.process is None else OpKind.REMOVE
+        is_changed = any(
+            (op.kind, f"n{op.node}") == (change, name) and op.at_ns <= now_ns for op in self._site.case.ops
+        )
+        return is_shutting_down or is_changed or self._is_struck(name, *OF_LIFE)
+
+    def _is_struck(self, name: str, *kinds: FaultKind) -> bool:
+        now_ns = self._site.run_ns()
+        return any(
+            name in each.struck
+            and each.fault.kind in kinds
+            and now_ns <= each.fault.at_ns + each.fault.for_ns + 1
+            for each in self._faults
+        )

@@ -1,0 +1,57 @@
+"""Lists the troubles that a search adds to its runs, beside the planned faults.
+
+They make bugs likelier, and would make a forecast wrong. This is the one place that decides which
+runs have them. The defaults are those of production.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, Final
+
+from quorker_core import timing
+from quorker_sim.cases.case import Case, JobsKnobs
+from quorker_sim.cases.lease_situations import CALL_SECONDS
+from quorker_transport.member.config import SNAPSHOT_ENTRIES, NodeConfig
+
+# With most seeds, a member notices that a `file-full` fault leaves it less than this, and
+# refuses new work. With the others, it learns of a full disk only from a failed write.
+LOW_BYTES: Final = 8_192
+SPACE_SCALE: Final = 128
+"""A deployment allocates this many times less space in advance, because its files are in memory. A
+log file still holds about a thousand entries, so the only effect is that the next one begins earlier."""
+SLOW_DISK_WRITES: Final = 3  # fewer than in production, because runs are short
+
+
+@dataclass(frozen=True, slots=True)
+class Troubles:
+    call_seconds: float = timing.CALL_SECONDS
+    file_sizes: Mapping[str, Any] = field(default_factory=dict[str, Any])  # for `NodeConfig`
+    slow_disk_writes: int = 0  # A member calls its disk slow after this many slow writes.
+    reuses_names: bool = False  # A restarted client ends its former session, as only a member does.
+    stay_with_their_member: frozenset[int] = frozenset()  # These clients test the forwarding of commands.
+    tests_changes: bool = False  # The operator is a `TrialOperator`.
+
+
+def troubles_of(case: Case) -> Troubles:
+    """Return no trouble for a deployment. A file with `timing` keeps its own sizes of files."""
+    if case.deployment:
+        usual = NodeConfig(data_dir=Path())
+        names = ("segment_bytes", "reserve_bytes", "low_bytes")
+        return Troubles(file_sizes={name: getattr(usual, name) // SPACE_SCALE for name in names})
+    file_sizes = {
+        "segment_bytes": case.disk.segment_bytes,
+        "reserve_bytes": case.disk.reserve_bytes,
+        "low_bytes": LOW_BYTES if case.seed % 3 or case.disk_trial else 0,
+        "snapshot_after_entries": case.machine.snapshot_every or SNAPSHOT_ENTRIES,
+        "keep_entries": case.machine.keep_entries,
+    }
+    if case.timing:
+        call_seconds = CALL_SECONDS if case.simulation else timing.CALL_SECONDS
+        return Troubles(call_seconds, file_sizes, tests_changes=case.application)
+    jobs = case.jobs or JobsKnobs()
+    clients = frozenset(range(1, jobs.clients + 1))
+    staying = frozenset({1}) if jobs.timing == "default" else clients - {0 if case.seed % 2 else jobs.clients}
+    return Troubles(CALL_SECONDS, file_sizes, SLOW_DISK_WRITES, True, staying, tests_changes=True)

@@ -7,6 +7,7 @@ import math
 import re
 import tempfile
 import traceback
+from collections import Counter
 from collections.abc import Awaitable, Callable, Generator, Iterable, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -22,6 +23,7 @@ from quorker_core.errors import InvalidInput
 from quorker_sim.framework.linearizability.histories import HistoryLine, LineKind, write_history
 
 SAMPLE_SECONDS: Final = 0.3
+LEASES_DRAWN: Final = 12  # Of more jobs and locks, those with the most leases are drawn.
 NO_EFFECT: Final = "no effect"
 _OUTCOMES: Final = {
     LineKind.OK: ("acknowledged", "#0072b2", "."),
@@ -54,6 +56,15 @@ class Injected:
         return [f"{self.role} {node}" for node in self.nodes]
 
 
+class HeldLease(NamedTuple):
+    """Says when a worker held a job, a fetch or a lock, in seconds since the start."""
+
+    what: str
+    worker: int
+    began: float
+    ended: float
+
+
 @dataclass(slots=True)
 class Observations:
     """Collects what a run has shown so far, so that a run that fails still gets its report.
@@ -75,6 +86,8 @@ class Observations:
     story: str = ""
     events: list[str] = field(default_factory=list[str])  # the story of the real run
     voters: int = 3
+    simulated_leases: list[HeldLease] = field(default_factory=list[HeldLease])
+    real_leases: list[HeldLease] = field(default_factory=list[HeldLease])
 
 
 def prepare_reports(directory: Path) -> None:
@@ -143,6 +156,8 @@ def write_report(directory: Path, title: str, seen: Observations) -> Path:
     """Write `report.html` and its picture, and return the path of the page."""
     calls = calls_of(seen)
     _draw(seen, calls).savefig(directory / "timeline.svg")
+    if has_leases := bool(seen.simulated_leases or seen.real_leases):
+        _draw_leases(seen).savefig(directory / "leases.svg")
     faults = [
         (
             f"{each.began - seen.began:.1f}",
@@ -168,6 +183,7 @@ def write_report(directory: Path, title: str, seen: Observations) -> Path:
         *(f"<p>{escape(each)}</p>" for each in seen.notes if each),
         '<img src="timeline.svg" alt="Faults, leaders and the latency of each call over time">',
         *_beside_the_simulation(seen),
+        *['<h2>Leases</h2><img src="leases.svg" alt="Who held what in each run">'] * has_leases,
         "<h2>Faults</h2>" + _table(("From (s)", "Until (s)", "Fault", "Target", "Remark"), faults),
         "<h2>Latency of all calls</h2>",
         _table(("Call", "Acknowledged", "Failed", "Unknown", "p50 (ms)", "p99 (ms)", "Max (ms)"), latencies),
@@ -190,7 +206,7 @@ def _beside_the_simulation(seen: Observations) -> list[str]:
         return []
     return [
         "<h2>Beside the simulated run</h2>" + _table(("", "Simulated", "Real processes"), seen.comparison),
-        "<p>The two runs can differ for these reasons:</p><ul>",
+        "<p>The two runs can differ for these reasons:</p><ul>" if seen.differences else "<ul>",
         *(f"<li>{escape(each)}" for each in seen.differences),
         "</ul>",
     ]
@@ -222,6 +238,39 @@ def _lanes(seen: Observations) -> list[str]:
     ]
 
 
+def _draw_leases(seen: Observations) -> Any:
+    """Draw the simulated leases of each job, fetch and lock just above the real ones."""
+    runs = {"simulated": seen.simulated_leases, "real": seen.real_leases}
+    counts = Counter(each.what for leases in runs.values() for each in leases)
+    names = sorted(what for what, _ in counts.most_common(LEASES_DRAWN))
+    rows = [f"{what}, {run}" for what in names for run in runs]
+    figure = import_module("matplotlib.figure").Figure(
+        figsize=(12, 1 + 0.35 * len(rows)), layout="constrained"
+    )
+    axes = figure.subplots()
+    for run, leases in runs.items():
+        for what, worker, began, ended in (each for each in leases if each.what in names):
+            style = {
+                "color": f"C{worker - 1}",
+                "edgecolor": f"C{worker - 1}",
+                "alpha": 0.6,
+                "label": f"worker {worker}",
+            }
+            axes.barh(rows.index(f"{what}, {run}"), ended - began, left=began, **style)
+    axes.set_yticks(range(len(rows)), rows, parse_math=False)
+    axes.set(
+        xlim=(0, max(seen.ended - seen.began, 1)), ylim=(len(rows) - 0.4, -0.6), xlabel="Seconds into the run"
+    )
+    _add_legend(axes)
+    return figure
+
+
+def _add_legend(axes: Any) -> None:
+    handles, labels = axes.get_legend_handles_labels()
+    unique = dict(zip(labels, handles, strict=True))
+    axes.legend(unique.values(), unique.keys(), loc="upper left", bbox_to_anchor=(1, 1), frameon=False)
+
+
 def _draw(seen: Observations, calls: Sequence[TimedCall]) -> Any:
     figure = import_module("matplotlib.figure").Figure(figsize=(12, 5.5), layout="constrained")
     members, latency = figure.subplots(2, sharex=True, height_ratios=(2, 3))
@@ -247,7 +296,5 @@ def _draw(seen: Observations, calls: Sequence[TimedCall]) -> Any:
             [call.second for call in own], [call.ms for call in own], marker, color=color, label=label
         )
     for axes in (members, latency):
-        handles, labels = axes.get_legend_handles_labels()
-        unique = dict(zip(labels, handles, strict=True))
-        axes.legend(unique.values(), unique.keys(), loc="upper left", bbox_to_anchor=(1, 1), frameon=False)
+        _add_legend(axes)
     return figure

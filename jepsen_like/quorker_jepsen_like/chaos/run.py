@@ -28,8 +28,8 @@ from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_jepsen_like.chaos.cluster import ChaosCluster
 from quorker_jepsen_like.chaos.nemesis import ChaosFault, ChaosKind, draw_faults, inject
 from quorker_jepsen_like.real.clients import ScenarioWorkload
+from quorker_jepsen_like.real.judging import judge_cluster
 from quorker_jepsen_like.real.pace import TimeScale
-from quorker_jepsen_like.real.run import judge_cluster
 from quorker_jepsen_like.real.verdict import RealVerdict
 from quorker_jepsen_like.report import Observations, new_directory, prepare_reports, reported, watch_leader
 from quorker_jepsen_like.runner import exit_on_windows, run_plan

@@ -73,6 +73,7 @@ class Orders(NamedTuple):
     amount: float = 0
     loses_power: bool = False
     off_until_ns: int = 0  # A new process waits for this true monotonic time before it works.
+    is_full: bool = False  # Unlike with "file-full", the member also sees that no space is free.
 
 
 class Controls:
@@ -107,6 +108,9 @@ class Controls:
         """Begin a fault of the disk, or end the current one."""
         self._effect_path(fault).unlink(missing_ok=True)
         self._give(disk=fault, amount=amount)
+
+    def set_full(self, *, is_full: bool) -> None:
+        self._give(is_full=is_full)
 
     def cut_power(self, *, soon: bool) -> None:
         self._effect_path(POWER_CUT).unlink(missing_ok=True)
@@ -334,13 +338,22 @@ class FaultyFiles(VolatileFiles):
         self._grow(handle, size)
         self._inner.reserve(handle, size)
 
+    def free_bytes(self) -> int:
+        return max(0, -self._grown_bytes) if self._controls.orders.is_full else self._inner.free_bytes()
+
+    def unlink(self, path: str) -> None:
+        if self._controls.orders.is_full:
+            self._grown_bytes -= self._inner.size(handle := self._inner.open(path))
+            self._inner.close(handle)
+        self._inner.unlink(path)
+
     def _grow(self, handle: int, size: int) -> None:
         """Raise `DiskFull` if the disk has no space for the file to grow to `size`."""
         orders = self._controls.orders
-        if orders.disk != "file-full":
+        if orders.disk != "file-full" and not orders.is_full:
             self._grown_bytes = 0
         elif (more := size - self.size(handle)) > 0:
-            if self._grown_bytes + more > orders.amount:
-                self._controls.report(orders.disk)
+            if self._grown_bytes + more > (0 if orders.is_full else orders.amount):
+                self._controls.report("file-full")
                 raise DiskFull(os.strerror(errno.ENOSPC))
             self._grown_bytes += more

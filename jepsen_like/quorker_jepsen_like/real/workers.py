@@ -43,6 +43,27 @@ def job_holder(ledger: Path, holds: Iterable[Execution] = ()) -> int | None:
     return max(running)[2] % LEDGER_OFFSET if running else None
 
 
+def worker_command(cluster: LinkedCluster, number: int, lease: float) -> tuple[list[str], dict[str, str]]:
+    """Return the arguments of `quorker worker` for a client, and its environment."""
+    settings: dict[str, object] = {"controls": str(cluster.client_controls[number].path)}
+    addresses = [front.address for front in cluster.links.fronts.values()]
+    if cluster.knobs:
+        # A client follows the leader only if it was given the members' own addresses.
+        addresses = [*cluster.all_addresses.values()]
+        lines = {node: line.address for node, line in cluster.links.lines[number].items()}
+        settings["devices"] = {"seed": "", "address": "", "routes": cluster.routes(lines)}
+        settings["agent"] = str(cluster.agent_path(number))
+    arguments = [
+        *(RECORDED_APP, "--address", ",".join(addresses), *cluster.work_options(number)),
+        *("--queues", ",".join(QUEUES), "--lease", str(lease)),
+    ]
+    return arguments, {
+        **ledger_environment(cluster.ledger, LEDGER_OFFSET + number),
+        SETTINGS: json.dumps(settings),
+        MORTAL: "1",
+    }
+
+
 class SupervisedWorker:
     """Runs the worker of one client, and restarts it whenever it has ended."""
 
@@ -74,23 +95,8 @@ class SupervisedWorker:
 
     async def _start(self) -> MemberProcess:
         cluster, controls = self._cluster, self._cluster.client_controls[self._number]
-        settings: dict[str, object] = {"controls": str(controls.path)}
-        addresses, lease = [front.address for front in cluster.links.fronts.values()], LEASE_SECONDS
-        if cluster.knobs:
-            # A client follows the leader only if it was given the members' own addresses.
-            addresses, lease = [*cluster.all_addresses.values()], cluster.knobs.ttl_ms / 1000
-            lines = {node: line.address for node, line in cluster.links.lines[self._number].items()}
-            settings["devices"] = {"seed": "", "address": "", "routes": cluster.routes(lines)}
-            settings["agent"] = str(cluster.agent_path(self._number))
-        arguments = (
-            *(RECORDED_APP, "--address", ",".join(addresses), *cluster.work_options(self._number)),
-            *("--queues", ",".join(QUEUES), "--lease", str(lease)),
-        )
-        environment = {
-            **ledger_environment(cluster.ledger, LEDGER_OFFSET + self._number),
-            SETTINGS: json.dumps(settings),
-            MORTAL: "1",
-        }
+        lease = cluster.knobs.ttl_ms / 1000 if cluster.knobs else LEASE_SECONDS
+        arguments, environment = worker_command(cluster, self._number, lease)
         log = cluster.directory / f"c{self._number}.log"
         with cluster.starting(controls, self._due):
             self._process = await MemberProcess.start(arguments, log, environment, PROGRAM, "worker")

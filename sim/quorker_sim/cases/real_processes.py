@@ -127,6 +127,8 @@ def obstacles(scenario: Scenario) -> dict[str, str]:
     case = scenario.case
     if case.simulation:  # Its other keys belong to that simulation.
         return {"the key simulation": REASONS["simulation"]}
+    if case.deployment:  # Real processes have all its words.
+        return {}
     timed = {
         F.CLIENT_ISOLATE,
         *OPS_WITH_TIMING.keys() - OPS.keys(),
@@ -157,6 +159,8 @@ def require_possible(scenario: Scenario) -> None:
 def left_out(scenario: Scenario) -> list[str]:
     """Return the keys of the scenario that real processes accept, but do not act on."""
     case, unused = scenario.case, LEFT_OUT
+    if case.deployment:
+        return []
     if case.timing:
         unused = (unused - HONOURED_WITH_TIMING) | {
             key for key in unused_settings(case) if key.startswith("raft.")

@@ -21,7 +21,7 @@ from quorker_transport.member.config import SNAPSHOT_ENTRIES, NodeConfig
 LOW_BYTES: Final = 8_192
 SPACE_SCALE: Final = 128
 """A deployment allocates this many times less space in advance, because its files are in memory. A
-log file still holds about a thousand entries, so the only effect is that the next one begins earlier."""
+log file still holds about a thousand entries, and the next one only begins earlier."""
 SLOW_DISK_WRITES: Final = 3  # fewer than in production, because runs are short
 
 

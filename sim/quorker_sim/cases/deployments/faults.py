@@ -12,6 +12,11 @@ from quorker_sim.world.phrases import listed, time_words
 
 F = FaultKind
 Link: TypeAlias = tuple[str, str]  # the names of a sender and a receiver
+OF_LIFE: Final = (F.CRASH, F.CLIENT_CRASH, F.STOP, F.POWER_CUT, F.WIPE)
+OF_LINKS: Final = (F.ISOLATE, F.CLIENT_ISOLATE, F.DEAF, F.MUTE, F.POWER_CUT)
+OF_DISKS: Final = (F.DISK_SLOW, F.DISK_STALL, F.FILE_FULL)
+OF_FREEZES: Final = (F.PAUSE, F.CLIENT_PAUSE)
+OF_RUNNING_PROCESSES: Final = (F.STOP, *OF_FREEZES)
 ENDLESS_WAIT_MS: Final = HOUR_MS  # Such a wait for a job or a lock does not keep a run going.
 
 

@@ -3,19 +3,24 @@
 from __future__ import annotations
 
 from contextlib import ExitStack
-from typing import Final
 
 import trio
 
 from quorker_sim.cases.case import Fault, FaultKind, Target
-from quorker_sim.cases.deployments.faults import delay_ns, deployment_words, links_of
+from quorker_sim.cases.deployments.faults import (
+    OF_DISKS,
+    OF_FREEZES,
+    OF_RUNNING_PROCESSES,
+    delay_ns,
+    deployment_words,
+    links_of,
+)
 from quorker_sim.real.deployment import Deployment
 from quorker_sim.real.faults import Strike
 from quorker_sim.stories.story import NEMESIS, EventKind, end_words
 from quorker_sim.world.kernel import SECOND
 
 K = FaultKind
-OF_RUNNING_PROCESSES: Final = (K.STOP, K.PAUSE, K.CLIENT_PAUSE, K.FILE_FULL)
 
 
 class PlannedFault(Strike):
@@ -37,9 +42,15 @@ class PlannedFault(Strike):
             self._process = self._deployment.processes[name]
             self._count(name, position)
         began = site.tell(NEMESIS, EventKind.FAULT, text, **details)
-        is_switch = fault.kind not in (K.CRASH, K.CLIENT_CRASH, K.POWER_CUT, K.SLOW_PAIR)
+        # Of overlapping freezes, or faults of one disk, only the last end counts.
+        target = (
+            self._process
+            if fault.kind in OF_FREEZES
+            else self._process.name
+            if fault.kind in OF_DISKS
+            else self
+        )
         with ExitStack() as ending, trio.move_on_at((site.origin_ns + fault.at_ns + length_ns) / SECOND):
-            target = self._process if is_switch else self
             ending.callback(site.overlaps.begin(fault.kind, target, self._undo.close))
             ending.callback(site.tell, NEMESIS, EventKind.FAULT_END, end_words(details), began, began=began)
             await getattr(self, fault.kind.name.lower())()
@@ -98,6 +109,22 @@ class PlannedFault(Strike):
     async def wipe(self) -> None:
         await self.crash()
         await super().wipe()
+
+    async def disk_stall(self) -> None:
+        computer, earlier_end = self._process.computer, self._process.computer.stall_ends_at
+        await super().disk_stall()
+        computer.stall_ends_at = max(computer.stall_ends_at, earlier_end)
+
+    async def file_full(self) -> None:
+        deployment, name = self._deployment, self._process.name
+
+        def set_full(*, is_full: bool) -> None:
+            deployment.computers[name].is_disk_full = is_full
+            deployment.processes[name].notice_disk_space()
+
+        set_full(is_full=True)
+        self._undo.callback(deployment.start, name)  # A member cannot start on a full disk.
+        self._undo.callback(set_full, is_full=False)
 
     async def isolate(self) -> None:
         await self._cut(links_of(self.fault, self.struck))

@@ -132,7 +132,9 @@ class ForecastCluster(RealCluster):
 
         self._rewind, site.is_calm = rewind, True
         for number, client in self._clients.clients.items():
-            if client.open_calls or client.in_hand:  # The recovery would wait for these calls.
+            # The recovery would wait for open calls. The client restarts as a worker, since there
+            # may be no other.
+            if client.open_calls or client.in_hand or not client.takes_jobs:
                 site.struck.add(name := deployment.hosts_of_clients[number - 1])
                 deployment.processes[name].restart_seconds = 0
                 deployment.kill(name)

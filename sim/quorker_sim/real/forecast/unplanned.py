@@ -10,6 +10,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from quorker_sim.cases.case import FaultKind, OpKind
+from quorker_sim.cases.deployments.faults import OF_FREEZES, OF_LIFE, OF_LINKS
 from quorker_sim.real.deployment import Deployment
 from quorker_sim.real.devices import Process
 from quorker_sim.real.forecast.faults import PlannedFault
@@ -17,9 +18,6 @@ from quorker_sim.world.violation import Violation
 
 K = FaultKind
 ORACLE: Final = "only what the file says"
-OF_LIFE: Final = (K.CRASH, K.CLIENT_CRASH, K.STOP, K.POWER_CUT, K.WIPE)
-OF_LINKS: Final = (K.ISOLATE, K.CLIENT_ISOLATE, K.DEAF, K.MUTE, K.POWER_CUT)
-OF_FREEZES: Final = (K.PAUSE, K.CLIENT_PAUSE)
 
 
 class Life(NamedTuple):
@@ -69,7 +67,7 @@ class UnplannedEvents:
         is_changed = any(
             (op.kind, f"n{op.node}") == (change, name) and op.at_ns <= now_ns for op in self._site.case.ops
         )
-        return is_shutting_down or is_changed or self._is_struck(name, *OF_LIFE)
+        return is_shutting_down or is_changed or self._is_struck(name, *OF_LIFE, K.FILE_FULL)
 
     def _is_struck(self, name: str, *kinds: FaultKind) -> bool:
         now_ns = self._site.run_ns()

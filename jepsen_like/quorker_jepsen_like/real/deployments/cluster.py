@@ -1,0 +1,157 @@
+"""Runs the members and workers of a deployment alike, by their names, such as n1 and c2."""
+
+from __future__ import annotations
+
+import math
+from collections import Counter, defaultdict
+from collections.abc import AsyncGenerator, Generator, Mapping, Sequence
+from contextlib import asynccontextmanager, contextmanager
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from quorker_jepsen_like.real.cluster import LinkedCluster
+from quorker_jepsen_like.real.deployments.standby import Standby
+from quorker_jepsen_like.real.deployments.wires import Way, Wire
+from quorker_jepsen_like.real.machine import Controls
+from quorker_jepsen_like.real.workers import worker_command
+from quorker_jepsen_like.waiting import wait_until
+from quorker_sim.cases.case import FOREVER_NS, Case
+from quorker_sim.cases.deployments.faults import OF_LIFE, Link
+from quorker_sim.cases.real_stack import lease_ms_of
+
+STANDBYS_MAX: Final = 8  # for restarts; a used one is replaced while more restarts follow
+PREPARED_AT_ONCE: Final = 2
+
+
+class DeploymentCluster(LinkedCluster):
+    """Holds the processes of a case. A process does not start while it is `held_down`. `starts`
+    and `ends` have the times at which processes began, and at which faults ended them."""
+
+    def __init__(self, directory: Path, case: Case) -> None:
+        super().__init__(directory, case.voters, case.spares, case.seed)
+        self.case = case
+        self.ways: defaultdict[Link, Way] = defaultdict(Way)
+        self.held_down, self.freezes = Counter[str](), Counter[str]()
+        self.starts: list[tuple[float, str]] = []
+        self.ends: list[tuple[float, str]] = []
+        self.remote = [name for name in case.hosts_of_clients if name[0] == "c"]
+        self._newest: dict[str, Standby] = {}
+        self._stopping: set[Standby] = set()
+        self._made: list[Standby] = []
+        self._standbys: list[Standby] = []
+        self._preparing = trio.CapacityLimiter(PREPARED_AT_ONCE)
+        self._turns: defaultdict[str, trio.Lock] = defaultdict(trio.Lock)
+        restarts = (fault for fault in case.plan if fault.kind in OF_LIFE and fault.for_ns < FOREVER_NS)
+        self._unprepared = len(case.process_names) + sum(len(fault.group) or 1 for fault in restarts)
+        self.links.between = {pair: self._wire(f"n{pair[0]}", pair[1]) for pair in self.links.between}
+        for name in self.remote:
+            self.links.lines[int(name[1:])] = {node: self._wire(name, node) for node in self.all_addresses}
+
+    def _wire(self, name: str, node: int) -> Wire:
+        return Wire(self.all_addresses[node], self.ways[name, f"n{node}"], self.ways[f"n{node}", name])
+
+    @asynccontextmanager
+    async def network(self) -> AsyncGenerator[None]:
+        """Also prepare the processes, and end them after the block."""
+        async with super().network():
+            try:
+                for lines in self.links.lines.values():
+                    for wire in lines.values():
+                        await wire.open(self.background)
+                async with trio.open_nursery() as nursery:
+                    for _ in range(len(self.case.process_names) + STANDBYS_MAX):
+                        nursery.start_soon(self._prepare_if_needed)
+                yield
+            finally:
+                for process in self._made:
+                    await process.destroy()
+
+    async def _prepare_if_needed(self) -> None:
+        if self._unprepared > 0:
+            self._unprepared -= 1
+            await self._prepare()
+
+    async def _prepare(self) -> None:
+        async with self._preparing:
+            self._made.append(standby := await Standby.prepared(self.directory / "standby.log"))
+        self._standbys.append(standby)
+
+    # ------------------------------------------------------------------ by name
+
+    def exists(self, name: str) -> bool:
+        """Return whether this is a worker, or a member that has been added and not removed."""
+        return name in self.remote or (name[0] == "n" and int(name[1:]) in self.addresses)
+
+    def is_alive(self, name: str) -> bool:
+        return name in self._newest and self._newest[name].is_running
+
+    def trouble_of(self, name: str) -> str:
+        if not self.is_alive(name) or self._newest[name] in self._stopping:
+            return "down"
+        return "frozen" if self.freezes[name] else ""
+
+    def controls_of(self, name: str) -> Controls:
+        return (self.controls if name[0] == "n" else self.client_controls)[int(name[1:])]
+
+    async def start(self, node: int, due: float = -math.inf) -> None:
+        await self.start_process(f"n{node}", waits=True)
+
+    async def start_process(self, name: str, *, waits: bool = False) -> None:
+        """Start a process once the former one has ended, unless a fault keeps it down."""
+        async with self._turns[name]:
+            await wait_until(
+                lambda: self.trouble_of(name) != "down" or not self.is_alive(name), "an end", math.inf
+            )
+            while not self._standbys:
+                await self._prepare()
+            if self.held_down[name] or self.is_alive(name) or not self.exists(name):
+                return
+            process = self._newest[name] = self._standbys.pop()
+            command, environment = self._command(name)
+            process.become(command, self.directory / f"{name}.log", environment)
+            self.starts.append((trio.current_time(), name))
+            self.freezes[name] = 0
+            if name[0] == "n":
+                self._processes[int(name[1:])] = process
+                self.paused.discard(int(name[1:]))
+            self.background.start_soon(self._prepare_if_needed)
+            if waits:
+                await process.wait_started()
+
+    def _command(self, name: str) -> tuple[Sequence[str], Mapping[str, str]]:
+        number = int(name[1:])
+        if name[0] == "c":
+            arguments, environment = worker_command(self, number, lease_ms_of(self.case, number) / 1000)
+            return ("worker", *arguments), environment
+        if self.data_path(number).exists():
+            self.forgetful.discard(number)
+        return ("node", *self.arguments(number)), self.environment(number)
+
+    async def kill_process(self, name: str) -> None:
+        if self.is_alive(name):
+            self.ends.append((trio.current_time(), name))
+            self._stopping.add(process := self._newest[name])
+            process.kill()
+            await wait_until(lambda: not process.is_running, f"{name} has ended")
+
+    def terminate(self, name: str) -> None:
+        self._stopping.add(self._newest[name])
+        self._newest[name].terminate()
+
+    @contextmanager
+    def frozen(self, name: str) -> Generator[None]:
+        """Freeze the current process during the block, and during each block that overlaps it."""
+        process, nodes = self._newest[name], {int(name[1:])} if name[0] == "n" else set[int]()
+        self.freezes[name] += 1
+        self.paused |= nodes
+        process.pause()
+        try:
+            yield
+        finally:
+            if self._newest[name] is process:
+                self.freezes[name] -= 1
+                if not self.freezes[name]:
+                    self.paused -= nodes
+                    process.resume()

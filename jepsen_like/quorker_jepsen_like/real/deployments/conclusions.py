@@ -1,0 +1,152 @@
+"""Compares what a user would conclude from a simulated run and from a run on real processes.
+
+Counts must be equal, and times must lie within a tolerance. Chance decides when an election starts
+and who wins it, so a real run agrees if it agrees with one of several seeds.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final, NamedTuple
+
+from quorker_jepsen_like.report import HeldLease
+from quorker_sim.cases.case import Case, JobsKnobs
+from quorker_sim.cases.real_stack import timing_of
+from quorker_sim.cases.scenario import Scenario
+from quorker_sim.experiments.experiment import Run
+from quorker_sim.experiments.experiment import run as simulate
+from quorker_sim.stories.calls import OK, CallRecord, longest_outage
+from quorker_sim.stories.story import EventKind
+from quorker_sim.world.kernel import SECOND
+from quorker_sim.world.phrases import listed
+
+OTHER_SEEDS: Final = 8
+BUSY_SECONDS: Final = 0.5  # Real processes need time to compute, and share this machine.
+TIMES_SHOWN: Final = 6
+RENEWALS: Final = 3  # A lease is renewed this often during its length.
+
+
+class Conclusions(NamedTuple):
+    """Holds what a run shows, until its work has ended. Times are seconds since time zero."""
+
+    acknowledged: int
+    starts: int  # of processes
+    outage: float
+    leases: Sequence[HeldLease]
+    end: float
+
+    @classmethod
+    def of(
+        cls, calls: Iterable[CallRecord], case: Case, starts: int, leases: Sequence[HeldLease], end: float
+    ) -> Conclusions:
+        planned = [call for call in calls if call.kind in {op.kind for op in case.ops}]
+        # A fetch or a lock may wait for its turn, which is no outage.
+        prompt = [call for call in planned if call.kind not in ("fetch", "lock")]
+        outage = longest_outage(prompt)[1] / SECOND if prompt else 0
+        return cls(sum(call.outcome == OK for call in planned), starts, outage, leases, end)
+
+    @property
+    def runs(self) -> list[int]:
+        """Return how often each job, fetch and lock was granted, the highest count first."""
+        return sorted(Counter(each.what for each in self.leases).values(), reverse=True)
+
+
+def conclusions_of(run: Run) -> Conclusions:
+    story = run.story
+    starts = sum(event.kind is EventKind.START for event in story.events[story.start_events :])
+    leases = [
+        HeldLease(each["story_what"], each["client"], each["from_ms"] / 1000, each["to_ms"] / 1000)
+        for each in run.leases()
+    ]
+    return Conclusions.of(story.calls, run.case, starts, leases, story.events[-1].at_ns / SECOND)
+
+
+class Tolerance(NamedTuple):
+    """Says by how many seconds the two runs may differ. An election starts after one to two
+    timeouts, and a lease ends a third earlier if its holder has just missed a renewal."""
+
+    outage: float
+    lease: float
+
+    @classmethod
+    def of(cls, case: Case) -> Tolerance:
+        outage = timing_of(case).election_ms / 1000 + BUSY_SECONDS
+        return cls(outage, outage + (case.jobs or JobsKnobs()).ttl_ms / 1000 / RENEWALS)
+
+    def __str__(self) -> str:
+        return f"outages may differ by {self.outage:.1f} s, and the times of leases by {self.lease:.1f} s"
+
+
+class Finding(NamedTuple):
+    name: str
+    simulated: str
+    real: str
+    agrees: bool
+
+
+def findings(simulated: Conclusions, real: Conclusions, tolerance: Tolerance) -> Iterator[Finding]:
+    """Yield one row for each conclusion."""
+    for name, one, other in (
+        ("Calls acknowledged", [simulated.acknowledged], [real.acknowledged]),
+        ("Starts of processes", [simulated.starts], [real.starts]),
+        ("Runs of each job, fetch and lock", simulated.runs, real.runs),
+    ):
+        yield Finding(name, _counts(one), _counts(other), one == other)
+    yield _of_times("Longest outage", [simulated.outage], [real.outage], tolerance.outage)
+    both = (simulated, real)
+    starts = (sorted(lease.began for lease in each.leases) for each in both)
+    yield _of_times("Leases begin at", next(starts), next(starts), tolerance.lease)
+    ends = (
+        sorted(lease.ended if lease.ended < each.end else math.inf for lease in each.leases) for each in both
+    )
+    yield _of_times("Leases end at", next(ends), next(ends), tolerance.lease)
+
+
+def _counts(counts: Sequence[int]) -> str:
+    return (
+        ", ".join(
+            f"{count}" + (f" ({times} times)" if times > 1 else "")
+            for count, times in Counter(counts).items()
+        )
+        or "none"
+    )
+
+
+def _of_times(name: str, one: Sequence[float], other: Sequence[float], tolerance: float) -> Finding:
+    """Compare two lists of times. If they are long, show only the pairs that differ most."""
+    pairs = [*zip(one, other, strict=False)]
+    gaps = [0 if left == right else abs(left - right) for left, right in pairs]
+    agrees = len(one) == len(other) and all(gap <= tolerance for gap in gaps)
+    if len(pairs) > TIMES_SHOWN:
+        left, right = pairs[gaps.index(max(gaps))]
+        return Finding(f"{name} (the pair that differs most)", _times([left]), _times([right]), agrees)
+    return Finding(name, _times(one[: TIMES_SHOWN + 1]), _times(other[: TIMES_SHOWN + 1]), agrees)
+
+
+def _times(seconds: Sequence[float]) -> str:
+    return ", ".join(f"{each:.1f} s" if each < math.inf else "until the end" for each in seconds) or "none"
+
+
+class Comparison(NamedTuple):
+    """Holds the `rows` for the run's own seed. `seed` is the first seed that agrees in every row,
+    or None."""
+
+    rows: Sequence[Finding]
+    seed: int | None
+    words: str
+
+
+def compare(scenario: Scenario, simulated: Run, real: Conclusions) -> Comparison:
+    tolerance, own = Tolerance.of(simulated.case), simulated.case.seed
+    rows = [*findings(conclusions_of(simulated), real, tolerance)]
+    differing = listed([f"“{row.name}”" for row in rows if not row.agrees])
+    if all(row.agrees for row in rows):
+        return Comparison(rows, own, f"The simulator agrees with the real processes; {tolerance}.")
+    for seed in (each for each in range(OTHER_SEEDS + 1) if each != own):
+        if all(row.agrees for row in findings(conclusions_of(simulate(scenario, seed)), real, tolerance)):
+            words = f"Chance decides here: seed {own} differs from the real processes in {differing}, but seed {seed} agrees."
+            return Comparison(rows, seed, f"{words} Simulate several seeds of this file.")
+    words = f"The simulator disagrees with the real processes in {differing}, and no seed up to {OTHER_SEEDS} agrees"
+    return Comparison(rows, None, f"{words}; {tolerance}.")

@@ -1,0 +1,186 @@
+"""Performs the faults and the changes of the members of a deployment on real processes."""
+
+from __future__ import annotations
+
+import math
+import shutil
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from contextlib import ExitStack, suppress
+from typing import Final
+
+import trio
+
+from quorker.demo.ledger import Execution
+from quorker_core.errors import OperationError, Rejected
+from quorker_core.member.changes import Action, MemberChange
+from quorker_jepsen_like.real.deployments.cluster import DeploymentCluster
+from quorker_jepsen_like.real.workers import job_holder
+from quorker_jepsen_like.report import NO_EFFECT, Injected
+from quorker_jepsen_like.waiting import poll
+from quorker_sim.cases.case import Fault, FaultKind, Op, OpKind, Target
+from quorker_sim.cases.deployments.faults import OF_LIFE, OF_LINKS, OF_RUNNING_PROCESSES, delay_ns, links_of
+from quorker_sim.cases.deployments.vocabulary import WORDS
+from quorker_sim.cases.real_stack import OF_MEMBERSHIP
+from quorker_sim.real.operator import POLL_SECONDS, TEMPORARY
+from quorker_sim.world.kernel import SECOND
+from quorker_transport.client.client import open_client
+
+K = FaultKind
+TARGET_SECONDS: Final = 0.2  # A real job or leader may be this much later than a simulated one.
+
+
+class DeploymentNemesis:
+    """Performs the lines of `[[plan]]`. `struck` and `missed` count them by their word, and `log`
+    has their times. `holds` is a live view of the fetches and locks that workers have held."""
+
+    def __init__(self, cluster: DeploymentCluster, holds: Iterable[Execution]) -> None:
+        self.struck, self.missed = Counter[str](), Counter[str]()
+        self.log: list[Injected] = []
+        self._cluster, self._case, self._holds = cluster, cluster.case, holds
+        self._of_disks: list[tuple[str, Fault]] = []  # the faults of disks that last now
+
+    def _record(self, word: str, names: Sequence[str], *, is_missed: bool) -> list[Injected]:
+        (self.missed if is_missed else self.struck)[word] += 1
+        now, detail = trio.current_time(), NO_EFFECT if is_missed else ""
+        roles = {
+            role: [int(name[1:]) for name in names if name[0] == letter]
+            for letter, role in (("n", "member"), ("c", "client"))
+        }
+        entries = [Injected(word, nodes, now, now, detail, role) for role, nodes in roles.items() if nodes]
+        self.log += entries or [Injected(word, [], now, now, detail)]
+        return entries
+
+    # ------------------------------------------------------------------ faults
+
+    async def strike(self, fault: Fault, began: float) -> None:
+        """Perform a fault. It also ends when this task is cancelled."""
+        await trio.sleep_until(began + fault.at_ns / SECOND)
+        struck = await self._targets(fault)
+        entries = self._record(WORDS[fault.kind], struck, is_missed=not struck)
+        with ExitStack() as undo:
+            undo.callback(_end, entries)
+            await self._begin(fault, struck, undo)
+            await trio.sleep_until(began + (fault.at_ns + fault.for_ns) / SECOND if struck else -math.inf)
+
+    async def _targets(self, fault: Fault) -> list[str]:
+        cluster, names = self._cluster, fault.group
+        if fault.target is Target.FOLLOWER:
+            leader = await cluster.leader()
+            names = tuple(
+                f"n{node}" for node in cluster.awake if node != leader and node in cluster.addresses
+            )[:1]
+        elif fault.target is Target.LEADER:
+            names = (f"n{leader}",) if (leader := await cluster.leader()) else ()
+        elif fault.target is Target.HOLDER:
+            with trio.move_on_after(TARGET_SECONDS):
+                names = (self._case.hosts_of_clients[await poll(self._holder, "a holder") - 1],)
+        must_run = fault.kind in OF_RUNNING_PROCESSES
+        return [name for name in names if cluster.exists(name) and (cluster.is_alive(name) or not must_run)]
+
+    async def _holder(self) -> int | None:
+        return job_holder(self._cluster.ledger, [*self._holds])
+
+    async def _begin(self, fault: Fault, struck: Sequence[str], undo: ExitStack) -> None:
+        cluster = self._cluster
+        for way in (cluster.ways[link] for link in links_of(fault, struck)):
+            if fault.kind in OF_LINKS:
+                way.cut()
+                undo.callback(way.heal)
+            elif fault.kind is K.SLOW_PAIR:
+                way.delay += (seconds := delay_ns(fault, self._case) / SECOND)
+                undo.callback(
+                    lambda way=way, seconds=seconds: setattr(way, "delay", max(0, way.delay - seconds))
+                )
+        for name in struck:
+            if fault.kind in OF_LIFE:
+                cluster.held_down[name] += 1
+                undo.callback(self._release, name)
+            await self._strike_process(fault, name, undo)
+
+    async def _strike_process(self, fault: Fault, name: str, undo: ExitStack) -> None:
+        cluster = self._cluster
+        match fault.kind:
+            case K.CRASH | K.CLIENT_CRASH | K.POWER_CUT:
+                await cluster.kill_process(name)
+            case K.STOP:
+                cluster.terminate(name)
+            case K.WIPE:
+                await cluster.kill_process(name)
+                shutil.rmtree(cluster.data_path(int(name[1:])))
+                cluster.forgetful.add(int(name[1:]))
+            case K.PAUSE | K.CLIENT_PAUSE:
+                undo.enter_context(cluster.frozen(name))
+            case K.CLOCK_WRONG_FOR_GOOD:
+                cluster.controls_of(name).jump_wall(fault.amount)
+                undo.callback(cluster.controls_of(name).jump_wall, -fault.amount)
+            case K.DISK_SLOW | K.DISK_STALL | K.FILE_FULL:
+                self._of_disks.append((name, fault))
+                self._set_disk(name)
+                if fault.kind is K.FILE_FULL:  # A member cannot start on a full disk.
+                    undo.callback(cluster.background.start_soon, cluster.start_process, name)
+                undo.callback(self._set_disk, name)
+                undo.callback(self._of_disks.remove, (name, fault))
+            case _:
+                pass  # It strikes only links.
+
+    def _release(self, name: str) -> None:
+        self._cluster.held_down[name] -= 1
+        self._cluster.background.start_soon(self._cluster.start_process, name)
+
+    def _set_disk(self, name: str) -> None:
+        controls = self._cluster.controls_of(name)
+        lasting = {fault.kind: fault for each, fault in self._of_disks if each == name}
+        slowest = lasting.get(K.DISK_STALL) or lasting.get(K.DISK_SLOW)
+        controls.set_disk(*((slowest.kind, delay_ns(slowest, self._case) / SECOND) if slowest else ()))
+        controls.set_full(is_full=K.FILE_FULL in lasting)
+
+    # ------------------------------------------------------------------ members
+
+    async def change_members(self, began: float) -> None:
+        """Make each change once the one before is made or refused."""
+        for op in self._case.ops:
+            if op.kind in OF_MEMBERSHIP:
+                await trio.sleep_until(began + op.at_ns / SECOND)
+                word = "remove-member" if op.kind is OpKind.REMOVE else "add-member"
+                entries = self._record(word, [f"n{op.node}"], is_missed=False)
+                entries[0].detail = "" if await self._change(op) else "refused"
+                _end(entries)
+
+    async def _change(self, op: Op) -> bool:
+        cluster, name, is_added = self._cluster, f"n{op.node}", op.kind is not OpKind.REMOVE
+        if is_added:
+            cluster.addresses[op.node] = cluster.all_addresses[op.node]
+            await cluster.start_process(name)
+        change = (
+            MemberChange(Action.ADD, op.node, cluster.addresses[op.node])
+            if is_added
+            else MemberChange(Action.REMOVE, op.node)
+        )
+        while (is_member := await self._is_member_after(change)) is None:  # noqa: ASYNC110
+            await trio.sleep(POLL_SECONDS)
+        if not is_member:
+            cluster.addresses.pop(op.node, None)
+            await cluster.kill_process(name)
+        return is_member == is_added
+
+    async def _is_member_after(self, change: MemberChange) -> bool | None:
+        """Ask for a change. Return None if it must be repeated."""
+        with suppress(OperationError):
+            async with open_client([*self._cluster.addresses.values()], name="operator") as client:
+                try:
+                    await client.change_member(change)
+                except Rejected as refusal:
+                    status = await client.status()
+                    return (
+                        None
+                        if refusal.reason in TEMPORARY
+                        else change.node_id in (*status.members, *status.learners)
+                    )
+                return change.action is Action.ADD
+        return None
+
+
+def _end(entries: Iterable[Injected]) -> None:
+    for entry in entries:
+        entry.ended = trio.current_time()

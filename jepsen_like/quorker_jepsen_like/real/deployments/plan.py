@@ -1,0 +1,135 @@
+"""Leads a deployment through its run on real processes, as the simulator's forecast does."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from functools import cached_property
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from quorker.demo.ledger import read_ledger
+from quorker_core.member.changes import Action, MemberChange
+from quorker_jepsen_like.real.deployments.cluster import DeploymentCluster
+from quorker_jepsen_like.real.deployments.conclusions import Conclusions, Tolerance
+from quorker_jepsen_like.real.deployments.nemesis import DeploymentNemesis
+from quorker_jepsen_like.real.judging import judge_cluster
+from quorker_jepsen_like.real.pace import TimeScale
+from quorker_jepsen_like.real.scripts import ScriptedWorkload
+from quorker_jepsen_like.real.settings import configured, set_limits
+from quorker_jepsen_like.real.story import names_of, story_of
+from quorker_jepsen_like.real.verdict import RealVerdict
+from quorker_jepsen_like.real.workers import LEDGER_OFFSET
+from quorker_jepsen_like.report import HeldLease, Observations, watch_leader
+from quorker_sim.cases.case import Case, with_jobs
+from quorker_sim.cases.deployments.faults import usual_delays
+from quorker_sim.framework.linearizability.histories import write_history
+from quorker_sim.stories.calls import CallRecord
+from quorker_transport.client.client import open_client
+
+SETTLE_SECONDS: Final = 0.25  # for the last client to move to the leader
+
+
+class DeploymentPlan:
+    """Runs a case for as long as its simulated run took, which is `seconds`, and then for as long
+    as the two runs may differ. `conclusions`, `calls` and `story` end there, and the final checks
+    follow."""
+
+    conclusions: Conclusions
+
+    def __init__(self, directory: Path, case: Case, seconds: float, seen: Observations | None = None) -> None:
+        self.cluster = configured(DeploymentCluster(directory, case), case)
+        self.calls: list[CallRecord] = []
+        self.story: list[str] = []
+        self._case, self._seen = case, seen or Observations()
+        self._seconds = seconds + Tolerance.of(case).lease
+        self._is_changed = trio.Event()
+
+    @cached_property
+    def _workload(self) -> ScriptedWorkload:
+        """Return the clients. They are created on first use, when the links have addresses."""
+        hosts = self._case.hosts_of_clients
+        return ScriptedWorkload(
+            self._case, self.cluster, TimeScale(1), lambda client: self.cluster.trouble_of(hosts[client - 1])
+        )
+
+    @cached_property
+    def nemesis(self) -> DeploymentNemesis:
+        return DeploymentNemesis(self.cluster, self._workload.record.holds.values())
+
+    async def load(self, healed: trio.Event, task_status: trio.TaskStatus[None]) -> None:
+        """Reach time zero. The operations then run beside the faults."""
+        cluster, case = self.cluster, self._case
+        assert case.deployment is not None
+        leader = case.deployment.leader
+        await cluster.change(MemberChange(Action.LEAD, leader), lambda status: status.leader == leader)
+        await set_limits(cluster, case)
+        for name in cluster.remote:
+            await cluster.start_process(name, waits=True)
+        await trio.sleep(SETTLE_SECONDS)
+        for link, seconds in usual_delays(case).items():
+            cluster.ways[link].delay = seconds
+        task_status.started()
+
+    async def inject_faults(self) -> None:
+        """Perform all lines of the file. Then end the faults, and start what is down."""
+        cluster, seen = self.cluster, self._seen
+        seen.began, seen.voters, seen.faults = trio.current_time(), self._case.voters, self.nemesis.log
+        cluster.background.start_soon(self._change_members)
+        async with trio.open_nursery() as lines:
+            lines.start_soon(watch_leader, cluster.leader, seen)
+            lines.start_soon(self._workload.run, seen.began, lines)
+            for fault in self._case.plan:
+                lines.start_soon(self.nemesis.strike, fault, seen.began)
+            await trio.sleep_until(seen.began + self._seconds)
+            self._conclude()
+            lines.cancel_scope.cancel()
+        self.story = seen.events = story_of(seen, self._workload.record, self._runs)
+        for way in cluster.ways.values():
+            way.delay = 0
+        await self._is_changed.wait()
+        if not any(map(cluster.exists, self._case.hosts_of_clients[:-1])):  # The checks need a worker.
+            cluster.knobs = with_jobs(self._case, visitors=0).jobs
+            await cluster.kill_process(cluster.remote[-1])
+        for name in self._case.process_names:
+            await cluster.start_process(name)
+
+    async def _change_members(self) -> None:
+        await self.nemesis.change_members(self._seen.began)
+        self._is_changed.set()
+
+    def _conclude(self) -> None:
+        seen, record = self._seen, self._workload.record
+        seen.ended, seen.history, self.calls = trio.current_time(), [*record.timed], record.calls(seen.began)
+        write_history(self.cluster.directory / "history.jsonl", seen.history, seen.began)
+        self._runs = read_ledger(self.cluster.ledger)
+        seen.real_leases = [*self._leases()]
+        starts = sum(at >= seen.began for at, _ in self.cluster.starts)
+        self.conclusions = Conclusions.of(
+            self.calls, self._case, starts, seen.real_leases, seen.ended - seen.began
+        )
+
+    def _leases(self) -> Iterator[HeldLease]:
+        """Yield who held what. The lease of a killed worker lasts until the kill."""
+        seen, held = self._seen, [*self._runs, *self._workload.record.holds.values()]
+        offset, names = trio.current_time() - time.time(), names_of(held)
+        for each in held:
+            worker, began = each.node % LEDGER_OFFSET, each.started + offset
+            kills = (
+                at
+                for at, name in self.cluster.ends
+                if at > began and name == self._case.hosts_of_clients[worker - 1]
+            )
+            ended = each.ended + offset if each.ended else next(kills, seen.ended)
+            yield HeldLease(names.renamed(each.job_id), worker, began - seen.began, ended - seen.began)
+
+    async def judge(self) -> RealVerdict:
+        async with open_client([*self.cluster.addresses.values()], name="operator") as connection:
+            await self._workload.wind_up(connection)
+        work_ms = sum(op.work_ms + op.delay_ms for op in self._case.ops)
+        lease_ms = self._case.jobs.ttl_ms if self._case.jobs else 0
+        verdict = await judge_cluster(self.cluster, self._workload, (work_ms + 2 * lease_ms) / 1000)
+        await self.cluster.wait_applied_equally()
+        return verdict

@@ -1,0 +1,54 @@
+"""Gives real members the settings of a case."""
+
+from __future__ import annotations
+
+from dataclasses import fields
+from typing import Final, TypeVar
+
+from quorker_core.jobs.commands.catalogue import SetLimits
+from quorker_core.jobs.records.limits import StoreLimits
+from quorker_jepsen_like.real.cluster import LinkedCluster
+from quorker_jepsen_like.real.machine import Controls
+from quorker_jepsen_like.real.workers import separate_workers
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.real_stack import profile_of, timing_of
+from quorker_transport.client.client import open_client
+
+C = TypeVar("C", bound=LinkedCluster)
+LEAD_SECONDS: Final = 4.0  # Python needs less than this to start, unless the machine is busy.
+
+
+def configured(cluster: C, case: Case) -> C:
+    """Return the cluster, with the settings of a case and the initial errors of its clocks."""
+    directory, workers = cluster.directory, separate_workers(case)
+    if case.timing:
+        timing, cluster.knobs, cluster.lead_seconds = timing_of(case), case.jobs, LEAD_SECONDS
+        cluster.config["profile"], cluster.config["lease"] = profile_of(case), timing.session_ttl_ms / 1000
+        cluster.config["election_timeout"] = timing.election_ms / 1000
+    if workers or cluster.knobs:
+        cluster.working = set(range(1, workers.start))
+        cluster.client_controls = {
+            each: Controls(directory / f"c{each}.orders") for each in range(1, workers.stop)
+        }
+    if case.deployment:  # It has production's files.
+        return cluster
+    if case.machine.snapshot_every:
+        cluster.config["snapshot_after_entries"] = case.machine.snapshot_every
+        cluster.config["keep_entries"] = case.machine.keep_entries
+    if case.disk.files:
+        cluster.config["segment_bytes"] = case.disk.segment_bytes
+    machines = (*cluster.controls.values(), *cluster.client_controls.values())
+    for clock, controls in zip(case.clocks, machines, strict=False):
+        controls.set_rate(clock.rate_ppm)
+        controls.jump_wall(clock.wall_offset_ms)
+    return cluster
+
+
+async def set_limits(cluster: LinkedCluster, case: Case) -> None:
+    if case.jobs is None:
+        return
+    limits = {"max_lost_deliveries": case.jobs.max_lost_deliveries}
+    if case.timing:
+        limits["invisibility_ms"] = case.jobs.invisibility_ms
+    async with open_client([*cluster.addresses.values()], name="operator") as connection:
+        await connection.submit(SetLimits(tuple([limits.get(each.name) for each in fields(StoreLimits)])))

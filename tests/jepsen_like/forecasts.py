@@ -17,13 +17,13 @@ from multiprocessing import get_context
 from pathlib import Path
 from unittest.mock import patch
 
+import tomli_w
 from hypothesis import HealthCheck, Phase, given, seed, settings
 
 from quorker_jepsen_like.real.deployments.conclusions import compare
 from quorker_jepsen_like.real.deployments.run import run_deployment
 from quorker_sim import SimulationWarning, deployments, run
 from quorker_sim.cases.case import with_jobs
-from quorker_sim.cases.data import as_toml
 from quorker_sim.cases.scenario import load
 from quorker_sim.real import deployment, troubles
 from quorker_sim.real.forecast.unplanned import UnplannedEvents
@@ -34,7 +34,13 @@ def generated(count, first=0):
     files = []
 
     @seed(first)
-    @settings(max_examples=10 * count, database=None, deadline=None, phases=[Phase.generate], suppress_health_check=list(HealthCheck))
+    @settings(
+        max_examples=10 * count,
+        database=None,
+        deadline=None,
+        phases=[Phase.generate],
+        suppress_health_check=list(HealthCheck),
+    )
     @given(deployments())
     def collect(file):
         files.append(file)
@@ -60,7 +66,10 @@ def without_shutdown_timeout():
 
 FORMER_FAULTS = {
     "a restarted worker keeps its name": (partial(with_troubles, reuses_names=True), {"kill", "power-cut"}),
-    "the operator makes more changes": (partial(with_troubles, tests_changes=True), {"add-member", "remove-member", "replace-member"}),
+    "the operator makes more changes": (
+        partial(with_troubles, tests_changes=True),
+        {"add-member", "remove-member", "replace-member"},
+    ),
     "a stopping worker does not wait": (without_shutdown_timeout, {"sigterm"}),
 }
 
@@ -87,7 +96,11 @@ def try_file(path, words):
         return f"FAILS on real processes: {broken}", []
     if outcome.comparison.seed is None:
         return "DISAGREES", []
-    shown = [name for name, (_, needs) in FORMER_FAULTS.items() if needs & words and is_noticed(name, scenario, outcome.real)]
+    shown = [
+        name
+        for name, (_, needs) in FORMER_FAULTS.items()
+        if needs & words and is_noticed(name, scenario, outcome.real)
+    ]
     return "agrees" if outcome.comparison.seed == 0 else "agrees with another seed", shown
 
 
@@ -97,10 +110,13 @@ def main():
     parser.add_argument("--seed", type=int, default=0)
     parser.add_argument("--jobs", type=int, default=2)
     options = parser.parse_args()
-    folder, files = Path(tempfile.mkdtemp(prefix="quorker-forecasts-")), generated(options.files, options.seed)
+    folder, files = (
+        Path(tempfile.mkdtemp(prefix="quorker-forecasts-")),
+        generated(options.files, options.seed),
+    )
     paths = [folder / f"{number}.toml" for number in range(len(files))]
     for path, file in zip(paths, files, strict=True):
-        path.write_text(as_toml(file))
+        path.write_text(tomli_w.dumps(file))
     words = [{line["kind"] for line in file["plan"]} for file in files]
     verdicts, found = Counter(), Counter(dict.fromkeys(FORMER_FAULTS, 0))
     with ProcessPoolExecutor(options.jobs, get_context("spawn")) as pool:

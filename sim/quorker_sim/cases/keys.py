@@ -1,17 +1,28 @@
 """Lists the keys of scenario files and their allowed values, for `quorker sim keys`. The list is
-built from the dataclasses and enums that define a case."""
+built from the vocabulary of deployments, and from the dataclasses and enums that define a case."""
 
 from __future__ import annotations
 
 import inspect
+import json
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import MISSING, dataclass, is_dataclass
 from enum import Enum, EnumType
 from typing import Final, get_args, get_origin
 
 from quorker_sim.cases.case import Case, FaultKind, OpKind, Point, Step, Target
 from quorker_sim.cases.data import FieldSpec, slots_of, slots_of_op
+from quorker_sim.cases.deployments.vocabulary import (
+    CHANGES,
+    CLUSTER,
+    FAULT_KEYS,
+    FAULTS,
+    OP_KEYS,
+    OPS,
+    Key,
+    Word,
+)
 from quorker_sim.cases.fault_table import rule_of
 from quorker_sim.cases.scenario import Heading
 from quorker_sim.cases.units import WHOLE, Unit
@@ -20,6 +31,7 @@ NOTES: Final = (
     'Durations have a unit: "1.2s", "400ms", "250us", "10m". Finer values than a key allows are refused.',
     "`times` repeats a fault, operation or custom step, each `every` after the last.",
 )
+_OF_KEYS, _OF_KINDS = ("KEY", "DEFAULT", "MEANING"), ("KIND", "WITH", "MEANING")
 _COMMENT: Final = re.compile(r"^ {4}(\w+)\b[^#\n]*  # (.+)$", re.MULTILINE)
 
 
@@ -31,6 +43,48 @@ class Section:
     meaning: str
     rows: tuple[tuple[str, ...], ...]
     heads: tuple[str, ...] = ("KEY", "VALUE", "DEFAULT", "MEANING")
+
+
+def deployment_sections() -> Iterator[Section]:
+    """Yield the vocabulary of a file with `[cluster]`."""
+    of_heading = (
+        ("description", "", "what the file asks"),
+        (
+            "seeds.count",
+            "1",
+            "how many seeds `quorker sim run` tries; a seed decides elections and small delays",
+        ),
+    )
+    yield Section("at the top", "", of_heading, _OF_KEYS)
+    yield Section(
+        "[cluster]", "At time zero, it is healthy and has a leader.", _rows_of_keys(CLUSTER), _OF_KEYS
+    )
+    faults = tuple(
+        (name, ", ".join(word.keys), word.meaning + " (members only)" * (not word.of_workers))
+        for name, word in FAULTS.items()
+    )
+    yield Section(
+        "[[plan]]",
+        "Each line has `at` and `kind`, and a fault has a target.",
+        faults + _rows_of_kinds(CHANGES),
+        _OF_KINDS,
+    )
+    yield Section("", "", _rows_of_keys(FAULT_KEYS), _OF_KEYS)
+    yield Section(
+        "[[ops]]", "Each line has `at` and `kind`, and may have `worker`.", _rows_of_kinds(OPS), _OF_KINDS
+    )
+    yield Section("", "", _rows_of_keys(OP_KEYS), _OF_KEYS)
+
+
+def _rows_of_keys(keys: Mapping[str, Key]) -> tuple[tuple[str, ...], ...]:
+    return tuple(
+        (name, "" if key.default is None else json.dumps(key.default), key.meaning)
+        for name, key in keys.items()
+    )
+
+
+def _rows_of_kinds(words: Mapping[str, Word]) -> tuple[tuple[str, ...], ...]:
+    return tuple((name, ", ".join(word.keys), word.meaning) for name, word in words.items())
 
 
 def sections() -> Iterator[Section]:

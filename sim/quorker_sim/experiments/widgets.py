@@ -11,7 +11,20 @@ from typing import Any, Final, TypeAlias
 from quorker_core.errors import InvalidInput
 from quorker_core.timing import TIMINGS, election_range_ms
 from quorker_sim.cases.blame import breach_words
-from quorker_sim.cases.case import HOUR_NS, Case, FaultKind, FieldValues, Target, with_jobs
+from quorker_sim.cases.case import (
+    FOREVER_NS,
+    HOUR_NS,
+    Case,
+    Fault,
+    FaultKind,
+    FieldValues,
+    Target,
+    by_time,
+    with_jobs,
+)
+from quorker_sim.cases.deployments.faults import kind_of, planned_ns, usual_side
+from quorker_sim.cases.deployments.vocabulary import FAULTS as WORDS_OF_DEPLOYMENTS
+from quorker_sim.cases.deployments.vocabulary import WORDS
 from quorker_sim.cases.fault_table import OF_CLIENTS
 from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.real_stack import profile_of, timing_of
@@ -25,7 +38,9 @@ _widgets = import_module("ipywidgets")
 FAULTS: Final = ("crash", "pause", "isolate", "deaf", "mute", "disk-stall", "fsync-error", "power-cut")
 """The faults that need no setting besides their target and their duration."""
 OF_WORKERS: Final = ("client-crash", "client-pause")
+_PLAIN_WORDS: Final = [name for name, word in WORDS_OF_DEPLOYMENTS.items() if {*word.keys} <= {"from"}]
 LEASE_MAX_MS: Final = 20_000
+SLIDER_MS: Final = 30_000  # In a deployment, a fault may begin this late, and last this long.
 
 
 class Timeline:
@@ -45,8 +60,8 @@ def explore(original: Run, plot: Callable[[Run], Picture] = Run.plot_members, **
     """Return a widget that repeats a run and draws it whenever you move one of its controls.
 
     The controls set the seed, Raft's timeouts and the first fault of the plan. If the scenario has
-    `[jobs]`, a further control sets the length of the lease, `jobs.ttl`. With `real` and `timing`,
-    the controls offer the timeouts and leases that a real cluster accepts.
+    workers, a further control sets the length of their lease. With `[cluster]`, the controls offer
+    the faults, timeouts and leases that a real cluster can have.
 
     Args:
         original: The run of a scenario.
@@ -58,6 +73,11 @@ def explore(original: Run, plot: Callable[[Run], Picture] = Run.plot_members, **
     verdict, picture = _widgets.Label(), _widgets.Image()
 
     def repeat(_change: object) -> None:
+        if controls["target"].value == Target.HOLDER and not _strikes_workers(
+            original.case, controls["fault"].value
+        ):
+            controls["target"].value = Target.LEADER.value  # This change repeats the run.
+            return
         case = _changed(original.case, {name: control.value for name, control in controls.items()})
         try:
             check_case(case, "scenario")
@@ -84,19 +104,30 @@ def explore(original: Run, plot: Callable[[Run], Picture] = Run.plot_members, **
     return _widgets.VBox([panel, verdict, picture])
 
 
+def _strikes_workers(case: Case, fault: str) -> bool:
+    return WORDS_OF_DEPLOYMENTS[fault].of_workers if case.deployment else fault in OF_CLIENTS
+
+
 def _controls(case: Case) -> dict[str, Widget]:
     if not case.plan:
         raise InvalidInput("this run has no fault to change: add a [[plan]] table to its scenario")
     fault, end_ms = case.plan[0], case.chaos_ns // MS
+    name, faults = fault.kind.value, FAULTS + (OF_WORKERS if case.jobs else ())
+    target, for_ms = fault.target.value, fault.for_ns // MS
+    if case.deployment:
+        name, faults = (
+            WORDS[fault.kind],
+            tuple(name for name in _PLAIN_WORDS if case.voters >= 3 or name != "lost-disk"),
+        )
+        end_ms, for_ms = max(end_ms, SLIDER_MS), SLIDER_MS if fault.for_ns >= FOREVER_NS else for_ms
+        target = ", ".join(fault.group) or target
     controls = {
         "seed": _slider("Seed", case.seed, 0, 100),
         **_timeouts(case),
-        "fault": _menu("Fault", fault.kind.value, FAULTS + (OF_WORKERS if case.jobs else ())),
-        "target": _menu(
-            "Fault strikes", fault.target.value, ("leader", "follower") + (("holder",) if case.jobs else ())
-        ),
+        "fault": _menu("Fault", name, faults),
+        "target": _menu("Fault strikes", target, ("leader", "follower") + (("holder",) if case.jobs else ())),
         "at_ms": _slider("Fault starts at, ms", fault.at_ns // MS, 0, end_ms - 1),
-        "for_ms": _slider("Fault lasts, ms", fault.for_ns // MS, 1, end_ms),
+        "for_ms": _slider("Fault lasts, ms", for_ms, 1, end_ms),
     }
     if case.jobs is not None:
         shortest_ms = TIMINGS["fast"].session_ttl_ms if case.real and case.timing else 1_000
@@ -140,9 +171,37 @@ def _set(controls: dict[str, Widget], name: str, value: int | str) -> None:
     control.value = value
 
 
+def _changed_line(case: Case, values: FieldValues) -> Fault:
+    """Return the first fault of a deployment. Its own targets stay, if the new fault suits them."""
+    first, word = case.plan[0], values["fault"]
+    is_named = values["target"] not in tuple(Target)
+    suits = _strikes_workers(case, word) or all(name[0] == "n" for name in first.group)
+    group = first.group[: 1 if WORDS_OF_DEPLOYMENTS[word].of_each else None] if is_named and suits else ()
+    target = Target.ANY if group else Target.LEADER if is_named else Target(values["target"])
+    if word != WORDS[first.kind]:
+        first = replace(first, amount=0, others=usual_side(word, case.process_names))
+    is_endless = first.for_ns >= FOREVER_NS and values["for_ms"] == SLIDER_MS
+    for_ns = first.for_ns if is_endless else values["for_ms"] * MS
+    return replace(
+        first,
+        kind=kind_of(word, target, group),
+        target=target,
+        group=group,
+        at_ns=values["at_ms"] * MS,
+        for_ns=for_ns,
+    )
+
+
 def _changed(case: Case, values: FieldValues) -> Case:
     heartbeat_ms = values.get("heartbeat_ms", case.raft.heartbeat_ms)
     raft = replace(case.raft, election_ms=values["election_ms"], heartbeat_ms=heartbeat_ms)
+    if case.deployment:
+        case = with_jobs(
+            replace(case, plan=(_changed_line(case, values), *case.plan[1:])), ttl_ms=values["lease_ms"]
+        )
+        return replace(
+            case, seed=values["seed"], raft=raft, plan=by_time(case.plan), chaos_ns=max(1, planned_ns(case))
+        )
     kind = FaultKind(values["fault"])
     target = Target(values["target"])
     if kind is FaultKind.POWER_CUT or (kind in OF_CLIENTS and target is not Target.HOLDER):

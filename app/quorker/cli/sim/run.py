@@ -43,7 +43,7 @@ from quorker_sim.cases.blame import breach_words
 from quorker_sim.cases.case import Case, FaultKind, OpKind, Point
 from quorker_sim.cases.doubts import doubts_of_forecast
 from quorker_sim.cases.expansion import PROFILES
-from quorker_sim.cases.keys import NOTES, sections
+from quorker_sim.cases.keys import NOTES, Section, deployment_sections, sections
 from quorker_sim.cases.limits import check_case, checked_seed
 from quorker_sim.cases.oracle_names import ORACLES
 from quorker_sim.cases.real_processes import obstacles
@@ -226,9 +226,11 @@ def _run_with(
 def ls(*, output: Output = "table") -> int:
     """List scenarios, oracles, profiles, faults, operations, crash points and planted bugs.
 
-    It also says which scenarios run on real processes, and why the others cannot.
+    The scenarios of deployments come first. It also says which scenarios run on real processes, and
+    why the others cannot.
     """
-    scenarios = {path.stem: load(path) for path in shipped()}
+    loaded = {path.stem: load(path) for path in shipped()}
+    scenarios = dict(sorted(loaded.items(), key=lambda each: each[1].case.deployment is None))
     hindered = {name: obstacles(scenario) for name, scenario in scenarios.items()}
     if output != "table":
         document = {
@@ -274,16 +276,39 @@ def _first_sentence(text: str) -> str:
     return re.split(r"(?<=[.?!]) ", " ".join(text.split()), maxsplit=1)[0]
 
 
-def keys(*, output: Output = "table") -> int:
-    """List every key of a scenario file, with its type, default and meaning."""
+def keys(
+    *,
+    everything: Annotated[
+        bool, option("Also list the keys of files without `[cluster]`.", "--all", negative="")
+    ] = False,
+    output: Output = "table",
+) -> int:
+    """List the keys of a scenario file, with their defaults and meanings."""
+    of_deployments, others = [*deployment_sections()], [*sections()]
     if output != "table":
-        print_json({"notes": NOTES, "sections": [asdict(section) for section in sections()]}, output)
+        document = {
+            "notes": NOTES,
+            "sections": [*map(asdict, others)],
+            "cluster": [*map(asdict, of_deployments)],
+        }
+        print_json(document, output)
         return EXIT_OK
     print("\n".join(NOTES))
-    for section in sections():
+    _print_sections(of_deployments)
+    if everything:
+        print("\nA file without [cluster] is a test case of the search, and has these keys.")
+        _print_sections(others)
+    else:
+        print(
+            "\nFor saved failures, tests of Raft's internals and your own simulations: quorker sim keys --all"
+        )
+    return EXIT_OK
+
+
+def _print_sections(sections: Sequence[Section]) -> None:
+    for section in sections:
         print(f"\n{section.title}\n{section.meaning}".rstrip())
         print_table(section.heads, section.rows)
-    return EXIT_OK
 
 
 def mutants(

@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 
 from quorker_jepsen_like.report import HeldLease
 from quorker_sim.cases.case import Case, JobsKnobs
+from quorker_sim.cases.deployments.vocabulary import OPS
 from quorker_sim.cases.real_stack import timing_of
 from quorker_sim.cases.scenario import Scenario
 from quorker_sim.experiments.experiment import Run
@@ -39,9 +40,9 @@ class Conclusions(NamedTuple):
 
     @classmethod
     def of(
-        cls, calls: Iterable[CallRecord], case: Case, starts: int, leases: Sequence[HeldLease], end: float
+        cls, calls: Iterable[CallRecord], starts: int, leases: Sequence[HeldLease], end: float
     ) -> Conclusions:
-        planned = [call for call in calls if call.kind in {op.kind for op in case.ops}]
+        planned = [call for call in calls if call.kind in OPS]
         # A fetch or a lock may wait for its turn, which is no outage.
         prompt = [call for call in planned if call.kind not in ("fetch", "lock")]
         outage = longest_outage(prompt)[1] / SECOND if prompt else 0
@@ -60,7 +61,7 @@ def conclusions_of(run: Run) -> Conclusions:
         HeldLease(each["story_what"], each["client"], each["from_ms"] / 1000, each["to_ms"] / 1000)
         for each in run.leases()
     ]
-    return Conclusions.of(story.calls, run.case, starts, leases, story.events[-1].at_ns / SECOND)
+    return Conclusions.of(story.calls, starts, leases, story.events[-1].at_ns / SECOND)
 
 
 class Tolerance(NamedTuple):

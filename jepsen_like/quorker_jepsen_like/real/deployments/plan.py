@@ -25,6 +25,7 @@ from quorker_jepsen_like.real.workers import LEDGER_OFFSET
 from quorker_jepsen_like.report import HeldLease, Observations, watch_leader
 from quorker_sim.cases.case import Case, with_jobs
 from quorker_sim.cases.deployments.faults import usual_delays
+from quorker_sim.cases.deployments.vocabulary import CALL_WORDS
 from quorker_sim.framework.linearizability.histories import write_history
 from quorker_sim.stories.calls import CallRecord
 from quorker_transport.client.client import open_client
@@ -103,13 +104,13 @@ class DeploymentPlan:
     def _conclude(self) -> None:
         seen, record = self._seen, self._workload.record
         seen.ended, seen.history, self.calls = trio.current_time(), [*record.timed], record.calls(seen.began)
+        for call in self.calls:
+            call.kind = CALL_WORDS.get(call.kind, call.kind)
         write_history(self.cluster.directory / "history.jsonl", seen.history, seen.began)
         self._runs = read_ledger(self.cluster.ledger)
         seen.real_leases = [*self._leases()]
         starts = sum(at >= seen.began for at, _ in self.cluster.starts)
-        self.conclusions = Conclusions.of(
-            self.calls, self._case, starts, seen.real_leases, seen.ended - seen.began
-        )
+        self.conclusions = Conclusions.of(self.calls, starts, seen.real_leases, seen.ended - seen.began)
 
     def _leases(self) -> Iterator[HeldLease]:
         """Yield who held what. The lease of a killed worker lasts until the kill."""

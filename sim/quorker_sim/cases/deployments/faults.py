@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any, Final, TypeAlias
 
 from quorker_sim.cases.case import FOREVER_NS, HOUR_MS, Case, Fault, FaultKind, Target
-from quorker_sim.cases.deployments.vocabulary import FAULTS, WORDS
+from quorker_sim.cases.deployments.vocabulary import FAULTS, OF_WORKERS, WORDS
 from quorker_sim.world.kernel import MS, US
 from quorker_sim.world.phrases import listed, time_words
 
@@ -24,6 +24,18 @@ def planned_ns(case: Case) -> int:
     """Return when the last line of the file has begun, and each fault with `for` has ended."""
     ends = (fault.at_ns + fault.for_ns * (fault.for_ns < FOREVER_NS) for fault in case.plan)
     return max([0, *ends, *(op.at_ns for op in case.ops)])
+
+
+def kind_of(word: str, target: Target, group: Sequence[str]) -> FaultKind:
+    is_of_workers = all(name[0] == "c" for name in group) if group else target is Target.HOLDER
+    return OF_WORKERS.get(FAULTS[word].kind, FAULTS[word].kind) if is_of_workers else FAULTS[word].kind
+
+
+def usual_side(word: str, everybody: Sequence[str]) -> tuple[str, ...]:
+    """Return the processes at the other end of a fault's links, if its line has no `from`."""
+    if FAULTS[word].kind in (F.DEAF, F.MUTE):
+        return tuple(name for name in everybody if name[0] == "n")
+    return tuple(everybody) if FAULTS[word].kind in (*OF_LINKS, F.SLOW_PAIR) else ()
 
 
 def links_of(fault: Fault, struck: Sequence[str]) -> list[Link]:

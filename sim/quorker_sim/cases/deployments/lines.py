@@ -23,7 +23,7 @@ from quorker_sim.cases.case import (
 )
 from quorker_sim.cases.data import Table
 from quorker_sim.cases.deployments.cluster_table import FAST_DISK, ROUND_TRIP_MAX_NS, ClusterTable
-from quorker_sim.cases.deployments.faults import ENDLESS_WAIT_MS, planned_ns
+from quorker_sim.cases.deployments.faults import ENDLESS_WAIT_MS, kind_of, planned_ns, usual_side
 from quorker_sim.cases.deployments.values import Values, advice, table_at
 from quorker_sim.cases.deployments.vocabulary import (
     ALIASES,
@@ -32,7 +32,6 @@ from quorker_sim.cases.deployments.vocabulary import (
     FAULTS,
     FORMER_FAULT_KEYS,
     FORMER_OP_KEYS,
-    OF_WORKERS,
     OP_KEYS,
     OPS,
     TARGETS,
@@ -157,8 +156,7 @@ def _faults(line: Line, cluster: ClusterTable) -> Iterator[Fault]:
     if others and not {*others} - {*names}:
         values.refuse("kind", "has nobody on its other side; name fewer targets, or change `from`")
     for group in [(name,) for name in names] if word.of_each and names else [tuple(names)]:
-        is_of_workers = all(name[0] == "c" for name in group) if group else target is Target.HOLDER
-        kind = OF_WORKERS.get(word.kind, word.kind) if is_of_workers else word.kind
+        kind = kind_of(line.word, target, group)
         yield Fault(line.at_ns, kind, for_ns, target, amount=amount, others=others, group=group)
 
 
@@ -215,10 +213,8 @@ def _in_zone(zone: str, word: FaultWord, cluster: ClusterTable) -> list[str]:
 def _other_side(line: Line, cluster: ClusterTable) -> tuple[str, ...]:
     word, values = FAULTS[line.word], line.values
     everybody = [*dict.fromkeys([*cluster.members, *cluster.workers, cluster.client])]
-    if "from" not in word.keys:
-        return tuple(
-            {F.POWER_CUT: everybody, F.DEAF: cluster.members, F.MUTE: cluster.members}.get(word.kind, ())
-        )
+    if "from" not in values:
+        return usual_side(line.word, everybody)
     if not isinstance(values["from"], str):
         return tuple(_named(values, "from", cluster.members, "members"))
     sides = {"all": everybody, "members": cluster.members, "clients": everybody[len(cluster.members) :]}

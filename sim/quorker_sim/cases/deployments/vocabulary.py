@@ -221,6 +221,7 @@ ALIASES: Final[Mapping[str, Alias]] = {
     K.READ_LOCAL: Alias("read", implies={"consistency": "local"}),
     K.READ_LINEAR: Alias("read", implies={"consistency": "linearizable"}),
 }
+CALL_WORDS: Final = {str(kind): alias.word for kind, alias in ALIASES.items() if alias.word in OPS}
 FORMER_FAULT_KEYS: Final = {"node": "member", "client": "worker"}
 FORMER_OP_KEYS: Final = {
     "node": "worker",

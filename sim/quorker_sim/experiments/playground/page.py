@@ -28,6 +28,10 @@ The page then draws its progress, and calls `catch_up` for the next part."""
 def _playable(text: str) -> Scenario:
     """Return the scenario for the twins, and warn of what the page does otherwise than the file."""
     scenario = parse(text, name="Your scenario")
+    if scenario.case.deployment:
+        raise InvalidInput(
+            f"{NO_REAL_STACK}, which a file with [cluster] needs. Run it with `quorker sim replay FILE`."
+        )
     if scenario.case.real and scenario.case.timing:
         try:
             scenario = parse(tomllib.loads(checked_toml(text)) | {"real": False}, name=scenario.name)

@@ -16,6 +16,7 @@ import trio
 from quorker_core.jobs.levels import NEWEST
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.deployments.faults import planned_ns, usual_delays
+from quorker_sim.cases.deployments.vocabulary import CALL_WORDS
 from quorker_sim.real.cluster import RealCluster
 from quorker_sim.real.commands import CommandWorkload
 from quorker_sim.real.forecast.ending import Ending
@@ -44,6 +45,8 @@ class ForecastCluster(RealCluster):
         super().run()
         if self.site.violation is None:
             self._rewind()
+        for call in self.site.trace.story.calls if self.site.trace.story else ():
+            call.kind = CALL_WORDS.get(call.kind, call.kind)
 
     @property
     def _clients(self) -> CommandWorkload:

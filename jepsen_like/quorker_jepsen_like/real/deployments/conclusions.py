@@ -1,7 +1,7 @@
 """Compares what a user would conclude from a simulated run and from a run on real processes.
 
-Counts must be equal, and times must lie within a tolerance. Chance decides when an election starts
-and who wins it, so a real run agrees if it agrees with one of several seeds.
+Counts must be equal, and times must lie within a tolerance. Chance decides when heartbeats,
+renewals and elections fall, so a real run agrees if it agrees with one of several seeds.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 
 from quorker_jepsen_like.report import HeldLease
 from quorker_sim.cases.case import Case, JobsKnobs
+from quorker_sim.cases.deployments.faults import RENEWALS
 from quorker_sim.cases.deployments.vocabulary import OPS
 from quorker_sim.cases.real_stack import timing_of
 from quorker_sim.cases.scenario import Scenario
@@ -26,7 +27,6 @@ from quorker_sim.world.phrases import listed
 OTHER_SEEDS: Final = 8
 BUSY_SECONDS: Final = 0.5  # Real processes need time to compute, and share this machine.
 TIMES_SHOWN: Final = 6
-RENEWALS: Final = 3  # A lease is renewed this often during its length.
 
 
 class Conclusions(NamedTuple):

@@ -27,7 +27,7 @@ from quorker_sim.world.kernel import SECOND
 from quorker_transport.client.client import open_client
 
 K = FaultKind
-TARGET_SECONDS: Final = 0.2  # A real job or leader may be this much later than a simulated one.
+TARGET_SECONDS: Final = 0.2  # how long a fault may search for its target
 
 
 class DeploymentNemesis:
@@ -55,23 +55,26 @@ class DeploymentNemesis:
 
     async def strike(self, fault: Fault, began: float) -> None:
         """Perform a fault. It also ends when this task is cancelled."""
-        await trio.sleep_until(began + fault.at_ns / SECOND)
-        struck = await self._targets(fault)
+        struck = await self._targets(fault, began + fault.at_ns / SECOND)
         entries = self._record(WORDS[fault.kind], struck, is_missed=not struck)
         with ExitStack() as undo:
             undo.callback(_end, entries)
             await self._begin(fault, struck, undo)
             await trio.sleep_until(began + (fault.at_ns + fault.for_ns) / SECOND if struck else -math.inf)
 
-    async def _targets(self, fault: Fault) -> list[str]:
-        cluster, names = self._cluster, fault.group
-        if fault.target is Target.FOLLOWER:
+    async def _targets(self, fault: Fault, due: float) -> list[str]:
+        """Return whom a fault strikes, when it is `due`."""
+        cluster, names, leader = self._cluster, fault.group, None
+        if fault.target in (Target.LEADER, Target.FOLLOWER):
+            await trio.sleep_until(due - TARGET_SECONDS)  # Asking the members takes a moment.
             leader = await cluster.leader()
+        await trio.sleep_until(due)
+        if fault.target is Target.FOLLOWER:
             names = tuple(
                 f"n{node}" for node in cluster.awake if node != leader and node in cluster.addresses
             )[:1]
         elif fault.target is Target.LEADER:
-            names = (f"n{leader}",) if (leader := await cluster.leader()) else ()
+            names = (f"n{leader}",) if leader in cluster.awake or (leader := await cluster.leader()) else ()
         elif fault.target is Target.HOLDER:
             with trio.move_on_after(TARGET_SECONDS):
                 names = (self._case.hosts_of_clients[await poll(self._holder, "a holder") - 1],)

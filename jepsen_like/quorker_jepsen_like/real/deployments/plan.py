@@ -11,7 +11,9 @@ from typing import Final
 import trio
 
 from quorker.demo.ledger import read_ledger
+from quorker_core.jobs.commands.catalogue import KeepAlive
 from quorker_core.member.changes import Action, MemberChange
+from quorker_jepsen_like.real.agent import RemoteAgent
 from quorker_jepsen_like.real.deployments.cluster import DeploymentCluster
 from quorker_jepsen_like.real.deployments.conclusions import Conclusions, Tolerance
 from quorker_jepsen_like.real.deployments.nemesis import DeploymentNemesis
@@ -23,6 +25,7 @@ from quorker_jepsen_like.real.story import names_of, story_of
 from quorker_jepsen_like.real.verdict import RealVerdict
 from quorker_jepsen_like.real.workers import LEDGER_OFFSET
 from quorker_jepsen_like.report import HeldLease, Observations, watch_leader
+from quorker_jepsen_like.waiting import wait_until
 from quorker_sim.cases.case import Case, with_jobs
 from quorker_sim.cases.deployments.faults import usual_delays
 from quorker_sim.cases.deployments.vocabulary import CALL_WORDS
@@ -30,7 +33,7 @@ from quorker_sim.framework.linearizability.histories import write_history
 from quorker_sim.stories.calls import CallRecord
 from quorker_transport.client.client import open_client
 
-SETTLE_SECONDS: Final = 0.25  # for the last client to move to the leader
+SETTLE_SECONDS: Final = 0.25  # for a client to move to the leader
 
 
 class DeploymentPlan:
@@ -69,10 +72,18 @@ class DeploymentPlan:
         await set_limits(cluster, case)
         for name in cluster.remote:
             await cluster.start_process(name, waits=True)
-        await trio.sleep(SETTLE_SECONDS)
+            await trio.sleep(SETTLE_SECONDS)
+            await self._renew(int(name[1:]))  # After its move, a worker may get no job until it renews.
+        for number in range(1, len(case.hosts_of_clients) + 1):
+            await self._renew(number)
         for link, seconds in usual_delays(case).items():
             cluster.ways[link].delay = seconds
         task_status.started()
+
+    async def _renew(self, client: int) -> None:
+        path = self.cluster.agent_path(client)
+        await wait_until(path.exists, f"client {client} takes calls")
+        await RemoteAgent(path).submit(KeepAlive())
 
     async def inject_faults(self) -> None:
         """Perform all lines of the file. Then end the faults, and start what is down."""

@@ -17,6 +17,7 @@ OF_LINKS: Final = (F.ISOLATE, F.CLIENT_ISOLATE, F.DEAF, F.MUTE, F.POWER_CUT)
 OF_DISKS: Final = (F.DISK_SLOW, F.DISK_STALL, F.FILE_FULL)
 OF_FREEZES: Final = (F.PAUSE, F.CLIENT_PAUSE)
 OF_RUNNING_PROCESSES: Final = (F.STOP, *OF_FREEZES)
+RENEWALS: Final = 3  # A lease is renewed this often during its length.
 ENDLESS_WAIT_MS: Final = HOUR_MS  # Such a wait for a job or a lock does not keep a run going.
 
 

@@ -17,17 +17,19 @@ AMOUNTS: Final = {"delay": ("20ms", "150ms"), "by": ("-30s", "3s", "10m"), "from
 def deployments(draw: st.DrawFn, faults_max: int = 2) -> File:
     """Return a Hypothesis strategy for scenarios with `[cluster]`, as dicts that `run` accepts.
 
-    Each has some jobs, fetches or locks, two writes a second, and up to `faults_max` faults or
-    changes of the members. It takes about half a minute of simulated time. No job ends just when a
-    fault begins, so real processes should come to the same conclusions.
+    Each has two writes a second, a job, perhaps further jobs, fetches or locks, and up to
+    `faults_max` faults or changes of the members. It takes about half a minute of simulated time.
+    No job ends just when a fault begins, so real processes should come to the same conclusions.
     """
     cluster = draw(_clusters())
     words = [word for word in (*FAULTS, *CHANGES) if cluster["members"] > 1 or word in _OF_ONE_MEMBER]
+    words += ["kill", "kill", "sigterm", "sigterm"]  # These are the most common.
     chosen = draw(st.lists(st.sampled_from(words), min_size=min(1, faults_max), max_size=faults_max))
     # A file may lose one disk, and a change names a member that still exists.
     once = [word for place, word in enumerate(chosen) if word not in _ONCE or not _ONCE & {*chosen[:place]}]
     writes = {"at": "125ms", "kind": "write", "every": "500ms", "times": 2 * (LAST_SECOND + 3)}
-    work = draw(st.lists(_work(cluster["workers"]), min_size=1, max_size=3))
+    job: File = {"at": 0, "kind": "enqueue", "work": "8s"}  # It runs whenever a fault begins.
+    work = [[job], *draw(st.lists(_work(cluster["workers"]), max_size=2))]
     return {
         "cluster": cluster,
         "plan": [draw(_line(word, cluster)) for word in once],
@@ -77,7 +79,11 @@ def _line(draw: st.DrawFn, word: str, cluster: File) -> File:
     targets: list[File] = [{"target": "leader"}, {"member": member}]
     targets += [{"target": "follower"}] if cluster["members"] > 1 else []
     if fault.of_workers:
-        targets += [{"target": "holder"}, {"worker": draw(st.integers(1, cluster["workers"]))}]
+        targets = [
+            *[{"target": "holder"}] * 3,
+            {"worker": draw(st.integers(1, cluster["workers"]))},
+            *targets,
+        ]
     if word != "lost-disk" and "from" not in fault.keys:
         targets += [{"target": "members"}] if word not in ("deaf", "mute") else []
     targets += [{"zone": "a"}] if "zones" in cluster and word not in ("lost-disk", "deaf", "mute") else []

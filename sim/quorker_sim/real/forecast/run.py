@@ -15,7 +15,7 @@ import trio
 
 from quorker_core.jobs.levels import NEWEST
 from quorker_sim.cases.case import Case
-from quorker_sim.cases.deployments.faults import planned_ns, usual_delays
+from quorker_sim.cases.deployments.faults import RENEWALS, planned_ns, usual_delays
 from quorker_sim.cases.deployments.vocabulary import CALL_WORDS
 from quorker_sim.real.cluster import RealCluster
 from quorker_sim.real.commands import CommandWorkload
@@ -25,10 +25,14 @@ from quorker_sim.real.forecast.unplanned import UnplannedEvents
 from quorker_sim.stories.story import RUN, EventKind
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import MS, SECOND
+from quorker_sim.world.randomness import MILLION
 from quorker_sim.world.violation import Violation
 
 POLL_SECONDS: Final = 0.1
 START_POLL_SECONDS: Final = 0.01
+GOLDEN: Final = 0.618034
+"""Its multiples spread evenly. They choose how long ago the leases were renewed at time zero, and
+so also when the next heartbeat is due. With seed 0, as on real processes, they are new."""
 SETTLE_SECONDS: Final = 0.25  # for the members to learn the last commit, and to measure each other
 
 
@@ -88,7 +92,9 @@ class ForecastCluster(RealCluster):
         for number, name in enumerate(deployment.hosts_of_clients, 1):
             deployment.start(name)
             await self._until(lambda number=number: self._is_ready(number, leader))
-        await trio.sleep(SETTLE_SECONDS)
+        await trio.sleep(
+            SETTLE_SECONDS + case.seed % MILLION * GOLDEN % 1 * deployment.knobs.ttl_ms / 1000 / RENEWALS
+        )
         await trio.sleep_until(math.ceil(site.now_ns() / MS) * MS / SECOND)
         site.delays = {link: (seconds, 0) for link, seconds in usual_delays(case).items()}
         site.origin_ns = site.hidden_ns = site.now_ns()

@@ -26,6 +26,14 @@ from tests.support.taught_scenarios import taught_scenarios
 TAUGHT = taught_scenarios()
 PAGE = (DOCS / "simulate/scenarios.md").read_text()
 EXAMPLE = PAGE.split("```toml\n")[1].split("```")[0]
+TIMED = """
+real = true
+timing = "default"
+chaos = "10s"
+jobs = { clients = 2, colocated = 0, reliable = true }
+plan = [{ at = "4s", kind = "isolate", target = "leader", for = "5s" }]
+ops = [{ at = "3s", kind = "enqueue", node = 1, every = "100ms", times = 40 }]
+"""
 LOSSY = 'name = "lossy"\nchaos = "1ms"\nnetwork = { loss = 0.01 }'
 
 
@@ -43,7 +51,7 @@ def test_taught_scenario_is_accepted_or_refused_for_something_that_it_has(file, 
 def test_scenarios_are_found_as_toml_blocks_names_texts_and_tables():
     kinds = {(Path(file).suffix, type(taught)) for file, taught in TAUGHT}
     assert {(".md", str), (".ipynb", str), (".ipynb", dict)} <= kinds
-    assert {EXAMPLE, "worker-frozen-past-its-lease"} <= {each for _, each in TAUGHT if isinstance(each, str)}
+    assert {EXAMPLE, "frozen-worker"} <= {each for _, each in TAUGHT if isinstance(each, str)}
 
 
 @pytest.mark.parametrize("path", ["mine.toml", "my files/it's $mine.toml", "./-mine.toml"])
@@ -164,10 +172,9 @@ def test_run_that_raises_an_exception_keeps_a_report_with_its_name_as_text(tmp_p
     assert "<b>" not in page
 
 
-@pytest.mark.slow
-def test_example_of_the_manual_runs_on_real_processes_with_a_report(tmp_path, monkeypatch, capfd):
-    monkeypatch.chdir(tmp_path)
-    Path("mine.toml").write_text(EXAMPLE)
+def report_of(scenario, capfd):
+    """Run the manual's command on a scenario, check the links of its report, and return that."""
+    Path("mine.toml").write_text(scenario)
     command = re.search(r"^quorker (sim run mine.toml --processes[^#\n]*)", PAGE, re.MULTILINE)
     assert main(command[1].split()) == EXIT_OK
     printed = capfd.readouterr().out
@@ -175,10 +182,25 @@ def test_example_of_the_manual_runs_on_real_processes_with_a_report(tmp_path, mo
     report = Path(re.search(r"report: (.*)", printed)[1])
     page = unescape(report.read_text())
     assert "All guarantees hold" in page
-    assert "<td>Faults that had an effect<td>1 of 1<td>1 of 1" in page
-    assert re.search(r"<td>Leaders, in turn<td>member \d, member \d<td>member \d", page)
-    simulated, real = zip(*re.findall(r"<td>Calls [^<]*<td>(\d+)<td>(\d+)", page), strict=True)
-    assert sum(map(int, simulated)) == sum(map(int, real)) == len(parse(EXAMPLE).case.ops)
     links = re.findall(r'(?:href|src)="([^"]*)"', page)
     assert {"history.jsonl", "n1.log", "simulated-timeline.html", "timeline.svg"} <= {*links}
     assert all(report.with_name(link).stat().st_size for link in links)
+    return page
+
+
+@pytest.mark.slow
+def test_example_of_the_manual_runs_on_real_processes_with_a_report(tmp_path, monkeypatch, capfd):
+    monkeypatch.chdir(tmp_path)
+    page = report_of(EXAMPLE, capfd)
+    assert "<td>Runs of each job, fetch and lock<td>2<td>2" in page
+    assert 'src="leases.svg"' in page
+
+
+@pytest.mark.slow
+def test_file_with_timing_runs_on_real_processes_with_a_report(tmp_path, monkeypatch, capfd):
+    monkeypatch.chdir(tmp_path)
+    page = report_of(TIMED, capfd)
+    assert "<td>Faults that had an effect<td>1 of 1<td>1 of 1" in page
+    assert re.search(r"<td>Leaders, in turn<td>member \d, member \d<td>member \d", page)
+    simulated, real = zip(*re.findall(r"<td>Calls [^<]*<td>(\d+)<td>(\d+)", page), strict=True)
+    assert sum(map(int, simulated)) == sum(map(int, real)) == len(parse(TIMED).case.ops)

@@ -12,7 +12,6 @@ from tests.support.manual import PAGES, ROOT
 BLOCK = re.compile(r"^ *```(\w*)\n(.*?)^ *```$", re.MULTILINE | re.DOTALL)
 IS_SCENARIO = re.compile(r"^ *(\[\[(plan|ops|custom)\]\]|(plan|ops|custom) = \[)", re.MULTILINE)
 IMPORTS_RUN = re.compile(r"^from quorker_sim import .*\brun\b", re.MULTILINE)
-READS_SHIPPED = 'files("quorker_sim") / "scenarios"'  # Such a page's scenarios are found by their names.
 MAGIC = re.compile(r"^[%!].*", re.MULTILINE)  # a line for Jupyter
 PURE = {each.__name__: each for each in (range, dict, list, tuple, zip, enumerate, int, round, str, min, max)}
 
@@ -99,7 +98,7 @@ def taught_scenarios():
                 # A single fault that names a host is part of the scenario of a user's simulation.
                 is_part = "host = " in code and "simulation = " not in code
                 reader.found.append(f'simulation = "bank_sim.py"\n{code}' if is_part else code)
-            elif language == "python" and IMPORTS_RUN.search(text) and READS_SHIPPED not in text:
+            elif language == "python" and IMPORTS_RUN.search(text):
                 reader.visit(ast.parse(MAGIC.sub("", code)))
         for scenario in [*reader.found, *sorted(names.intersection(re.findall(r"[\w-]+", text)))]:
             found.setdefault(repr(scenario), (path.name, scenario))

@@ -50,7 +50,7 @@ def _of_cluster(seen: Observations) -> Iterator[tuple[float, str]]:
         yield next(samples)[0], f"Member {member} is seen to lead."
     for fault in seen.faults:
         length = fault.detail or f"for {fault.ended - fault.began:.1f} s"
-        yield fault.began, f"Fault `{fault.kind}` on {', '.join(fault.targets)}, {length}."
+        yield fault.began, f"Fault `{fault.kind}` on {', '.join(fault.targets) or 'nobody'}, {length}."
 
 
 def _of_leases(leases: Sequence[Execution]) -> Iterator[tuple[float, str]]:

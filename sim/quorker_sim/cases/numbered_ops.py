@@ -21,7 +21,7 @@ ACTS: Final = ("every", "cron", "pause", "resume", "trigger", "remove", "every",
 K = OpKind
 PLAIN: Final = (K.READ, K.ADD_VOTER, K.ADD_LEARNER, K.ADD_MEMBER, K.REMOVE, K.CLOSE)
 OF_SCRIPTED_FETCH: Final = ("wait_for_ms", "work_ms", "renew", "then")
-OF_DEPLOYMENTS: Final = ((K.ENQUEUE, "work_ms"), (K.LOCK, "lock_name"))
+OF_DEPLOYMENTS: Final = ((K.ENQUEUE, "work_ms"), (K.LOCK, "lock_name"), (K.OFFER, "patience_ms"))
 USUAL: Final = Op(0, K.FETCH, 0)
 
 
@@ -56,6 +56,7 @@ PARTS: Final[Mapping[OpKind, Parts]] = {
         **_written("wait_for_ms", "lock_name"),
     },
     K.FETCH: {"draw": WHOLE, **_written(*OF_SCRIPTED_FETCH)},
+    K.OFFER: {"draw": WHOLE, **_written("patience_ms")},
     K.INCREMENT: {"draw": WHOLE, **_written("counter", "patience_ms")},
     **{kind: {"draw": WHOLE, **_written("counter")} for kind in (K.READ_LOCAL, K.READ_LINEAR)},
     K.LEASED_LOCK: {

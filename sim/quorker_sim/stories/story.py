@@ -116,6 +116,7 @@ class Story:
         self.names = Names()
         self.ledger: Ledger | None = None  # set when a scenario is narrated
         self.is_of_programs = False
+        self.client_lane = ""  # of the client of a deployment, which is no worker
         self.start_events = 0  # how many events a deployment has before its time zero
         self.sentences: list[tuple[int, str]] = []  # a scenario's story: event numbers and sentences
         self.subjects: frozenset[Subject] | None = None  # of the violation; None if only its text has them

@@ -35,10 +35,15 @@ def test_cluster_test_passes_and_notices_a_missing_job(tmp_path):
     assert "AssertionError: assert None\n" in run_pytest(tmp_path, test)
 
 
-@pytest.mark.parametrize("test", blocks("simulate/scenarios.md", "python"), ids=["planned", "drawn"])
-def test_scenario_test_passes_and_notices_a_cluster_without_failover(test, tmp_path):
+def test_scenario_test_passes_and_notices_a_longer_lease(tmp_path):
+    test, _ = blocks("simulate/scenarios.md", "python")
     (tmp_path / "mine.toml").write_text(scenario := blocks("simulate/scenarios.md", "toml")[0])
     assert "= 1 passed in " in run_pytest(tmp_path, test)
 
-    (tmp_path / "mine.toml").write_text(f"voters = 2\n{scenario}")
-    assert re.search(r"^E .*assert [\d.]+ < 4000$", run_pytest(tmp_path, test), re.MULTILINE)
+    (tmp_path / "mine.toml").write_text(scenario.replace("[cluster]", '[cluster]\nlease = "20s"'))
+    assert re.search(r"^E .*assert .* < 10000$", run_pytest(tmp_path, test), re.MULTILINE)
+
+
+def test_drawn_scenarios_pass(tmp_path):
+    _, test = blocks("simulate/scenarios.md", "python")
+    assert re.search(r"= 1 passed\b", run_pytest(tmp_path, test))

@@ -69,7 +69,10 @@ def test_story_of_a_scenario_fits_on_one_screen_in_plain_words(path: Path) -> No
     assert_plain(text)
     assert not re.search(r"\b[ncd]\d+\b|\d{6}|nemesis|with the old token", text)
     assert "Every guarantee held, above all:" in text
-    assert TOLD.get(path.stem, "wins the election") in text
+    assert (
+        TOLD.get(path.stem, "All work has ended." if scenario.case.deployment else "wins the election")
+        in text
+    )
 
 
 @pytest.mark.parametrize(

@@ -45,7 +45,7 @@ class DeploymentCluster(LinkedCluster):
         self._turns: defaultdict[str, trio.Lock] = defaultdict(trio.Lock)
         restarts = (fault for fault in case.plan if fault.kind in OF_LIFE and fault.for_ns < FOREVER_NS)
         self._unprepared = len(case.process_names) + sum(len(fault.group) or 1 for fault in restarts)
-        self.links.between = {pair: self._wire(f"n{pair[0]}", pair[1]) for pair in self.links.between}
+        self.links.between |= {pair: self._wire(f"n{pair[0]}", pair[1]) for pair in self.links.between}
         for name in self.remote:
             self.links.lines[int(name[1:])] = {node: self._wire(name, node) for node in self.all_addresses}
 

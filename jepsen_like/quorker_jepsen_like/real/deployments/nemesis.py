@@ -91,10 +91,8 @@ class DeploymentNemesis:
                 way.cut()
                 undo.callback(way.heal)
             elif fault.kind is K.SLOW_PAIR:
-                way.delay += (seconds := delay_ns(fault, self._case) / SECOND)
-                undo.callback(
-                    lambda way=way, seconds=seconds: setattr(way, "delay", max(0, way.delay - seconds))
-                )
+                way.slow_down(seconds := delay_ns(fault, self._case) / SECOND)
+                undo.callback(way.slow_down, -seconds)
         for name in struck:
             if fault.kind in OF_LIFE:
                 cluster.held_down[name] += 1
@@ -121,7 +119,7 @@ class DeploymentNemesis:
                 self._of_disks.append((name, fault))
                 self._set_disk(name)
                 if fault.kind is K.FILE_FULL:  # A member cannot start on a full disk.
-                    undo.callback(cluster.background.start_soon, cluster.start_process, name)
+                    undo.callback(self._start_soon, name)
                 undo.callback(self._set_disk, name)
                 undo.callback(self._of_disks.remove, (name, fault))
             case _:
@@ -129,13 +127,19 @@ class DeploymentNemesis:
 
     def _release(self, name: str) -> None:
         self._cluster.held_down[name] -= 1
+        self._start_soon(name)
+
+    def _start_soon(self, name: str) -> None:
         self._cluster.background.start_soon(self._cluster.start_process, name)
 
     def _set_disk(self, name: str) -> None:
         controls = self._cluster.controls_of(name)
         lasting = {fault.kind: fault for each, fault in self._of_disks if each == name}
         slowest = lasting.get(K.DISK_STALL) or lasting.get(K.DISK_SLOW)
-        controls.set_disk(*((slowest.kind, delay_ns(slowest, self._case) / SECOND) if slowest else ()))
+        if slowest:
+            controls.set_disk(slowest.kind, delay_ns(slowest, self._case) / SECOND)
+        else:
+            controls.set_disk()
         controls.set_full(is_full=K.FILE_FULL in lasting)
 
     # ------------------------------------------------------------------ members

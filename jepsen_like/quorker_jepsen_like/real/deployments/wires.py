@@ -18,6 +18,9 @@ class Way:
         self._cuts = 0
         self._healed = trio.Event()
 
+    def slow_down(self, seconds: float) -> None:
+        self.delay = max(0, self.delay + seconds)
+
     def cut(self) -> None:
         self._cuts += 1
 

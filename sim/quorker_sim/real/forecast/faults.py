@@ -62,7 +62,7 @@ class PlannedFault(Strike):
         deployment, target = self._deployment, self.fault.target
         awake = {name: node for name, node in deployment.nodes.items() if not self._is_frozen(name)}
         leaders = sorted((node.replica.raft.term, name) for name, node in awake.items() if node.is_leader)
-        names = self.fault.group
+        names = [*self.fault.group]
         if target is Target.LEADER:
             names = [name for _, name in leaders[-1:]]
         elif target is Target.FOLLOWER:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 import trio
@@ -91,7 +92,7 @@ class ForecastCluster(RealCluster):
         await self._until(lambda: deployment.log.store.level == NEWEST)
         for number, name in enumerate(deployment.hosts_of_clients, 1):
             deployment.start(name)
-            await self._until(lambda number=number: self._is_ready(number, leader))
+            await self._until(partial(self._is_ready, number, leader))
         await trio.sleep(
             SETTLE_SECONDS + case.seed % MILLION * GOLDEN % 1 * deployment.knobs.ttl_ms / 1000 / RENEWALS
         )
@@ -100,7 +101,7 @@ class ForecastCluster(RealCluster):
         site.origin_ns = site.hidden_ns = site.now_ns()
         self._operator.start()
         if (story := site.trace.story) is not None:
-            story.start_events = len(story.events)
+            story.start_events, story.client_lane = len(story.events), deployment.hosts_of_clients[-1]
         site.tell(RUN, EventKind.PHASE, f"the cluster is healthy, and {leader} leads")
 
     async def _until(self, is_true: Callable[[], bool]) -> None:

@@ -128,12 +128,14 @@ def legend(axes: Drawing, *, below_points: float = 22) -> None:
         axes.legend(unique.values(), unique, loc="upper left", bbox_to_anchor=(0, below), ncols=6, **style)
 
 
-def name_lanes(figure: Drawing) -> None:
+def name_lanes(figure: Drawing, client_lane: str) -> None:
     """Say below a finished picture what the story calls the lanes that the picture names."""
     shown = " ".join(label.get_text() for axes in figure.axes for label in axes.texts)
     found = {word: re.findall(rf"\b{letter}(\d+)\b", shown) for letter, word in LANES.items()}
     pairs = [
-        f"{letter}{min(found[word])} is {word} {min(found[word])}"
+        f"{client_lane} is the client"
+        if f"{letter}{min(found[word])}" == client_lane
+        else f"{letter}{min(found[word])} is {word} {min(found[word])}"
         for letter, word in LANES.items()
         if found[word]
     ]
@@ -170,7 +172,7 @@ def faults_among(story: Story, spans: Iterable[StorySpan]) -> Iterator[StorySpan
     for span in spans:
         details = story[span.number].details
         if span.kind == "fault" and "missed" not in details:
-            kind = "crash" if details["fault"] == "trap" else details["fault"]
+            kind = "crash" if details["fault"] == "trap" else details.get("word", details["fault"])
             yield replace(span, text=f"{kind} {host_of(story[span.number])}".rstrip())
 
 

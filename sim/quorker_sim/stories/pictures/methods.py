@@ -100,5 +100,5 @@ class Pictures(Questions):
 
     def _finished(self, picture: Picture) -> Picture:
         if self.story.sentences:
-            name_lanes(picture.figure)
+            name_lanes(picture.figure, self.story.client_lane)
         return picture

@@ -1,0 +1,66 @@
+"""Real processes come to the conclusions of the simulator, for a file with `[cluster]`."""
+
+import math
+
+import pytest
+import tomli_w
+
+from quorker_jepsen_like.real.deployments.conclusions import Conclusions, Tolerance, findings
+from quorker_jepsen_like.real.deployments.run import run_deployment
+from quorker_jepsen_like.real.run import main
+from quorker_jepsen_like.report import HeldLease
+from quorker_sim.cases.scenario import load, parse
+from tests.jepsen_like.forecasts import FORMER_FAULTS, generated, is_noticed
+from tests.sim.cases.test_deployments import file
+
+LEASES = [HeldLease("job A", 1, 1, 2), HeldLease("job A", 2, 10, 18)]
+FORECAST = Conclusions(acknowledged=5, starts=1, outage=1, leases=LEASES, end=20)
+SHOWN_BY = dict(
+    zip(FORMER_FAULTS, ("killed-worker", "dead-member-is-replaced", "deploy-during-jobs"), strict=True)
+)
+
+
+@pytest.mark.parametrize(
+    ("changes", "differing"),
+    [
+        ({"outage": 2.4, "leases": [LEASES[0], HeldLease("job A", 1, 7, 15)]}, []),
+        ({"acknowledged": 4, "starts": 2}, ["Calls acknowledged", "Starts of processes"]),
+        ({"outage": math.inf}, ["Longest outage"]),
+        ({"leases": [LEASES[0], HeldLease("job A", 2, 3, 18)]}, ["Leases begin at"]),
+        ({"end": 18}, ["Leases end at"]),
+        ({"leases": LEASES[:1]}, ["Runs of each job, fetch and lock", "Leases begin at", "Leases end at"]),
+    ],
+)
+def test_counts_must_be_equal_and_times_within_the_tolerance(changes, differing):
+    rows = findings(FORECAST, FORECAST._replace(**changes), Tolerance.of(parse(file()).case))
+    assert [row.name for row in rows if not row.agrees] == differing
+
+
+def test_deployment_is_not_squeezed(capsys):
+    assert main(["killed-worker", "--seconds", "3"]) == 2
+    assert "keeps its times" in capsys.readouterr().err
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("fault", FORMER_FAULTS)
+def test_comparison_agrees_and_finds_a_former_fault_of_the_simulator(fault, tmp_path):
+    lines, scenario = [], load(SHOWN_BY[fault])
+    outcome = run_deployment(scenario, 0, lines.append, tmp_path)
+    assert (outcome.wrong, outcome.comparison.seed is None) == ([], False), "\n".join(lines)
+    (report,) = tmp_path.glob("*/report.html")
+    assert outcome.comparison.words in report.read_text()
+    assert report.with_name("leases.svg").exists() == bool(outcome.real.leases)
+    assert is_noticed(fault, scenario, outcome.real)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("number", range(3))
+def test_generated_file_keeps_the_guarantees_and_the_counts_on_real_processes(number):
+    """The campaign `forecasts` also compares the times, which needs a quiet machine."""
+    lines, table = [], generated(3)[number]
+    outcome = run_deployment(parse(table), 0, lines.append)
+    message = "\n".join([tomli_w.dumps(table), *lines])
+    assert [each for each in outcome.wrong if not each.startswith("not tested")] == [], message
+    assert outcome.comparison.seed is not None or all(row.agrees for row in outcome.comparison.rows[:3]), (
+        message
+    )

@@ -1,0 +1,167 @@
+"""A file with `[cluster]` has production's defaults and an operator's words, and no others."""
+
+import json
+
+import pytest
+
+from quorker.cli import main
+from quorker_core.errors import InvalidInput
+from quorker_core.jobs.records.limits import DEFAULT_LIMITS
+from quorker_core.timing import SHUTDOWN_SECONDS, TIMINGS
+from quorker_sim.cases.case import FOREVER_NS, FaultKind, OpKind
+from quorker_sim.cases.deployments.faults import links_of, usual_delays
+from quorker_sim.cases.deployments.vocabulary import (
+    ALIASES,
+    CHANGES,
+    CLUSTER,
+    FAULT_KEYS,
+    FAULTS,
+    OP_KEYS,
+    OPS,
+)
+from quorker_sim.cases.real_processes import left_out, obstacles
+from quorker_sim.cases.real_stack import timing_of
+from quorker_sim.cases.scenario import dump, load, parse, shipped
+from quorker_sim.experiments.playground.page import PlaygroundPage
+
+ZONES = {"zones": ["a", "b", "b"], "workers": 2}
+NEEDED = {"delay": "10ms", "by": "-3s", "member": 2}
+
+
+def file(*lines, **cluster):
+    lines = [{"at": "1s", **{key.rstrip("_"): value for key, value in line.items()}} for line in lines]
+    ops = [line for line in lines if ALIASES.get(line.get("kind"), [line.get("kind")])[0] in OPS]
+    return {"cluster": cluster, "ops": ops, "plan": [line for line in lines if line not in ops]}
+
+
+def case_of(*lines, **cluster):
+    return parse(file(*lines, **cluster)).case
+
+
+@pytest.mark.parametrize("profile", TIMINGS)
+def test_defaults_are_those_of_production(profile):
+    case, timing = case_of(profile=profile), TIMINGS[profile]
+    assert (timing_of(case).election_ms, case.jobs.grace_ms) == (timing.election_ms, 1000 * SHUTDOWN_SECONDS)
+    assert case.jobs.invisibility_ms == DEFAULT_LIMITS.invisibility_ms
+    assert (case.jobs.ttl_ms, case.jobs.colocated) == (TIMINGS["default"].session_ttl_ms, 0)
+    assert case_of(profile=profile, embedded=True).jobs.ttl_ms == timing.session_ttl_ms
+
+
+@pytest.mark.parametrize("word", [*FAULTS, *CHANGES, *OPS])
+def test_each_word_is_read_and_saved_and_runs_on_real_processes(word):
+    keys = ["member", *FAULTS[word].keys] if word in FAULTS else CHANGES[word].keys if word in CHANGES else ()
+    scenario = parse(file({"kind": word, **{key: NEEDED[key] for key in keys if key in NEEDED}}, **ZONES))
+    assert scenario.case.plan or scenario.case.ops
+    assert parse(dump(scenario)).case == scenario.case
+    assert (obstacles(scenario), left_out(scenario)) == ({}, [])
+
+
+@pytest.mark.parametrize(
+    ("former", "line"),
+    [
+        ({"kind": "client-crash", "client": 2}, {"kind": "kill", "worker": 2}),
+        ({"kind": "crash", "node": 2}, {"kind": "kill", "member": 2}),
+        ({"kind": "client-pause", "target": "holder"}, {"kind": "freeze", "target": "holder"}),
+        (
+            {"kind": "isolate", "target": "leader"},
+            {"kind": "partition", "target": "leader", "from": "members"},
+        ),
+        ({"kind": "split", "amount": [1, 2]}, {"kind": "partition", "member": [1, 2], "from": "members"}),
+        (
+            {"kind": "wall-jump", "node": 1, "amount": "-5s"},
+            {"kind": "wrong-clock", "member": 1, "by": "-5s"},
+        ),
+        ({"kind": "close", "node": 1}, {"kind": "sigterm", "worker": 1, "for": "0s"}),
+        (
+            {"kind": "increment", "counter": "x", "patience": "2s"},
+            {"kind": "write", "name": "x", "wait_for": "2s"},
+        ),
+        ({"kind": "read-linear"}, {"kind": "read", "consistency": "linearizable"}),
+    ],
+)
+def test_released_name_means_the_same_as_the_new_word(former, line):
+    assert case_of(former, workers=2) == case_of(line, workers=2)
+
+
+def test_fault_without_for_lasts_to_the_end_and_strikes_each_target():
+    plan = case_of({"kind": "kill", "member": 1, "worker": [1, 2]}, workers=2).plan
+    assert [(each.kind, each.group, each.for_ns) for each in plan] == [
+        (FaultKind.CRASH, ("n1",), FOREVER_NS),
+        (FaultKind.CLIENT_CRASH, ("c1",), FOREVER_NS),
+        (FaultKind.CLIENT_CRASH, ("c2",), FOREVER_NS),
+    ]
+
+
+def test_zones_have_round_trips_and_are_cut_off_with_their_workers():
+    case = case_of({"kind": "partition", "zone": "b"}, round_trip={"a": {"b": "30ms"}}, **ZONES)
+    delays, (fault,) = usual_delays(case), case.plan
+    assert delays["n1", "n2"] == delays["c2", "n1"] == 0.015
+    assert {*links_of(fault, fault.group)} == {*delays}
+    assert ("n2", "n3") not in delays
+
+
+def test_replacement_removes_first_and_joins_the_same_zone():
+    case = case_of({"kind": "replace-member", "member": 2}, round_trip="30ms", **ZONES)
+    assert [(op.kind, op.node) for op in case.ops] == [(OpKind.REMOVE, 2), (OpKind.ADD_MEMBER, 4)]
+    assert ("n1", "n4") in usual_delays(case)
+    assert ("n3", "n4") not in usual_delays(case)
+
+
+@pytest.mark.parametrize(
+    ("table", "error"),
+    [
+        (file() | {"chaos": "5s"}, "chaos: this is a setting of the search.*lasts until its work has ended"),
+        (file() | {"jobs": {"ttl": "5s"}}, "`workers`, `slots` and `lease` in"),
+        (file() | {"steady": True}, "only what a deployment can do"),
+        (file() | {"opps": []}, "unknown key 'opps'"),
+        ({"cluster": 3}, "3 is not a table"),
+        (file(member=3), "did you mean 'members'"),
+        (file(members=True), "must be a whole number from 1 to"),
+        (file(lease="1s"), "lease: '1s' must be from 5s"),
+        (file(lease=10), "lease: 10"),
+        (file(election_timeout="100ms"), "must be from 400ms"),
+        (file(workers=4, embedded=True), "need as many members"),
+        (file(zones=["a"]), "a zone for each of the 3 members"),
+        (file(zones=["a", "b", "c"], round_trip={"a": {"b": "1ms"}}), "lacks a pair"),
+        (file({"kind": "swizzle"}), "belongs to the search"),
+        (file({"kind": "kil"}), "did you mean 'kill'"),
+        (file({}), "'kind' is missing"),
+        (file({"kind": "kill"}), "say whom this kill strikes"),
+        (file({"kind": "kill", "member": 4}), "must name members from 1 to 3"),
+        (file({"kind": "kill", "member": 1, "target": "leader"}), "contradicts `member`"),
+        (file({"kind": "kill", "member": 1, "node": 1}), "has this key twice"),
+        (file({"kind": "kill", "zone": "a"}), "add `zones`"),
+        (file({"kind": "full-disk", "worker": 1}), "strikes only members"),
+        (file({"kind": "slow-link", "member": 1}), "'delay' is missing"),
+        (file({"kind": "partition", "target": "members", "from": "members"}), "nobody on its other side"),
+        (file({"kind": "lost-disk", "member": [1, 2]}), "may strike one member"),
+        (file({"kind": "lock"}, workers=0), "has workers = 0"),
+        (file({"kind": "write", "name": "a\x1b"}), "printable characters"),
+    ],
+)
+def test_mistake_is_refused_with_its_remedy(table, error):
+    with pytest.raises(InvalidInput, match=error):
+        parse(table)
+
+
+def test_keys_shows_the_vocabulary_and_the_rest_on_request(capsys):
+    assert main(["sim", "keys"]) == 0
+    lines = capsys.readouterr().out.splitlines()
+    assert len(lines) <= 80
+    assert {*CLUSTER, *FAULTS, *CHANGES, *OPS, *FAULT_KEYS, *OP_KEYS} <= {
+        line.partition(" ")[0] for line in lines
+    }
+    assert main(["sim", "keys", "--output", "json"]) == 0
+    assert json.loads(capsys.readouterr().out).keys() == {"notes", "sections", "cluster"}
+
+
+@pytest.mark.slow
+def test_ls_begins_with_the_deployments(capsys):
+    names = [path.stem for path in shipped() if load(path).case.deployment]
+    assert main(["sim", "ls"]) == 0
+    assert [line.split()[0] for line in capsys.readouterr().out.splitlines()[1:11]] == names
+
+
+def test_playground_says_why_it_cannot_run_a_deployment():
+    answer = json.loads(PlaygroundPage().answer(json.dumps(["start_scenario", "[cluster]\nworkers = 2"])))
+    assert "which a file with [cluster] needs. Run it with `quorker sim replay FILE`" in answer["error"]

@@ -1,0 +1,179 @@
+"""A deployment does only what its file says, and runs until its work has ended or cannot go on."""
+
+from dataclasses import replace
+
+import pytest
+from hypothesis import Phase, given, settings
+
+from quorker_sim import SimulationWarning, deployments, run
+from quorker_sim.cases.scenario import parse
+from quorker_sim.real import deployment, troubles
+from quorker_sim.real.forecast.faults import PlannedFault
+from tests.sim.cases.test_deployments import file
+
+pytestmark = pytest.mark.slow
+
+JOB = {"kind": "enqueue", "work": "8s"}
+WRITES = {"kind": "write", "every": "250ms", "times": 24}
+
+
+def at(seconds, kind, **keys):
+    return {"at": f"{seconds}s", "kind": kind, **keys}
+
+
+def leases(result):
+    return [
+        (each["client"], round(each["from_ms"] / 1000), round(each["to_ms"] / 1000))
+        for each in result.leases()
+    ]
+
+
+def starts(result):
+    return [(each["lane"], round(each["at_ms"] / 1000)) for each in result.table("start") if each["at_ms"]]
+
+
+def test_job_of_a_restarted_worker_waits_for_the_old_lease():
+    result = run(file(JOB, at(2, "kill", target="holder", for_="1s"), workers=2)).check()
+    assert (leases(result), starts(result)) == ([(1, 1, 2), (2, 10, 18)], [("c1", 3)])
+
+
+def test_seeds_cover_the_moments_of_the_last_renewal():
+    scenario = file({"kind": "enqueue", "work": "2s"}, at(2, "kill", worker=1), members=1, workers=2)
+    waits = [run(scenario, seed).leases()[1]["from_ms"] / 1000 - 2 for seed in range(8)]
+    assert 10 * 2 / 3 < min(waits) < 7.5
+    assert 9.3 < max(waits) < 10.1
+
+
+def test_job_of_a_restarted_embedded_worker_returns_at_once():
+    result = run(file(JOB, at(2, "kill", member=1, for_="1s"), members=1, embedded=True)).check()
+    assert leases(result) == [(1, 1, 2), (1, 3, 11)]
+
+
+def test_replacing_a_dead_member_disturbs_no_other():
+    result = run(file(WRITES, at(2, "kill", member=3), at(4, "replace-member", member=3))).check()
+    assert (starts(result), [each["lane"] for each in result.table("crash")]) == ([("n4", 4)], ["n3"])
+    assert result.longest_outage_ms("write") < 100
+
+
+@pytest.mark.parametrize(("timeout", "held"), [("15s", [(1, 1, 9)]), ("2s", [(1, 1, 4), (1, 4, 12)])])
+def test_deploy_waits_for_the_shutdown_timeout(timeout, held):
+    scenario = file(JOB, at(2, "sigterm", worker=1, for_="0s"), shutdown_timeout=timeout)
+    assert leases(run(scenario).check()) == held
+
+
+def test_long_and_delayed_job_is_no_hang_and_starts_on_time():
+    result = run(file({"kind": "enqueue", "delay": "40s", "work": "10m"}, members=1)).check()
+    assert leases(result) == [(1, 41, 641)]
+
+
+def test_overlapping_faults_end_with_the_last():
+    kills = at(1, "kill", worker=1, for_="4s"), at(2, "kill", worker=1, for_="1s")
+    freezes = at(1, "freeze", member=1, for_="3s"), at(2, "freeze", member=1, for_="1s")
+    result = run(file(*kills, *freezes, at(1.5, "write"), members=1)).check()
+    assert (starts(result), round(result.longest_outage_ms() / 500)) == ([("c1", 5)], 5)
+
+
+def test_disk_stays_full_when_its_member_restarts():
+    lines = at(1, "full-disk", member=1, for_="9s"), at(2, "kill", member=1, for_="1s")
+    result = run(file(*lines, at(6, "write", wait_for="2s"), at(12, "write"), members=1)).check()
+    assert [each["outcome"] for each in result.calls()] == ["failed", "ok"]
+    assert "Member 1 cannot start, because its disk is full." in result.tell()
+
+
+@pytest.mark.parametrize(
+    ("lines", "cluster", "ending"),
+    [
+        ([JOB], {}, "All work has ended."),
+        ([JOB, at(2, "kill", member=[1, 2])], {}, "cannot go on, because no majority"),
+        ([at(2, "power-cut")], {}, "No work is left, but no majority"),
+        ([JOB, at(2, "freeze", worker=1)], {}, "job A is still Enqueued, and no worker is up"),
+        ([JOB], {"workers": 0}, "no worker is up"),
+        ([JOB, at(2, "remove-member", member=1)], {"embedded": True}, "no worker is up"),
+        ([at(1, "fetch")], {}, "no offered job is left"),
+    ],
+)
+def test_story_says_how_the_run_ends_and_hides_the_final_checks(lines, cluster, ending):
+    result = run(file(*lines, **cluster)).check()
+    *_, last = (line for line in result.tell().splitlines() if " ms  " in line)
+    assert ending in last
+    assert (starts(result), len(result.calls())) == (
+        [],
+        len(result.case.ops) - len(cluster.keys() & {"embedded"}),
+    )
+
+
+def test_work_that_is_stuck_without_a_reason_breaks_liveness(monkeypatch):
+    monkeypatch.setattr("quorker_sim.real.worker.QUEUES", ("default",))
+    case = parse(file(JOB, members=1)).case
+    violation = run(replace(case, ops=(replace(case.ops[0], queue="other"),))).violation
+    assert (violation.oracle, "a majority is up and connected" in violation.detail) == ("liveness", True)
+
+
+TROUBLES = {
+    "n2 stops": lambda deployment: deployment.kill("n2"),
+    "c1 is frozen": lambda deployment: deployment.processes["c1"].freeze(),
+    "n1 is cut off from n2": lambda deployment: deployment.site.cuts.update([("n1", "n2")]),
+    "n2 has a wrong clock": lambda deployment: deployment.computers["n2"].clock.jump_wall(5),
+}
+
+
+@pytest.mark.parametrize("trouble", TROUBLES)
+def test_oracle_rejects_what_no_line_of_the_file_says(trouble, monkeypatch):
+    async def crash(self):
+        TROUBLES[trouble](self._deployment)
+
+    monkeypatch.setattr(PlannedFault, "crash", crash)
+    violation = run(file(at(1, "kill", member=3))).violation
+    assert (violation.oracle, violation.detail.partition(",")[0]) == ("only what the file says", trouble)
+
+
+def test_oracle_rejects_the_operator_of_the_search(monkeypatch):
+    monkeypatch.setattr(
+        deployment, "troubles_of", lambda case: replace(troubles.troubles_of(case), tests_changes=True)
+    )
+    scenario = file(WRITES, at(2, "kill", member=3), at(4, "replace-member", member=3))
+    violations = [run(scenario, seed).violation for seed in range(4)]
+    assert {each.oracle for each in violations if each} == {"only what the file says"}
+
+
+def test_fault_at_zero_is_told_and_one_without_a_target_warns():
+    with pytest.warns(SimulationWarning, match="the freeze at 1s had no effect: no worker held a job"):
+        result = run(file(at(0, "kill", member=2), at(1, "freeze", target="holder"))).check()
+    assert "0 ms  Member 2 is killed, and stays down for the rest of the run." in result.tell()
+
+
+def test_moment_and_saved_file_have_the_times_of_the_story(tmp_path):
+    result = run(file(JOB, at(2, "kill", target="leader"), leader=2))
+    assert (result.at("1900ms").leader.id, result.at("6s").leader.id != 2) == (2, True)
+    result.save_scenario(tmp_path / "saved.toml")
+    assert run(tmp_path / "saved.toml").report.digest == result.report.digest
+
+
+@pytest.mark.filterwarnings("ignore:plan.*had no effect")
+@settings(max_examples=12, deadline=None, derandomize=True, phases=[Phase.generate])
+@given(deployments())
+def test_drawn_deployment_keeps_every_guarantee(scenario):
+    run(scenario).check()
+
+
+@pytest.mark.filterwarnings("ignore:timing. the waits of this run are no forecast")
+@pytest.mark.parametrize("real", [False, True])
+def test_file_with_timing_gets_the_same_answers(real):
+    jobs = {"clients": 2, "colocated": 0, "work": "3s", "reliable": True}
+    scenario = {
+        "real": real,
+        "timing": "default",
+        "chaos": "30s",
+        "jobs": jobs,
+        "ops": [at(3, "enqueue", node=1)],
+    }
+    plan = [at(4, "client-crash", target="holder", **{"for": "1s"})]
+    assert leases(run(scenario | {"plan": plan}).check())[1][1] > 4 + 10 * 2 / 3 - 1
+    delayed = scenario | {"ops": [at(3, "enqueue", node=1, delay="20s")]}
+    del delayed["chaos"]
+    assert leases(run(delayed).check())[0][1] == 23
+
+
+def test_timing_without_real_warns_that_it_is_no_forecast():
+    with pytest.warns(SimulationWarning, match="no forecast"):
+        run({"timing": "default", "jobs": {"clients": 1}, "ops": [at(3, "enqueue", node=1)]})

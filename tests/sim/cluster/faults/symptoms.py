@@ -8,7 +8,7 @@ import asyncio
 import os
 import time
 from collections import defaultdict
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from itertools import permutations
 
@@ -100,11 +100,11 @@ async def keep_sending(seen, who, to):
     while True:
         with suppress(OSError):
             reader, writer = await asyncio.open_connection(NAMES[to], 7000)
-            while not (reader.at_eof() or writer.is_closing()):
-                seen.under_way.add(((who, to), true_ms()))
-                writer.write(f"{who} {true_ms()}".ljust(200).encode() + b"\n")
-                await asyncio.sleep(TICK_MS / 1000)
-            writer.close()
+            with closing(writer):  # A client's call is cancelled when its time runs out.
+                while not (reader.at_eof() or writer.is_closing()):
+                    seen.under_way.add(((who, to), true_ms()))
+                    writer.write(f"{who} {true_ms()}".ljust(200).encode() + b"\n")
+                    await asyncio.sleep(TICK_MS / 1000)
         seen.note("link", (who, to), true_ms())
         await asyncio.sleep(TICK_MS / 1000)
 
@@ -126,11 +126,10 @@ async def feel(seen, who):
     """Run as the host with this number, or as the client with this name."""
 
     async def handle(reader, writer):
-        with suppress(OSError, EOFError):
+        with suppress(OSError, EOFError), closing(writer):
             while True:
                 source, sent = (await reader.readuntil()).decode().split()
                 seen.receive((int(source) if source.isdigit() else source, who), int(sent), true_ms())
-        writer.close()
 
     async with await asyncio.start_server(handle, "0.0.0.0", 7000):
         senders = (keep_sending(seen, who, to) for to in NODES if to != who)

@@ -1,5 +1,6 @@
 """Runs one function in a client, beside the programs of a test."""
 
+import warnings
 from dataclasses import replace
 
 from quorker_sim import Programs, Simulation, Workload
@@ -33,3 +34,17 @@ def value_of(function, hosts=None, **options):
     (call,) = run_call(function, hosts, **options).check().history
     assert call.ok, call.error
     return call.value
+
+
+class Idle(Workload):
+    requests = 2
+
+    def request(self, client, draw):
+        yield client.call(int)
+
+
+def warnings_of(hosts):
+    with warnings.catch_warnings(action="ignore"):
+        search = Simulation(Programs(hosts), Idle, faults=[]).search(1)
+    assert search.failure is None
+    return "\n".join(search.warnings)

@@ -14,7 +14,6 @@ import subprocess
 import sys
 import threading
 import time
-import warnings
 from contextlib import closing, suppress
 from contextvars import Context
 from pathlib import Path
@@ -22,8 +21,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from quorker_sim import Programs, Simulation, Workload
-from tests.sim.framework.programs.running import run_call, run_script, value_of
+from tests.sim.framework.programs.running import run_call, run_script, value_of, warnings_of
 
 pytestmark = pytest.mark.slow
 
@@ -131,20 +129,6 @@ def snapshot(folder):
         path: (path.lstat().st_mode, path.is_file() and (path.read_bytes(), path.stat().st_mtime_ns))
         for path in folder.rglob("*")
     }
-
-
-class Idle(Workload):
-    requests = 2
-
-    def request(self, client, draw):
-        yield client.call(int)
-
-
-def warnings_of(hosts):
-    with warnings.catch_warnings(action="ignore"):
-        search = Simulation(Programs(hosts), Idle, faults=[]).search(1)
-    assert search.failure is None
-    return "\n".join(search.warnings)
 
 
 def test_real_folder_is_the_same_after_the_whole_python_process(tmp_path):

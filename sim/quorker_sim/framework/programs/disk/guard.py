@@ -1,8 +1,9 @@
-"""Stops a program that gets past the replaced functions to a real file.
+"""Stops a program that gets past the replaced functions to a real file or a real server.
 
-Python raises an audit event in C before it changes a file, by whatever name or class the call has
-come. The hook that receives these events cannot be removed. It does nothing unless the caller is a
-program, or the cleanup of what a program has left behind. It also hides /dev/tty.
+Python raises an audit event in C before it changes a file, connects or looks up a name, by whatever
+name or class the call has come. The hook that receives these events cannot be removed. It does
+nothing unless the caller is a program, or the cleanup of what a program has left behind. It also
+hides /dev/tty. Sending and starting a thread raise no event, so their replacements call `CHECKS`.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from contextlib import contextmanager, suppress
 from contextvars import Context, ContextVar
 from functools import cache, partial
 from threading import get_ident
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 from urllib.parse import parse_qsl, unquote, urlsplit
 
 from quorker_sim.framework.programs.disk import terminal
@@ -33,16 +34,43 @@ PATHS: Final = {
     "os.symlink": (1,),
 }
 """Says, for each audit event that changes files, which of its arguments they are."""
+CONNECTING: Final = ("socket.connect", "socket.sendto", "socket.sendmsg")
+LOOKING_UP: Final = (
+    "socket.getaddrinfo",
+    "socket.gethostbyname",
+    "socket.gethostbyaddr",
+    "socket.getnameinfo",
+)
+STARTING: Final = ("subprocess.Popen", "os.system", "os.posix_spawn", "os.fork", "os.exec")
 REMEDY: Final = (
-    "call open, sqlite3.connect or the function of os by its name; a class such as sqlite3.Connection, "
-    "or a function that was stored before the run, is not simulated"
+    "call open, sqlite3.connect or the function of os or socket by its name; a class such as "
+    "sqlite3.Connection, or a function that was stored before the run, is not simulated"
 )
 WRITER_OF_BYTECODE: Final = "<frozen importlib._bootstrap_external>"
+
+
+class Effect(NamedTuple):
+    """Describes what a call is about to do to the real machine. Its text follows "kept from"."""
+
+    verb: str
+    doing: str
+    target: str
+    path: str = ""  # if it changes a file
+
+    def __str__(self) -> str:
+        return f"{self.doing} {self.target}"
+
+
+def _reaching(target: str) -> Effect:
+    return Effect("reach", "reaching", target)
+
 
 collecting: Final[set[int]] = set()
 """Holds the thread that collects the garbage of a setup. The collector can interrupt the change of
 a context variable, so it must not set one."""
-_on_change: Final = ContextVar[Callable[[str], None] | None]("on a change of a real file", default=None)
+_on_change: Final = ContextVar[Callable[[Effect], None] | None](
+    "on an effect on the real machine", default=None
+)
 _importer: Final = ContextVar[ProgramProcess | None]("the importer of a shared module", default=None)
 
 
@@ -52,7 +80,8 @@ class ChangeRefused(BaseException):
 
 @cache
 def install() -> None:
-    events, is_finalizing = frozenset(PATHS), sys.is_finalizing  # The hook outlives this module.
+    events = frozenset((*PATHS, *CONNECTING, *LOOKING_UP, *STARTING))
+    is_finalizing = sys.is_finalizing  # The hook outlives this module.
 
     def hook(event: str, args: tuple[Any, ...]) -> None:
         if event in events and not is_finalizing():
@@ -65,19 +94,60 @@ def _on_event(event: str, args: tuple[Any, ...]) -> None:
     process = current() or TURNS.process_of_thread()
     if event == "open" and (process or _importer.get()) and terminal.leads_to_terminal(args[0]):
         terminal.fail_to_open(args[0])
-    react = _on_change.get() if process is None else partial(_stop_program, process)
-    if process is None and get_ident() in collecting:
-        react = _end_finalizer
-    if react is not None and (paths := _changed_paths(event, args)):
+    if event in STARTING and _importer.get():
+        return  # Many libraries ask other programs for paths and versions.
+    if (react := _reaction(process)) is not None and (effects := _effects(event, args)):
         caller = sys._getframe(1).f_back  # pyright: ignore[reportPrivateUsage]
         writes_bytecode = caller is not None and caller.f_code.co_filename == WRITER_OF_BYTECODE
-        for path in paths:
-            if not (writes_bytecode and _is_in_bytecode_cache(path)):
-                react(path)
+        for effect in effects:
+            if not (writes_bytecode and _is_in_bytecode_cache(effect.path)):
+                react(effect)
 
 
-def _end_finalizer(path: str) -> None:
-    raise ChangeRefused(path)
+def _check_sending(sock: Any) -> None:
+    """Guard a real connection like a new one. A socket pair has no address, and is exempt."""
+    if (react := _reaction(TURNS.process_of_thread())) is not None:
+        try:
+            address = sock.getpeername()
+        except OSError:
+            return
+        if address:
+            react(_reaching(f"the real address {address!r}"))
+
+
+def _check_thread(_: object) -> None:
+    """Keep a finalizer from starting a thread, into which the guard would not follow it."""
+    if responsible_process() is None and (react := _reaction(None)) is not None:
+        react(Effect("start", "starting", "a real thread"))
+
+
+CHECKS: Final[dict[str, Callable[[Any], None]]] = {
+    **dict.fromkeys(("socket:socket.send", "socket:socket.sendall", "ssl:SSLSocket.send"), _check_sending),
+    **dict.fromkeys(("socket:socket.sendmsg", "ssl:SSLSocket.write"), _check_sending),
+    "threading:Thread.start": _check_thread,
+}
+"""Holds the checks of methods by MODULE:NAME. Each gets the object, unless a program calls."""
+
+
+def _reaction(process: ProgramProcess | None) -> Callable[[Effect], None] | None:
+    if process is not None:
+        return partial(_stop_program, process)
+    return _end_finalizer if get_ident() in collecting else _on_change.get()
+
+
+def _end_finalizer(effect: Effect) -> None:
+    raise ChangeRefused(effect)
+
+
+def _effects(event: str, args: tuple[Any, ...]) -> list[Effect]:
+    if event in STARTING:
+        return [Effect("start", "starting", "a real process")]
+    if event in LOOKING_UP:
+        return [Effect("look up", "looking up", f"the real host {args[0]!r}")] if args[0] else []
+    if event in CONNECTING:
+        return [_reaching(f"the real address {args[1]!r}")] if args[1] else []
+    paths = _changed_paths(event, args)
+    return [Effect("change", "changing", f"the real file {path!r}", path) for path in paths]
 
 
 def _is_in_bytecode_cache(path: str) -> bool:
@@ -100,16 +170,16 @@ def _files_of_database(path: str) -> list[str]:
     return [] if path in ("", ":memory:") else [path]
 
 
-def _stop_program(process: ProgramProcess, path: str) -> None:
-    if os.path.normpath(path).startswith(f"{process.site.scratch}/"):
+def _stop_program(process: ProgramProcess, effect: Effect) -> None:
+    if os.path.normpath(effect.path).startswith(f"{process.site.scratch}/"):
         return
     if current() is not None and not process.site.is_over:
-        refuse(f"would change the real file {path!r}", REMEDY)
+        refuse(f"would {effect.verb} {effect.target}", REMEDY)
     text = (
-        f"{process.name} was kept from changing the real file {path!r} in code that is not simulated, such "
+        f"{process.name} was kept from {effect} in code that is not simulated, such "
         "as an empty contextvars.Context: use contextvars.copy_context instead"
     )
-    process.errors.evidence.suspicions.setdefault("real file", text)
+    process.errors.evidence.suspicions.setdefault("real file" if effect.path else "real server", text)
     raise PermissionError(text)
 
 
@@ -126,7 +196,8 @@ def stop_unsimulated_code(target: str) -> None:
         remedy = "name the program by its file, and an installed package in `own_packages`"
     elif (process := TURNS.process_of_thread()) is not None:
         place, remedy = "in an empty contextvars.Context", "use contextvars.copy_context instead"
-    elif _on_change.get() is not None or get_ident() in collecting:
+    elif (react := _reaction(None)) is not None:
+        react(_reaching(target))
         raise ChangeRefused(target)
     else:
         return
@@ -138,12 +209,22 @@ def stop_unsimulated_code(target: str) -> None:
 
 
 def outside(call: Callable[..., T], /, *args: Any, **named: Any) -> T:
-    """Make a call for a program outside the simulation, and warn if it changes a real file. A
-    library that is imported there serves the test too, and may need its real cache."""
+    """Make a call for a program outside the simulation, and warn if it changes a real file or uses
+    the network. A library that is imported there serves the test too, and may need both."""
     process, before = here(), dict[str, object]()
 
-    def note(path: str) -> None:
-        before.setdefault(path, _version_of(path))
+    def warn(kind: str, deed: str) -> None:
+        text = (
+            f"a shared module {deed} while {process.name} imported it: name the program by its file, and "
+            "an installed package in `own_packages`, or import it before the run"
+        )
+        process.errors.evidence.suspicions.setdefault(kind, text)
+
+    def note(effect: Effect) -> None:
+        if effect.path:
+            before.setdefault(effect.path, _version_of(effect.path))
+        else:
+            warn("network in import", f"was {effect}")
 
     def run() -> T:
         _on_change.set(note)
@@ -153,7 +234,7 @@ def outside(call: Callable[..., T], /, *args: Any, **named: Any) -> T:
         finally:
             for path in (path for path, old in [*before.items()] if _version_of(path) != old):
                 if not _is_in_bytecode_cache(path):
-                    process.errors.evidence.suspicions.setdefault("import", _words_for_import(process, path))
+                    warn("import", f"has changed the real file {path!r}")
 
     def register_at_exit(function: Any, /, *given: Any, **keywords: Any) -> Any:
         # Another thread of the test may call this, and so may the module after its import.
@@ -169,13 +250,6 @@ def outside(call: Callable[..., T], /, *args: Any, **named: Any) -> T:
         module.register = register
 
 
-def _words_for_import(process: ProgramProcess, path: str) -> str:
-    return (
-        f"a shared module has changed the real file {path!r} while {process.name} imported it: name the "
-        "program by its file, and an installed package in `own_packages`, or import it before the run"
-    )
-
-
 def _version_of(path: str) -> object:
     with suppress(OSError, ValueError):
         status = os.stat(path)
@@ -187,20 +261,31 @@ def _version_of(path: str) -> object:
 
 
 @contextmanager
-def ending_at_real_change(note: Callable[[str], object] = str) -> Generator[None]:
-    """End the block, or a finalizer in it, just before it would change a real file, and pass the
-    path to `note`. Other threads are not affected."""
+def refusing_real_changes(note: Callable[[Effect], object]) -> Generator[None]:
+    """Raise `ChangeRefused` in the block just before an effect on the real machine, and pass that
+    to `note`. Other threads are not affected."""
 
-    def end(path: str) -> None:
-        note(path)
-        raise ChangeRefused(path)
+    def end(effect: Effect) -> None:
+        note(effect)
+        raise ChangeRefused(effect)
 
     token = _on_change.set(end)
     try:
-        with suppress(ChangeRefused):
-            yield
+        yield
     finally:
         _on_change.reset(token)
+
+
+def allow_real_changes() -> None:
+    """Exempt the calling task, and the tasks that it starts, from `refusing_real_changes`."""
+    _on_change.set(None)
+
+
+@contextmanager
+def ending_at_real_change(note: Callable[[Effect], object] = str) -> Generator[None]:
+    """End the block, or a finalizer in it, just before an effect on the real machine."""
+    with refusing_real_changes(note), suppress(ChangeRefused):
+        yield
 
 
 class _ExitHandler:
@@ -220,9 +305,9 @@ class _ExitHandler:
         with ending_at_real_change(self._warn):
             self._function(*args, **named)
 
-    def _warn(self, path: str) -> None:
+    def _warn(self, effect: Effect) -> None:
         sys.stderr.write(
-            f"quorker: an exit handler was kept from changing the real file {path!r}, because a simulated "
+            f"quorker: an exit handler was kept from {effect}, because a simulated "
             f"program imported its module: name the program by its file, and the library in `own_packages`, "
             "or import the module before the run if your test needs its cleanup\n"
         )

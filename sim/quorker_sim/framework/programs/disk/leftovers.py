@@ -1,8 +1,10 @@
 """Keeps what programs leave behind from cleaning up on the real machine.
 
 A run ends by killing its processes, and a killed process runs no finalizers or exit handlers. But
-their objects stay in this Python, which would finalize them later, when the same paths mean real
-files. So the run frees them itself, while the guard refuses changes.
+their objects stay in this Python, which would finalize them later, when the same paths and names
+mean real files and servers. So the run frees them itself, while the guard keeps them from both.
+trio closes async generators in tasks of its own, which belong to no process. So the guard covers
+the whole run, and only the main task is exempt, which runs the user's workloads.
 
 A full collection takes longer than most runs. But automatic collection is off during a run, so one
 before it leaves the youngest generation to the objects that are made meanwhile.
@@ -48,25 +50,29 @@ _collector: Final = _Collector()
 
 
 @contextmanager
-def guarding_real_files(
+def guarding_real_machine(
     memories: MemorySwitch, drop: Callable[[], None], warnings: dict[str, str], *, frees_garbage: bool
 ) -> Generator[None]:
-    """Guard real files from the programs that run in the block, and then close `memories` and free
-    their objects. `drop` removes the run's references to them. Automatic collection must be off."""
+    """Guard real files and servers from the programs that run in the block, and then close
+    `memories` and free their objects. `drop` removes the run's references to them. Automatic
+    collection must be off."""
 
-    def warn(path: str) -> None:
+    def warn(effect: guard.Effect) -> None:
         text = (
-            f"a finalizer was kept from changing the real file {path!r} at the end of a run: close its "
-            "object explicitly, or keep it until after the run if it belongs to your test"
+            f"a finalizer was kept from {effect} outside the simulation: close its object explicitly, "
+            "or keep it until after the run if it belongs to your test"
         )
-        warnings.setdefault("finalizer", text)
+        warnings.setdefault("finalizer" if effect.path else "finalizer with a server", text)
 
     guard.install()
     weakref.finalize(memories, int).detach()  # Its first call registers a real exit handler.
     _collector.collect(fully=frees_garbage)  # The test's own garbage may change real files.
     collections = gc.get_stats()
     try:
-        with garbage.freeing_plain_garbage() if frees_garbage else nullcontext():
+        with (
+            garbage.freeing_plain_garbage() if frees_garbage else nullcontext(),
+            guard.refusing_real_changes(warn),
+        ):
             yield
     finally:
         are_young = gc.get_stats() == collections

@@ -6,6 +6,8 @@ from pathlib import Path
 from traceback import StackSummary, TracebackException
 from typing import Final
 
+from quorker_sim.world.violation import Violation
+
 OF_SIMULATOR: Final = (str(Path(__file__).parents[1]), "<frozen runpy>", "<frozen importlib")
 OF_THREADS: Final = ("outcome", "_impl.py")  # It passes on the error of a simulated thread.
 
@@ -19,6 +21,12 @@ def traceback_lines(error: BaseException) -> list[str]:
         each.stack = StackSummary(frame for frame in each.stack if _is_shown(frame.filename))
         pending += filter(None, (each.__cause__, each.__context__, *(each.exceptions or ())))
     return "".join(whole.format()).splitlines()
+
+
+def users_traceback(violation: Violation | None) -> str:
+    """Return the traceback behind a violation, or "" if it has only frames of the simulator."""
+    lines = traceback_lines(violation.__cause__) if violation and violation.__cause__ else []
+    return "\n".join(lines) if any(line.lstrip(" |").startswith('File "') for line in lines) else ""
 
 
 def _is_shown(file: str) -> bool:

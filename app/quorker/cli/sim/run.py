@@ -163,7 +163,7 @@ def _print_runs(
             print_story(scenario, case, f"use `quorker sim replay` with --seed {case.seed} --full")
         print(f"{sum(not each.wrong for each in runs)} of {counted(len(runs), 'seed')} ended as expected.")
     if case.simulation:
-        print_problems(runs)
+        print_problems(runs, "" if real else scenario.source)
     elif told.wrong:
         if scenario.expect.outcome is ExpectedOutcome.VIOLATION:
             print(f"This run lacks the expected violation (oracle: {plain_name(scenario.expect.oracle)}).")

@@ -75,8 +75,11 @@ class RaceSearch:
         elif self.not_reached:
             yield f"the search ended before {shortened(self._left, NAMES_MAX)}: allow more time, or more jobs"
         elif not is_whole:
-            for title in self.skipped:
-                yield f"{title} has no conflicting statement or commit any more, so its replay tests nothing"
+            for topic in self._tally.skipped:
+                yield (
+                    f"{title_of(topic)} has no conflicting statement or commit any more, so its replay tests "
+                    f"nothing ({self._tally.alone_words(topic)})"
+                )
         else:
             if not any(len(each) > 1 for each in self._tally.tried):
                 yield "no two calls have conflicting statements before their answers: pass calls that write"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
@@ -54,6 +55,7 @@ class Alone(NamedTuple):
 @dataclass(slots=True)
 class Tally:
     alone: dict[str, Alone] = field(default_factory=dict[str, Alone])
+    with_error_status: set[str] = field(default_factory=set[str])  # the calls that get one even alone
     tried: list[Topic] = field(default_factory=list[Topic])
     unfinished: list[Topic] = field(default_factory=list[Topic])  # tried, until the time ran out
     skipped: list[Topic] = field(default_factory=list[Topic])  # without a conflict, or without a commit
@@ -76,8 +78,12 @@ class Tally:
     def done(self) -> int:
         return len(self.tried) + len(self.skipped)
 
+    def alone_words(self, names: Iterable[str]) -> str:
+        return ". ".join(str(self.alone[name]) for name in dict.fromkeys(names))
+
     def add(self, other: Tally) -> None:
         self.alone |= other.alone
+        self.with_error_status |= other.with_error_status
         self.tried += other.tried
         self.unfinished += other.unfinished
         self.skipped += other.skipped

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import shlex
 import sys
 
@@ -128,3 +129,26 @@ def test_printed_command_replays_the_failure_in_each_layout(layout, tmp_path, ca
         for module in [*sys.modules]:
             if module.partition(".")[0] in ("checks", "echo", "echo_code", "test_echo"):
                 del sys.modules[module]
+
+
+@pytest.mark.parametrize("verb", ["replay", "run"])
+@pytest.mark.parametrize("is_users_error", [False, True])
+def test_saved_file_is_repeated_without_a_token_and_without_our_frames(
+    verb, is_users_error, capsys, tmp_path
+):
+    if not is_users_error:
+        (tmp_path / "sims/echo_sim.py").write_text(
+            f"{SOURCE}\nfrom quorker_sim import ExactlyOnce\n"
+            "class Greets(Workload):\n"
+            "    def request(self, client, draw): yield client.submit('hello')\n"
+            "lost = ExactlyOnce(written=lambda call: call.request, found=lambda cluster: [])\n"
+            "doubting = Simulation(Echo, Greets, lost, members=1, faults=[])\n"
+        )
+    assert main(["sim", "test", NAME, "--runs", "1"]) == EXIT_REFUSED
+    capsys.readouterr()
+    assert main(["sim", verb, "shrunk.toml"]) == EXIT_REFUSED
+    out = capsys.readouterr().out
+    assert "rs1:" not in out
+    assert "quorker sim replay shrunk.toml --seed 0\n" in out
+    assert re.findall(r'File ".*?(\w+\.py)"', out) == ["echo_sim.py"] * is_users_error
+    assert ("Traceback" in out) == is_users_error

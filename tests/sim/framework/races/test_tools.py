@@ -2,11 +2,15 @@
 
 import json
 import os
+import re
 import shlex
 import subprocess
 import sys
 import tomllib
+from contextlib import closing, nullcontext
 from contextvars import Context
+from http.client import HTTPConnection
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -132,6 +136,31 @@ def test_replay_only_warns_if_a_fix_has_ended_the_conflict(tmp_path):
     SavedRaces((("like", "note"),)).write(file := tmp_path / "saved.toml")
     with pytest.warns(SimulationWarning, match="its replay tests nothing"):
         races_of(like, note).check_regression(file)
+
+
+@pytest.mark.slow
+@needs_postgres
+@pytest.mark.parametrize("status", [200, 302, 403])
+def test_saved_race_whose_reader_no_longer_conflicts_fails_only_for_an_error_status(status, tmp_path):
+    class Answer(BaseHTTPRequestHandler):
+        def do_GET(self):
+            self.send_response(status)
+            self.end_headers()
+
+    def view():
+        with closing(HTTPConnection("web")) as connection:
+            connection.request("GET", "/")
+            connection.getresponse().close()
+        return run("SELECT count(*) FROM note")
+
+    SavedRaces((("like", "view"),)).write(file := tmp_path / "saved.toml")
+    races = races_of(like, view, hosts={"web": lambda: HTTPServer(("", 80), Answer).serve_forever(60)})
+    refusal = pytest.raises(InvalidInput, match=r"view alone: .*403") if status >= 400 else nullcontext()
+    with pytest.warns(SimulationWarning) as caught, refusal:
+        races.check_regression(file)
+    assert re.search(
+        f"tests nothing .*view alone: GET .*{status}", "\n".join(str(each.message) for each in caught)
+    )
 
 
 @pytest.mark.slow

@@ -10,7 +10,7 @@ without it. A fault that never reaches its step appears in neither the story nor
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
@@ -46,6 +46,7 @@ class StepFaults:
         self._counted_ns: dict[int | None, list[int]] = {}  # of the faults that struck, by position
         self._waiting: list[_Waiting] = []
         self._on_due = on_due
+        self.spared: Collection[str] = ()  # the hosts that only a fault with their name strikes
         self.cuts_power = True  # whether the crash of a program loses its unsynced files
 
     def add(self, fault: Fault, position: int | None) -> None:
@@ -62,7 +63,8 @@ class StepFaults:
         due = None
         for each in self._waiting:
             is_possible = step in each.steps and (has_link or each.fault.kind not in OF_LINKS)
-            if is_possible and _aims_at(each.fault, who, is_client=is_client):
+            is_spared = each.fault.target is Target.ALL and who in self.spared
+            if is_possible and not is_spared and _aims_at(each.fault, who, is_client=is_client):
                 each.counted_ns.append(now_ns)
                 if len(each.counted_ns) >= each.fault.nth and due is None:
                     due = each

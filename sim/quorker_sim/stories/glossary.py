@@ -29,11 +29,12 @@ PHRASES: Final = {
 }
 
 
-def glossary(events: Sequence[StoryEvent]) -> Iterator[str]:
+def glossary(events: Sequence[StoryEvent], *, of_hosts: bool = False) -> Iterator[str]:
     """Yield the lines that a reader of these events needs. The last event is the explained one."""
     lanes = sorted((event.lane for event in events), reverse=True)
     firsts = {lane.rstrip(digits): lane for lane in lanes}
-    if known := [f"{firsts[sort]} {meaning}" for sort, meaning in LANES.items() if sort in firsts]:
+    meanings = {**LANES, "n": "is a host"} if of_hosts else LANES
+    if known := [f"{firsts[sort]} {meaning}" for sort, meaning in meanings.items() if sort in firsts]:
         yield f"{', '.join(known)}."
     texts = "\n".join(event.text for event in events)
     yield from (meaning for phrase, meaning in PHRASES.items() if re.search(phrase, texts))

@@ -183,9 +183,10 @@ class Explorer:
 
     def _interruptions(self, name: str) -> Iterator[Disturbance]:
         for step, nth in numbered(self._serial.alone(name).steps):
-            if step.has_committed:
-                yield Disturbance((name,), FaultKind.CONNECTION_RESET, step.spot, nth)
-            if step.has_committed and self._trials.habits.survives_restarts:
+            if not step.has_committed or step.spot.host in self.run.timeline.steps.spared:
+                continue
+            yield Disturbance((name,), FaultKind.CONNECTION_RESET, step.spot, nth)
+            if self._trials.habits.survives_restarts:
                 yield Disturbance((name,), FaultKind.CRASH, step.spot, nth)
 
     # ------------------------------------------------------------------ what a pass does not show
@@ -210,6 +211,8 @@ class Explorer:
         )
         if self._serial.has_background(name):
             self._tally.with_background.add(name)
+        if any(each.status >= 400 for each in call.exchanges):
+            self._tally.with_error_status.add(name)
         entry = f"{name} alone: status {call.last_status}"
         if call.last_status >= 400 and entry in self._plan.accept:
             self._tally.accepted.add(entry)

@@ -17,7 +17,7 @@ from hypothesis import given, settings
 from quorker import App
 from quorker.machines import StateMachine
 from quorker_core.errors import InvalidInput
-from quorker_sim import Host, Hosts, Linearizable, Programs, Simulation, SimulationWarning, Workload
+from quorker_sim import Host, Hosts, Linearizable, Oracle, Programs, Simulation, SimulationWarning, Workload
 from quorker_sim.cases.case import ClockKnobs, CustomStep, Fault, FaultKind
 from quorker_sim.stories.story import EventKind
 from quorker_sim.world.kernel import MS
@@ -76,6 +76,34 @@ def test_randomness_follows_the_seed_in_a_host_and_nowhere_else(name):
     assert first == again
     assert len({*first, *other}) == 18, "hosts, restarts and seeds differ"
     assert len({*outside}) == 3
+
+
+def test_workloads_and_oracles_continue_the_stream_of_the_test():
+    class Drawing(Silent):
+        def boot(self):
+            self.after(7, self.boot)
+            self.send(0, random.random())
+
+        def on_request(self, request, reply):
+            if request == "answer":
+                reply(random.random())
+
+    class Watching(Oracle):
+        def on_returned(self, call):
+            drawn.append(random.random())
+
+    def script(cluster, client):
+        cluster.on_message = lambda _source, _message: drawn.append(random.random())
+        for request in ("answer", "be silent"):
+            yield client.ask(1, request, timeout_ms=50)
+            drawn.append(random.random())
+            yield cluster.inject("crash", 1, ms=5) & cluster.sleep(20)
+
+    drawn, expected = [], random.Random()
+    expected.setstate(random.getstate())
+    run_script(script, Drawing, parts=[Watching]).check()
+    assert len(drawn) > 4
+    assert drawn == [expected.random() for _ in drawn]
 
 
 def test_run_leaves_the_generator_of_the_test_as_it_was():

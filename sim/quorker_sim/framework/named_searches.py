@@ -28,6 +28,21 @@ def searches_at(reference: str) -> tuple[Simulation | None, Races | None]:
     return simulation_at(reference), races
 
 
+def left_out(reference: str, *chosen: object) -> list[str]:
+    """Return the other variables of a file that `quorker sim test` could run, unless the user has
+    named one."""
+    if split(reference)[0] != Path(reference):
+        return []
+    variables = vars(import_file(reference)).items()
+    searches = {name: each for name, each in variables if _is_search(type(each))}
+    return [name for name, each in searches.items() if not any(each is one for one in chosen)]
+
+
+def _is_search(kind: type) -> bool:
+    """Look only at the class, because asking a lazy proxy would run its code."""
+    return issubclass(kind, Simulation) or hasattr(kind, "search_topics")
+
+
 def _races_at(reference: str) -> Races | None:
     (file, name), variables = split(reference), vars(import_file(reference))
     if not hasattr(variables.get(name), "search_topics"):  # Importing the class would slow other searches.

@@ -22,7 +22,7 @@ from quorker_sim.runs.phases import AnyPhases
 from quorker_sim.stories.story import RUN, Story
 from quorker_sim.stories.trace import Trace, What
 from quorker_sim.stories.words import lanes_named, subject_of
-from quorker_sim.world.violation import About, Violation, violation_of
+from quorker_sim.world.violation import About, Violation, hints_of, violation_of
 
 if TYPE_CHECKING:
     from collections.abc import Generator
@@ -34,11 +34,12 @@ OF_ANY_CODE: Final = ("exception", "liveness", "event budget")
 
 
 def consequences_in(case: Case, violation: Violation | None) -> list[str]:
-    """Return the sentences about quorker's guarantee that follow a violation, unless the user's
-    code may be at fault."""
-    if violation is None or (case.simulation and violation.oracle in OF_ANY_CODE):
+    """Return the sentences that follow a violation: those about quorker's guarantee, unless the
+    user's code may be at fault, and its hints."""
+    if violation is None:
         return []
-    return consequences_of(violation.oracle)
+    is_ours = not (case.simulation and violation.oracle in OF_ANY_CODE)
+    return [*(consequences_of(violation.oracle) if is_ours else ()), *hints_of(violation)]
 
 
 def violation_in(run: Callable[[], None], case: Case, story: Story | None) -> Violation | None:

@@ -108,6 +108,17 @@ class Violation(Exception):
         return f"{plain_name(self.oracle)}: {self.detail}"
 
 
+def hints_of(violation: BaseException) -> tuple[str, ...]:
+    """Return the sentences that `add_hints` has attached."""
+    hints: tuple[str, ...] = vars(violation).get("_quorker_hints", ())
+    return hints
+
+
+def add_hints(violation: Violation, hints: tuple[str, ...]) -> None:
+    """Attach sentences about possible causes, which each report prints after the story."""
+    vars(violation)["_quorker_hints"] = hints
+
+
 def violation_of(error: BaseException) -> Violation:
     """Return the violation that an error, or the first one of a group, stands for."""
     while causes := getattr(error, "exceptions", ()):

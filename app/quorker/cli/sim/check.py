@@ -32,7 +32,7 @@ from quorker_sim.cases.arguments import ArgumentKind, require_kind
 from quorker_sim.cases.case import RunReport
 from quorker_sim.cases.limits import checked_seed
 from quorker_sim.cases.replay import file_line
-from quorker_sim.framework.named_searches import searches_at
+from quorker_sim.framework.named_searches import left_out, searches_at
 from quorker_sim.framework.search import CHEAP_SEEDS, SEEDS, Search
 from quorker_sim.framework.seed_runs import Budget, SeedDied, seed_range, stop_after
 from quorker_sim.framework.simulation import Simulation, search_within
@@ -94,6 +94,7 @@ def run_tests(
     If the file has `races = Races(...)`, the command tries its pairs of calls, and prints and saves
     all reports. If it also has `simulation`, each gets half of --time. The reports are then under
     `races` in the JSON, and `--to X.toml` saves them in X-races.toml. FILE.py:NAME runs only one.
+    A warning names the other simulations of the file, which are left out.
 
     Ctrl-C stops after the current runs, and reports what was found.
     """
@@ -102,6 +103,9 @@ def run_tests(
     check_writable(to or SHRUNK_FILE)
     with printed_warnings() as warnings, closing(_Results(output)) as results, watching_runs():
         tested, races = searches_at(simulation)
+        if others := left_out(simulation, tested, races):
+            command = shlex.join(["quorker", "sim", "test", f"{simulation}:{others[0]}"])
+            warn(f"this command leaves out {', '.join(others)}: name each one, as in `{command}`")
         jobs, code = process_count(jobs), EXIT_OK
         seconds = time / 2 if time and tested is not None and races is not None else time
         if tested is None:

@@ -15,7 +15,7 @@ from quorker_sim.framework.races.saved import read_saved
 from quorker_sim.framework.seed_runs import Budget
 from quorker_sim.framework.tracebacks import traceback_lines
 from quorker_sim.runs.processes import interrupts_wait
-from quorker_sim.world.violation import Violation, plain_name
+from quorker_sim.world.violation import Violation, hints_of, plain_name
 
 if TYPE_CHECKING:
     from quorker_sim import Races, RaceSearch
@@ -52,7 +52,7 @@ def _report(
     except Violation as violation:
         cause = traceback_lines(violation.__cause__) if violation.__cause__ else ()
         verdict = f'the run breaks the guarantee "{plain_name(violation.oracle)}": {violation.detail}'
-        show({"wrong": str(violation), "reports": []}, verdict, *cause)
+        show({"wrong": str(violation), "reports": []}, verdict, *cause, *hints_of(violation))
         return EXIT_REFUSED
     document = search.as_dict() | {"wrong": str(search.violation or ""), "interrupted": is_stopped()}
     lines = str(search).splitlines()

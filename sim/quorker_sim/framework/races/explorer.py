@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
-from itertools import permutations
+from itertools import permutations, product
 from typing import Final, NamedTuple
 
 from quorker_sim.cases.case import FaultKind, Step
@@ -17,6 +17,7 @@ from quorker_sim.framework.races.footprints import Footprint, joined
 from quorker_sim.framework.races.oracle import SerialOracle
 from quorker_sim.framework.races.plan import Disturbance, Plan, Topic, title_of
 from quorker_sim.framework.races.serial import SerialRuns
+from quorker_sim.framework.races.state import JOBS
 from quorker_sim.framework.races.statements import SqlStep, numbered, with_other_rows, without_long_loops
 from quorker_sim.framework.races.tally import Alone, Tally
 from quorker_sim.framework.races.trials import Habits, Trial, Trials
@@ -226,8 +227,26 @@ class Explorer:
                 f"{name} ends with {call.answer}, but changes no row: check its login and its data. "
                 "If it only reads, call `raise_for_status()` and return what should be compared, such as `response.json()`"
             )
+        self._doubt_early_answer(alone)
         for error in alone.errors:
             self._warn(f"even when {name} runs alone, a program has the error {error}: correct that first")
+
+    def _doubt_early_answer(self, alone: Trial) -> None:
+        """Warn of a transaction that is open while its own process answers. If a worker shares that
+        process, the transaction may belong to a job."""
+        [call] = alone.calls
+        has_jobs = any(table.startswith(JOBS) for table in alone.changes)
+        with_worker = self.run.deployment.installation.workers_on if has_jobs else ()
+        commits = (step for step in alone.steps if step.has_committed and step.process not in with_worker)
+        for step, exchange in product(commits, call.exchanges):
+            is_open = call.began_ns < step.began_ns <= exchange.answered_ns < step.at_ns
+            if is_open and step.session[1].partition("#")[0] == exchange.server:
+                self._tally.warnings.setdefault(
+                    f"early answer {call.name}",
+                    f"{call.name} gets its answer ({exchange}) before {step.process} commits its transaction"
+                    f"{f' at {step.line}' if step.line else ''}, so the next request may miss the change, and a "
+                    "crash undoes it: commit before the response is sent",
+                )
 
     def _doubt_overlap(self, topic: Topic, trials: Iterable[Trial]) -> None:
         for trial in (each for each in trials if len(each.calls) > 1):

@@ -146,3 +146,18 @@ def test_nothing_stays_patched_after_a_run(tmp_path, monkeypatch):
     assert functions() == before
     assert sys.modules.pop("imported_in_a_run").monotonic is time.monotonic
     socket.socket().close()
+
+
+def test_uvloop_run_gets_the_simulated_loop(tmp_path):
+    """uvloop is no dependency of the tests, because uvicorn would then use it in all of them."""
+    (tmp_path / "uvloop.py").write_text(
+        "def run(main, **options):\n    raise TypeError('not a loop of uvloop')"
+    )
+    code = f"""
+import asyncio, sys
+sys.path.insert(0, {str(tmp_path)!r})
+from uvloop import run
+from tests.sim.framework.programs.running import value_of
+print(value_of(lambda: run(asyncio.sleep(10, "slept"), debug=False)))
+"""
+    assert subprocess.check_output([sys.executable, "-c", code], cwd=Path(__file__).parents[4]) == b"slept\n"

@@ -7,7 +7,7 @@ import warnings
 import pytest
 
 from quorker_core.errors import InvalidInput
-from quorker_sim import Programs, Simulation, SimulationWarning, Workload
+from quorker_sim import Programs, Simulation, SimulationWarning, Violation, Workload
 from tests.sim.framework.programs.running import idle, run_call, run_script
 
 pytestmark = pytest.mark.slow
@@ -80,6 +80,26 @@ def test_a_search_warns_of_a_program_without_a_module_of_its_own(names):
     with warnings.catch_warnings(action="ignore", category=SimulationWarning):
         search = Simulation(Programs(HOSTS, own_packages=names), Takes, faults=[]).search(1)
     assert any("`own_packages`" in each for each in search.warnings) == (not names)
+
+
+@pytest.mark.parametrize("names", [[], ["installed_shop"]])
+def test_a_failure_names_the_shared_package_that_a_command_starts(names):
+    def script(cluster, client):
+        yield client.call(take)
+        raise AssertionError("planted")
+
+    with pytest.raises(Violation) as caught:
+        run_script(script, HOSTS, own_packages=names).check()
+    assert caught.value.detail == "planted"
+    assert caught.value.__notes__[0].count("add 'installed_shop' to `own_packages`") == (not names)
+
+
+def test_a_failure_does_not_blame_a_server_that_runs_the_users_module(tmp_path, monkeypatch):
+    (tmp_path / "site_of_user.py").write_text("import flask\napp = flask.Flask('user')")
+    monkeypatch.chdir(tmp_path)
+    with pytest.raises(Violation, match="KeyError") as caught:
+        run_call({}.popitem, {"web": "flask --app site_of_user run"}).check()
+    assert "own_packages" not in caught.value.__notes__[0]
 
 
 @pytest.mark.parametrize(

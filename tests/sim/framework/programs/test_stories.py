@@ -1,5 +1,6 @@
 """Tests the lines of HTTP messages, and the ways to the lines that a story leaves out."""
 
+import pickle
 import re
 import shlex
 import socket
@@ -10,9 +11,10 @@ from pathlib import Path
 
 import pytest
 
+from quorker_core.errors import InvalidInput
 from quorker_sim import Programs, Simulation, Violation, Workload
 from quorker_sim.framework.simulation import simulation_at
-from tests.sim.framework.programs.running import run_script
+from tests.sim.framework.programs.running import run_call, run_script
 
 OK = b"HTTP/1.1 200 OK\r\n"
 
@@ -129,3 +131,50 @@ def test_each_entrance_names_a_way_to_all_lines_that_works(tmp_path, monkeypatch
 
     command = re.search(r"To see all lines, run: (.*)", printed_by("quorker sim test chatty_sim.py"))[1]
     assert full in printed_by(command)
+
+
+def told(message, **options):
+    """Return the words for the parts of one message."""
+
+    def server():
+        with socket.create_server(("0.0.0.0", 80)) as listener, listener.accept()[0] as peer:
+            while peer.recv(999):
+                pass
+
+    def send():
+        with socket.create_connection(("web", 80)) as connection:
+            connection.sendall(message)
+
+    return re.findall(r"-> web (.*)", run_call(send, {"web": server}, **options).check().outline())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("message", "decode", "words"),
+    [
+        (bytes(range(128, 228)), None, "100 bytes"),
+        (b"\0\0\0\2{}", None, r"'\x00\x00\x00\x02{}'"),
+        (pickle.dumps({"term": 1}), pickle.loads, "{'term': 1}"),
+        (b"text", lambda _: None, "'text'"),
+        (b"\x1b[2J\n", bytes.decode, r"\x1b[2J\n"),
+        (b"a" * 300, bytes.decode, "a" * 200 + "…"),
+        (b"?", lambda _: 1 / 0, "1 byte, for which `decode` raises ZeroDivisionError('division by zero')"),
+    ],
+)
+def test_message_is_told_as_text_by_its_size_or_by_the_decoder(message, decode, words, monkeypatch):
+    monkeypatch.setattr("quorker_sim.framework.programs.network.tcp.PARTIAL_WRITES", 0)
+    assert told(message, decode=decode) == [words]
+
+
+@pytest.mark.slow
+def test_decoder_gets_the_whole_message_that_is_sent_in_parts(monkeypatch):
+    monkeypatch.setattr("quorker_sim.framework.programs.network.tcp.PARTIAL_WRITES", 1)
+    first, *rest = told(pickle.dumps([*range(5)]) + bytes(9_000), decode=pickle.loads)
+    assert first == "the start of [0, 1, 2, 3, 4]"
+    assert rest
+    assert all(re.match(r"\d+ more byte", each) for each in rest)
+
+
+def test_decoder_must_be_a_function():
+    with pytest.raises(InvalidInput, match="decode is 'json': pass a function"):
+        Programs({"web": int}, decode="json")

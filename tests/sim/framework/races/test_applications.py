@@ -3,6 +3,8 @@
 import importlib
 import re
 import sys
+import time
+import warnings
 from functools import partial
 from urllib.request import urlopen
 
@@ -10,7 +12,7 @@ import httpx2
 import pytest
 import requests
 
-from quorker_sim import Postgres, Programs, Races
+from quorker_sim import Postgres, Programs, Races, SimulationWarning
 from tests.sim.framework.races.direct import POSTS
 from tests.support.postgres import needs_postgres
 
@@ -179,9 +181,26 @@ def test_async_and_sync_drivers_and_clients(program, monkeypatch):
 def test_transaction_that_commits_after_the_answer_belongs_to_its_call(program):
     program.write_text(LATE_COMMIT)
     programs = Programs({"web": "uvicorn raced:api --host 0.0.0.0", "db": Postgres(sql=POSTS)})
-    [report] = Races(programs, {"like": lambda: requests.post(f"{URL}/like")}, crashes=False).search().reports
+    races = Races(programs, {"like": lambda: requests.post(f"{URL}/like")}, crashes=False)
+    with pytest.warns(SimulationWarning, match="like gets its answer"):
+        [report] = races.search().reports
     assert report.accept == ["like & like: post.likes"]
     assert re.search(r"like 2 +\| UPDATE post SET likes = 1 ", str(report)), report
+
+
+@pytest.mark.parametrize("scope", ["request", "function"])
+def test_answer_before_the_commit_gives_a_warning_but_a_background_task_does_not(scope, program):
+    def like():
+        requests.post(f"{URL}/like").raise_for_status()
+        time.sleep(1)  # The call ends after the commit.
+
+    source = LATE_COMMIT.replace("Depends(get_post)", f"Depends(get_post, scope={scope!r})")
+    program.write_text(source.replace("FROM post", "FROM post FOR UPDATE").replace("time.sleep(0.2)", ""))
+    programs = Programs({"web": "uvicorn raced:api --host 0.0.0.0", "db": Postgres(sql=POSTS)})
+    with warnings.catch_warnings(action="ignore", category=SimulationWarning):
+        found = Races(programs, [like], crashes=False).search().warnings
+    early = "like gets its answer (POST /like 200) before web commits its transaction at raced.py:"
+    assert [each.startswith(early) for each in found] == [True] * (scope == "request")
 
 
 def test_code_that_a_poll_shares_is_held_and_rows_of_a_restart_get_no_report(program):

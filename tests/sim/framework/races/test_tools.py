@@ -218,7 +218,19 @@ def test_file_with_a_simulation_too_runs_both(tmp_path):
     document = json.loads(both.stdout)
     assert (both.returncode, document["runs"], document["races"]["file"]) == (1, 1, "found-races.toml")
     assert document["wrong"] == document["races"]["wrong"] != ""
-    assert python(tmp_path, "quorker sim test likes.py:simulation --seeds 1").returncode == 0
+    assert "leaves out" not in both.stderr
+    alone = python(tmp_path, "quorker sim test likes.py:simulation --seeds 1")
+    assert (alone.returncode, "leaves out" in alone.stderr) == (0, False)
+    assert "cannot see: races within one SQL statement" in alone.stdout
+
+
+@pytest.mark.slow
+@needs_postgres
+@pytest.mark.parametrize(("renamed", "command"), [("simulation", ""), ("races", " --seeds 1")])
+def test_command_names_what_it_leaves_out(renamed, command, tmp_path):
+    (tmp_path / "likes.py").write_text(f"{FILE}{SIMULATION}other = {renamed}\ndel {renamed}\n")
+    printed = python(tmp_path, f"quorker sim test likes.py{command}").stderr
+    assert "leaves out other: name each one, as in `quorker sim test likes.py:other`" in printed
 
 
 @pytest.mark.slow

@@ -354,6 +354,12 @@ def _make_runner(real: Any, runner: asyncio.Runner, **named: Any) -> None:
     real(runner, **{**named, "loop_factory": named.get("loop_factory") and _new_loop})
 
 
+def _run_uvloop(_: object, main: Any, *, loop_factory: object = None, **named: Any) -> object:
+    """Replace `uvloop.run`, which insists on its own loop."""
+    with asyncio.Runner(loop_factory=_new_loop, **named) as runner:
+        return runner.run(main)
+
+
 def _run_trio(_: object, main: Any, /, *args: Any, **__: object) -> object:
     """Run the function in the simulation's own trio loop."""
     if not is_simulated_thread():
@@ -392,6 +398,7 @@ OF_LOOPS: Final[dict[str, Callable[..., Any]]] = {
     **dict.fromkeys(_MAKING_LOOPS.split(), _new_loop),
     "asyncio:Runner.__init__": _make_runner,
     "trio:run": _run_trio,
+    "uvloop:run": _run_uvloop,
     "anyio.to_thread:run_sync": _to_thread_of_anyio,
 }
 """Holds the replacements by MODULE:NAME. Each gets the real function first."""

@@ -9,6 +9,8 @@ from dataclasses import dataclass
 from typing import Final
 from weakref import WeakValueDictionary
 
+from quorker_sim.real.devices import Process
+
 START: Final = re.compile(rb"([A-Z]{3,20} [!-~]+) HTTP/1\.[01]\r\n|HTTP/1\.[01] (\d{3}[ -~]*)\r\n")
 
 
@@ -16,6 +18,8 @@ START: Final = re.compile(rb"([A-Z]{3,20} [!-~]+) HTTP/1\.[01]\r\n|HTTP/1\.[01] 
 class Exchange:
     request: str  # the method and the path, without the query
     status: int = 0
+    server: str = ""  # the `session_name` of the process that has answered
+    answered_ns: int = 0  # when it has sent the status
 
     def __str__(self) -> str:
         return f"{self.request:.80} {self.status or 'unanswered'}"
@@ -26,7 +30,7 @@ recorded: Final = ContextVar[list[Exchange] | None]("recorded", default=None)
 _unanswered: Final = WeakValueDictionary[Hashable, Exchange]()
 
 
-def record_sent(data: bytes, sender: Hashable, receiver: Hashable) -> None:
+def record_sent(process: Process, data: bytes, sender: Hashable, receiver: Hashable) -> None:
     """Take note of a message, given keys for the two ends of its connection."""
     if not (start := START.match(data)):
         return
@@ -36,5 +40,6 @@ def record_sent(data: bytes, sender: Hashable, receiver: Hashable) -> None:
             _unanswered[sender] = exchanges[-1]
     elif exchange := _unanswered.get(receiver):
         exchange.status = int(start[2][:3])
+        exchange.server, exchange.answered_ns = process.session_name, process.site.now_ns()
         if exchange.status >= 200:  # A status such as 100 precedes the final one.
             del _unanswered[receiver]

@@ -93,7 +93,7 @@ def tell_plain_text(process: ProgramProcess, tls: Any, data: bytes) -> None:
     """Tell the HTTP that a program writes to a TLS object. Only a client knows its peer."""
     if START.match(data):
         binding = tls.get_channel_binding()  # Both ends of a connection have the same.
-        record_sent(data, binding, binding)
+        record_sent(process, data, binding, binding)
     story = process.site.trace.story
     if story is None or process.is_dead or not (tls in _OVER_TLS or START.match(data)):
         return

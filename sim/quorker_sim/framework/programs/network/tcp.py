@@ -21,6 +21,7 @@ from zlib import crc32
 from quorker_sim.cases.case import Fault, FaultKind, Step
 from quorker_sim.framework.programs.network.http_exchanges import record_sent
 from quorker_sim.framework.programs.network.http_story import HttpStory
+from quorker_sim.framework.programs.network.message_words import MessageWords, shown
 from quorker_sim.framework.programs.processes.process import ProgramProcess
 from quorker_sim.framework.programs.threading.switching import is_collecting
 from quorker_sim.framework.programs.verdict.lines import line_with_caller
@@ -33,7 +34,6 @@ from quorker_sim.world.violation import budget_spent
 
 WINDOW_BYTES: Final = 256 << 10  # A sender waits while its peer has this much to read.
 PACKET_BYTES: Final = 1_460  # A fault cuts no message that fits into one packet of Ethernet.
-SHOWN_BYTES: Final = 60
 TLS_HANDSHAKE: Final = b"\x16\x03"
 Options: TypeAlias = dict[tuple[int, int], Any]
 """Holds the values of `setsockopt` by level and name."""
@@ -70,7 +70,7 @@ class Connection(Socket):
         self._is_encrypted: bool | None = None
         self._is_within_message = False  # whether the last send took only a part of its data
         self._is_held = False  # whether a fault delays the next bytes
-        self._http = HttpStory()
+        self._http, self._words = HttpStory(), MessageWords(process.host.decode)
 
     def arrive(self, data: bytes, sent: Sequence[Sent]) -> None:
         super().arrive(data, sent)
@@ -186,7 +186,7 @@ class Connection(Socket):
     def note_http(self, data: bytes) -> None:
         """Record a request or its status. Call this in the sender's own thread."""
         if not (self._is_within_message or self.process.is_dead):
-            record_sent(data, weakref.ref(self), weakref.ref(self.other))
+            record_sent(self.process, data, weakref.ref(self), weakref.ref(self.other))
 
     def send(self, data: bytes) -> int:
         """Send a part of `data` and return its size, or raise `BlockingIOError`."""
@@ -254,8 +254,8 @@ class Connection(Socket):
     def _tell_part(self, data: bytes, offered: bytes) -> Sequence[Sent]:
         if (story := self._site.trace.story) is None:
             return ()
-        text, to = f"{len(data)} bytes of TLS" if self._is_encrypted else shown(data), self.other.process.name
         is_outlined = not (self.process.is_service or self.other.process.is_service)
+        text, to = self._describe(data, offered, is_outlined=is_outlined), self.other.process.name
         details: dict[str, Any] = {"to": to, "outlined": int(is_outlined)}
         if self._is_encrypted:
             details["encrypted"] = 1
@@ -266,6 +266,15 @@ class Connection(Socket):
             self._http.follow(story[sent], offered, len(data), answers_head=self.other._http.asks_for_head)
         self._is_held = False
         return [(sent, (text, {}))]
+
+    def _describe(self, data: bytes, offered: bytes, *, is_outlined: bool) -> str:
+        if self._is_encrypted:
+            return f"{len(data)} bytes of TLS"
+        if not is_outlined:  # A service tells its commands itself.
+            return shown(data)
+        return (
+            self._words.of_rest(data) if self._is_within_message else self._words.of_start(offered, len(data))
+        )
 
     def receive_nowait(self, size: int, *, peeks: bool = False) -> bytes:
         """Return up to `size` bytes, b"" at the end of the stream, or raise `BlockingIOError`."""
@@ -282,10 +291,3 @@ class Connection(Socket):
             other.process.wake()
         self._unread -= taken
         return data[:size]
-
-
-def shown(data: bytes) -> str:
-    """Return the beginning of `data` for a story. Of an HTTP head, return the first line."""
-    line = data.partition(b"\r\n")[0]
-    start = (line if b"HTTP/1." in line else data)[:SHOWN_BYTES]
-    return repr(start)[1:] + ("" if start == data else f"… ({len(data)} bytes)")

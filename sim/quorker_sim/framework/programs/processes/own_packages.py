@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import re
 import sys
-from collections.abc import Generator, Sequence
+from collections.abc import Generator, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final
 
@@ -13,7 +14,8 @@ from quorker_sim.framework.programs.processes.memory import is_always_shared, pl
 from quorker_sim.framework.programs.processes.named import NamedProgram, require_module
 from quorker_sim.framework.programs.processes.process import ProgramProcess
 from quorker_sim.framework.programs.standard_library import REPLACEMENTS
-from quorker_sim.framework.programs.verdict.lines import own_places
+from quorker_sim.framework.programs.verdict.lines import is_users, own_places
+from quorker_sim.framework.summary import harmless
 
 OF_SIMULATOR: Final = frozenset(
     {
@@ -26,6 +28,25 @@ OF_SIMULATOR: Final = frozenset(
     }
 )
 """The simulator runs on these packages, or replaces their functions. A copy would bypass it."""
+LAUNCHERS: Final = frozenset(
+    [
+        "alembic",
+        "arq",
+        "celery",
+        "daphne",
+        "dramatiq",
+        "fastapi",
+        "flask",
+        "huey",
+        "hypercorn",
+        "litestar",
+        "procrastinate",
+        "quart",
+        "rq",
+        "uvicorn",
+    ]
+)
+"""The commands of these packages run a program that is in another package."""
 
 
 def checked_packages(names: Sequence[str]) -> tuple[str, ...]:
@@ -73,3 +94,22 @@ def expect_own_module(program: NamedProgram, process: ProgramProcess, proofs: De
             proofs.expect(warning, met=process.memory.has_own_module)
 
     process.at_end.append(judge)
+
+
+def hints_of_sharing(process: ProgramProcess) -> Iterator[str]:
+    """After a run, yield a hint for each command that has run from a shared package."""
+    if not isinstance(process.main, NamedProgram) or (memory := process.memory) is None:
+        return
+    for command in (each for each in process.main.commands if not each.target.endswith(".py")):
+        package = re.split("[.:]", command.entry_point)[0] or command.package
+        if command.is_file or package in LAUNCHERS:
+            is_shared, name = not memory.has_own_module, "the package of its program"
+        else:
+            is_fixed = is_always_shared(package) or package in OF_SIMULATOR
+            is_own = is_fixed or memory.is_own(package) or any(map(is_users, places_of(package)))
+            is_shared, name = not is_own, repr(package)
+        if is_shared:
+            yield harmless(
+                f"{process.name} runs `{command}` from an installed package, whose variables all processes "
+                f"and runs share. If that is the cause, add {name} to `own_packages` of Programs."
+            )

@@ -75,6 +75,7 @@ class ProgramProcess(Process):
         self.errors = errors
         self.copy_on_write: tuple[str, ...] = ()  # the real paths in which the host may change files
         self.temporary = ""  # the real temporary folder, in which it may make new files
+        self.decode: Callable[[bytes], object] | None = None  # the user's words for a message
         self.main: object = None  # what the host runs
         self.is_service = False
         self.needs_modules = True  # False if it runs only the simulator's code

@@ -46,13 +46,11 @@ RUN_ELSEWHERE = {
     "simulate/databases.md",
     "simulate/measure.md",
     "simulate/programs.md",
-    "simulate/protocols.md",
     "simulate/races.md",
     "simulate/scenarios.md",  # by test_first_tests.py
-    "simulate/search.md",
     "simulate/state-machines.md",
-    "simulate/tutorial-raft.md",
     "simulate/tutorial-web.md",
+    "simulate/tutorial.md",
     "simulate/workloads.md",
     "start/trio-cluster.md",  # by test_reference_examples.py
     "start/tutorial.md",

@@ -22,11 +22,8 @@ GUIDES = (
     "internals/testing.md",
     "reference/guarantees.md",
     "simulate/programs.md",
-    "simulate/protocols.md",
     "simulate/scenarios.md",
-    "simulate/search.md",
     "simulate/simulated-run.md",
-    "simulate/tutorial-raft.md",
     "simulate/workloads.md",
 )
 PREPARED_GUIDES = (
@@ -35,7 +32,9 @@ PREPARED_GUIDES = (
     ("simulate/bugs-found.md", "A gallery of textbook bugs"),  # test_bug_gallery.py
     ("simulate/databases.md", ""),
     ("simulate/races.md", ""),
+    ("simulate/search.md", ""),
     ("simulate/tutorial-web.md", ""),  # test_database_bugs.py
+    ("simulate/tutorial.md", ""),
 )
 """These pages and sections need files or services, so each has its own test."""
 # Slower machines print more of these lines.
@@ -111,6 +110,32 @@ def run_guide(page, folder, section=""):
 def test_guide_runs_as_printed(page, tmp_path):
     shutil.copy(ROOT / "examples/key_value/key_value.py", tmp_path)
     run_guide(page, tmp_path)
+
+
+@pytest.mark.slow
+def test_tutorial_runs_as_printed_and_its_fix_does_not_survive_crashes(tmp_path, monkeypatch):
+    """If the output differs, run docs/make_tutorial_output.py."""
+    monkeypatch.setenv("COLUMNS", "80")
+    assert not any("..." in block.text for block in blocks_of("simulate/tutorial.md"))
+    session = run_guide("simulate/tutorial.md", tmp_path)
+    for name in ("broadcast.py", "test_broadcast.py"):
+        assert (tmp_path / name).read_text() == (ROOT / "examples/broadcast" / name).read_text()
+    test = tmp_path / "test_broadcast.py"
+    test.write_text(test.read_text().replace('"split"', '"split", "crash"'))
+    session.run("quorker sim test test_broadcast.py", "seed ... breaks News: ... never gets ...")
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+def test_guide_to_searches_runs_as_printed_on_the_first_broadcast(tmp_path):
+    test, naive, _, regression = (
+        each for each in blocks_of("simulate/tutorial.md") if each.language == "python"
+    )
+    files = {"test_broadcast.py": test, "broadcast.py": naive, "test_regressions.py": regression}
+    for name, block in files.items():
+        (tmp_path / name).write_text(block.text)
+    session = run_guide("simulate/search.md", tmp_path)
+    session.run("python -m pytest -q test_regressions.py", "...never gets...1 failed...")
 
 
 @pytest.mark.slow

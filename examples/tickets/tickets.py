@@ -1,7 +1,7 @@
 """A replicated ticket counter with a bug: `quorker sim test examples/tickets/tickets.py` finds it.
 
-A call whose time runs out can still be applied. The customer's next click is a new command, and gets
-a second ticket. To fix that, give a repeated order the ticket that it already has.
+A call whose time runs out can still be applied. The customer's next click is a new command, and
+gets a second ticket. To fix that, give a repeated order the ticket that it already has.
 """
 
 from quorker.machines import StateMachine

@@ -48,6 +48,7 @@ RUN_ELSEWHERE = {
     "simulate/programs.md",
     "simulate/races.md",
     "simulate/scenarios.md",  # by test_first_tests.py
+    "simulate/search.md",
     "simulate/state-machines.md",
     "simulate/tutorial-web.md",
     "simulate/tutorial.md",

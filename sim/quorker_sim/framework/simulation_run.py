@@ -185,8 +185,10 @@ class SimulationRun(Pictures):
                 runs_max=runs,
                 reseeds=1,
                 report=self.report if self.is_repeated and not self.difference else None,
-                # Faster heartbeats would clutter the story.
-                is_allowed=lambda each: each.raft.heartbeat_ms == case.raft.heartbeat_ms,
+                is_allowed=lambda each: (
+                    each.raft.heartbeat_ms == case.raft.heartbeat_ms  # Faster ones would clutter the story.
+                    and self._simulation.subject.sparing(each) == each
+                ),
                 is_stopped=is_stopped,
             )
             smallest, has_stopped = found.case, found.has_stopped

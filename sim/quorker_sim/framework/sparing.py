@@ -69,4 +69,6 @@ class Sparing:
         if fault.kind in OF_PAIRS and peer_of(fault, count) == new:
             fault = replace(fault, peer=old)
         host = fault.host and self.names[new - 1]
+        if host in fault.others:
+            return None
         return replace(fault, node=fault.node if self.has_members else new, host=host)

@@ -34,13 +34,13 @@ def left_out(reference: str, *chosen: object) -> list[str]:
     if split(reference)[0] != Path(reference):
         return []
     variables = vars(import_file(reference)).items()
-    searches = {name: each for name, each in variables if _is_search(type(each))}
+    searches = {name: each for name, each in variables if _is_search(each)}
     return [name for name, each in searches.items() if not any(each is one for one in chosen)]
 
 
-def _is_search(kind: type) -> bool:
+def _is_search(value: object) -> bool:
     """Look only at the class, because asking a lazy proxy would run its code."""
-    return issubclass(kind, Simulation) or hasattr(kind, "search_topics")
+    return Simulation in type(value).__mro__ or hasattr(type(value), "search_topics")
 
 
 def _races_at(reference: str) -> Races | None:

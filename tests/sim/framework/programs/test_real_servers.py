@@ -68,6 +68,7 @@ ATTEMPTS = {
     "datagram": (send_datagram, "reaching the real address ('127.0.0.1'"),
     "old connection": (lambda real: real.old.sendall(b"release"), "reaching the real address ('127.0.0.1'"),
     "getaddrinfo": (lambda _: socket.getaddrinfo("localhost", 1), "looking up the real host 'localhost'"),
+    "keywords": (lambda _: socket.getaddrinfo(host="localhost", port=1), "looking up the real host"),
     "gethostbyname": (lambda _: socket.gethostbyname("localhost"), "looking up the real host 'localhost'"),
     "gethostbyaddr": (lambda _: socket.gethostbyaddr("127.0.0.1"), "looking up the real host '127.0.0.1'"),
     "thread": (connect_in_thread, "starting a real thread"),

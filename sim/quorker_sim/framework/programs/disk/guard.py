@@ -121,12 +121,18 @@ def _check_thread(_: object) -> None:
         react(Effect("start", "starting", "a real thread"))
 
 
+def _check_lookup(host: object) -> None:
+    """Stop a lookup before its audit event, which an earlier hook of the test would get first."""
+    _on_event("socket.getaddrinfo", (host,))
+
+
 CHECKS: Final[dict[str, Callable[[Any], None]]] = {
+    **dict.fromkeys(("socket:getaddrinfo", "socket:gethostbyname", "socket:gethostbyname_ex"), _check_lookup),
     **dict.fromkeys(("socket:socket.send", "socket:socket.sendall", "ssl:SSLSocket.send"), _check_sending),
     **dict.fromkeys(("socket:socket.sendmsg", "ssl:SSLSocket.write"), _check_sending),
     "threading:Thread.start": _check_thread,
 }
-"""Holds the checks of methods by MODULE:NAME. Each gets the object, unless a program calls."""
+"""Holds the checks by MODULE:NAME. Each gets the first argument, unless a program calls."""
 
 
 def _reaction(process: ProgramProcess | None) -> Callable[[Effect], None] | None:

@@ -2,11 +2,15 @@
 
 import json
 import os
+import re
 import shlex
 import subprocess
 import sys
 import tomllib
+from contextlib import closing, nullcontext
 from contextvars import Context
+from http.client import HTTPConnection
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -136,6 +140,31 @@ def test_replay_only_warns_if_a_fix_has_ended_the_conflict(tmp_path):
 
 @pytest.mark.slow
 @needs_postgres
+@pytest.mark.parametrize("status", [200, 302, 403])
+def test_saved_race_whose_reader_no_longer_conflicts_fails_only_for_an_error_status(status, tmp_path):
+    class Answer(BaseHTTPRequestHandler):
+        def do_GET(self):
+            self.send_response(status)
+            self.end_headers()
+
+    def view():
+        with closing(HTTPConnection("web")) as connection:
+            connection.request("GET", "/")
+            connection.getresponse().close()
+        return run("SELECT count(*) FROM note")
+
+    SavedRaces((("like", "view"),)).write(file := tmp_path / "saved.toml")
+    races = races_of(like, view, hosts={"web": lambda: HTTPServer(("", 80), Answer).serve_forever(60)})
+    refusal = pytest.raises(InvalidInput, match=r"view alone: .*403") if status >= 400 else nullcontext()
+    with pytest.warns(SimulationWarning) as caught, refusal:
+        races.check_regression(file)
+    assert re.search(
+        f"tests nothing .*view alone: GET .*{status}", "\n".join(str(each.message) for each in caught)
+    )
+
+
+@pytest.mark.slow
+@needs_postgres
 def test_time_ends_a_long_pair_and_keeps_its_report():
     def long():
         like()
@@ -189,7 +218,19 @@ def test_file_with_a_simulation_too_runs_both(tmp_path):
     document = json.loads(both.stdout)
     assert (both.returncode, document["runs"], document["races"]["file"]) == (1, 1, "found-races.toml")
     assert document["wrong"] == document["races"]["wrong"] != ""
-    assert python(tmp_path, "quorker sim test likes.py:simulation --seeds 1").returncode == 0
+    assert "leaves out" not in both.stderr
+    alone = python(tmp_path, "quorker sim test likes.py:simulation --seeds 1")
+    assert (alone.returncode, "leaves out" in alone.stderr) == (0, False)
+    assert "cannot see: races within one SQL statement" in alone.stdout
+
+
+@pytest.mark.slow
+@needs_postgres
+@pytest.mark.parametrize(("renamed", "command"), [("simulation", ""), ("races", " --seeds 1")])
+def test_command_names_what_it_leaves_out(renamed, command, tmp_path):
+    (tmp_path / "likes.py").write_text(f"{FILE}{SIMULATION}other = {renamed}\ndel {renamed}\n")
+    printed = python(tmp_path, f"quorker sim test likes.py{command}").stderr
+    assert "leaves out other: name each one, as in `quorker sim test likes.py:other`" in printed
 
 
 @pytest.mark.slow

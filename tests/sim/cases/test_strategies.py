@@ -109,6 +109,8 @@ OTHERS: Final = {
     "disk_trial",
     "timing",
     "custom",
+    "deployment",
+    "round_trips",
 }
 T = TypeVar("T")
 

@@ -156,7 +156,6 @@ def test_drawn_deployment_keeps_every_guarantee(scenario):
     run(scenario).check()
 
 
-@pytest.mark.filterwarnings("ignore:timing. the waits of this run are no forecast")
 @pytest.mark.parametrize("real", [False, True])
 def test_file_with_timing_gets_the_same_answers(real):
     jobs = {"clients": 2, "colocated": 0, "work": "3s", "reliable": True}

@@ -24,7 +24,7 @@ from quorker_sim.stories.story import EventKind
 from quorker_sim.world.kernel import SECOND
 from quorker_sim.world.phrases import listed
 
-OTHER_SEEDS: Final = 8
+OTHER_SEEDS: Final = 15
 BUSY_SECONDS: Final = 0.5  # Real processes need time to compute, and share this machine.
 TIMES_SHOWN: Final = 6
 

@@ -1,9 +1,8 @@
 """Lets `random`, `uuid4` and `secrets` follow the seed while the code of a `Host` runs.
 
-The functions of `random` are methods of one hidden generator, and modules import them by name. So
-that generator gets the state of the hosts for their handlers, and its own state for the rest of the
-user's code. Exchanging the states for each handler would double the time of a run. So the state of
-the hosts stays in place until a workload or an oracle has its turn.
+During a run, their functions are replaced, also in the modules that have imported them by name.
+Each replacement calls the real function unless a host calls it. So workloads and other threads keep
+the real generator, whose state no run touches.
 
 All hosts share one stream for the whole run, so a restart does not repeat ids.
 """
@@ -12,71 +11,100 @@ from __future__ import annotations
 
 import os
 import random
-from collections.abc import Callable, Generator
+import sys
+import threading
+from collections.abc import Callable, Generator, Iterator
 from contextlib import ExitStack, contextmanager
 from contextvars import ContextVar
-from typing import Any, Final, ParamSpec, TypeVar
+from types import ModuleType
+from typing import Any, Final, TypeVar
 
 from quorker_sim.world.randomness import key
 
 T = TypeVar("T")
-P = ParamSpec("P")
-_entropy: Final = ContextVar[random.Random | None]("the entropy of the running host", default=None)
 
 
 class HostRandomness:
     """Holds the random numbers of the hosts of one run. Use it only within `replacing`."""
 
     def __init__(self, seed: int) -> None:
-        self._other_state = random.Random(key(seed, "random of hosts")).getstate()
-        self._entropy = random.Random(key(seed, "entropy of hosts"))  # `random.seed` must not repeat uuids.
-        self._is_in_place = self._is_within_test = False
+        self.generator = random.Random(key(seed, "random of hosts"))
+        self.entropy = random.Random(key(seed, "entropy of hosts"))  # `random.seed` must not repeat uuids.
 
     def in_host(self, act: Callable[[], T]) -> T:
-        self._put_in_place(of_hosts=True)
-        token = _entropy.set(self._entropy)
+        token = _running.set(self)
         try:
             return act()
         finally:
-            _entropy.reset(token)
-            if self._is_within_test:  # For example, a fault has started the host.
-                self._put_in_place(of_hosts=False)
+            _running.reset(token)
 
-    def of_test(self, function: Callable[P, None]) -> Callable[P, None]:
-        """Wrap a function that may run the user's code outside of hosts."""
 
-        def call(*args: P.args, **named: P.kwargs) -> None:
-            self._put_in_place(of_hosts=False)
-            before, self._is_within_test = self._is_within_test, True
-            try:
-                function(*args, **named)
-            finally:
-                self._is_within_test = before
+_running: Final = ContextVar[HostRandomness | None]("the randomness of the running host", default=None)
+_real_bytes, _real_seed = os.urandom, random.Random.seed
 
-        return call
 
-    def _put_in_place(self, *, of_hosts: bool) -> None:
-        if self._is_in_place != of_hosts:
-            state, self._other_state = self._other_state, random.getstate()
-            random.setstate(state)
-            self._is_in_place = of_hosts
+def _urandom(size: int, /) -> bytes:
+    return _real_bytes(size) if (host := _running.get()) is None else host.entropy.randbytes(size)
+
+
+def _seed(generator: random.Random, a: Any = None, version: int = 2) -> None:
+    host = _running.get()
+    _real_seed(generator, host.entropy.getrandbits(64) if a is None and host else a, version)
+
+
+def _switch(name: str, real: Callable[..., Any]) -> Callable[..., Any]:
+    def call(*args: Any, **named: Any) -> Any:
+        host = _running.get()
+        return (real if host is None else getattr(host.generator, name))(*args, **named)
+
+    return staticmethod(call)  # Like the real function, it is not bound if a class stores it.
+
+
+_METHODS: Final = {
+    name: each for name in random.__all__ if hasattr(each := getattr(random, name), "__self__")
+}
+_SWITCHES: Final[dict[int, object]] = {
+    id(_real_bytes): staticmethod(_urandom),
+    **{id(real): _switch(name, real) for name, real in _METHODS.items()},
+}
+_names_by_module: Final[dict[str, list[str]]] = {}  # Searching all modules in each run is slow.
+
+
+def _places() -> Iterator[tuple[object, str, object]]:
+    """Yield each owner and name that has a real function, with its replacement."""
+    yield random.Random, "seed", _seed
+    for name, module in sys.modules.copy().items():
+        if type(module) is ModuleType and name not in (__name__, "posix", "nt"):
+            variables = vars(module)
+            if name not in _names_by_module or name == "__main__":  # which grows in a notebook
+                _names_by_module[name] = [
+                    each for each, value in variables.copy().items() if id(value) in _SWITCHES
+                ]
+            for each in _names_by_module[name]:
+                if switch := _SWITCHES.get(id(variables.get(each))):
+                    yield module, each, switch
+
+
+class _Replacements:
+    """Keeps the replacements in place until the last of the runs of all threads has ended."""
+
+    def __init__(self) -> None:
+        self._lock, self._runs, self._undo = threading.Lock(), 0, ExitStack()
 
     @contextmanager
-    def replacing(self) -> Generator[None]:
-        """Replace the operating system's randomness for hosts during the block."""
-        real_bytes, real_seed = os.urandom, random.Random.seed
-
-        def urandom(size: int, /) -> bytes:
-            return real_bytes(size) if (entropy := _entropy.get()) is None else entropy.randbytes(size)
-
-        def seed(generator: random.Random, a: Any = None, version: int = 2) -> None:
-            entropy = _entropy.get()
-            real_seed(generator, entropy.getrandbits(64) if a is None and entropy else a, version)
-
-        places = ((os, "urandom", urandom), (random, "_urandom", urandom), (random.Random, "seed", seed))
-        with ExitStack() as undo:
-            undo.callback(self._put_in_place, of_hosts=False)
-            for owner, name, replacement in places:
-                undo.callback(setattr, owner, name, getattr(owner, name))
-                setattr(owner, name, replacement)
+    def __call__(self) -> Generator[None]:
+        try:
+            with self._lock:
+                self._runs += 1
+                for owner, name, replacement in [*_places()]:
+                    self._undo.callback(setattr, owner, name, vars(owner)[name])
+                    setattr(owner, name, replacement)
             yield
+        finally:
+            with self._lock:
+                self._runs -= 1
+                if not self._runs:
+                    self._undo.close()
+
+
+replacing: Final = _Replacements()

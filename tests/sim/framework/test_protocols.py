@@ -5,9 +5,11 @@ import asyncio
 import os
 import random
 import secrets
+import threading
 import time
 import uuid
 from collections import Counter
+from contextlib import suppress
 from dataclasses import replace
 from random import choice
 
@@ -16,9 +18,11 @@ from hypothesis import given, settings
 
 from quorker import App
 from quorker.machines import StateMachine
-from quorker_core.errors import InvalidInput
+from quorker_core.errors import InvalidInput, Unknown
 from quorker_sim import Host, Hosts, Linearizable, Oracle, Programs, Simulation, SimulationWarning, Workload
 from quorker_sim.cases.case import ClockKnobs, CustomStep, Fault, FaultKind
+from quorker_sim.cluster.disks.crash_states import ForgetfulFileSystem
+from quorker_sim.framework.host_randomness import replacing
 from quorker_sim.stories.story import EventKind
 from quorker_sim.world.kernel import MS
 
@@ -39,7 +43,7 @@ def run_script(script, *hosts, parts=(), seed=0, **options):
 # ---------------------------------------------------------------------- random numbers
 
 SOURCES = {
-    "random": random.random,
+    "random": lambda: random.random(),  # A stored function is not replaced.
     "imported by name": lambda: choice(range(10**18)),
     "new generator": lambda: random.Random().random(),
     "uuid4": lambda: str(uuid.uuid4()),
@@ -299,6 +303,57 @@ def test_broken_linearization_names_the_lost_writes(polled, lost):
     problem, _, writes = run.violation.detail.partition(" lost: ")
     assert "no order explains" in problem
     assert writes == "; ".join(str(run.history[value - 1]) for value in lost)
+
+
+def test_unanswered_write_does_not_hide_a_lost_one():
+    class Forgetful(Silent):
+        def on_request(self, request, reply):
+            if request[-1] != "unanswered":
+                reply([] if request[0] == "poll" else None)
+
+    def script(cluster, client):
+        yield client.ask(1, ["send", "a", 1])
+        with suppress(Unknown):
+            yield client.ask(1, ["send", "a", "unanswered"])
+        yield client.ask(1, ["poll", "a"])
+
+    run = run_script(script, Forgetful, parts=[Linearizable(Logs)])
+    assert run.violation.detail.partition(" lost: ")[2] == str(run.history[0])
+
+
+def test_other_threads_keep_the_real_generator_while_a_host_runs():
+    class Waiting(Silent):
+        def boot(self):
+            thread = threading.Thread(target=lambda: drawn.append(random.random()))
+            thread.start()
+            thread.join()
+
+    def script(cluster, client):
+        yield from ()
+
+    drawn = []
+    for _ in range(3):
+        run_script(script, Waiting)
+    assert len({*drawn}) == len(drawn) >= 3
+
+
+def test_overlapping_runs_restore_the_real_functions():
+    before = random.random, os.urandom, random.Random.seed
+    first, second = replacing(), replacing()
+    first.__enter__()
+    second.__enter__()
+    first.__exit__(None, None, None)
+    assert random.random is not before[0]
+    second.__exit__(None, None, None)
+    assert (random.random, os.urandom, random.Random.seed) == before
+
+
+@pytest.mark.parametrize("name", ["", ".", "./"])
+def test_each_name_of_the_top_folder_syncs_it(name):
+    files = ForgetfulFileSystem()
+    files.create("log")
+    files.fsync_dir(name)
+    assert files.has_durable_name("log")
 
 
 def test_story_calls_a_host_a_host():

@@ -209,6 +209,7 @@ class ForgetfulFileSystem:
 
     def fsync_dir(self, directory: str) -> None:
         self.before("fsync_dir", directory)
+        directory = "" if directory in (".", "./") else directory  # Users' hosts write it in each way.
         for change in self._changes:
             if change.directory == directory:
                 change.apply(self._durable, 1)

@@ -34,16 +34,19 @@ def lost_writes(
     for each in placed:
         states.append(model.step(states[-1], each))
     stuck = [each for each in judgement.stuck if each.returned is not None and is_of_client(each)]
-    writes = [
-        at
-        for at, each in enumerate(placed)
-        if states[at] != states[at + 1] and each.returned is not None and is_of_client(each)
-    ][-WRITES_MAX:]
+    writes = [at for at, each in enumerate(placed) if states[at] != states[at + 1] and is_of_client(each)][
+        -WRITES_MAX:
+    ]
     if not stuck:
         return []
+    unanswered = {at for at in writes if placed[at].returned is None}  # They need not have happened.
+    writes = [at for at in writes if at not in unanswered]
     first_answer = min(stuck, key=lambda each: each.returned or 0)  # A later one may be right.
 
     def fits_without(lost: Collection[int]) -> bool:
+        return fits_without_all(lost) or (bool(unanswered) and fits_without_all({*lost, *unanswered}))
+
+    def fits_without_all(lost: Collection[int]) -> bool:
         state = states[first := min(lost)]
         with suppress(MachineError):  # The model may not expect this order.
             for at in range(first, len(placed)):

@@ -11,6 +11,7 @@ import sys
 import threading
 import warnings
 import weakref
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import Context
 from pathlib import Path
@@ -33,9 +34,13 @@ def real():
         socket.create_connection(server.getsockname()) as old,
         server.accept()[0] as peer,
         socket.socket(type=socket.SOCK_DGRAM) as udp,
+        ThreadPoolExecutor(1) as pool,
     ):
         udp.bind(("127.0.0.1", 0))
-        yield SimpleNamespace(address=server.getsockname(), old=old, peer=peer, udp=udp.getsockname())
+        pool.submit(int).result()  # Its thread runs from now on.
+        yield SimpleNamespace(
+            address=server.getsockname(), old=old, peer=peer, udp=udp.getsockname(), pool=pool
+        )
         for each, take in ((server, server.accept), (peer, lambda: peer.recv(1)), (udp, lambda: udp.recv(1))):
             each.setblocking(False)
             with pytest.raises(BlockingIOError):
@@ -63,6 +68,10 @@ def connect_in_process(real):
     )
 
 
+def connect_in_pool(real):
+    real.pool.submit(connect, real).result()
+
+
 ATTEMPTS = {
     "connect": (connect, "reaching the real address ('127.0.0.1'"),
     "datagram": (send_datagram, "reaching the real address ('127.0.0.1'"),
@@ -72,6 +81,7 @@ ATTEMPTS = {
     "gethostbyname": (lambda _: socket.gethostbyname("localhost"), "looking up the real host 'localhost'"),
     "gethostbyaddr": (lambda _: socket.gethostbyaddr("127.0.0.1"), "looking up the real host '127.0.0.1'"),
     "thread": (connect_in_thread, "starting a real thread"),
+    "running pool": (connect_in_pool, "starting a real thread"),
     "process": (connect_in_process, "starting a real process"),
 }
 
@@ -208,7 +218,7 @@ def test_exit_handler_and_late_finalizer_of_a_library_are_stopped(real, tmp_path
         text=True,
         check=True,
     )
-    assert "an exit handler was kept from looking up the real host '127.0.0.1'" in done.stderr
+    assert "an exit handler was kept from reaching the real address ('127.0.0.1'" in done.stderr
 
 
 def test_workload_may_use_a_real_server():

@@ -9,6 +9,7 @@ hides /dev/tty. Sending and starting a thread raise no event, so their replaceme
 from __future__ import annotations
 
 import atexit
+import ipaddress
 import os
 import sys
 from collections.abc import Callable, Generator
@@ -35,12 +36,8 @@ PATHS: Final = {
 }
 """Says, for each audit event that changes files, which of its arguments they are."""
 CONNECTING: Final = ("socket.connect", "socket.sendto", "socket.sendmsg")
-LOOKING_UP: Final = (
-    "socket.getaddrinfo",
-    "socket.gethostbyname",
-    "socket.gethostbyaddr",
-    "socket.getnameinfo",
-)
+REVERSE_LOOKUPS: Final = ("socket.gethostbyaddr", "socket.getnameinfo")
+LOOKING_UP: Final = ("socket.getaddrinfo", "socket.gethostbyname", *REVERSE_LOOKUPS)
 STARTING: Final = ("subprocess.Popen", "os.system", "os.posix_spawn", "os.fork", "os.exec")
 REMEDY: Final = (
     "call open, sqlite3.connect or the function of os or socket by its name; a class such as "
@@ -130,7 +127,9 @@ CHECKS: Final[dict[str, Callable[[Any], None]]] = {
     **dict.fromkeys(("socket:getaddrinfo", "socket:gethostbyname", "socket:gethostbyname_ex"), _check_lookup),
     **dict.fromkeys(("socket:socket.send", "socket:socket.sendall", "ssl:SSLSocket.send"), _check_sending),
     **dict.fromkeys(("socket:socket.sendmsg", "ssl:SSLSocket.write"), _check_sending),
-    "threading:Thread.start": _check_thread,
+    **dict.fromkeys(
+        ("threading:Thread.start", "concurrent.futures.thread:ThreadPoolExecutor.submit"), _check_thread
+    ),
 }
 """Holds the checks by MODULE:NAME. Each gets the first argument, unless a program calls."""
 
@@ -149,11 +148,20 @@ def _effects(event: str, args: tuple[Any, ...]) -> list[Effect]:
     if event in STARTING:
         return [Effect("start", "starting", "a real process")]
     if event in LOOKING_UP:
-        return [Effect("look up", "looking up", f"the real host {args[0]!r}")] if args[0] else []
+        asks_server = args[0] and (event in REVERSE_LOOKUPS or not _is_address(args[0]))
+        return [Effect("look up", "looking up", f"the real host {args[0]!r}")] if asks_server else []
     if event in CONNECTING:
         return [_reaching(f"the real address {args[1]!r}")] if args[1] else []
     paths = _changed_paths(event, args)
     return [Effect("change", "changing", f"the real file {path!r}", path) for path in paths]
+
+
+def _is_address(host: object) -> bool:
+    try:
+        ipaddress.ip_address(str(host))
+    except ValueError:
+        return False
+    return True
 
 
 def _is_in_bytecode_cache(path: str) -> bool:

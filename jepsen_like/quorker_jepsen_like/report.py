@@ -42,7 +42,7 @@ _STYLE: Final = (
 @dataclass(slots=True)
 class Injected:
     """Records a fault as it happened, with the times of trio's clock. `role` says whether `nodes`
-    are members or clients."""
+    are members, workers or other clients."""
 
     kind: str
     nodes: list[int]
@@ -231,10 +231,10 @@ def _lanes(seen: Observations) -> list[str]:
     """Return the rows of the timeline: the members, and then the clients that faults have hit."""
     hit = [(fault.role, node) for fault in seen.faults for node in fault.nodes]
     members = [*(node for role, node in hit if role == "member"), *(node for _, node in seen.leaders)]
-    clients = sorted({node for role, node in hit if role == "client"})
+    clients = sorted({(node, role) for role, node in hit if role != "member"})
     return [
         *(f"member {node}" for node in range(1, max([seen.voters, *members]) + 1)),
-        *(f"client {node}" for node in clients),
+        *(f"{role} {node}" for node, role in clients),
     ]
 
 

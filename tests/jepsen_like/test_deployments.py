@@ -5,11 +5,19 @@ import math
 import pytest
 import tomli_w
 
-from quorker_jepsen_like.real.deployments.conclusions import Conclusions, Tolerance, findings
+from quorker_jepsen_like.real.deployments.conclusions import (
+    Conclusions,
+    Tolerance,
+    compare,
+    conclusions_of,
+    findings,
+)
 from quorker_jepsen_like.real.deployments.run import run_deployment
 from quorker_jepsen_like.real.run import main
 from quorker_jepsen_like.report import HeldLease
+from quorker_sim import run
 from quorker_sim.cases.scenario import load, parse
+from quorker_sim.stories.calls import CallRecord
 from tests.jepsen_like.forecasts import FORMER_FAULTS, generated, is_noticed
 from tests.sim.cases.test_deployments import file
 
@@ -34,6 +42,18 @@ SHOWN_BY = dict(
 def test_counts_must_be_equal_and_times_within_the_tolerance(changes, differing):
     rows = findings(FORECAST, FORECAST._replace(**changes), Tolerance.of(parse(file()).case))
     assert [row.name for row in rows if not row.agrees] == differing
+
+
+def test_read_ends_no_outage_of_writes():
+    calls = [CallRecord("c1", "write", "", 0), CallRecord("c1", "read", "", 1, 2, "ok")]
+    assert Conclusions.of(calls, 0, [], 1).outage == math.inf
+
+
+@pytest.mark.slow
+def test_late_first_start_is_named_although_it_is_within_the_tolerance():
+    simulated = run(file({"kind": "enqueue"}, members=1))
+    late = conclusions_of(simulated)._replace(leases=[HeldLease("job A", 1, 4, 4.1)], end=9)
+    assert "differs by 3.0 s" in compare(simulated.scenario, simulated, late).words
 
 
 def test_deployment_is_not_squeezed(capsys):

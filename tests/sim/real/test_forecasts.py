@@ -136,6 +136,11 @@ def test_oracle_rejects_the_operator_of_the_search(monkeypatch):
     assert {each.oracle for each in violations if each} == {"only what the file says"}
 
 
+def test_story_counts_writes_that_commit_together():
+    scenario = file(at(1, "freeze", member=1, for_="2s"), at(1.5, "write", every="100ms", times=5), members=1)
+    assert "The client adds 1 to the counter `counter`. (5 times)" in run(scenario).tell()
+
+
 def test_fault_at_zero_is_told_and_one_without_a_target_warns():
     with pytest.warns(SimulationWarning, match="the freeze at 1s had no effect: no worker held a job"):
         result = run(file(at(0, "kill", member=2), at(1, "freeze", target="holder"))).check()

@@ -26,6 +26,9 @@ from quorker_sim.world.phrases import listed
 
 OTHER_SEEDS: Final = 15
 BUSY_SECONDS: Final = 0.5  # Real processes need time to compute, and share this machine.
+MAY_WAIT: Final = (
+    "a worker that has moved to another member may get no job until its next renewal. Simulate several seeds."
+)
 TIMES_SHOWN: Final = 6
 
 
@@ -43,10 +46,16 @@ class Conclusions(NamedTuple):
         cls, calls: Iterable[CallRecord], starts: int, leases: Sequence[HeldLease], end: float
     ) -> Conclusions:
         planned = [call for call in calls if call.kind in OPS]
-        # A fetch or a lock may wait for its turn, which is no outage.
-        prompt = [call for call in planned if call.kind not in ("fetch", "lock")]
-        outage = longest_outage(prompt)[1] / SECOND if prompt else 0
+        # A fetch or a lock may wait for its turn, and a read ends no outage of writes.
+        prompt = ([call for call in planned if call.kind == kind] for kind in OPS.keys() - {"fetch", "lock"})
+        outage = max((longest_outage(of_kind)[1] / SECOND for of_kind in prompt if of_kind), default=0)
         return cls(sum(call.outcome == OK for call in planned), starts, outage, leases, end)
+
+    @property
+    def first_grants(self) -> list[float]:
+        """Return when each job, fetch and lock was first granted, in order."""
+        latest_first = sorted(self.leases, key=lambda each: -each.began)
+        return sorted({each.what: each.began for each in latest_first}.values())
 
     @property
     def runs(self) -> list[int]:
@@ -141,10 +150,15 @@ class Comparison(NamedTuple):
 
 def compare(scenario: Scenario, simulated: Run, real: Conclusions) -> Comparison:
     tolerance, own = Tolerance.of(simulated.case), simulated.case.seed
-    rows = [*findings(conclusions_of(simulated), real, tolerance)]
+    forecast = conclusions_of(simulated)
+    rows = [*findings(forecast, real, tolerance)]
     differing = listed([f"“{row.name}”" for row in rows if not row.agrees])
     if all(row.agrees for row in rows):
-        return Comparison(rows, own, f"The simulator agrees with the real processes; {tolerance}.")
+        words = f"The simulator agrees with the real processes; {tolerance}."
+        gaps = [abs(one - other) for one, other in zip(forecast.first_grants, real.first_grants, strict=True)]
+        if (gap := max(gaps, default=0)) > tolerance.outage:
+            words += f" But the start of one job or lock differs by {gap:.1f} s: {MAY_WAIT}"
+        return Comparison(rows, own, words)
     for seed in (each for each in range(OTHER_SEEDS + 1) if each != own):
         if all(row.agrees for row in findings(conclusions_of(simulate(scenario, seed)), real, tolerance)):
             words = f"Chance decides here: seed {own} differs from the real processes in {differing}, but seed {seed} agrees."

@@ -27,6 +27,7 @@ from quorker_sim.world.kernel import SECOND
 from quorker_transport.client.client import open_client
 
 K = FaultKind
+LASTING: Final = "not over at the end"
 TARGET_SECONDS: Final = 0.2  # how long a fault may search for its target
 
 
@@ -42,12 +43,12 @@ class DeploymentNemesis:
 
     def _record(self, word: str, names: Sequence[str], *, is_missed: bool) -> list[Injected]:
         (self.missed if is_missed else self.struck)[word] += 1
-        now, detail = trio.current_time(), NO_EFFECT if is_missed else ""
-        roles = {
-            role: [int(name[1:]) for name in names if name[0] == letter]
-            for letter, role in (("n", "member"), ("c", "client"))
-        }
-        entries = [Injected(word, nodes, now, now, detail, role) for role, nodes in roles.items() if nodes]
+        now, detail = trio.current_time(), NO_EFFECT if is_missed else LASTING
+        roles: dict[str, list[int]] = {}
+        for name in names:
+            role = "member" if name[0] == "n" else "client" if name == self._cluster.remote[-1] else "worker"
+            roles.setdefault(role, []).append(int(name[1:]))
+        entries = [Injected(word, nodes, now, now, detail, role) for role, nodes in roles.items()]
         self.log += entries or [Injected(word, [], now, now, detail)]
         return entries
 
@@ -151,8 +152,8 @@ class DeploymentNemesis:
                 await trio.sleep_until(began + op.at_ns / SECOND)
                 word = "remove-member" if op.kind is OpKind.REMOVE else "add-member"
                 entries = self._record(word, [f"n{op.node}"], is_missed=False)
-                entries[0].detail = "" if await self._change(op) else "refused"
-                _end(entries)
+                is_made = await self._change(op)
+                _end(entries, "" if is_made else "refused")
 
     async def _change(self, op: Op) -> bool:
         cluster, name, is_added = self._cluster, f"n{op.node}", op.kind is not OpKind.REMOVE
@@ -188,6 +189,6 @@ class DeploymentNemesis:
         return None
 
 
-def _end(entries: Iterable[Injected]) -> None:
+def _end(entries: Iterable[Injected], detail: str = "") -> None:
     for entry in entries:
-        entry.ended = trio.current_time()
+        entry.ended, entry.detail = trio.current_time(), detail

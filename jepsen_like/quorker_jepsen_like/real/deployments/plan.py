@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Iterator
+from copy import copy
 from functools import cached_property
 from pathlib import Path
 from typing import Final
@@ -16,7 +18,7 @@ from quorker_core.member.changes import Action, MemberChange
 from quorker_jepsen_like.real.agent import RemoteAgent
 from quorker_jepsen_like.real.deployments.cluster import DeploymentCluster
 from quorker_jepsen_like.real.deployments.conclusions import Conclusions, Tolerance
-from quorker_jepsen_like.real.deployments.nemesis import DeploymentNemesis
+from quorker_jepsen_like.real.deployments.nemesis import LASTING, DeploymentNemesis
 from quorker_jepsen_like.real.judging import judge_cluster
 from quorker_jepsen_like.real.pace import TimeScale
 from quorker_jepsen_like.real.scripts import ScriptedWorkload
@@ -28,8 +30,8 @@ from quorker_jepsen_like.report import HeldLease, Observations, watch_leader
 from quorker_jepsen_like.waiting import wait_until
 from quorker_sim.cases.case import Case, with_jobs
 from quorker_sim.cases.deployments.faults import usual_delays
-from quorker_sim.cases.deployments.vocabulary import CALL_WORDS
 from quorker_sim.framework.linearizability.histories import write_history
+from quorker_sim.real.forecast.run import in_words_of_file
 from quorker_sim.stories.calls import CallRecord
 from quorker_transport.client.client import open_client
 
@@ -98,7 +100,6 @@ class DeploymentPlan:
             await trio.sleep_until(seen.began + self._seconds)
             self._conclude()
             lines.cancel_scope.cancel()
-        self.story = seen.events = story_of(seen, self._workload.record, self._runs)
         for way in cluster.ways.values():
             way.delay = 0
         await self._is_changed.wait()
@@ -116,12 +117,26 @@ class DeploymentPlan:
         seen, record = self._seen, self._workload.record
         seen.ended, seen.history, self.calls = trio.current_time(), [*record.timed], record.calls(seen.began)
         for call in self.calls:
-            call.kind = CALL_WORDS.get(call.kind, call.kind)
+            in_words_of_file(call)
         write_history(self.cluster.directory / "history.jsonl", seen.history, seen.began)
         self._runs = read_ledger(self.cluster.ledger)
         seen.real_leases = [*self._leases()]
+        seen.faults = [*map(copy, self.nemesis.log)]  # as they are before the final checks
+        for fault in (each for each in seen.faults if each.detail == LASTING):
+            fault.ended = seen.ended
+        self.story = seen.events = [*map(self._with_workers, story_of(seen, record, self._runs))]
         starts = sum(at >= seen.began for at, _ in self.cluster.starts)
         self.conclusions = Conclusions.of(self.calls, starts, seen.real_leases, seen.ended - seen.began)
+
+    def _with_workers(self, line: str) -> str:
+        """Call the clients what the file calls them."""
+        last = str(len(self._case.hosts_of_clients))
+
+        def renamed(found: re.Match[str]) -> str:
+            name = "the client" if found[2] == last else f"worker {found[2]}"
+            return name.capitalize() if found[1] == "C" else name
+
+        return re.sub(r"\b([Cc])lient (\d+)", renamed, line)
 
     def _leases(self) -> Iterator[HeldLease]:
         """Yield who held what. The lease of a killed worker lasts until the kill."""

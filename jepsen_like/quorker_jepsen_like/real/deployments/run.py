@@ -18,6 +18,7 @@ from quorker_sim.cases.scenario import Scenario
 from quorker_sim.experiments.experiment import run as simulate
 from quorker_sim.stories.calls import experience
 
+WITH_CHECKS: Final = "These counts include the final checks, which end all faults and add jobs."
 SHARED_LIMITS: Final = (
     "In both runs, a process starts at once, and a healed network delivers at once what it has held back."
 )
@@ -43,6 +44,8 @@ def run_deployment(scenario: Scenario, seed: int, say: Say, reports: Path | None
     say(f"{title} for at least {forecast.end:.0f} s")
 
     async def run(directory: Path, seen: Observations | None = None) -> RealVerdict:
+        if reports is None:
+            say(f"  if the run fails, its logs and data stay in {directory}")
         plans.append(plan := DeploymentPlan(directory, simulated.case, forecast.end, seen))
         verdict = await run_plan(plan)
         say_story(plan.story, say)
@@ -59,8 +62,9 @@ def run_deployment(scenario: Scenario, seed: int, say: Say, reports: Path | None
             compare(scenario, simulated, plans[0].conclusions),
         )
 
+    details: list[str] = []
     if reports is None:
-        outcome = conclude(trio.run(in_new_directory, run, say))
+        outcome = conclude(trio.run(in_new_directory, run, details.append))
     else:
         directory, outcome = new_directory(reports, scenario.name), Outcome(["the run did not finish"])
         say(f"  report: {directory / 'report.html'}")
@@ -72,11 +76,13 @@ def run_deployment(scenario: Scenario, seed: int, say: Say, reports: Path | None
                 [*forecast.leases],
             )
             outcome = conclude(verdict := trio.run(run, directory, seen))
-            seen.broken, seen.details = outcome.wrong, verdict.lines()
+            seen.broken, seen.details = outcome.wrong, [WITH_CHECKS, *verdict.lines()]
             assert outcome.comparison is not None
             seen.notes += [outcome.comparison.words, SHARED_LIMITS]
             seen.comparison = _table(outcome.comparison)
-        say("\n".join(seen.details))
+        details = seen.details
+    if outcome.wrong:
+        say("\n".join(details))
     say(f"  {'guarantees':<60}{'; '.join(outcome.wrong) or 'all hold'}")
     if outcome.comparison is not None:
         rows = [("", "SIMULATED", "REAL PROCESSES"), *_table(outcome.comparison)]

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from quorker_core.jobs.records.limits import DEFAULT_LIMITS
-from quorker_core.timing import CALL_SECONDS, SHUTDOWN_SECONDS, TIMINGS
+from quorker_core.timing import CALL_SECONDS, LEASE_SECONDS, SHUTDOWN_SECONDS, TIMINGS
 from quorker_sim.cases.case import FaultKind, OpKind
 
 F, K = FaultKind, OpKind
@@ -27,8 +27,8 @@ CLUSTER: Final[Mapping[str, Key]] = {
     "slots": Key(10, "how many jobs a worker runs at a time (--workers)"),
     "profile": Key("default", f"the members' timing profile: {' or '.join(TIMINGS)}"),
     "election_timeout": Key(None, "the profile's by default"),
-    "lease": Key(f"{TIMINGS['default'].session_ttl_ms / 1000:g}s", "of workers; if embedded, the profile's by default"),
-    "shutdown_timeout": Key(f"{SHUTDOWN_SECONDS:g}s", "how long jobs may continue after SIGTERM"),
+    "lease": Key(f"{TIMINGS['default'].session_ttl_ms / 1000:g}s", f"of workers, at least {LEASE_SECONDS[0]}s; if embedded, the profile's by default"),
+    "shutdown_timeout": Key(f"{SHUTDOWN_SECONDS:g}s", "how long jobs, but no locks or fetches, may continue after SIGTERM"),
     "fetch_lease": Key(f"{DEFAULT_LIMITS.invisibility_ms / 60_000:g}m", "a fetch that is not renewed ends after this time"),
     "max_lost": Key(DEFAULT_LIMITS.max_lost_deliveries, "a job that loses this many workers is quarantined"),
     "zones": Key(None, 'the zone of each member, as ["a", "a", "b"]; the client is in the first zone'),

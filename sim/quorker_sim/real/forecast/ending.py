@@ -65,11 +65,9 @@ class Ending:
         if not (is_busy or left) and has_majority:
             return "all work has ended"
         if quiet_ns > ELECTIONS_TO_STEP_DOWN * timing_of(case).election_ms * MS and not has_majority:
-            return (
-                f"the work cannot go on, because {NO_MAJORITY}"
-                if left
-                else f"no work is left, but {NO_MAJORITY}"
-            )
+            if not left:
+                return f"no work is left, but {NO_MAJORITY}"
+            return f"the work cannot go on, because {NO_MAJORITY}: {left[-1].what}"
         if quiet_ns > SECOND and has_majority and all(each.obstacle for each in left):
             return f"the work cannot go on: {left[0].what}, and {left[0].obstacle}"
         if quiet_ns > case.calm_ns + 2 * self._deployment.knobs.ttl_ms * MS:

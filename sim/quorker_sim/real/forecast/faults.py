@@ -34,6 +34,8 @@ class PlannedFault(Strike):
         site, fault, self._length_ns = self._site, self.fault, length_ns
         await trio.sleep_until((site.origin_ns + fault.at_ns) / SECOND)
         self.struck = self._targets()
+        if fault.others and fault.kind is not K.POWER_CUT and not links_of(fault, self.struck):
+            self.struck = []  # The target has turned out to be the only process on the other side.
         text, details = deployment_words(fault, self.struck, site.case)
         if not self.struck:
             site.tell(NEMESIS, EventKind.FAULT, text, missed=1, **details | {"for_ns": 0})

@@ -23,6 +23,7 @@ from quorker_sim.real.commands import CommandWorkload
 from quorker_sim.real.forecast.ending import Ending
 from quorker_sim.real.forecast.faults import PlannedFault
 from quorker_sim.real.forecast.unplanned import UnplannedEvents
+from quorker_sim.stories.calls import SKIPPED, CallRecord
 from quorker_sim.stories.story import RUN, EventKind
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import MS, SECOND
@@ -35,6 +36,13 @@ GOLDEN: Final = 0.618034
 """Its multiples spread evenly. They choose how long ago the leases were renewed at time zero, and
 so also when the next heartbeat is due. With seed 0, as on real processes, they are new."""
 SETTLE_SECONDS: Final = 0.25  # for the members to learn the last commit, and to measure each other
+
+
+def in_words_of_file(call: CallRecord) -> None:
+    """Rename a call of a deployment, in which "the client" is no worker."""
+    call.kind = CALL_WORDS.get(call.kind, call.kind)
+    if call.outcome == SKIPPED:
+        call.result = call.result.replace("the client", "the caller")
 
 
 class ForecastCluster(RealCluster):
@@ -51,7 +59,7 @@ class ForecastCluster(RealCluster):
         if self.site.violation is None:
             self._rewind()
         for call in self.site.trace.story.calls if self.site.trace.story else ():
-            call.kind = CALL_WORDS.get(call.kind, call.kind)
+            in_words_of_file(call)
 
     @property
     def _clients(self) -> CommandWorkload:

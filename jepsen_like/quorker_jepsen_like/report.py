@@ -172,7 +172,7 @@ def write_report(directory: Path, title: str, seen: Observations) -> Path:
     files = sorted(
         escape(path.name)
         for path in directory.iterdir()
-        if path.suffix in (".log", ".json", ".jsonl", ".html")
+        if path.suffix in (".log", ".json", ".jsonl", ".html") and path.stat().st_size
     )
     verdict = (
         f'"failed">FAILED: {escape("; ".join(seen.broken))}' if seen.broken else '"held">All guarantees hold.'

@@ -74,15 +74,16 @@ def _places() -> Iterator[tuple[object, str, object]]:
     """Yield each owner and name that has a real function, with its replacement."""
     yield random.Random, "seed", _seed
     for name, module in sys.modules.copy().items():
-        if type(module) is ModuleType and name not in (__name__, "posix", "nt"):
-            variables = vars(module)
-            if name not in _names_by_module or name == "__main__":  # which grows in a notebook
-                _names_by_module[name] = [
-                    each for each, value in variables.copy().items() if id(value) in _SWITCHES
-                ]
-            for each in _names_by_module[name]:
-                if switch := _SWITCHES.get(id(variables.get(each))):
-                    yield module, each, switch
+        if type(module) is not ModuleType or name in (__name__, "posix", "nt"):
+            continue
+        variables = vars(module)
+        if name not in _names_by_module or name == "__main__":  # which grows in a notebook
+            _names_by_module[name] = [
+                each for each, value in variables.copy().items() if id(value) in _SWITCHES
+            ]
+        for each in _names_by_module[name]:
+            if switch := _SWITCHES.get(id(variables.get(each))):
+                yield module, each, switch
 
 
 class _Replacements:

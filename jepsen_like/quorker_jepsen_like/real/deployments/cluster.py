@@ -57,16 +57,18 @@ class DeploymentCluster(LinkedCluster):
         """Also prepare the processes, and end them after the block."""
         async with super().network():
             try:
-                for lines in self.links.lines.values():
-                    for wire in lines.values():
-                        await wire.open(self.background)
-                async with trio.open_nursery() as nursery:
-                    for _ in range(len(self.case.process_names) + STANDBYS_MAX):
-                        nursery.start_soon(self._prepare_if_needed)
+                await self._open()
                 yield
             finally:
                 for process in self._made:
                     await process.destroy()
+
+    async def _open(self) -> None:
+        for wire in (each for lines in self.links.lines.values() for each in lines.values()):
+            await wire.open(self.background)
+        async with trio.open_nursery() as nursery:
+            for _ in range(len(self.case.process_names) + STANDBYS_MAX):
+                nursery.start_soon(self._prepare_if_needed)
 
     async def _prepare_if_needed(self) -> None:
         if self._unprepared > 0:

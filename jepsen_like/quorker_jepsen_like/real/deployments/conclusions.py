@@ -159,6 +159,8 @@ def compare(scenario: Scenario, simulated: Run, real: Conclusions) -> Comparison
         if (gap := max(gaps, default=0)) > tolerance.outage:
             words += f" But the start of one job or lock differs by {gap:.1f} s: {MAY_WAIT}"
         return Comparison(rows, own, words)
+    if forecast.starts != real.starts:  # The file decides them, so another seed is no excuse.
+        return Comparison(rows, None, f"The simulator disagrees with the real processes in {differing}.")
     for seed in (each for each in range(OTHER_SEEDS + 1) if each != own):
         if all(row.agrees for row in findings(conclusions_of(simulate(scenario, seed)), real, tolerance)):
             words = f"Chance decides here: seed {own} differs from the real processes in {differing}, but seed {seed} agrees."

@@ -96,15 +96,19 @@ def true_ms():
     return here().site.now_ns() // MS
 
 
+async def send_until_closed(seen, who, to):
+    reader, writer = await asyncio.open_connection(NAMES[to], 7000)
+    with closing(writer):  # A client's call is cancelled when its time runs out.
+        while not (reader.at_eof() or writer.is_closing()):
+            seen.under_way.add(((who, to), true_ms()))
+            writer.write(f"{who} {true_ms()}".ljust(200).encode() + b"\n")
+            await asyncio.sleep(TICK_MS / 1000)
+
+
 async def keep_sending(seen, who, to):
     while True:
         with suppress(OSError):
-            reader, writer = await asyncio.open_connection(NAMES[to], 7000)
-            with closing(writer):  # A client's call is cancelled when its time runs out.
-                while not (reader.at_eof() or writer.is_closing()):
-                    seen.under_way.add(((who, to), true_ms()))
-                    writer.write(f"{who} {true_ms()}".ljust(200).encode() + b"\n")
-                    await asyncio.sleep(TICK_MS / 1000)
+            await send_until_closed(seen, who, to)
         seen.note("link", (who, to), true_ms())
         await asyncio.sleep(TICK_MS / 1000)
 

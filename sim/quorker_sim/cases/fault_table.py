@@ -531,7 +531,7 @@ def advice_on_kind(name: object) -> str:
     known = {**{kind.value: (kind,) for kind in RULES}, **OTHER_NAMES}
     close = get_close_matches(str(name).lower(), known, cutoff=0.66)
     if nearest := dict.fromkeys(kind.value for each in close for kind in known[each]):
-        return f"did you mean {' or '.join(map(repr, nearest))}? `quorker sim keys` lists all kinds"
+        return f"did you mean {' or '.join(map(repr, nearest))}? `quorker sim keys --all` lists all kinds"
     return f"one of: {', '.join(FaultKind)}"
 
 

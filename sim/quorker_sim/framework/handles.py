@@ -172,7 +172,7 @@ class SimulatedCluster(ABC):
         After the simulation's `duration`, no fault begins.
 
         Args:
-            kind: The fault, such as "crash" or "isolate". `quorker sim keys` lists them.
+            kind: The fault, such as "crash" or "isolate". `quorker sim keys --all` lists them.
             member: Whom it strikes: the number of a member or host, "leader", "follower", or a name
                 in `Programs`. For a fault of clients, it is the number of the client.
             duration: How long it lasts: seconds, a `timedelta`, or a text such as "400ms". It can

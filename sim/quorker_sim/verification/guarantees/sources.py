@@ -20,6 +20,7 @@ from quorker_sim.cases.disk_trials import TROUBLES
 from quorker_sim.cases.expansion import PROFILES, expand
 from quorker_sim.cases.scenario import SHIPPED, SUFFIX, load, shipped
 from quorker_sim.verification.guarantees.table import GUARANTEES, Guarantee
+from quorker_sim.verification.mutants import forecasts
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.mutant import Mutant
 
@@ -77,7 +78,8 @@ def first_source(guarantee: Guarantee) -> Source:
 
 def all_sources() -> list[Source]:
     scenarios = [f"{SourceKind.SCENARIO} {path.stem}" for path in shipped()]
-    cases = {f"{SourceKind.CASE} {bug.case.__name__}" for bug in MUTANTS.values() if not bug.equivalent}
+    bugs = (bug for bug in MUTANTS.values() if not bug.equivalent and bug.area != forecasts.AREA)
+    cases = {f"{SourceKind.CASE} {bug.case.__name__}" for bug in bugs}
     return [source_named(name) for name in (*scenarios, *sorted(cases), *PROFILES)]
 
 

@@ -14,6 +14,7 @@ from quorker_sim.verification.mutants import (
     application,
     disks,
     drivers,
+    forecasts,
     jobs,
     lessons,
     ordinary,
@@ -60,6 +61,7 @@ AREAS: Final[Mapping[str, Sequence[Mutant]]] = {
     "settings": ordinary.SETTINGS,
     "lessons": lessons.SAFEGUARDS,
     "promptness": ordinary.DELAYS,
+    forecasts.AREA: forecasts.FORECASTS,
 }
 MUTANTS: Final = {bug.name: replace(bug, area=area) for area, bugs in AREAS.items() for bug in bugs}
 """Has all planted bugs by their names, which `quorker sim ls` lists."""

@@ -114,6 +114,7 @@ def test_command_gives_cheap_simulations_more_seeds_and_cores_on_request(kind, c
         raise InvalidInput("enough")
 
     monkeypatch.setattr("quorker.cli.sim.check.searches_at", lambda _: (asking(kind), None))
+    monkeypatch.setattr("quorker.cli.sim.check.left_out", lambda *_: [])
     monkeypatch.setattr("quorker.cli.sim.check.search_within", note)
     monkeypatch.setattr("quorker.cli.sim.runs.usable_cpus", lambda: 6)
     main(["sim", "test", FILE, "--first", "5"])

@@ -73,12 +73,12 @@ def outcomes(finished, *kinds):
 @pytest.mark.parametrize(
     ("number", "wrong_expectation", "other_incident"),
     [
-        (0, ("< 4000", "< 500"), ("timing =", "voters = 1\ntiming =")),
+        (0, ("< 4000", "< 500"), ("members = 3", "members = 1")),
         (1, ("[1]", "[1, 3]"), ('"link", node = 1, peer = 2', '"isolate", node = 1')),
         (2, ("[1, 2]", "[1]"), ('client = 1, at = "5s"', 'client = 2, at = "5s"')),
         (3, ("leader completeness", "one vote"), None),
         (4, ("[1, 2]", "[1]"), ('for = "12s"', 'for = "2s"')),
-        (5, ("[4, 9]", "[4]"), ('invisibility = "5s"', 'invisibility = "7s"')),
+        (5, ("[1, 6]", "[1]"), ('fetch_lease = "5s"', 'fetch_lease = "7s"')),
     ],
 )
 def test_incident_holds_and_fails_if_it_is_wrong(number, wrong_expectation, other_incident):

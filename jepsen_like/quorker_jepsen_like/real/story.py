@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import groupby
 from string import ascii_uppercase
 from typing import Final
@@ -17,19 +17,37 @@ from quorker_jepsen_like.real.workers import LEDGER_OFFSET
 from quorker_jepsen_like.report import Observations
 from quorker_jepsen_like.runner import Say
 from quorker_sim.stories.names import Names
+from quorker_sim.stories.narration.naming import capitalized, with_process_names
+from quorker_sim.world.text import client, fill, job, rewritten, token
 
 LINES_TOLD: Final = 60
 JOBS_TOLD: Final = 6  # Of more jobs, only those that ran more than once are told.
 ENDINGS: Final = {"finished": "is done with", "stopped": "gives up", "failed": "fails"}
 
 
-def story_of(seen: Observations, record: CallLog, runs: Sequence[Execution]) -> list[str]:
-    """Return lines that each begin with the time since the start of the scenario."""
+def _client_name(lane: str) -> str:
+    return f"client {lane[1:]}"
+
+
+def story_of(
+    seen: Observations,
+    record: CallLog,
+    runs: Sequence[Execution],
+    name_of: Callable[[str], str] = _client_name,
+) -> list[str]:
+    """Return lines that each begin with the time since the start of the scenario. `name_of` returns
+    the name for the lane of a client."""
     counts = Counter(run.job_id for run in runs)
     told = [run for run in runs if counts[run.job_id] > 1 or len(counts) <= JOBS_TOLD]
     leases = sorted([*told, *record.holds.values()], key=lambda each: each.fence)
     names, events = names_of(leases), sorted([*_of_cluster(seen), *_of_leases(leases), *record.told])
-    return [f"{(at - seen.began) * 1000:8.0f} ms  {names.renamed(text)}" for at, text in events]
+    texts = ((at, with_process_names(rewritten(text, names.name_for), name_of)) for at, text in events)
+    return [f"{(at - seen.began) * 1000:8.0f} ms  {capitalized(text)}" for at, text in texts]
+
+
+def held_in(lease: Execution) -> str:
+    """Return the job or the lock of a row of the ledger."""
+    return lease.job_id if lease.job_id.startswith("lock ") else job(lease.job_id)
 
 
 def names_of(leases: Sequence[Execution]) -> Names:
@@ -56,8 +74,7 @@ def _of_cluster(seen: Observations) -> Iterator[tuple[float, str]]:
 def _of_leases(leases: Sequence[Execution]) -> Iterator[tuple[float, str]]:
     offset = trio.current_time() - time.time()
     for each in leases:
-        who = f"Client {each.node % LEDGER_OFFSET}"
-        what = each.job_id if each.job_id.startswith("lock ") else f"job {each.job_id}"
-        yield each.started + offset, f"{who} gets {what} with token {each.fence}."
+        who, what = client(each.node % LEDGER_OFFSET), held_in(each)
+        yield each.started + offset, fill("{} gets {} with {}.", who, what, token(each.fence))
         if each.ending:
-            yield each.ended + offset, f"{who} {ENDINGS[each.ending]} {what}."
+            yield each.ended + offset, fill("{} {} {}.", who, ENDINGS[each.ending], what)

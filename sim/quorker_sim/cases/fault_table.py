@@ -90,7 +90,7 @@ RULES: Final[Mapping[FaultKind, FaultRule]] = {
     ),
     K.POWER_CUT: FaultRule(
         "all nodes crash at once, and start again after `for`",
-        "all members lose power for {time}",
+        "all {node}s lose power for {time}",
         on=EVERYWHERE,
         strikes=Strikes.SEVERAL,
     ),
@@ -102,7 +102,7 @@ RULES: Final[Mapping[FaultKind, FaultRule]] = {
     ),
     K.ISOLATE: FaultRule(
         "the target neither sends nor receives",
-        "{who} is cut off from the other members for {time}",
+        "{who} is cut off from {rest} for {time}",
         LINKS_WORK,
         on=EVERYWHERE,
         members=2,
@@ -158,7 +158,7 @@ RULES: Final[Mapping[FaultKind, FaultRule]] = {
     ),
     K.RING: FaultRule(
         "each node reaches a different majority; `amount` seeds the order",
-        "each member reaches a different majority for {time}",
+        "each {node} reaches a different majority for {time}",
         HEALED,
         on=On.FAST | On.MACHINE | On.APP | On.HOSTS | On.PROCESSES,
         strikes=Strikes.SEVERAL,
@@ -177,7 +177,7 @@ RULES: Final[Mapping[FaultKind, FaultRule]] = {
     ),
     K.SWIZZLE: FaultRule(
         "half of the nodes are clogged at random times, and unclogged in another order",
-        "messages of half of the members are held back for up to {time}",
+        "messages of half of the {node}s are held back for up to {time}",
         on=EVERYWHERE,
         strikes=Strikes.SEVERAL,
         bounds=ANY,

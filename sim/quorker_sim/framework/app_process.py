@@ -41,6 +41,7 @@ from quorker_sim.real.app_support import GRACE_SECONDS, Members, replacements
 from quorker_sim.real.cancellation import cancellable
 from quorker_sim.real.devices import Process
 from quorker_sim.real.threads import call_in_loop, is_simulated_thread, run_in_thread
+from quorker_sim.world.text import Tag, fill, tagged
 from quorker_transport.connection import Connection
 from quorker_transport.machine import running_on, this_machine
 
@@ -140,14 +141,14 @@ class _Narrator:
     async def run(
         self, task: RegisteredTask, job: GrantedJob, run: PrefetchRun | None, /
     ) -> Returned | Failure:
-        attempt = f"{task.name} as job {job.grant.job_id}"
-        self._process.tell(f"starts {attempt}")
+        attempt = fill("{} as {}", task.name, tagged(Tag.JOB, job.grant.job_id, "job "))
+        self._process.tell(fill("starts {}", attempt))
         try:
             ended = await self._executor.run(task, job, run)
         except Exception as error:
-            self._process.tell(f"fails in {attempt}: {error!r}")
+            self._process.tell(fill("fails in {}: {}", attempt, repr(error)))
             raise
-        self._process.tell(f"finishes {attempt}")
+        self._process.tell(fill("finishes {}", attempt))
         return ended
 
 

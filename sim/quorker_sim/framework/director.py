@@ -19,7 +19,7 @@ from quorker_sim.cases.case import CustomStep
 from quorker_sim.framework.evidence import Demands
 from quorker_sim.framework.handles import PATIENT_MS, TIMEOUT_MS, ClientCall, SimulatedCluster
 from quorker_sim.framework.parts import CustomFault, Oracle, Workload
-from quorker_sim.stories.story import NEMESIS, NOTHING, EventKind
+from quorker_sim.stories.events import NEMESIS, NOTHING, EventKind
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.violation import Violation
 from quorker_sim.world.warning import warn

@@ -19,15 +19,19 @@ from quorker_sim.cases.case import Case, Fault, JobsKnobs
 from quorker_sim.cluster.oracles.machine_journal import Journal
 from quorker_sim.framework.evidence import Evidence
 from quorker_sim.framework.injection import Duration, Injection
-from quorker_sim.stories.story import NOTHING, RUN, Detail, EventKind, Story
+from quorker_sim.stories.events import NO_TRAIT, NOTHING, RUN, Detail, EventKind, Note, Trait
+from quorker_sim.stories.foreign_text import recognized
+from quorker_sim.stories.story import Story
 from quorker_sim.stories.words import value_words
 from quorker_sim.world.kernel import MS, SimKernel
+from quorker_sim.world.text import Tag, fill, tagged
 from quorker_sim.world.warning import warn
 
 TIMEOUT_MS: Final = 1_000
 PATIENT_MS: Final = 20_000  # the timeout in `setup` and `check`, when no fault strikes
 # A call that would return at once takes this long, so that time passes in a retry loop.
 REFUSAL_MS: Final = 20
+READS: Final = ("read", "read locally")
 VERBS: Final = {
     "submit": "submits",
     "read": "reads",
@@ -276,13 +280,14 @@ class SimulatedCluster(ABC):
         the event's number."""
         if self.story is None:
             return NOTHING
-        request = _request_words(call)
-        text = f"gets {_outcome_words(call)} for {request}" if began else f"{VERBS[call.verb]} {request}"
+        request = tagged(Tag.REQUEST, _request_words(call))
+        note = Note(request, Trait.READ if call.verb in READS else NO_TRAIT, f"{VERBS[call.verb]} ")
         details: dict[str, Detail] = {"call": call.verb}
         if began:
+            note = Note(fill("gets {} for {}", recognized(_outcome_words(call)), request))
             outcome = "ok" if call.ok else "failed" if call.failed else "unknown"
             details |= {"began": began, "outcome": outcome, "result": _outcome_words(call)}
-        return self.story.begin(f"c{call.client}", EventKind.OPERATION, text, (began,), **details)
+        return self.story.begin(f"c{call.client}", EventKind.OPERATION, note, (began,), **details)
 
 
 class SimulatedClient:

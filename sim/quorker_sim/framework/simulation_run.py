@@ -23,9 +23,10 @@ from quorker_sim.runs.failures import CaseFailure
 from quorker_sim.runs.reports import consequences_in
 from quorker_sim.runs.shrink import NothingToShrink, describe, shrink
 from quorker_sim.stories.calls import experience
+from quorker_sim.stories.events import RUN, EventKind
 from quorker_sim.stories.outline import full_outline
 from quorker_sim.stories.pictures.methods import Pictures
-from quorker_sim.stories.story import RUN, EventKind, Story, line_of
+from quorker_sim.stories.story import Story, line_of
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.violation import Violation
 from quorker_sim.world.warning import warn

@@ -16,7 +16,7 @@ from quorker_sim.cases.case import Fault, FaultKind, Target
 from quorker_sim.cases.deployments.faults import Link
 from quorker_sim.cases.fault_rules import HARMFUL, PAUSE_ENDED, struck_client
 from quorker_sim.cases.fault_table import OF_CLIENTS, OF_NO_MEMBER, OF_PAIRS, UNNOTICED
-from quorker_sim.cases.fault_words import NO_HOLDER, fault_words
+from quorker_sim.cases.fault_words import MEMBERS, NO_HOLDER, FaultStart, fault_words
 from quorker_sim.cluster.disks.crash_states import UNLIMITED
 from quorker_sim.cluster.faults.damage import DAMAGE
 from quorker_sim.cluster.faults.network import draws_of, links_across, peer_of, unseen
@@ -24,7 +24,7 @@ from quorker_sim.real.deployment import Deployment, address_of
 from quorker_sim.real.devices import Harm, Process
 from quorker_sim.real.disk_checks import is_receiving
 from quorker_sim.real.repairs import RESTART_SECONDS, DirectoryCopy, damage_files
-from quorker_sim.stories.story import NEMESIS, NOTHING, EventKind, end_words
+from quorker_sim.stories.events import NEMESIS, NOTHING, EventKind
 from quorker_sim.world.clock import STOPPED_PPM
 from quorker_sim.world.kernel import MS, SECOND
 from quorker_sim.world.randomness import MILLION, mix
@@ -50,7 +50,7 @@ class Strike:
 
     def __init__(self, deployment: Deployment, fault: Fault) -> None:
         self._deployment, self._site, self._members = deployment, deployment.site, deployment.members
-        self._fault = fault
+        self._fault, self._node_words = fault, MEMBERS
         self._draw = draws_of(fault, self._site.case.seed)
         self._undo = ExitStack()
 
@@ -67,17 +67,17 @@ class Strike:
             await self._wait_for_transfer()
         name = self._target()
         if name == NO_HOLDER:
-            text, details = self._words(name)
-            site.tell(NEMESIS, EventKind.FAULT, text, NOTHING, missed=1, **details)
+            start, details = self._words(name)
+            site.tell(NEMESIS, EventKind.FAULT, start, NOTHING, missed=1, **details)
         if name not in self._deployment.processes:  # a member can be added before it starts
             return
         self._process = self._deployment.processes[name]
-        text, details = self._words(name)
+        start, details = self._words(name)
         if self._misses():
             details["missed"] = 1
         else:
             self._count(name, position)
-        began = site.tell(NEMESIS, EventKind.FAULT, text, NOTHING, **details)
+        began = site.tell(NEMESIS, EventKind.FAULT, start, NOTHING, **details)
         if "missed" in details and fault.kind in HARMFUL:
             return
         if "missed" in details and site.case.simulation and not site.case.cold_start:
@@ -85,9 +85,7 @@ class Strike:
         target = frozenset(self._pair()) if fault.kind in OF_PAIRS else fault.kind is K.POWER_CUT or name
         with ExitStack() as ending, trio.move_on_after(fault.for_ns / SECOND):
             ending.callback(site.overlaps.begin(fault.kind, target, self._undo.close))
-            self._undo.callback(
-                site.tell, NEMESIS, EventKind.FAULT_END, end_words(details), began, began=began
-            )
+            self._undo.callback(site.tell, NEMESIS, EventKind.FAULT_END, start.end_text, began, began=began)
             await getattr(self, fault.kind.name.lower())()
             await trio.sleep_forever()
 
@@ -128,12 +126,12 @@ class Strike:
                 await trio.sleep(TRANSFER_POLL_SECONDS)
             self._site.note("snapshot interrupted")
 
-    def _words(self, name: str) -> tuple[str, dict[str, Any]]:
-        """Return the text and the details of the event with which the fault begins."""
+    def _words(self, name: str) -> tuple[FaultStart, dict[str, Any]]:
+        """Return the data and the details of the event with which the fault begins."""
         fault, nodes = replace(self._fault, for_ns=self._length_ns), self._site.case.nodes
-        text, details = fault_words(fault, name, peer_of(fault, len(nodes)), nodes)
+        start = fault_words(fault, name, peer_of(fault, len(nodes)), nodes, self._node_words)
         is_member = fault.kind not in OF_NO_MEMBER and name in self._deployment.members
-        return text, {"node": int(name[1:]) if is_member else 0, **details}
+        return start, {"node": int(name[1:]) if is_member else 0, **start.details(fault.for_ns)}
 
     def _target(self) -> str:
         fault, leader, hosts = self._fault, self._deployment.leader, self._deployment.hosts_of_clients

@@ -27,7 +27,7 @@ from quorker_sim.real.lease_bounds import LeaderDelays, LocalDeadlines, fetch_en
 from quorker_sim.real.leftovers import Leftovers, OpenCalls
 from quorker_sim.real.phrase import Phrase
 from quorker_sim.real.situations import Situations
-from quorker_sim.stories.story import LOG
+from quorker_sim.stories.events import LOG
 from quorker_sim.world.kernel import MS, SECOND
 from quorker_sim.world.randomness import MILLION
 from quorker_sim.world.violation import About, Violation

@@ -15,9 +15,10 @@ from quorker_sim.cluster.oracles.checks import FIRST
 from quorker_sim.cluster.oracles.general.checks import GeneralChecks
 from quorker_sim.cluster.oracles.store_invariants import require_applied, require_invariants
 from quorker_sim.real.devices import Site
+from quorker_sim.stories.events import EventKind, Note, Trait
 from quorker_sim.stories.facts import IN_SNAPSHOT
-from quorker_sim.stories.story import EventKind
 from quorker_sim.stories.words import conf_words, entry_words
+from quorker_sim.world.text import fill
 from quorker_sim.world.violation import Violation
 
 RELOAD_EVERY: Final = 64  # the average number of log entries between two checks of a snapshot
@@ -92,11 +93,15 @@ class CommittedLog:
             return
         story.observe(raft.node_id, raft.term, raft.commit_index)
         if change and change.terms[:1] == (IN_SNAPSHOT,):
-            site.tell(lane, EventKind.SNAPSHOT, f"installs a snapshot to {raft.log.first_index - 1}")
+            site.tell(
+                lane,
+                EventKind.SNAPSHOT,
+                Note(f"installs a snapshot to {raft.log.first_index - 1}", Trait.SNAPSHOT),
+            )
         elif change and change.dropped:
             site.tell(lane, EventKind.PERSIST, f"cuts its log from {change.kept + 1}", cut=change.kept + 1)
         if raft.conf_state != conf_state:
-            site.tell(lane, EventKind.CONFIG, f"has {conf_words(raft.conf_state)}")
+            site.tell(lane, EventKind.CONFIG, fill("has {}", conf_words(raft.conf_state)))
 
     def _check(self, replica: Replica, has_diverged: bool) -> None:
         node, raft, store = replica.node_id, replica.raft, replica.store
@@ -124,7 +129,8 @@ class CommittedLog:
     def _on_committed(self, node: int, entry: Entry) -> None:
         self.entries.append(entry)
         if self._site.trace.story is not None:
-            self._site.tell(f"n{node}", EventKind.NOTE, f"commits {entry_words(entry) or entry.index}")
+            words = fill("commits {}", entry_words(entry) or entry.index)
+            self._site.tell(f"n{node}", EventKind.NOTE, Note(words, Trait.ENTRY))
         outcome = None
         if level := level_in(entry):
             self.general.raise_level(entry.index, level, founding_in(entry))

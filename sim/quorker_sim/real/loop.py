@@ -16,7 +16,8 @@ from trio.lowlevel import Task
 
 from quorker_sim.real.devices import Process, Site
 from quorker_sim.real.hangs import HangDetector, RunAbandoned
-from quorker_sim.stories.story import EventKind
+from quorker_sim.stories.events import EventKind, Note, Trait
+from quorker_sim.stories.foreign_text import recognized
 from quorker_sim.world.violation import violation_of
 from quorker_transport import side_work
 from quorker_transport.machine import this_machine
@@ -91,7 +92,8 @@ class _StoryHandler(logging.Handler):
     def emit(self, record: logging.LogRecord) -> None:
         process = this_machine().devices
         if isinstance(process, Process) and not process.is_dead:
-            process.site.tell(process.name, EventKind.NOTE, f"logs: {record.getMessage()}")
+            logged = Note(recognized(record.getMessage()), Trait.LOGGED, "logs: ")
+            process.site.tell(process.name, EventKind.NOTE, logged)
 
 
 def _log_and_fail(work: SideWork, error: Exception) -> None:

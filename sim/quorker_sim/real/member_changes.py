@@ -8,6 +8,7 @@ from typing import Final
 from quorker_core.member.changes import Action, MemberChange, table_in
 from quorker_sim.real.deployment import Deployment, address_of
 from quorker_sim.stories.words import record_words
+from quorker_sim.world.text import fill, member
 from quorker_sim.world.violation import Violation
 
 AS_ASKED: Final = "members change as asked"
@@ -58,7 +59,7 @@ def is_made(deployment: Deployment, change: MemberChange) -> bool:
 
 
 def change_words(change: MemberChange) -> str:
-    return f"the request to {change.action.name.lower()} n{change.node_id}"
+    return fill("the request to {} {}", change.action.name.lower(), member(change.node_id))
 
 
 def check_refusal(deployment: Deployment, change: MemberChange, reason: str) -> None:

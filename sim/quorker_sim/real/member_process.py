@@ -14,7 +14,7 @@ import trio
 
 from quorker_sim.cases.real_stack import blocking_sync_ns
 from quorker_sim.real.devices import Computer, Process, Site
-from quorker_sim.stories.story import EventKind
+from quorker_sim.stories.events import EventKind
 from quorker_transport.machine import REAL, running_on
 
 T = TypeVar("T")

@@ -18,7 +18,7 @@ from quorker_sim.cluster.disks.crash_states import Image
 from quorker_sim.cluster.disks.file_disk import REDUNDANT
 from quorker_sim.cluster.faults.damage import FilesAtRest
 from quorker_sim.real.devices import Computer, Directory, Harm, Process, Site
-from quorker_sim.stories.story import EventKind
+from quorker_sim.stories.events import ENDS, EventKind, Note, Trait
 from quorker_sim.stories.words import record_words
 from quorker_sim.world.violation import Violation
 from quorker_transport.history.sqlite import FILE
@@ -66,13 +66,13 @@ def damage_files(process: Process, act: Callable[[FilesAtRest], str]) -> None:
     if what := act(files):
         computer.image, computer.harm = files.image(), Harm(damage=what)
         process.site.note("disk damaged")
-        process.site.tell(process.name, EventKind.NOTE, f"has a damaged disk: {what}")
+        process.site.tell(process.name, EventKind.NOTE, Note(f"has a damaged disk: {what}", Trait.DAMAGE))
 
 
 def replace_diverged(process: Process) -> None:
     """Restart a diverged member with an empty directory and `--rejoin`."""
     process.restart_seconds = RESTART_SECONDS
-    process.kill("ends")
+    process.kill(ENDS)
     EMPTY.put_on(process.site, process.computer)
     process.computer.harm = Harm(is_replaced=True, must_rejoin=True)
     process.computer.rejoins = True

@@ -25,8 +25,8 @@ from quorker_sim.real.operator import Operator
 from quorker_sim.real.phrase import Phrase
 from quorker_sim.real.small_limits import small_limits
 from quorker_sim.real.trial_operator import TrialOperator
+from quorker_sim.stories.events import RUN, EventKind
 from quorker_sim.stories.recordings.replay import replay
-from quorker_sim.stories.story import RUN, EventKind
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import SECOND
 from quorker_sim.world.phrases import listed

@@ -12,16 +12,19 @@ from quorker_core.wire import handshake, requests
 from quorker_core.wire.frames import TAG_BYTES, FrameReader, WireLimits
 from quorker_core.wire.notices import GRANT_KINDS, grants_in
 from quorker_core.wire.records import unpack
+from quorker_sim.stories.events import Message
+from quorker_sim.stories.foreign_text import recognized
 from quorker_sim.stories.words import (
     Forwarded,
-    line_words,
+    line_message,
     message_details,
-    message_words,
+    message_to,
     read_words,
     value_words,
 )
+from quorker_sim.world.text import fill
 
-Description: TypeAlias = tuple[str, dict[str, Any]]  # the text and the details of an event
+Description: TypeAlias = tuple[Message, dict[str, Any]]  # the data and the details of an event
 _HANDSHAKE: Final = {
     handshake.HELLO: "hello",
     handshake.CHALLENGE: "challenge",
@@ -32,9 +35,11 @@ _HANDSHAKE: Final = {
 
 
 class Wiretap:
-    """Reads one direction of a connection. What it cannot decode is described by its size."""
+    """Reads one direction of a connection, to `peer`. What it cannot decode is described by its
+    size."""
 
-    def __init__(self) -> None:
+    def __init__(self, peer: str) -> None:
+        self._peer = peer
         self._reader = FrameReader(WireLimits().frame_answer_bytes + TAG_BYTES)
 
     def describe(self, data: bytes) -> list[Description]:
@@ -42,56 +47,57 @@ class Wiretap:
         try:
             frames = self._reader.feed(data)
         except ProtocolError:
-            return [(f"{len(data)} unreadable bytes", {})]
-        described = [each for kind, body in frames for each in _describe_frame(kind, body)]
-        return described or [(f"{len(data)} bytes, a part of the next message", {})]
+            return [self._plain(f"{len(data)} unreadable bytes")]
+        described = [each for kind, body in frames for each in self._frame(kind, body)]
+        return described or [self._plain(f"{len(data)} bytes, a part of the next message")]
 
+    def _plain(self, words: str, **details: str) -> Description:
+        return Message(self._peer, words), details
 
-def _describe_frame(kind: int, body: memoryview) -> list[Description]:
-    if kind in _HANDSHAKE:
-        return [(f"handshake: {_HANDSHAKE[kind]}", {"message": "handshake"})]
-    payload = body[:-TAG_BYTES]  # every simulated cluster has a secret, so its frames have tags
-    with suppress(ProtocolError, *packing.ERRORS):
-        record = requests.decode(kind, payload)
-        return [_describe_message(record)] if kind == requests.RAFT else _describe_record(record)
-    return [(f"{len(payload)} bytes in a frame of kind {kind}", {})]
+    def _frame(self, kind: int, body: memoryview) -> list[Description]:
+        if kind in _HANDSHAKE:
+            return [self._plain(f"handshake: {_HANDSHAKE[kind]}", message="handshake")]
+        payload = body[:-TAG_BYTES]  # every simulated cluster has a secret, so its frames have tags
+        with suppress(ProtocolError, *packing.ERRORS):
+            record = requests.decode(kind, payload)
+            return [self._of_members(record)] if kind == requests.RAFT else self._record(record)
+        return [self._plain(f"{len(payload)} bytes in a frame of kind {kind}")]
 
+    def _of_members(self, message: object) -> Description:
+        return message_to(self._peer, message), message_details(message)
 
-def _describe_message(message: object) -> Description:
-    return message_words(message), message_details(message)
+    def _on_line(self, act: str, *arguments: object) -> Description:
+        return line_message(self._peer, act, arguments)
 
+    def _record(self, record: requests.WireRecord) -> list[Description]:
+        match record:
+            case requests.Propose():
+                return [self._of_members(Forwarded(0, group)) for group in record.groups]
+            case requests.SnapshotBegin():
+                return [self._of_members(record.message)]
+            case requests.Submit():
+                return [self._on_line("on_submit", None, record.group)]
+            case requests.Attach():
+                return [self._on_line("on_attach", None, record.session)]
+            case requests.Reply():
+                return [self._reply(*each) for each in requests.unpack_replies(record.replies)]
+            case requests.NoticeMessage() if record.kind != requests.IDENTITY_NOTICE:
+                return [self._on_line("on_notice", notice) for notice in _notices_in(record)]
+            case requests.ProposeRefused():
+                return [self._on_line("on_refused", record)]
+            case requests.Query():
+                asked = fill("{} {}", record.name, recognized(value_words(unpack(record.args))))
+                words = fill("query: {}", read_words(asked, record.request, record.linearizable))
+                return [self._plain(words, message="query")]
+            case requests.Answer():
+                return [self._on_line("on_answer", record.request, None, unpack(record.value, finite=False))]
+            case _:
+                return [self._plain(recognized(value_words(record)), message=type(record).__name__)]
 
-def _describe_record(record: requests.WireRecord) -> list[Description]:
-    match record:
-        case requests.Propose():
-            return [_describe_message(Forwarded(0, group)) for group in record.groups]
-        case requests.SnapshotBegin():
-            return [_describe_message(record.message)]
-        case requests.Submit():
-            return [line_words("on_submit", (None, record.group))]
-        case requests.Attach():
-            return [line_words("on_attach", (None, record.session))]
-        case requests.Reply():
-            return [_describe_reply(*each) for each in requests.unpack_replies(record.replies)]
-        case requests.NoticeMessage() if record.kind != requests.IDENTITY_NOTICE:
-            return [line_words("on_notice", (notice,)) for notice in _notices_in(record)]
-        case requests.ProposeRefused():
-            return [line_words("on_refused", (record,))]
-        case requests.Query():
-            asked = f"{record.name} {value_words(unpack(record.args))}"
-            return [
-                (f"query: {read_words(asked, record.request, record.linearizable)}", {"message": "query"})
-            ]
-        case requests.Answer():
-            return [line_words("on_answer", (record.request, None, unpack(record.value, finite=False)))]
-        case _:
-            return [(value_words(record), {"message": type(record).__name__})]
-
-
-def _describe_reply(session: int, seq: int, reply: list[Any]) -> Description:
-    if not session and not reply[0]:
-        return line_words("on_opened", (seq, reply[1]))
-    return line_words("on_reply", (session, seq, reply))
+    def _reply(self, session: int, seq: int, reply: list[Any]) -> Description:
+        if not session and not reply[0]:
+            return self._on_line("on_opened", seq, reply[1])
+        return self._on_line("on_reply", session, seq, reply)
 
 
 def _notices_in(record: requests.NoticeMessage) -> list[Notice]:

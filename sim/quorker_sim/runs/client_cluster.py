@@ -19,7 +19,7 @@ from quorker_sim.cluster.members.host import MemberHost, leader_of
 from quorker_sim.cluster.members.member_node import MemberNode
 from quorker_sim.cluster.members.membership import CHANGES, planned
 from quorker_sim.runs.phases import Phases
-from quorker_sim.stories.story import EventKind
+from quorker_sim.stories.events import EventKind, Note, Trait
 from quorker_sim.world.clock import NodeClock
 
 FIRST_PROBE: Final = 100  # clients that only test the recovery have numbers above this
@@ -83,8 +83,8 @@ class ClientCluster(Phases[NodeT], Generic[NodeT, ClientT]):
         if leader is None:
             return
         if self.world.trace.story is not None:
-            text = f"is asked for {CHANGES[op.kind](op)}"
-            self.world.trace.story.enter(f"n{leader.id}", EventKind.OPERATION, text)
+            asked = Note(f"is asked for {CHANGES[op.kind](op)}", Trait.PLANNED)
+            self.world.trace.story.enter(f"n{leader.id}", EventKind.OPERATION, asked)
 
         def propose(_: Raft) -> None:
             made = planned(op, leader.view())

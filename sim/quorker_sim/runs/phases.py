@@ -29,12 +29,13 @@ from quorker_sim.cluster.network.links import Network
 from quorker_sim.cluster.network.recording import RecordingKernel, RecordingNetwork
 from quorker_sim.cluster.oracles.checks import FIRST, Oracles
 from quorker_sim.runs.steady import Steadiness
-from quorker_sim.stories.story import NEMESIS, RUN, EventKind
+from quorker_sim.stories.events import NEMESIS, RUN, EventKind
 from quorker_sim.stories.trace import Trace, What
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.kernel import US, Callback, SimKernel
 from quorker_sim.world.phrases import instant_words
 from quorker_sim.world.randomness import Stream
+from quorker_sim.world.text import fill, member
 from quorker_sim.world.violation import Violation, budget_spent
 
 DELIVERED: Final = int(What.DELIVERED)
@@ -231,7 +232,13 @@ class Phases(ABC, Generic[HostT]):
         story = self.world.trace.story
         if story is not None:
             state = ("dead", "deaf", "mute")[way]
-            story.begin(NEMESIS, EventKind.FAULT, f"n{node_id} stays {state}", fault=state, node=node_id)
+            story.begin(
+                NEMESIS,
+                EventKind.FAULT,
+                fill("{} stays {}", member(node_id), state),
+                fault=state,
+                node=node_id,
+            )
         if way == 0:
             self.nodes[node_id].crash(None)
         elif way == 1:

@@ -19,9 +19,11 @@ from quorker_sim.cases.oracle_names import consequences_of
 from quorker_sim.cases.simulation_files import import_variable
 from quorker_sim.cluster.oracles.checks import FIRST
 from quorker_sim.runs.phases import AnyPhases
-from quorker_sim.stories.story import RUN, Story
+from quorker_sim.stories.events import RUN, is_process
+from quorker_sim.stories.foreign_text import actor_in, recognized
+from quorker_sim.stories.story import Story
 from quorker_sim.stories.trace import Trace, What
-from quorker_sim.stories.words import lanes_named, subject_of
+from quorker_sim.world.text import Tag, values_in
 from quorker_sim.world.violation import About, Violation, hints_of, violation_of
 
 if TYPE_CHECKING:
@@ -79,27 +81,30 @@ def traceback_of(violation: Violation | None) -> str:
 
 def end_story(story: Story, violation: Violation, case: Case | None = None) -> None:
     """Record a violation, with its guarantee and with what a user would have lost."""
-    oracle, detail = violation.oracle, violation.detail
+    oracle, detail = violation.oracle, recognized(violation.detail, violation.subjects)
+    lanes = [*map(str, values_in(detail, Tag.LANE))]
     # The process that acts when a check fails is often not the one at fault. It is only if its own
     # code has raised.
     is_acting = oracle == "exception" or (violation.__cause__ is not None and story.is_member_acting())
-    blames = violation.blames or subject_of(detail) or ("" if is_acting else RUN)
+    blames = violation.blames or actor_in(detail) or ("" if is_acting else RUN)
     if case is None or case.simulation:
         consequences = "\n".join(consequences_in(case, violation) if case else ())
-        story.violation(oracle, detail, lanes_named(detail), blames, consequences=consequences)
+        story.violation(oracle, detail, lanes, blames, consequences=consequences)
     else:
         verdict, *more = verdict_lines(oracle, detail)
         end = story.violation(
             oracle,
             detail,
-            lanes_named(detail),
+            lanes,
             blames,
             breach_label(oracle),
-            verdict=verdict,
+            verdict=recognized(verdict, violation.subjects),
             consequences="\n".join(more),
         )
         if oracle == "exception":
-            violation.about(**_worked_on(violation.__cause__)).about(who=lanes_named(story[end].lane))
+            violation.about(**_worked_on(violation.__cause__)).about(
+                who=filter(is_process, [story[end].lane])
+            )
         story.subjects = violation.subjects
 
 

@@ -20,10 +20,11 @@ from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.case import NetworkKnobs
 from quorker_sim.cluster.members.host import MemberHost, leader_of
 from quorker_sim.cluster.members.world import SimWorld
-from quorker_sim.stories.story import NEMESIS, EventKind
+from quorker_sim.stories.events import NEMESIS, EventKind
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.phrases import counted, time_words
 from quorker_sim.world.randomness import Stream
+from quorker_sim.world.text import fill, member
 from quorker_sim.world.violation import Violation
 
 AWAY: Final = 4  # This and the next three constants are numbers of election timeouts.
@@ -94,7 +95,7 @@ class Steadiness:
         victim, way = draw.choice(others), draw.below(3)
         hears = [(other, victim) for other in self._nodes] if way != 1 else []
         speaks = [(victim, other) for other in self._nodes] if way != 0 else []
-        self._record_phase(f"n{victim} is {('deaf', 'mute', 'cut off')[way]}")
+        self._record_phase("{} is " + ("deaf", "mute", "cut off")[way], victim)
         self._world.network.cut(hears + speaks)
         yield self._timeouts(AWAY)
         self._world.network.cut(hears + speaks, by=-1)
@@ -112,7 +113,7 @@ class Steadiness:
 
     def _stall(self) -> ProcessGenerator:
         leader = self._nodes[self._leadership.leader]
-        self._record_phase(f"the disk of n{leader.id} stalls")
+        self._record_phase("the disk of {} stalls", leader.id)
         leader.disk.stall()
         leader.ask(lambda raft: raft.propose([b""], WRITE))
         yield from self._expect_successor(
@@ -125,7 +126,7 @@ class Steadiness:
         """Fill the leader's disk. It must hand over to a member with free space."""
         self._leadership = self._current_leader()
         leader = self._nodes[self._leadership.leader]
-        self._record_phase(f"the disk of n{leader.id} is full")
+        self._record_phase("the disk of {} is full", leader.id)
         leader.disk.full = True
         yield from self._expect_successor(HANDOVER, "full leader hands over [D5]", "full leader handed over")
         leader.disk.full = False
@@ -136,7 +137,7 @@ class Steadiness:
         heartbeats elect no other."""
         self._leadership = self._current_leader()
         leader = self._leadership.leader
-        self._record_phase(f"n{leader} is deaf")
+        self._record_phase("{} is deaf", leader)
         self._world.network.cut((other, leader) for other in self._nodes)
         yield from self._expect_successor(SUCCESSION, "succession [A1]", SUCCEEDED)
         self._world.network.cut(((other, leader) for other in self._nodes), by=-1)
@@ -146,7 +147,7 @@ class Steadiness:
         """Stop the leader. It must have a successor before any election timeout passes."""
         self._leadership = self._current_leader()
         leader, raft, kernel = self._nodes[self._leadership.leader], self._world.case.raft, self._world.kernel
-        self._record_phase(f"n{leader.id} is stopped")
+        self._record_phase("{} is stopped", leader.id)
         leader.stop(SETTLES * self._upper_ns)
         yield kernel.timeout(MS)
         while leader.raft is not None:
@@ -157,7 +158,7 @@ class Steadiness:
 
     def _kill(self) -> ProcessGenerator:
         self._leadership = self._current_leader()
-        self._record_phase(f"n{self._leadership.leader} crashes")
+        self._record_phase("{} crashes", self._leadership.leader)
         self._nodes[self._leadership.leader].crash(None)
         yield from self._expect_successor(SUCCESSION, "succession [A1]", SUCCEEDED)
 
@@ -191,6 +192,6 @@ class Steadiness:
         """Return an event that happens after `count` of the longest election timeouts."""
         return self._world.kernel.timeout(count * self._upper_ns)
 
-    def _record_phase(self, what: str) -> None:
+    def _record_phase(self, template: str, node: int) -> None:
         if self._world.trace.story is not None:
-            self._world.trace.story.enter(NEMESIS, EventKind.PHASE, what)
+            self._world.trace.story.enter(NEMESIS, EventKind.PHASE, fill(template, member(node)))

@@ -10,16 +10,18 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
-from quorker_sim.stories.story import EventKind, Story, StoryEvent
+from quorker_sim.stories.events import EventKind, StoryEvent
+from quorker_sim.stories.story import Story
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.phrases import time_words
+from quorker_sim.world.text import fill
 
 LATE_NS: Final = 50 * MS
 
 
 def sending_of(event: StoryEvent) -> int:
     """Return the event that sent the message which arrives in `event`, or 0."""
-    return int(str(event.details.get("sent", 0))) if event.kind is EventKind.DELIVER else 0
+    return event.number_in("sent") if event.kind is EventKind.DELIVER else 0
 
 
 def is_late(story: Story, event: StoryEvent) -> bool:
@@ -42,7 +44,7 @@ def with_delay(story: Story, event: StoryEvent) -> StoryEvent:
     if (sent := sending_of(event)) and "words" in story[sent].details:
         text = f"<- {story[sent].lane} {story[sent].details['words']}"
     if is_late(story, event):
-        text += f", sent {time_words(event.at_ns - story[sent].at_ns)} ago"
+        text = fill("{}, sent {} ago", text, time_words(event.at_ns - story[sent].at_ns))
     return event if text == event.text else replace(event, text=text)
 
 

@@ -7,19 +7,18 @@ so a crash between a write and its sync keeps them apart. The story itself keeps
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from itertools import groupby
 from typing import Final, TypeAlias
 
-from quorker_sim.stories.story import EventKind, StoryEvent
+from quorker_sim.stories.events import EventKind, FileChange, StoryEvent
 from quorker_sim.stories.subjects import HOST
+from quorker_sim.world.text import joined
 
 K = EventKind
 INPUTS: Final = frozenset({K.DELIVER, K.TIMER, K.START})
 ACTS: Final = frozenset({K.PERSIST, K.DURABLE, K.SEND})
-CHANGED_FILE: Final = re.compile(r"writes .* to (.+)|truncates (.+) to \d+ bytes|pwrite (.+)")
 STEP_EVENTS_MAX: Final = 10  # A longer response continues on the next line.
 Step: TypeAlias = list[StoryEvent]
 """Holds the events of one line. A step has the number of its first event."""
@@ -55,8 +54,9 @@ def _responds(step: Step, event: StoryEvent) -> bool:
 def _syncs(write: StoryEvent, sync: StoryEvent) -> bool:
     if (write.kind, sync.kind) != (K.PERSIST, K.DURABLE) or write.lane != sync.lane:
         return False
-    changed = CHANGED_FILE.fullmatch(write.text)
-    return changed is not None and sync.text.partition(" ")[2] in changed.groups()
+    if not (isinstance(write.data, FileChange) and isinstance(sync.data, FileChange)):
+        return False
+    return bool(write.data.synced) and write.data.path == sync.data.path
 
 
 def folded(steps: Sequence[Step]) -> list[StoryEvent]:
@@ -65,7 +65,7 @@ def folded(steps: Sequence[Step]) -> list[StoryEvent]:
 
     def fold(step: Step) -> StoryEvent:
         causes = dict.fromkeys(firsts.get(cause, cause) for cause in step[0].causes)
-        text = "; ".join(_phrases(step)) if len(step) > 1 else step[0].text
+        text = joined("; ", _phrases(step)) if len(step) > 1 else step[0].text
         return replace(step[0], text=text, causes=tuple(causes))
 
     return [*map(fold, steps)]
@@ -83,15 +83,9 @@ def _phrases(step: Step) -> Iterable[str]:
 
 def _words(part: Step) -> str:
     first = part[0]
-    if len(part) == 1:
-        return message_of(first) if first.kind is K.SEND else first.text
-    verb, _, rest = first.text.partition(" ")
-    return f"writes and syncs {rest}" if verb == "pwrite" else f"{first.text}, and syncs it"
-
-
-def message_of(send: StoryEvent) -> str:
-    """Return the words for a message without its receiver and its fate."""
-    return send.text.split(" ", 2)[-1].removesuffix(f"  ({send.details.get('lost')})")
+    if len(part) > 1 and isinstance(first.data, FileChange):
+        return first.data.synced
+    return first.words if first.kind is K.SEND else first.text
 
 
 def _receiver(send: StoryEvent) -> str:

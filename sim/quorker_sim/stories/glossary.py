@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from string import digits
 from typing import Final
 
-from quorker_sim.stories.story import LOG, NEMESIS, EventKind, StoryEvent
+from quorker_sim.stories.events import LOG, NEMESIS, EventKind, StoryEvent
 
 LANES: Final = {
     "n": "is a member",

@@ -4,13 +4,20 @@ pictures, tables and timeline can use the same names."""
 from __future__ import annotations
 
 import re
+from collections import Counter
 from dataclasses import dataclass, field
 from typing import Final
 
 from quorker_sim.world.phrases import listed
+from quorker_sim.world.text import Tag, Text, rewritten
 
-_NAMED: Final = re.compile(r"\btoken (\d+)\b|(?:\bjob )?\b(\w{13})\b")  # A job id has 13 characters.
-_SHORTENED: Final = re.compile(r"\btoken …(\d+)")  # An explanation shows only the last digits.
+LONG_NUMBER: Final = 10**16
+_ID: Final = re.compile(r"\btoken …?\d+|\b\w{13}\b")  # A job id has 13 characters.
+
+
+def shortened_number(number: int) -> str:
+    """Keep only the last digits of a long token or session, which may have 19."""
+    return f"…{str(number)[-7:]}" if number >= LONG_NUMBER else str(number)
 
 
 def later_name(lane: str, start: int) -> str:
@@ -38,20 +45,25 @@ class Names:
         return self.tokens.get(token, token)
 
     def renamed(self, text: str) -> str:
-        """Return a text of the trace with the story's names."""
-        return _NAMED.sub(self._name_of, text) if self.jobs or self.tokens else text
+        """Return a text of the trace with the story's names for jobs and tokens."""
+        return str(rewritten(text, self.name_for))
+
+    def name_for(self, part: Text) -> str | None:
+        """Return the name of a job, a batch or a token, or None if the part has none."""
+        if part.tag in (Tag.JOB, Tag.BATCH) and part.value in self.jobs:
+            return f"{part.tag} {self.jobs[str(part.value)]}"
+        if part.tag is Tag.TOKEN and part.value in self.tokens:
+            return f"token {self.tokens[int(part.value)]}"
+        return None
 
     def with_key(self, text: str) -> str:
-        """Return a text of the trace, and a last line with the story's names for what it names."""
-        names = {found[2] or found[0]: self._name_of(found) for found in _NAMED.finditer(text)}
-        for digits in _SHORTENED.findall(text):
-            numbers = [number for token, number in self.tokens.items() if str(token).endswith(digits)]
-            if len(numbers) == 1:
-                names[f"token …{digits}"] = f"token {numbers[0]}"
-        pairs = [f"{long} is {name}" for long, name in names.items() if not name.endswith(long)]
+        """Return printed lines, and a last line with the story's names for the ids in them."""
+        names = {job: f"job {name}" for job, name in self.jobs.items()}
+        names |= {f"token {token}": f"token {number}" for token, number in self.tokens.items()}
+        endings = Counter(map(shortened_number, self.tokens))
+        for token, number in self.tokens.items():
+            if endings[shortened_number(token)] == 1:
+                names[f"token {shortened_number(token)}"] = f"token {number}"
+        printed = dict.fromkeys(each for each in _ID.findall(text) if each in names)
+        pairs = [f"{each} is {names[each]}" for each in printed if not names[each].endswith(each)]
         return f"{text}\nIn the story, {listed(pairs)}." if pairs else text
-
-    def _name_of(self, found: re.Match[str]) -> str:
-        if found[1]:
-            return f"token {self.token(int(found[1]))}"
-        return f"job {self.jobs[found[2]]}" if found[2] in self.jobs else found[0]

@@ -18,10 +18,11 @@ from itertools import groupby, pairwise
 from typing import Final
 
 from quorker_sim.stories.arrivals import sending_of, with_delay
+from quorker_sim.stories.events import EventKind, StoryEvent, Trait
 from quorker_sim.stories.explain import OUTLINE_MAX, is_fault, outlined
 from quorker_sim.stories.folding import folded, is_of_protocol, steps_of
 from quorker_sim.stories.polls import PAUSE_NS, TIMESTAMP, calls_opened, is_printed, repeats
-from quorker_sim.stories.story import EventKind, Story, StoryEvent
+from quorker_sim.stories.story import Story
 from quorker_sim.world.phrases import counted
 
 K = EventKind
@@ -106,9 +107,7 @@ def _news(story: Story, events: Sequence[StoryEvent]) -> list[StoryEvent]:
 def _racing_start(events: Sequence[StoryEvent]) -> set[int]:
     """Return the statements of a short start-up in which several sessions commit."""
     statements = [each for each in events if "session" in each.details]
-    writers = {
-        str(each.details["session"]) for each in statements if each.text.endswith(("COMMIT", "commits"))
-    }
+    writers = {str(each.details["session"]) for each in statements if Trait.COMMIT in each.traits}
     return {each.number for each in statements if len(writers) > 1 and len(statements) <= START_MAX}
 
 
@@ -135,7 +134,7 @@ def _with_count(poll: StoryEvent, others: Sequence[StoryEvent]) -> StoryEvent:
 
 
 def _is_statement(event: StoryEvent) -> bool:
-    return "session" in event.details or "words" in event.details or event.text.startswith("SQL: ")
+    return Trait.STATEMENT in event.traits or "words" in event.details
 
 
 def _is_routine(event: StoryEvent) -> bool:

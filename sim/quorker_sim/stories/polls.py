@@ -20,8 +20,9 @@ from collections.abc import Hashable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from quorker_sim.stories.arrivals import words_of
-from quorker_sim.stories.story import EventKind, StoryEvent
+from quorker_sim.stories.events import EventKind, StoryEvent, Trait
 from quorker_sim.world.kernel import MS
+from quorker_sim.world.text import Tag
 
 K = EventKind
 POLLS_MIN: Final = 3
@@ -31,8 +32,8 @@ TIMESTAMP: Final = re.compile(
     r"2023-11-1[45][T ][\d:.,]+|(?<!-\d\d )\b\d\d:\d\d:\d\d[.,\d]*|\b1700\d{6,15}(\.\d+)?"
 )
 """Matches the times of the day on which all runs take place."""
-BEGIN: Final = re.compile(r"(SQL: )?(BEGIN|START TRANSACTION)\b[^;]*", re.IGNORECASE)
-END: Final = re.compile(r"(SQL: )?(COMMIT|ROLLBACK|END)( -> .*)?", re.IGNORECASE)
+BEGIN: Final = re.compile(r"(BEGIN|START TRANSACTION)\b[^;]*", re.IGNORECASE)
+END: Final = re.compile(r"COMMIT|ROLLBACK|END", re.IGNORECASE)
 ACTS: Final = frozenset({K.NOTE, K.SEND, K.READ, K.PERSIST, K.DURABLE})
 
 
@@ -41,12 +42,22 @@ class _Line(NamedTuple):
     host: Hashable
     session: Hashable  # the same as `host`, for a line that has no session
     text: str  # without timestamps
+    question: str  # the request of a statement, or else the same as `text`
     stretch: int
     open_calls: int
 
+    @property
+    def begins(self) -> bool:
+        """Return whether the line has only the SQL that begins a transaction."""
+        return Trait.STATEMENT in self.event.traits and bool(BEGIN.fullmatch(self.text))
+
+    @property
+    def ends(self) -> bool:
+        return Trait.STATEMENT in self.event.traits and bool(END.fullmatch(self.question))
+
 
 def is_printed(event: StoryEvent) -> bool:
-    return event.text.startswith("prints: ")
+    return Trait.PRINTED in event.traits
 
 
 def calls_opened(event: StoryEvent) -> int:
@@ -61,9 +72,9 @@ def repeats(events: Sequence[StoryEvent], first: int = 0) -> dict[int, int]:
     polls, found = _Polls(lines, sum(calls_opened(each) > 0 for each in events)), dict[int, int]()
     said = defaultdict[Hashable, dict[str, _Line]](dict)  # by source and question
     for line in lines:
-        if line.event.number < first or BEGIN.fullmatch(line.text) or END.fullmatch(line.text):
+        if line.event.number < first or line.begins or line.ends:
             continue
-        source, question = polls.source_of(line), line.text.partition(" -> ")[0]
+        source, question = polls.source_of(line), line.question
         if source is None:
             for each in (line.session, (line.session, line.stretch), (line.host, line.stretch)):
                 said.pop(each, None)
@@ -86,8 +97,10 @@ def _lines(events: Sequence[StoryEvent]) -> Iterator[_Line]:
         elif "held" not in event.details:
             session = str(event.details.get("session", ""))
             lane = event.lane, starts[event.lane], is_printed(event)
-            text = TIMESTAMP.sub("", words_of(event).removeprefix(f"{session} "))
-            yield _Line(event, (lane, session.partition("#")[0]), (lane, session), text, stretch, open_calls)
+            text = TIMESTAMP.sub("", event.words if Trait.STATEMENT in event.traits else words_of(event))
+            question = next((TIMESTAMP.sub("", str(each)) for each in event.values(Tag.REQUEST)), text)
+            host = lane, session.partition("#")[0]
+            yield _Line(event, host, (lane, session), text, question, stretch, open_calls)
 
 
 class _Polls:
@@ -122,11 +135,11 @@ def _transactions(lines: Sequence[_Line]) -> Iterator[list[int]]:
     """Yield the numbers of each transaction's events. The last is 0 if it never ends."""
     running: dict[Hashable, list[int]] = {}
     for line in lines:
-        if BEGIN.fullmatch(line.text):
+        if line.begins:
             running[line.session] = []
         if line.session in running:
             running[line.session].append(line.event.number)
-            if END.fullmatch(line.text):
+            if line.ends:
                 yield running.pop(line.session)
     yield from ([*numbers, 0] for numbers in running.values())
 

@@ -12,8 +12,8 @@ from itertools import pairwise
 from math import ceil
 
 from quorker_sim.stories.arrivals import sending_of
-from quorker_sim.stories.folding import Step, message_of
-from quorker_sim.stories.story import EventKind, StoryEvent
+from quorker_sim.stories.events import EventKind, StoryEvent
+from quorker_sim.stories.folding import Step
 from quorker_sim.stories.subjects import HOST
 
 K = EventKind
@@ -72,7 +72,7 @@ def _news(steps: Sequence[Step]) -> Iterator[Step]:
     said: set[tuple[str, str]] = set()
     for step in steps:
         sends = (each for each in step if each.kind is K.SEND and "lost" not in each.details)
-        if new := {(each.lane, message_of(each)) for each in sends} - said:
+        if new := {(each.lane, each.words) for each in sends} - said:
             said |= new
             yield step
 

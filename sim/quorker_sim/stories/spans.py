@@ -6,7 +6,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 
-from quorker_sim.stories.story import EventKind, Story, StoryEvent
+from quorker_sim.cases.fault_words import FaultStart
+from quorker_sim.stories.events import EventKind, StoryEvent
+from quorker_sim.stories.story import Story
 
 FOLLOWER: Final = "follower"
 Key: TypeAlias = tuple[str, str, str]
@@ -115,8 +117,9 @@ class _Spans:
 
 def _label(fault: StoryEvent) -> str:
     """Return words for a fault that are short enough for its band in a diagram."""
-    kind, is_described, _ = fault.text.partition(": ")
-    return f"{kind} on {host_of(fault)}" if is_described and host_of(fault) else kind
+    if not isinstance(fault.data, FaultStart):
+        return fault.text
+    return f"{fault.data.kind} on {host_of(fault)}" if host_of(fault) else fault.data.kind
 
 
 def host_of(fault: StoryEvent) -> str:

@@ -1,67 +1,38 @@
 """Records what happened in a run as events, each with a time, a lane, a kind and causes.
 
 Recording a story changes nothing in the run. `recording` carries causes through everything
-scheduled, and `words` puts messages into text. This module knows no simulator, so recordings of
-real members become stories too.
+scheduled, `events` defines the events, and `words` puts messages into text. This module knows no
+simulator, so recordings of real members become stories too.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from copy import copy
-from dataclasses import dataclass, field
-from enum import StrEnum
 from functools import wraps
-from typing import Final, ParamSpec, TypeAlias, TypeVar
+from typing import Final, ParamSpec, TypeVar
 
+from quorker_sim.cases.fault_words import FaultStart
 from quorker_sim.stories.calls import CallRecord
+from quorker_sim.stories.events import (
+    LOG,
+    NEMESIS,
+    NOTHING,
+    RUN,
+    Detail,
+    EventData,
+    EventKind,
+    Note,
+    StoryEvent,
+)
 from quorker_sim.stories.facts import Facts
 from quorker_sim.stories.ledger import Ledger
 from quorker_sim.stories.names import Names
-from quorker_sim.world.phrases import time_words
+from quorker_sim.world.text import Tag, fill, tagged
 from quorker_sim.world.violation import Subject, plain_name
 
-Detail: TypeAlias = int | str | list[str]
 P = ParamSpec("P")
 T = TypeVar("T")
-
-NOTHING: Final = 0  # means "no event"; event numbers begin at 1
-NEMESIS: Final = "nemesis"
-RUN: Final = "run"
-LOG: Final = "log"  # the diagram's row for the decisions of the replicated state machine
-
-
-class EventKind(StrEnum):
-    """Names the kind of an event. SEND and DELIVER cover all messages, both between members and to
-    clients."""
-
-    SEND = "send"
-    DELIVER = "deliver"
-    TIMER = "timer"
-    PERSIST = "persist"
-    DURABLE = "durable"
-    DISK_FAILED = "disk failed"
-    TERM = "term"
-    ROLE = "role"
-    COMMIT = "commit"
-    APPLY = "apply"
-    CONFIG = "config"
-    SNAPSHOT = "snapshot"
-    READ = "read"
-    OPERATION = "operation"
-    HOLD = "hold"
-    LET_GO = "let go"
-    DECISION = "decision"
-    START = "start"
-    CRASH = "crash"
-    PAUSE = "pause"
-    RESUME = "resume"
-    FAULT = "fault"
-    FAULT_END = "fault end"
-    PHASE = "phase"
-    NOTE = "note"
-    VIOLATION = "violation"
-
 
 ARRIVES: Final = frozenset({EventKind.DELIVER, EventKind.OPERATION, EventKind.PAUSE, EventKind.RESUME})
 """These kinds of events come from outside a process, so they do not depend on its earlier
@@ -74,32 +45,13 @@ ENDED_BY: Final = {
 """These events of a process end these faults of it, whatever their planned duration."""
 
 
-@dataclass(slots=True)
-class StoryEvent:
-    """Describes one event of a story. Its `lane` is a row of the diagram: n1 is a member, d1 its
-    disk and c1 a client. `causes` has event numbers."""
-
-    number: int
-    at_ns: int
-    lane: str
-    kind: EventKind
-    text: str
-    causes: tuple[int, ...] = ()
-    details: dict[str, Detail] = field(default_factory=dict[str, Detail])
-
-
 def line_of(event: StoryEvent) -> str:
     """Return the event as one line."""
     return f"{event.at_ns / 1e6:12.6f} ms  {event.lane} {event.text}"
 
 
-def end_words(fault: Mapping[str, Detail]) -> str:
-    """Return the text for the end of a fault, given the details of its start."""
-    return f"{fault['fault']} ends: {fault.get('ends', '')}".removesuffix(": ")
-
-
 def _planned_ns(fault: StoryEvent) -> int:
-    return int(str(fault.details["for_ns"]))
+    return fault.number_in("for_ns")
 
 
 class Story:
@@ -149,16 +101,28 @@ class Story:
     # ------------------------------------------------------------------ recording
 
     def add(
-        self, lane: str, kind: EventKind, text: str, causes: Iterable[int] = (), **details: Detail
+        self,
+        lane: str,
+        kind: EventKind,
+        what: str | EventData,
+        /,
+        causes: Iterable[int] = (),
+        **details: Detail,
     ) -> int:
         """Record an event and return its number. The event is caused by the current `cause` and by
         `causes`."""
-        number = self.append(lane, kind, text, causes, **details)
+        number = self.append(lane, kind, what, causes, **details)
         self.emit(number)
         return number
 
     def append(
-        self, lane: str, kind: EventKind, text: str, causes: Iterable[int] = (), **details: Detail
+        self,
+        lane: str,
+        kind: EventKind,
+        what: str | EventData,
+        /,
+        causes: Iterable[int] = (),
+        **details: Detail,
     ) -> int:
         """Record an event whose text is not complete yet, without passing it to the sink."""
         if self._pending is not None:
@@ -167,10 +131,11 @@ class Story:
         number = len(self.events) + 1
         known = NOTHING if kind in ARRIVES else self._written.pop(lane, NOTHING)
         named = tuple(dict.fromkeys(cause for cause in (self.cause, *self.also, *causes, known) if cause))
-        self.events.append(StoryEvent(number, self.now(), lane, kind, text, named, details))
+        text, data = (what, None) if isinstance(what, str) else (what.text, what)
+        self.events.append(StoryEvent(number, self.now(), lane, kind, text, named, details, data))
         if "call" in details:
             self._follow_call(self.events[-1])
-        elif kind is EventKind.FAULT and "for_ns" in details:
+        elif isinstance(data, FaultStart) and "for_ns" in details:
             self._faults.append(self.events[-1])
         elif kind is EventKind.PHASE or kind in ENDED_BY:
             self._shorten_faults(self.events[-1])
@@ -188,23 +153,22 @@ class Story:
             call = self._open_calls.pop(details["began"])
             call.end(event.at_ns, str(details["outcome"]), str(details["result"]))
         else:
-            verb = str(details["call"])
-            request = event.text.split(" ", len(verb.split()))[-1]  # The text begins with the verb.
-            self._open_calls[event.number] = self.call(event.lane, verb, request)
+            self._open_calls[event.number] = self.call(event.lane, str(details["call"]), event.words)
 
     def _shorten_faults(self, end: StoryEvent) -> None:
         """Give each fault that this event ends early its true duration. The sink has already got
         the text that is kept as `planned`."""
         self._faults = [each for each in self._faults if each.at_ns + _planned_ns(each) > end.at_ns]
-        of_process = tuple(f"{kind}: {end.lane} " for kind in ENDED_BY.get(end.kind, ()))
         for fault in self._faults:
-            if end.kind is EventKind.PHASE or fault.text.startswith(of_process):
-                planned, lasted_ns = time_words(_planned_ns(fault)), end.at_ns - fault.at_ns
+            start = fault.data
+            assert isinstance(start, FaultStart)
+            is_of_process = start.kind in ENDED_BY.get(end.kind, ()) and fault.values(Tag.LANE) == [end.lane]
+            if end.kind is EventKind.PHASE or is_of_process:
                 fault.details.setdefault("planned", fault.text)
-                fault.text = fault.text.replace(f"for {planned}", f"for {time_words(lasted_ns)}")
-                fault.details["for_ns"] = lasted_ns
-                if of_process:  # Nothing is left to tell at its planned end.
-                    fault.details["ends"] = ""
+                fault.details["for_ns"] = end.at_ns - fault.at_ns
+                fault.describe(start.lasting(end.at_ns - fault.at_ns))
+            if is_of_process:  # Nothing is left to tell at its planned end.
+                fault.details["ends"] = ""
 
     def bookmark(self) -> Callable[[], None]:
         """Stop passing events to the sink, and return a function that drops all that follows."""
@@ -228,16 +192,22 @@ class Story:
         self.cause = self.also[-1] if self.also else self.cause
 
     def begin(
-        self, lane: str, kind: EventKind, text: str, causes: Iterable[int] = (), **details: Detail
+        self,
+        lane: str,
+        kind: EventKind,
+        what: str | EventData,
+        /,
+        causes: Iterable[int] = (),
+        **details: Detail,
     ) -> int:
         """Record an event, make it the cause of the following events, and return its number."""
-        self.cause = self.add(lane, kind, text, causes, **details)
+        self.cause = self.add(lane, kind, what, causes, **details)
         return self.cause
 
-    def enter(self, lane: str, kind: EventKind, text: str, **details: Detail) -> int:
+    def enter(self, lane: str, kind: EventKind, what: str | EventData, /, **details: Detail) -> int:
         """Record an event that has no cause in the run, and that causes the next events."""
         self.follow(NOTHING)
-        return self.begin(lane, kind, text, (), **details)
+        return self.begin(lane, kind, what, (), **details)
 
     def follow(self, cause: int) -> None:
         """Make an earlier event the cause of the next events."""
@@ -282,7 +252,7 @@ class Story:
         lane = f"n{node_id}"
         if term != self._terms.get(lane):
             self._terms[lane] = term
-            self.add(lane, EventKind.TERM, f"enters term {term}", term=term)
+            self.add(lane, EventKind.TERM, fill("enters {}", tagged(Tag.TERM, term, "term ")), term=term)
         known = self._commits.get(lane)
         if commit_index != known:
             self._commits[lane] = commit_index
@@ -305,9 +275,9 @@ class Story:
             self.cause = NOTHING
         self.begin(lane, EventKind.START, text, (crashed, self._last_durable.get(lane, NOTHING)), **details)
 
-    def crashed(self, lane: str, text: str) -> None:
+    def crashed(self, lane: str, what: str | Note) -> None:
         self._written.pop(lane, None)
-        self._down[lane] = self.begin(lane, EventKind.CRASH, text)
+        self._down[lane] = self.begin(lane, EventKind.CRASH, what)
 
     def is_down(self, lane: str) -> bool:
         return lane in self._down
@@ -334,8 +304,8 @@ class Story:
 
     # ------------------------------------------------------------------ disks
 
-    def persist(self, node_id: int, seq: int, text: str, **details: Detail) -> None:
-        self._issued[node_id, seq] = self.add(f"d{node_id}", EventKind.PERSIST, text, (), seq=seq, **details)
+    def persist(self, node_id: int, seq: int, what: Note, **details: Detail) -> None:
+        self._issued[node_id, seq] = self.add(f"d{node_id}", EventKind.PERSIST, what, (), seq=seq, **details)
 
     def durable(self, node_id: int, seq: int) -> None:
         """Record that a write is durable, as the cause of what was waiting for it."""
@@ -354,7 +324,9 @@ class Story:
     def fault_ends(self, fault: int) -> None:
         """Record the end of the fault that began with event `fault`. The new event causes the
         events that follow."""
-        self.begin(NEMESIS, EventKind.FAULT_END, end_words(self[fault].details), (fault,), began=fault)
+        start = self[fault].data
+        assert isinstance(start, FaultStart)
+        self.begin(NEMESIS, EventKind.FAULT_END, start.end_text, (fault,), began=fault)
 
     def violation(
         self,
@@ -371,7 +343,7 @@ class Story:
         lane = blames or (self[self.cause].lane if self.cause else RUN)
         if lane[0] == "d" and lane[1:].isdigit():
             lane = f"n{lane[1:]}"  # the member acts on the finished write
-        text = f"{label or f'breaks {plain_name(oracle)}'}: {detail}"
+        text = fill("{}: {}", label or fill("breaks {}", tagged(Tag.ORACLE, plain_name(oracle))), detail)
         return self.begin(lane, EventKind.VIOLATION, text, last, oracle=plain_name(oracle), **details)
 
     def is_member_acting(self) -> bool:

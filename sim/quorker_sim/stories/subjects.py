@@ -1,78 +1,49 @@
 """Finds the events that a violation is about.
 
-quorker's own oracles name their subjects as data. For a user's simulation, and for an event that is
-no violation, the text must do: it names a job, token or session by its id, a command as "7 of
-session S", a log entry as "entry 7" and an election as "term 7". A user's oracle quotes values.
-If the violation of a user's protocol names nothing, the last steps of its hosts stand in.
+quorker's own oracles name their subjects as data, and so does each event. A user's oracle gives
+only a text, so the values that it quotes are looked for. If the violation of a user's protocol
+names nothing, the last steps of its hosts stand in.
 """
 
 from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import pairwise
 from typing import Final
 
-from quorker_sim.stories.story import LOG, EventKind, Story, StoryEvent
-from quorker_sim.stories.words import fields_words
+from quorker_sim.stories.events import LOG, EventKind, StoryEvent, Trait
+from quorker_sim.stories.foreign_text import pattern_for
+from quorker_sim.stories.story import Story
+from quorker_sim.stories.words import Replied
+from quorker_sim.world.text import Tag, tagged_parts
 from quorker_sim.world.violation import Subject
 
-IDENTIFIER: Final = re.compile(r"(?<![\w.])(?=\w*\d)\w{5,}\b(?![.]\d| [mn]s\b)")
-"""Matches the id of a job, a token or a session. Terms and log indexes are shorter."""
-LOCK: Final = re.compile(r"\b(?:(?:resource|leased) \d+|owned)\b")
-"""Matches the names that the clients give their locks."""
-COMMAND: Final = re.compile(r"\b(\d+)((?: (?:for|with) \w+ \w+(?: \d+)?)*) of session (\d+)\b")
-SESSION: Final = re.compile(r"\bsession \d+")
-JOB: Final = re.compile(r"\b\w000[0-9A-Z]{9}\b")
-KEY: Final = re.compile(r"\bkey \w+")
-QUOTED: Final = re.compile(r"(?<!\w)'([\w-]+)'")
-ENTRY: Final = re.compile(r"\bentry (\d+)\b")
-TERM: Final = re.compile(r"\bterm (\d+)\b")
 HOST: Final = re.compile(r"n\d+")  # matches lanes
 OF_STORE: Final = frozenset({"job", "token", "lock", "session", "call", "key"})  # kinds of subjects
-_KEYS: Final = re.compile(r"(?:key|queues?|tenant|name|recurring_id) ([^,()]+)")
 REPEATS_MAX: Final = 3  # a message that a process sends or receives more often is like a heartbeat
 
 
-def keys_in(record: object) -> list[str]:
-    """Return the keys, queues, tenants and names in a command or a new job."""
-    return [key for found in _KEYS.findall(fields_words(record)) for key in found.split(" and ")]
-
-
-def pattern_for(text: str) -> re.Pattern[str] | None:
-    """Return a pattern that matches texts about the same jobs, locks, commands or values as `text`,
-    or None if `text` names none.
-
-    The pattern matches a whole session only if `text` names nothing else, because the session's
-    other commands would hide the rest.
-    """
-    rest = COMMAND.sub(r"\2", text)
-    patterns = [*IDENTIFIER.findall(SESSION.sub("", rest)), *LOCK.findall(rest), *QUOTED.findall(rest)]
-    patterns = patterns or IDENTIFIER.findall(rest)
-    for seq, _, session in COMMAND.findall(text):
-        patterns += [f"{seq} of session {session}", rf"session {session}: (?:[\w ]+, )*\w+ {seq}"]
-    return re.compile(rf"\b(?:{'|'.join(patterns)})\b") if patterns else None
+def only(subjects: Iterable[Subject], *kinds: str) -> set[Subject]:
+    return {each for each in subjects if each[0] in kinds}
 
 
 def events_about(story: Story, number: int) -> list[int]:
     """Return the earlier events that concern the same things as event `number`, in order."""
     if story.subjects is None or story[number].kind is not EventKind.VIOLATION:
         return _named_by(story, number) or _last_steps(story, number)
-    found = {*story.key_events, *events_of_members(story, number, story.subjects)}
-    things = [each for each in story.subjects if each[0] in OF_STORE]
-    # The other commands of a session would hide the rest.
-    if patterns := [*map(_pattern_of, [each for each in things if each[0] != "session"] or things)]:
-        pattern = re.compile(rf"\b(?:{'|'.join(patterns)})\b")
-        found.update(each.number for each in story.events[: number - 1] if pattern.search(each.text))
+    of_members = events_of_members(story, number, story.subjects)
+    found = {*story.key_events, *of_members, *_events_of_store(story, number, story.subjects)}
     return sorted(found) or _life_of_cause(story, number)
 
 
-def _pattern_of(subject: Subject) -> str:
-    kind, text = subject[0], str(subject[1])
-    if kind == "call" and (pattern := pattern_for(text)):
-        return pattern.pattern
-    return re.escape(f"key {text}" if kind == "key" else text)
+def _events_of_store(story: Story, number: int, subjects: frozenset[Subject]) -> list[int]:
+    """Return the events before event `number` that concern these things of the job store. A session
+    counts only if there is nothing else, because its other commands would hide the rest."""
+    things = only(subjects, *(OF_STORE - {"session"})) or only(subjects, "session")
+    things |= {(Tag.NUMBER, value) for _, value in only(things, "token", "session")}  # in answers
+    return [each.number for each in story.events[: number - 1] if things & each.about] if things else []
 
 
 def events_of_members(story: Story, number: int, subjects: frozenset[Subject]) -> list[int]:
@@ -98,8 +69,8 @@ def events_of_members(story: Story, number: int, subjects: frozenset[Subject]) -
 
 
 def _reads(event: StoryEvent) -> bool:
-    is_asked = event.kind is EventKind.OPERATION and "read" in event.text
-    return is_asked or event.kind is EventKind.READ or event.details.get("message") in ("query", "answer")
+    is_read = event.kind is EventKind.READ or Trait.READ in event.traits
+    return is_read or event.details.get("message") in ("query", "answer")
 
 
 def _life_of_files(events: Sequence[StoryEvent], member: str) -> list[int]:
@@ -107,57 +78,53 @@ def _life_of_files(events: Sequence[StoryEvent], member: str) -> list[int]:
     own = [each for each in events if each.lane in (member, f"d{member[1:]}")]
     writes = [each for each in own if each.kind in (EventKind.PERSIST, EventKind.DURABLE)]
     kinds = (EventKind.NOTE, EventKind.DISK_FAILED, EventKind.SNAPSHOT, EventKind.CRASH, EventKind.START)
-    rare = [each for each in own if each.kind in kinds and not each.text.startswith("commits")]
+    rare = [each for each in own if each.kind in kinds and Trait.ENTRY not in each.traits]
     rare = [each for each in rare if each.at_ns or each.kind is not EventKind.START]
     return [each.number for each in (*writes[-4:], *rare[-8:])]
 
 
 def _named_by(story: Story, number: int) -> list[int]:
-    text, earlier = story[number].text, story.events[: number - 1]
-    if subjects := pattern_for(text):
-        return [event.number for event in earlier if subjects.search(event.text)]
-    found = {each for index in ENTRY.findall(text) for each in _life_of_entry(earlier, int(index))}
-    terms = [] if " commits " in text else TERM.findall(text)
-    for term in map(int, terms):  # A later term counts only if nothing else was found.
-        found |= {event.number for event in earlier if event.details.get("term") == term and _elects(event)}
-        if found:
-            break
-    lane = story[number].lane
-    if "voters" in text:
-        found |= {event.number for event in earlier if (event.kind, event.lane) == (EventKind.CONFIG, lane)}
-    if "crash" in text:
-        found |= {
-            event.number for event in earlier if (event.kind, event.lane) == (EventKind.NOTE, f"d{lane[1:]}")
-        }
-    return sorted(found) or _life_of_cause(story, number)
+    event, earlier = story[number], story.events[: number - 1]
+    found = {*_events_of_store(story, number, event.about)}
+    if quoted := pattern_for(event.text):
+        found.update(each.number for each in earlier if quoted.search(each.text))
+    return sorted(found) or events_of_members(story, number, event.about) or _life_of_cause(story, number)
 
 
 def events_around(story: Story, numbers: Sequence[int]) -> list[int]:
     """Return what decides the fate of the jobs in these events: the start, the last renewal and the
     end of their sessions, and the decisions about jobs that share a key with them. The last of
     `numbers` is the event to explain."""
-    texts, earlier = "\n".join(story[each].text for each in numbers), story.events[: numbers[-1] - 1]
-    decisions = [event for event in earlier if event.kind is EventKind.DECISION]
-    sessions, keys = {*SESSION.findall(texts)}, {*KEY.findall(texts)}
-    rivals = {event.text.split()[0] for event in decisions if keys.intersection(KEY.findall(event.text))}
-    found = [event.number for event in decisions if " ".join(event.text.split()[:2]) in sessions]
-    found += [event.number for event in decisions if event.text.split()[0] in rivals]
-    if "lease" in story[numbers[-1]].text:
-        replies = [each for each in earlier if each.kind is EventKind.DELIVER and " reply: " in each.text]
-        last = {name: each.number for each in replies for name in SESSION.findall(each.text)}
-        found += [last[name] for name in sessions if name in last]
+    events, earlier = [story[each] for each in numbers], story.events[: numbers[-1] - 1]
+    sessions, keys = (
+        {value for each in events for value in each.values(tag)} for tag in (Tag.SESSION, Tag.KEY)
+    )
+    decided = {each.number: _first_thing(each) for each in earlier if each.kind is EventKind.DECISION}
+    rivals = {thing for each, thing in decided.items() if keys.intersection(story[each].values(Tag.KEY))}
+    wanted = rivals | {(Tag.SESSION, each) for each in sessions}
+    found = [each for each, thing in decided.items() if thing in wanted]
+    if events[-1].values(Tag.TOKEN):  # It is about a lease.
+        replies = (
+            each for each in earlier if each.kind is EventKind.DELIVER and isinstance(each.body, Replied)
+        )
+        last = {session: each.number for each in replies for session in each.values(Tag.SESSION)}
+        found += [last[session] for session in sessions if session in last]
     return sorted(found)
+
+
+def _first_thing(decision: StoryEvent) -> tuple[Tag | None, int | str] | None:
+    """Return the job, lock or session about which the store decides."""
+    return next(((part.tag, part.value) for part in tagged_parts(decision.text)), None)
 
 
 def _life_of_cause(story: Story, number: int) -> list[int]:
     """Return the events of the job, or of the user's call, that has led to event `number`."""
-    jobs = [job for each in story[number].causes[:1] for job in JOB.findall(story[each].text)]
-    if jobs:
-        return [event.number for event in story.events[: number - 1] if jobs[0] in event.text]
-    answer = next((story[each] for each in story[number].causes if "call" in story[each].details), None)
-    request = "" if answer is None else answer.text.rpartition(" for ")[2]
-    calls = (event for event in story.events[: number - 1] if "call" in event.details or event.lane == LOG)
-    return [event.number for event in calls if request and request in event.text]
+    causes, earlier = [story[each] for each in story[number].causes], story.events[: number - 1]
+    if jobs := [job for each in causes[:1] for job in each.values(Tag.JOB)]:
+        return [event.number for event in earlier if (Tag.JOB, jobs[0]) in event.about]
+    requests = next((each.values(Tag.REQUEST) for each in causes if "call" in each.details), None)
+    calls = (event for event in earlier if "call" in event.details or event.lane == LOG)
+    return [event.number for event in calls if event.values(Tag.REQUEST) == requests]
 
 
 def _last_steps(story: Story, number: int) -> list[int]:
@@ -195,7 +162,7 @@ def _life_of_entry(events: Sequence[StoryEvent], index: int) -> Iterator[int]:
     unconfirmed, writers = set[str](), set[str]()
     is_committed = False
     for event in events:
-        first, last, cut, holds = (_number(event, name) for name in ("first", "last", "cut", "holds"))
+        first, last, cut, holds = (event.number_in(name) for name in ("first", "last", "cut", "holds"))
         if event.kind is EventKind.PERSIST and (
             first <= index <= last
             or (0 < cut <= index and (event.lane in writers or "seq" not in event.details))
@@ -209,8 +176,3 @@ def _life_of_entry(events: Sequence[StoryEvent], index: int) -> Iterator[int]:
         elif event.kind is EventKind.COMMIT and last >= index and not is_committed:
             is_committed = True
             yield event.number
-
-
-def _number(event: StoryEvent, name: str) -> int:
-    value = event.details.get(name)
-    return value if isinstance(value, int) else 0

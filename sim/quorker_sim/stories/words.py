@@ -7,7 +7,8 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, fields, is_dataclass
 from enum import Enum
-from typing import Any, Final, TypeAlias, cast
+from functools import lru_cache
+from typing import Any, Final, NamedTuple, TypeAlias, cast
 
 from quorker_core import packing
 from quorker_core.jobs.commands.bounds import BadCommand
@@ -19,20 +20,44 @@ from quorker_core.packing import Decoded, UserValue, unpackb
 from quorker_core.raft import messages as m
 from quorker_core.raft.confchange import ChangeKind, ConfigChange
 from quorker_core.raft.effects import Persist
+from quorker_sim.cases.case import Op, OpKind
+from quorker_sim.stories.events import NO_TRAIT, Message, Note, Trait, things_in
+from quorker_sim.stories.foreign_text import JOB, recognized
 from quorker_sim.world.phrases import counted, listed
+from quorker_sim.world.text import (
+    Tag,
+    Text,
+    aside,
+    fill,
+    hidden,
+    job,
+    job_id,
+    joined,
+    lock,
+    member,
+    part_for,
+    session,
+    tagged,
+    token,
+    values_in,
+)
+from quorker_sim.world.violation import Subject, call_of
 
 COMMANDS_SHOWN: Final = 4
 ENTRIES_SHOWN: Final = 3
+GROUPS_CACHED: Final = 256  # Each is told in several messages and writes.
 VALUE_CHARS_MAX: Final = 120
+NO_OPTIONS: Final = "no options"
+OF_JOBS: Final = ("state", "job")  # the queries that take the id of a job
 _ADDRESS: Final = re.compile(r" at 0x[0-9a-f]+")
-_LANE: Final = re.compile(r"\b[nc]\d+\b")
-_SUBJECT: Final = re.compile(r"(?:the \w+ of )?([nc]\d+)\b")
 _CHANGES: Final = {
-    ChangeKind.ADD_VOTER: "add n{} as a voter",
-    ChangeKind.REMOVE: "remove n{}",
-    ChangeKind.UPDATE: "update n{}",
-    ChangeKind.ADD_LEARNER: "add n{} as a learner",
+    ChangeKind.ADD_VOTER: "add {} as a voter",
+    ChangeKind.REMOVE: "remove {}",
+    ChangeKind.UPDATE: "update {}",
+    ChangeKind.ADD_LEARNER: "add {} as a learner",
 }
+_NAMES: Final = ("key", "queue", "queues", "tenant", "name", "recurring_id")  # ends of fields' names
+_IDS: Final = {"job_id": Tag.JOB, "session": Tag.SESSION, "session_ids": Tag.SESSION}
 _COMMANDS: Final[dict[int, str]] = {number: each.__name__ for number, each in COMMANDS.items()}
 
 
@@ -67,19 +92,33 @@ class Reply:
     value: UserValue
 
 
-def lanes_named(text: str) -> list[str]:
-    """Return the members and clients that a text names."""
-    return list(dict.fromkeys(_LANE.findall(text)))
+class Call(NamedTuple):
+    """Names a command that a client sends, and the things that it is about."""
+
+    seq: int
+    name: str
+    about: frozenset[Subject]
 
 
-def subject_of(text: str) -> str:
-    """Return the member or client that is the subject of a sentence, or ""."""
-    found = _SUBJECT.match(text)
-    return found[1] if found else ""
+class Submitted(NamedTuple):
+    """Is the body of a client's message with commands."""
+
+    session: int
+    calls: list[Call]
 
 
-def span(first: int, last: int) -> str:
-    return str(first) if first == last else f"{first}..{last}"
+class Replied(NamedTuple):
+    """Is the body of a member's answer to a command. `outcome` says it in words."""
+
+    session: int
+    seq: int
+    outcome: str
+
+
+class Refused(NamedTuple):
+    """Is the body of a member's message that it has not taken these commands."""
+
+    seqs: Sequence[int]
 
 
 def record_words(value: object) -> str:
@@ -89,11 +128,11 @@ def record_words(value: object) -> str:
         return value.name.lower()
     if _is_record(value):
         if "__str__" in vars(value.__class__):  # It has words of its own.
-            return str(value)
-        return f"{value.__class__.__name__} with {fields_words(value)}"
+            return recognized(str(value))
+        return fill("{} with {}", value.__class__.__name__, fields_words(value))
     if isinstance(value, dict):
         pairs = cast("dict[object, object]", value).items()
-        return listed([f"{_item_words(key)} {_item_words(each)}" for key, each in pairs])
+        return listed([fill("{} {}", _item_words(key), _item_words(each)) for key, each in pairs])
     if isinstance(value, set | frozenset):
         return listed(sorted(map(_item_words, cast("set[object]", value)))) if value else "nothing"
     if isinstance(value, tuple | list):
@@ -106,13 +145,15 @@ def record_words(value: object) -> str:
             if text.isascii() and text.isprintable()
             else f"0x{value[: VALUE_CHARS_MAX // 2].hex()}"
         )
-    return "nothing" if value is None or value == "" else str(value)
+    if isinstance(value, str) and JOB.fullmatch(value):
+        return job_id(value)
+    return "nothing" if value is None or value == "" else part_for(value)
 
 
 def _item_words(item: object) -> str:
     """Describe a part of a value, in brackets if it has parts itself."""
     words = record_words(item)
-    return f"[{words}]" if isinstance(item, tuple | list | dict) or is_dataclass(item) else words
+    return fill("[{}]", words) if isinstance(item, tuple | list | dict) or is_dataclass(item) else words
 
 
 def fields_words(record: Any) -> str:
@@ -126,11 +167,33 @@ def fields_words(record: Any) -> str:
         for name, usual in defaults.items()
         if (value := getattr(record, name)) not in (usual, ())
     ]
-    words = [
-        f"{name} ({fields_words(each)})" if _is_record(each) else f"{name} {record_words(each)}"
-        for name, each in given
-    ]
-    return ", ".join(words) or "no options"
+    return joined(", ", (_field_words(name, value) for name, value in given)) or NO_OPTIONS
+
+
+def _field_words(name: str, value: Any) -> str:
+    """Describe a field. Its name says what its value stands for."""
+    if _is_record(value):
+        return fill("{} ({})", name, fields_words(value))
+    if name in ("token", "batch_id") and value:
+        return tagged(Tag.TOKEN if name == "token" else Tag.BATCH, value, f"{name} ")
+    tag = {**_IDS, "key": Tag.KEY, "resource": Tag.LOCK}.get(
+        name, Tag.NAME if name.endswith(_NAMES) else None
+    )
+    values = cast("Sequence[object]", value) if isinstance(value, tuple | list) else [value]
+    named = [tagged(tag, each) for each in values if tag and each and isinstance(each, int | str)]
+    if not named or len(named) < len(values):
+        return fill("{} {}", name, record_words(value))
+    return Text(aside(f"{name} ") if name in _IDS else f"{name} ", listed(named))
+
+
+def jobs_in(value: object) -> list[str]:
+    """Return the ids of the jobs in one of quorker's own records or sequences."""
+    return [*map(str, values_in(record_words(value), Tag.JOB, Tag.BATCH))]
+
+
+def keys_in(record: object) -> list[str]:
+    """Return the keys, queues, tenants and names in a command or a new job."""
+    return [*map(str, values_in(fields_words(record), Tag.KEY, Tag.NAME))]
 
 
 def _is_record(value: object) -> bool:
@@ -151,22 +214,29 @@ def conf_words(conf_state: m.ConfState) -> str:
         ("learners to be", conf_state.learners_next),
     )
     return (
-        ", ".join(f"{name} {' '.join(map(str, members))}" for name, members in parts if members)
+        joined(", ", (fill("{} {}", name, joined(" ", members)) for name, members in parts if members))
         or "no voters"
     )
 
 
 def change_words(change: ConfigChange) -> str:
-    steps = [_CHANGES[step.kind].format(step.node_id) for step in change.changes]
+    steps = [fill(_CHANGES[step.kind], member(step.node_id)) for step in change.changes]
     return listed(steps) if steps else "leave the joint configuration"
+
+
+def asked_to(op: Op) -> Note:
+    """Describe that a client is given an operation of the case."""
+    is_read = op.kind in (OpKind.READ, OpKind.READ_LINEAR, OpKind.READ_LOCAL)
+    return Note(f"is asked to {op.kind}", Trait.PLANNED | Trait.READ if is_read else Trait.PLANNED)
 
 
 def entries_words(entries: Sequence[m.Entry]) -> str:
     if not entries:
         return "no entries"
     held = [words for entry in entries if (words := entry_words(entry))]
-    named = f"entries {span(entries[0].index, entries[-1].index)}"
-    return f"{named} ({shortened(held, ENTRIES_SHOWN)})" if held else named
+    first, last = entries[0].index, entries[-1].index
+    named = Text(fill("entries {}" if first == last else "entries {}..{}", first, last), tag=Tag.ENTRIES)
+    return Text(named, aside(fill(" ({})", shortened(held, ENTRIES_SHOWN)))) if held else named
 
 
 def entry_words(entry: m.Entry) -> str:
@@ -178,19 +248,23 @@ def entry_words(entry: m.Entry) -> str:
         return f"{entry.index}: members"
     try:
         _, _, groups = unpackb(entry.data)
-        return f"{entry.index}: {'; '.join(group_words(group) for group in groups)}"
+        return fill("{}: {}", entry.index, joined("; ", map(group_words, groups)))
     except packing.ERRORS:
         return ""  # the entry has no commands, like the first one of a term
 
 
 def _append(message: m.AppendEntries) -> str:
-    after = f"after {message.previous_index} of term {message.previous_term}"
-    return f"{entries_words(message.entries)} {after}, commit {message.commit_index}"
+    after, commit = f" after {message.previous_index}", aside(f", commit {message.commit_index}")
+    return Text(entries_words(message.entries), after, _of_term(message.previous_term), commit)
+
+
+def _of_term(term: int) -> str:
+    return f" of term {term}" if term else aside(" of term 0")
 
 
 def _append_response(message: m.AppendResponse) -> str:
     if message.rejected:
-        return f"has no match at {message.index}, try {message.hint_index} of term {message.hint_term}"
+        return Text(f"has no match at {message.index}, try {message.hint_index}", _of_term(message.hint_term))
     return f"has it to {message.index}"
 
 
@@ -200,7 +274,7 @@ def _round(message: m.Heartbeat | m.HeartbeatResponse) -> str:
 
 def _request_vote(message: m.RequestVote) -> str:
     asks = "would you vote for me" if message.pre_vote else "vote for me"
-    return f"{asks}, my log ends at {message.last_index} of term {message.last_term}"
+    return fill("{}, my log ends at {}{}", asks, message.last_index, _of_term(message.last_term))
 
 
 def _vote_response(message: m.VoteResponse) -> str:
@@ -218,9 +292,11 @@ _DESCRIPTIONS: Final[dict[type, Callable[[Any], str]]] = {
     m.HeartbeatResponse: lambda message: f"alive{_round(message)}",
     m.RequestVote: _request_vote,
     m.VoteResponse: _vote_response,
-    m.InstallSnapshot: lambda message: f"to {message.snapshot.index} of term {message.snapshot.term}",
+    m.InstallSnapshot: lambda message: fill(
+        "to {}{}", message.snapshot.index, _of_term(message.snapshot.term)
+    ),
     m.TimeoutNow: lambda _: "campaign at once",
-    m.ForwardTransfer: lambda message: f"leadership to n{message.target}",
+    m.ForwardTransfer: lambda message: fill("leadership to {}", member(message.target)),
     m.ForwardProposal: lambda message: f"{len(message.entries)} entries",
     m.ForwardRead: lambda message: f"read {message.context}",
     m.ReadResponse: lambda message: f"read {message.context} at {message.index}",
@@ -232,11 +308,11 @@ def message_words(message: Any) -> str:
     kind = message.__class__
     describe = _DESCRIPTIONS.get(kind)
     if describe is not None:
-        return f"{kind.__name__} of term {message.term}: {describe(message)}"
+        return Text(kind.__name__, _of_term(message.term), ": ", describe(message))
     if isinstance(message, Foreign):
         return _foreign_words(message.said)
     group = getattr(message, "group", None)
-    return f"{kind.__name__}" + (f": {group_words(group)}" if isinstance(group, bytes) else "")
+    return fill("{}: {}", kind.__name__, group_words(group)) if isinstance(group, bytes) else kind.__name__
 
 
 def _foreign_words(said: object) -> str:
@@ -245,6 +321,11 @@ def _foreign_words(said: object) -> str:
     if isinstance(said, Reply):
         return f"answer to request {said.number}: {said.value!r}"
     return repr(said)
+
+
+def message_to(peer: str, message: object) -> Message:
+    """Return the data of the event in which a member or a host sends a message."""
+    return Message(peer, message_words(message), message)
 
 
 def message_details(message: object) -> dict[str, Any]:
@@ -264,21 +345,27 @@ def message_details(message: object) -> dict[str, Any]:
     return details
 
 
+@lru_cache(maxsize=GROUPS_CACHED)
 def group_words(group: bytes) -> str:
     """Describe a group by its session and commands."""
     try:
-        session, _, commands = unpackb(group, strict_map_key=False)
-        named = [command_words(seq, wire) for seq, wire in commands]
+        owner, _, commands = unpackb(group, strict_map_key=False)
+        named = [Text(command_words(seq, wire), _call(owner, seq)) for seq, wire in commands]
     except (*packing.ERRORS, IndexError):
         return f"{len(group)} bytes"  # a malformed group
-    whose = f"session {session}" if session else _of_no_session(commands)
-    return f"{whose}: {shortened(named)}"
+    if not owner:
+        return fill("{}: {}", _of_no_session(commands), shortened(named))
+    return Text(Text(session(owner), ": ", tag=Tag.SENDER), shortened(named))
+
+
+def _call(owner: int, seq: int) -> str:
+    return hidden(Tag.CALL, call_of(owner, seq))
 
 
 def command_words(seq: int, wire: Sequence[Decoded]) -> str:
     if wire[0] == MachineCommand.OP:
         return f"command {seq} {value_words(unpack_value(wire[1]))}"
-    return f"{_COMMANDS.get(wire[0], 'command')} {seq}{_object_words(wire)}"
+    return Text(f"{_COMMANDS.get(wire[0], 'command')} {seq}", _object_words(wire))
 
 
 def _object_words(wire: Decoded) -> str:
@@ -287,10 +374,22 @@ def _object_words(wire: Decoded) -> str:
         command = decode(wire)
     except BadCommand:
         return ""
-    names = {"job_id": " for job", "resource": " for lock", "token": " with token"}
-    return "".join(
-        f"{words} {value}" for name, words in names.items() if (value := getattr(command, name, ""))
+    fields = (("job_id", " for ", job), ("resource", " for ", lock), ("token", " with ", token))
+    return Text(
+        *(Text(word, named(value)) for name, word, named in fields if (value := getattr(command, name, "")))
     )
+
+
+def _submitted(group: bytes) -> Submitted | None:
+    """Return the commands of the job store in a client's group, unless the group is malformed."""
+    try:
+        owner, _, commands = unpackb(group, strict_map_key=False)
+        known = ((seq, wire) for seq, wire in commands if wire[0] in _COMMANDS)
+        return Submitted(
+            owner, [Call(seq, _COMMANDS[wire[0]], things_in(_object_words(wire))) for seq, wire in known]
+        )
+    except (*packing.ERRORS, IndexError):
+        return None
 
 
 def _of_no_session(commands: Sequence[tuple[int, Decoded]]) -> str:
@@ -320,10 +419,10 @@ def answered(act: str, arguments: Arguments) -> list[tuple[int, int]]:
 
 def shortened(names: Sequence[str], shown: int = COMMANDS_SHOWN) -> str:
     more = len(names) - shown
-    return ", ".join(names[:shown]) + (f" and {more} more" if more > 0 else "")
+    return Text(joined(", ", names[:shown]), fill(" and {} more", more) if more > 0 else "")
 
 
-def persist_words(record: Persist) -> str:
+def persist_words(record: Persist) -> Note:
     """Describe what a write makes durable."""
     parts: list[str] = []
     if record.truncate_from is not None:
@@ -334,10 +433,11 @@ def persist_words(record: Persist) -> str:
         parts.append(entries_words(record.entries))
     if record.hard_state is not None:
         state = record.hard_state
-        vote = f", vote for n{state.voted_for}" if state.voted_for else ""
-        parts.append(f"term {state.term}{vote}, commit {state.commit_index}")
+        vote = fill(", vote for {}", member(state.voted_for)) if state.voted_for else ""
+        parts.append(fill("term {}{}{}", state.term, vote, aside(f", commit {state.commit_index}")))
     waiting = f"; it holds back {counted(len(record.then), 'message')}" if record.then else ""
-    return f"write {record.seq}: {', '.join(parts) or 'nothing'}{waiting}"
+    traits = NO_TRAIT if record.snapshot is None else Trait.SNAPSHOT
+    return Note(Text(joined(", ", parts) or "nothing", aside(waiting)), traits, f"write {record.seq}: ")
 
 
 def reply_words(reply: Decoded) -> str:
@@ -348,7 +448,7 @@ def result_words(reply: Decoded) -> str:
     """Describe a reply of the job store with its value."""
     if reply[0]:
         return f"the refusal {reply[1]}"
-    return "a success" if reply[1] is None else f"a success with the result {record_words(reply[1])}"
+    return "a success" if reply[1] is None else fill("a success with the result {}", record_words(reply[1]))
 
 
 def machine_reply_words(reply: Decoded) -> str:
@@ -358,20 +458,28 @@ def machine_reply_words(reply: Decoded) -> str:
 
 def _query_words(query: Any) -> str:
     packed = getattr(query, "query", None)
-    asked = f"{query.name} {query.about}" if packed is None else value_words(unpack_value(packed))
+    if packed is None:
+        asked: str = fill("{} {}", query.name, asked_about(query.name, query.about))
+    else:
+        asked = value_words(unpack_value(packed))
     return read_words(asked, query.number, query.linearizable)
 
 
+def asked_about(name: str, about: str) -> str:
+    return job_id(about) if name in OF_JOBS else tagged(Tag.KEY, about)
+
+
 def read_words(asked: str, number: int, linearizable: bool) -> str:
-    return f"{asked} as read {number}{'' if linearizable else ', locally'}"
+    return fill("{} as read {}{}", asked, number, "" if linearizable else ", locally")
 
 
 def answer_words(name: str, about: str, value: Decoded) -> str:
     """Describe what a client of a scenario has read with the query `name`."""
-    if name not in ("state", "job"):
-        return f"reads {value_words(value)} from the {name} `{about}`"
+    if name not in OF_JOBS:
+        shown = Text(value_words(value), tag=Tag.VALUE)
+        return fill("reads {} from the {} `{}`", shown, name, tagged(Tag.KEY, about))
     state = value and value["name" if name == "state" else "state"]
-    return f"reads that job {about} is {state}" if state else f"reads no state for job {about}"
+    return fill("reads that {} is {}" if state else "reads no state for {}", job(about), state)
 
 
 def _packed_reply_words(reply: Decoded, otherwise: Callable[[Decoded], str]) -> str:
@@ -389,34 +497,47 @@ def notice_words(notice: Notice) -> str:
     """Describe a notice that a member pushes to a client."""
     match notice.payload:
         case JobGrant() as grant:
-            return f"job {grant.job_id} is yours with token {grant.token}"
-        case LockGrant(resource, token, _):
-            return f"lock {resource} is yours with token {token}"
-        case Cancellation(token, job_id, reason):
-            return f"job {job_id} with token {token} is cancelled: {reason}"
+            return fill("{} is yours with {}", job(grant.job_id), token(grant.token))
+        case LockGrant(resource, number, _):
+            return fill("{} is yours with {}", lock(resource), token(number))
+        case Cancellation(number, cancelled, reason):
+            return fill("{} with {} is cancelled: {}", job(cancelled), token(number), reason)
         case str() as reason:
             return f"the session ends: {reason}"
 
 
-_ON_A_LINE: Final[Mapping[str, tuple[str, Callable[[Arguments], str]]]] = {
-    "on_submit": ("request", lambda given: group_words(given[1])),
-    "on_attach": ("attach", lambda given: f"session {given[1]}"),
-    "on_opened": ("opened", lambda given: f"session {given[1]}"),
-    "on_reply": (
-        "reply",
-        lambda given: f"{_packed_reply_words(given[2], reply_words)} to {given[1]} of session {given[0]}",
+def _reply(owner: int, seq: int, reply: Decoded) -> tuple[str, object]:
+    outcome = _packed_reply_words(reply, reply_words)
+    words = fill("{} to {} of {}{}", outcome, str(seq), session(owner), _call(owner, seq))
+    return words, Replied(owner, seq, outcome)
+
+
+def _answer(number: int, reply: Decoded) -> tuple[str, object]:
+    return fill("{} to read {}", recognized(_packed_reply_words(reply, value_words)), number), None
+
+
+_ON_A_LINE: Final[Mapping[str, tuple[str, Callable[[Arguments], tuple[str, object]]]]] = {
+    "on_submit": ("request", lambda given: (group_words(given[1]), _submitted(given[1]))),
+    "on_attach": ("attach", lambda given: (session(given[1]), None)),
+    "on_opened": ("opened", lambda given: (session(given[1]), None)),
+    "on_reply": ("reply", lambda given: _reply(*given[:3])),
+    "on_query": ("query", lambda given: (_query_words(given[1]), None)),
+    "on_answer": ("answer", lambda given: _answer(given[0], given[2])),
+    "on_notice": ("notice", lambda given: (notice_words(given[0]), given[0].payload)),
+    "on_refused": (
+        "refused",
+        lambda given: (f"{shortened([*map(str, given[0].seqs)])}, try again", Refused(given[0].seqs)),
     ),
-    "on_query": ("query", lambda given: _query_words(given[1])),
-    "on_answer": ("answer", lambda given: f"{_packed_reply_words(given[2], value_words)} to read {given[0]}"),
-    "on_notice": ("notice", lambda given: notice_words(given[0])),
-    "on_refused": ("refused", lambda given: f"{shortened([str(seq) for seq in given[0].seqs])}, try again"),
-    "on_route_changed": ("route changed", lambda _: "there is another leader"),
+    "on_route_changed": ("route changed", lambda _: ("there is another leader", None)),
 }
+"""Has the name of each call between a client and a member, and makes its words and its body."""
 
 
-def line_words(act: str, arguments: Arguments) -> tuple[str, dict[str, Any]]:
-    """Return the text and details of a call between a client and a member."""
+def line_message(peer: str, act: str, arguments: Arguments) -> tuple[Message, dict[str, Any]]:
+    """Return the data and the details of the event in which a client or a member calls `peer`."""
     if act not in _ON_A_LINE:
-        return f"{act}: ", {"message": act}
-    name, words = _ON_A_LINE[act]
-    return f"{name}: {words(arguments)}", {"message": name}
+        return Message(peer, f"{act}: "), {"message": act}
+    name, describe = _ON_A_LINE[act]
+    words, body = describe(arguments)
+    label = aside("notice: ") if name == "notice" else f"{name}: "
+    return Message(peer, Text(label, words), body), {"message": name}

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from textwrap import shorten
 from typing import Final
+
+from quorker_sim.world.text import Tag, Text, joined, member, part_for
 
 LONG_RUN_NS: Final = 100 * 10**9  # From here on, instants are easier to read in seconds.
 _UNITS: Final = ((86_400 * 10**9, "days"), (60 * 10**9, "min"), (10**9, "s"), (10**6, "ms"))
@@ -12,30 +13,26 @@ _UNITS: Final = ((86_400 * 10**9, "days"), (60 * 10**9, "min"), (10**9, "s"), (1
 
 def listed(items: Sequence[object]) -> str:
     """Return "a, b and c", or "none"."""
-    *others, last = [str(item) for item in items] or ["none"]
-    return f"{', '.join(others)} and {last}" if others else last
+    *others, last = [*map(part_for, items)] or ["none"]
+    return Text(joined(", ", others), " and ", last, tag=Tag.LIST) if others else last
 
 
 def counted(count: int, one: str, many: str = "") -> str:
     """Return "no jobs", "1 job" or "2 jobs"."""
-    return f"{count or 'no'} {one if count == 1 else many or f'{one}s'}"
+    words = f"{count or 'no'} {one if count == 1 else many or f'{one}s'}"
+    return Text(words, tag=Tag.NUMBER, value=count)
 
 
 def members_words(nodes: Sequence[int]) -> str:
-    return listed([f"n{node}" for node in nodes])
+    return listed([*map(member, nodes)])
 
 
 def time_words(ns: int) -> str:
     """Return a duration with three significant digits."""
     size, unit = next((each for each in _UNITS if ns >= each[0]), _UNITS[-1])
-    return f"{ns / size:.{3 if ns < 999 * size else 6}g} {unit}"
+    return Text(f"{ns / size:.{3 if ns < 999 * size else 6}g} {unit}", tag=Tag.TIME, value=ns)
 
 
 def instant_words(ns: int) -> str:
     """Return a true time since the start of the run, as the lines of a story show it."""
-    return f"{ns / 1e9:.3f} s" if ns >= LONG_RUN_NS else f"{ns / 1e6:.0f} ms"
-
-
-def clipped(text: str, chars_max: int = 90) -> str:
-    """Return a text on one line. A long one is cut between two words."""
-    return shorten(text, chars_max, placeholder=" …")
+    return Text(f"{ns / 1e9:.3f} s" if ns >= LONG_RUN_NS else f"{ns / 1e6:.0f} ms", tag=Tag.TIME, value=ns)

@@ -62,6 +62,11 @@ def call_of(session: int, seq: int) -> str:
     return f"call {seq} of session {session}"
 
 
+def session_in(call: str) -> int:
+    """Return the session of a name that `call_of` has made."""
+    return int(call.rpartition(" ")[2])
+
+
 def subjects_of(**about: Unpack[About]) -> frozenset[Subject]:
     """Return a pair for each value, except for 0 and the empty string."""
     return frozenset(

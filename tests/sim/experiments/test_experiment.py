@@ -23,7 +23,7 @@ from quorker_sim.cases.replay import case_of
 from quorker_sim.cases.scenario import Expect, ExpectedOutcome, Scenario, load
 from quorker_sim.experiments.views import DOWN
 from quorker_sim.runs.cluster import Cluster
-from quorker_sim.stories.story import EventKind
+from quorker_sim.stories.events import EventKind
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.mutant import planted
 from quorker_sim.world.kernel import MS

@@ -20,7 +20,8 @@ from quorker_sim.experiments.playground import Playground
 from quorker_sim.experiments.playground.controls import SENTENCES
 from quorker_sim.experiments.playground.lessons import LESSONS
 from quorker_sim.experiments.playground.page import WORK_MAX, PlaygroundPage
-from quorker_sim.stories.story import EventKind, line_of
+from quorker_sim.stories.events import EventKind
+from quorker_sim.stories.story import line_of
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.mutant import planted
 from tests.support.plain_words import assert_plain

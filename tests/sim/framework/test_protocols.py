@@ -23,7 +23,7 @@ from quorker_sim import Host, Hosts, Linearizable, Oracle, Programs, Simulation,
 from quorker_sim.cases.case import ClockKnobs, CustomStep, Fault, FaultKind
 from quorker_sim.cluster.disks.crash_states import ForgetfulFileSystem
 from quorker_sim.framework.host_randomness import replacing
-from quorker_sim.stories.story import EventKind
+from quorker_sim.stories.events import EventKind
 from quorker_sim.world.kernel import MS
 
 

@@ -10,6 +10,7 @@ from quorker_core.raft.state import RaftState
 from quorker_sim.cases.expansion import expand
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.runs.reports import end_story
+from quorker_sim.stories.events import LOG, RUN, EventKind
 from quorker_sim.stories.explain import (
     NothingToExplain,
     causal_past,
@@ -18,7 +19,7 @@ from quorker_sim.stories.explain import (
     explain,
     violation_of,
 )
-from quorker_sim.stories.story import LOG, RUN, EventKind, Story
+from quorker_sim.stories.story import Story
 from quorker_sim.stories.subjects import JOB, events_about
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.hunt import hunt

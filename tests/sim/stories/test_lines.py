@@ -5,9 +5,10 @@ import re
 import pytest
 
 from quorker_sim.stories.arrivals import LATE_NS
+from quorker_sim.stories.events import EventKind
 from quorker_sim.stories.explain import explain
 from quorker_sim.stories.outline import outline
-from quorker_sim.stories.story import EventKind, Story
+from quorker_sim.stories.story import Story
 
 K = EventKind
 

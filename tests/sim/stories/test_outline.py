@@ -4,9 +4,10 @@ import re
 
 import pytest
 
+from quorker_sim.stories.events import EventKind
 from quorker_sim.stories.explain import OUTLINE_MAX, explain
 from quorker_sim.stories.outline import full_outline, outline
-from quorker_sim.stories.story import EventKind, Story
+from quorker_sim.stories.story import Story
 from quorker_sim.world.kernel import MS
 
 K = EventKind

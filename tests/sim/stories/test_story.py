@@ -15,7 +15,8 @@ from quorker_sim.cases.limits import obstacle
 from quorker_sim.cluster.network.links import Network
 from quorker_sim.cluster.network.recording import inbox_for
 from quorker_sim.runs.cluster import Cluster, run_case
-from quorker_sim.stories.story import NEMESIS, EventKind, Story, StoryEvent, line_of
+from quorker_sim.stories.events import NEMESIS, EventKind, StoryEvent
+from quorker_sim.stories.story import Story, line_of
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import MS, SimKernel
 

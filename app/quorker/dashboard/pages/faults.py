@@ -14,7 +14,8 @@ from quorker.dashboard.pages.rendering import page
 from quorker.dashboard.routing import Quota, SiteRequest, route
 from quorker.dashboard.timeline.picture import EVENTS_SHOWN, named, picture_of
 from quorker.dashboard.timeline.recordings import BYTES_MAX, picture_in
-from quorker_sim.stories.story import NEMESIS, RUN, EventKind, Story, StoryEvent
+from quorker_sim.stories.events import NEMESIS, RUN, EventKind, StoryEvent
+from quorker_sim.stories.story import Story
 from quorker_transport.clock import wall_ms
 from quorker_transport.member.events import MemberEvent
 

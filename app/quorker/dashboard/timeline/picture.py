@@ -13,9 +13,10 @@ from typing import Final
 
 from quorker.admin.text import duration_text
 from quorker.values.checks import shortened
+from quorker_sim.stories.events import NEMESIS, RUN, EventKind, StoryEvent
 from quorker_sim.stories.explain import RARE, chosen
 from quorker_sim.stories.spans import StorySpan, spans_of
-from quorker_sim.stories.story import NEMESIS, RUN, EventKind, Story, StoryEvent
+from quorker_sim.stories.story import Story
 
 CHARS_PER_PERCENT: Final = 1.6  # This many characters fit into one percent of a wide screen.
 EVENTS_SHOWN: Final = 60

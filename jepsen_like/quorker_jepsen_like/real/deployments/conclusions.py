@@ -20,7 +20,7 @@ from quorker_sim.cases.scenario import Scenario
 from quorker_sim.experiments.experiment import Run
 from quorker_sim.experiments.experiment import run as simulate
 from quorker_sim.stories.calls import OK, CallRecord, longest_outage
-from quorker_sim.stories.story import EventKind
+from quorker_sim.stories.events import EventKind
 from quorker_sim.world.kernel import SECOND
 from quorker_sim.world.phrases import listed
 

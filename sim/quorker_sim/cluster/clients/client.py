@@ -35,11 +35,14 @@ from quorker_sim.cluster.members.member_node import MemberNode
 from quorker_sim.cluster.oracles.beliefs import Beliefs
 from quorker_sim.cluster.oracles.job_checks import JobOracles, Order
 from quorker_sim.stories.calls import NEEDLESS
-from quorker_sim.stories.story import EventKind
+from quorker_sim.stories.events import EventKind
+from quorker_sim.stories.ledger import lock_on
 from quorker_sim.stories.trace import What
+from quorker_sim.stories.words import asked_to
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.kernel import MS, Callback
 from quorker_sim.world.randomness import key, mix
+from quorker_sim.world.text import Tag, fill, tagged
 
 IDLE_MS: Final = 100
 SHUTDOWN_NS: Final = 500 * MS
@@ -242,7 +245,9 @@ class SimClient(SessionClient, EnqueuingClient):
     def _execute(self, grant: JobGrant) -> None:
         self._beliefs.hold(grant.job_id, grant.token, self)
         self._executing[grant.token] = grant
-        self._narrate(f"starts {grant.job_id} with token {grant.token}")
+        self._narrate(
+            fill("starts {} with {}", tagged(Tag.JOB, grant.job_id), tagged(Tag.TOKEN, grant.token, "token "))
+        )
         word = RELIABLE if self._knobs.reliable else mix(self._work_key ^ grant.token)
         work_ns = MS if self.calm else self._knobs.work_ms * MS * (word & 1023) >> 8
         if self.calm and is_cut_short(grant, self._knobs, self.oracles):
@@ -324,7 +329,7 @@ class SimClient(SessionClient, EnqueuingClient):
                 self.submit(c.ReleaseJob(self.worker.running[token].job_id, token), OUTCOME_MS)
             self._stop(token)
         for resource, token in self._locks.items():
-            self._beliefs.let_go(f"lock {resource}", token)
+            self._beliefs.let_go(lock_on(resource), token)
         self._locks.clear()
         for fetch in [each for each in self.fetches if each.has_deadline]:
             fetch.give_up()
@@ -338,7 +343,7 @@ class SimClient(SessionClient, EnqueuingClient):
             return
         self._world.trace.record(self._world.kernel.now, What.CLIENT, self.id, op.draw)
         if self._world.trace.story is not None:
-            self._world.trace.story.enter(f"c{self.id}", EventKind.OPERATION, f"is asked to {op.kind}")
+            self._world.trace.story.enter(f"c{self.id}", EventKind.OPERATION, asked_to(op))
         own = {OpKind.ENQUEUE: self.enqueue, OpKind.LOCK: self._lock, OpKind.CLOSE: self._close}
         if self._knobs.reliable:
             own[OpKind.FETCH] = self._fetch
@@ -413,7 +418,7 @@ class SimClient(SessionClient, EnqueuingClient):
         if on_grant := self._on_grant.pop(resource, None):
             on_grant(token)
         if not self.may_have_expired and not self._leaving:
-            self._beliefs.hold(f"lock {resource}", token, self)
+            self._beliefs.hold(lock_on(resource), token, self)
             self._locks[resource] = token
             self._arm()
 
@@ -421,7 +426,7 @@ class SimClient(SessionClient, EnqueuingClient):
         del self._wanted[resource]
         held = self._locks.pop(resource, None)
         if held is not None:
-            self._beliefs.let_go(f"lock {resource}", held)
+            self._beliefs.let_go(lock_on(resource), held)
         self.submit(c.ReleaseLock(resource, token), OUTCOME_MS)
         self._flush()
 

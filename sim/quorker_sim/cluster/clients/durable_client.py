@@ -24,6 +24,7 @@ from quorker_sim.cluster.store_fuzzer.values import DURABLE
 from quorker_sim.stories.facts import EDITED, name_in
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
+from quorker_sim.world.text import fill, job_id
 
 OUTDATED: Final = 2  # the client that runs an older version of the task
 # The first signal name is listed three times, so that a job often gets several signals of one name.
@@ -88,7 +89,7 @@ class DurableClient(SimClient):
             self.later(grant.timeout_ms * 8 // 10, partial(self._stop, grant.token))
         self._beliefs.hold(grant.job_id, grant.token, self)
         self._executing[grant.token] = grant
-        self._narrate(f"continues {grant.job_id} by {grant.token}")
+        self._narrate(fill("continues {} by {}", job_id(grant.job_id), grant.token))
         for _ in range(0 if self.calm else self._draw.below(4)):
             value, key = b"%d" % self._draw.below(1 << 32), self._draw.choice(("", "", "key"))
             self._send_later(100, c.SignalJob(grant.job_id, self._draw.choice(NAMES), value, key))

@@ -15,7 +15,8 @@ from quorker_core.packing import Decoded
 from quorker_core.session_terms import Resolve
 from quorker_sim.cluster.oracles.job_checks import Order
 from quorker_sim.stories.calls import FAILED, OK, UNKNOWN
-from quorker_sim.stories.story import EventKind, Story
+from quorker_sim.stories.events import EventKind
+from quorker_sim.stories.story import Story
 from quorker_sim.stories.words import answer_words, value_words
 
 OnRead: TypeAlias = Callable[[Decoded, QuorkerError | None, int], None]

@@ -22,11 +22,12 @@ from quorker_sim.cluster.members.world import SimWorld
 from quorker_sim.cluster.network.connection import SimConnection
 from quorker_sim.cluster.network.recording import inbox_for
 from quorker_sim.cluster.oracles.prompt.sessions import WatchedSession
+from quorker_sim.stories.events import CRASHES, EventKind, Note
 from quorker_sim.stories.names import later_name
-from quorker_sim.stories.story import EventKind
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.kernel import MS, Callback
 from quorker_sim.world.randomness import Stream, key
+from quorker_sim.world.text import fill, session
 
 TICK_MS_MIN: Final = 5
 TICK_MS_MAX: Final = 250
@@ -123,7 +124,7 @@ class SessionClient(ABC):
         self._dial()
         self._arm()
 
-    def crash(self, restart_after_ns: int | None, *, verb: str = "crashes") -> None:
+    def crash(self, restart_after_ns: int | None, *, how: Note = CRASHES) -> None:
         if not self.alive:
             return
         if self.paused:
@@ -133,7 +134,7 @@ class SessionClient(ABC):
         self.inbox.clear()
         self._forget()
         if self._world.trace.story is not None:
-            self._world.trace.story.crashed(f"c{self.id}", verb)
+            self._world.trace.story.crashed(f"c{self.id}", how)
         connection, self.connection = self.connection, None
         if connection is not None:
             connection.break_now()
@@ -247,7 +248,7 @@ class SessionClient(ABC):
         self._note_received()
         if nonce == self.session.nonce:
             self.session.on_opened(session_id)
-            self._narrate(f"has session {session_id}")
+            self._narrate(fill("has {}", session(session_id)))
         self._flush()
 
     def on_reply(self, session_id: int, seq: int, reply: Decoded) -> None:

@@ -19,10 +19,11 @@ from quorker_sim.cluster.members.host import leader_of
 from quorker_sim.cluster.members.membership import CHANGES, drawn_change
 from quorker_sim.cluster.members.node import SimNode
 from quorker_sim.cluster.members.world import SimWorld
-from quorker_sim.stories.story import EventKind
+from quorker_sim.stories.events import NO_TRAIT, EventKind, Note, Trait
 from quorker_sim.stories.trace import What
 from quorker_sim.stories.words import change_words
 from quorker_sim.world.randomness import Stream
+from quorker_sim.world.text import fill
 
 MARK: Final = b"op"  # every payload begins with this, and no configuration entry does
 SIZES: Final = (8, 8, 20, 100, 400)  # bytes of a payload
@@ -72,7 +73,7 @@ class RaftWorkload:
         """Request a linearizable read through `node`. Return its context."""
         self._contexts += 1
         self._note(OpKind.READ, node.id, self._contexts)
-        self._narrate(node.id, f"is asked for read {self._contexts}")
+        self._narrate(node.id, f"is asked for read {self._contexts}", Trait.READ)
         node.read(self._contexts)
         return self._contexts
 
@@ -94,7 +95,11 @@ class RaftWorkload:
     def _change(self, op: Op, node: SimNode, change: ConfigChange) -> None:
         self._contexts += 1
         self._note(op.kind, op.node, op.replaces)
-        self._narrate(node.id, f"is asked to {change_words(change)}")
+        self._narrate(
+            node.id,
+            fill("is asked to {}", change_words(change)),
+            Trait.MEMBERSHIP if change.changes else NO_TRAIT,
+        )
         node.propose_config(change, self._contexts)
 
     def _payload(self) -> bytes:
@@ -106,9 +111,11 @@ class RaftWorkload:
         for name in names:
             self._world.oracles.refused[name] = f"which n{node_id} had refused"
 
-    def _narrate(self, node_id: NodeId, text: str) -> None:
+    def _narrate(self, node_id: NodeId, text: str, traits: Trait = NO_TRAIT) -> None:
         if self._world.trace.story is not None:
-            self._world.trace.story.enter(f"n{node_id}", EventKind.OPERATION, text)
+            self._world.trace.story.enter(
+                f"n{node_id}", EventKind.OPERATION, Note(text, Trait.PLANNED | traits)
+            )
 
     def _note(self, kind: OpKind, node_id: NodeId, amount: int) -> None:
         self._world.trace.record(self._world.kernel.now, What.OPERATION, node_id, len(kind), amount)

@@ -13,13 +13,13 @@ from quorker_core.raft.roles import Leader
 from quorker_sim.cases.case import Fault, FaultKind, Target
 from quorker_sim.cases.fault_rules import length_of
 from quorker_sim.cases.fault_table import OF_NO_MEMBER
-from quorker_sim.cases.fault_words import NO_HOLDER, fault_words
+from quorker_sim.cases.fault_words import MEMBERS, NO_HOLDER, fault_words
 from quorker_sim.cluster.faults.damage import FileFaults, LogDamage
 from quorker_sim.cluster.faults.network import End, Faults, NetworkFaults, Strike, missed, peer_of
 from quorker_sim.cluster.faults.overlaps import Overlaps
 from quorker_sim.cluster.members.host import MemberHost, leader_of
 from quorker_sim.cluster.members.world import SimWorld
-from quorker_sim.stories.story import NEMESIS, NOTHING, EventKind
+from quorker_sim.stories.events import NEMESIS, NOTHING, EventKind
 from quorker_sim.stories.trace import What
 from quorker_sim.world.clock import STOPPED_PPM
 from quorker_sim.world.kernel import MS
@@ -46,6 +46,7 @@ class Nemesis:
         """Prepare the faults. `others` has the functions for faults whose target is not a
         member, and `client_of` names the client that such a fault strikes. `job_holder` returns
         the number of the client that holds a job, or 0."""
+        self.node_words = MEMBERS
         self._client_of = client_of
         self._job_holder = job_holder
         self._world = world
@@ -114,8 +115,8 @@ class Nemesis:
             return NOTHING
         target, nodes = 0 if fault.kind in OF_NO_MEMBER else node.id, list(self._nodes)
         told, who = replace(fault, for_ns=length_ns), self._name_of(fault, node)
-        text, details = fault_words(told, who, peer_of(fault, len(nodes)), nodes)
-        return trace.story.enter(NEMESIS, EventKind.FAULT, text, node=target, **details)
+        start = fault_words(told, who, peer_of(fault, len(nodes)), nodes, self.node_words)
+        return trace.story.enter(NEMESIS, EventKind.FAULT, start, node=target, **start.details(length_ns))
 
     def _strike(self, fault: Fault, node: MemberHost, position: int | None) -> End | None:
         """Begin the fault, and return the function that ends it, if it needs one."""

@@ -25,7 +25,7 @@ from quorker_sim.cluster.members.observer import Observer
 from quorker_sim.cluster.members.world import SimWorld
 from quorker_sim.cluster.network.links import Delivery
 from quorker_sim.cluster.network.recording import inbox_for
-from quorker_sim.stories.story import EventKind
+from quorker_sim.stories.events import CRASHES, EventKind, Note
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.kernel import MS, Callback, ignore
 from quorker_sim.world.naming import name_of
@@ -143,7 +143,7 @@ class MemberHost(ABC):
         self.observer.on_started(raft, self.applied_index)
         self.settle()
 
-    def crash(self, restart_after_ns: int | None, *, verb: str = "crashes") -> None:
+    def crash(self, restart_after_ns: int | None, *, how: Note = CRASHES) -> None:
         """Kill the process, which loses its memory and restarts after `restart_after_ns`. The story
         tells its end with `verb`."""
         raft, self.raft = self.raft, None
@@ -162,7 +162,7 @@ class MemberHost(ABC):
         self.world.running.discard(self.id)
         for tell in self.world.on_ended:
             tell(self.id)
-        self.observer.on_crashed(raft, self.disk.crash(), restart_after_ns, verb)
+        self.observer.on_crashed(raft, self.disk.crash(), restart_after_ns, how)
         if restart_after_ns is not None:
             self._kernel.after(restart_after_ns, self._restart, self.incarnation)
 

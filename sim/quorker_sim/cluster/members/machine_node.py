@@ -29,6 +29,7 @@ from quorker_sim.cluster.oracles.machine_journal import Journal, MachineCall
 from quorker_sim.cluster.oracles.machines import CheckedMachine, call_words
 from quorker_sim.stories.words import machine_reply_words, value_words
 from quorker_sim.world.clock import NodeClock
+from quorker_sim.world.text import Tag, fill, tagged
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,7 +100,8 @@ class MachineNode(MemberNode):
         if story is None or not story.is_first_to_apply(process, store.applied_index):
             return
         if wire[0] == MachineCommand.OP:
-            story.decide(f"applies {value_words(unpack_value(wire[1]))} -> {machine_reply_words(reply)}")
+            request = tagged(Tag.REQUEST, value_words(unpack_value(wire[1])))
+            story.decide(fill("applies {} -> {}", request, machine_reply_words(reply)))
         else:
             story.decide(f"applies {call_words(store.hosted.name, wire)}")
 

@@ -39,7 +39,7 @@ from quorker_sim.cluster.oracles.bounds import LogBounds
 from quorker_sim.cluster.oracles.checks import FIRST
 from quorker_sim.cluster.oracles.memory import LogShare, weigh
 from quorker_sim.cluster.oracles.prompt.members import WatchedMember
-from quorker_sim.stories.story import EventKind
+from quorker_sim.stories.events import STOPS, EventKind, Note, Trait
 from quorker_sim.stories.trace import What
 from quorker_sim.stories.words import Forwarded
 from quorker_sim.world.clock import NodeClock
@@ -58,7 +58,7 @@ class ColocatedClient(SessionOwner, Protocol):
 
     def start(self) -> None: ...
 
-    def crash(self, restart_after_ns: int | None, *, verb: str = ...) -> None: ...
+    def crash(self, restart_after_ns: int | None, *, how: Note = ...) -> None: ...
 
     def pause(self) -> None: ...
 
@@ -222,8 +222,8 @@ class MemberNode(MemberHost):
             if led and not self.replica.is_leader:
                 self.world.note("leader handed over before it stopped")
             for client in self.colocated:
-                client.crash(None, verb="stops")
-            self.crash(restart_after_ns, verb="stops")
+                client.crash(None, how=STOPS)
+            self.crash(restart_after_ns, how=STOPS)
 
         def look() -> None:
             if shutdown.is_over(self.connected, self.now_ms):
@@ -548,7 +548,9 @@ class MemberNode(MemberHost):
             self.world.oracles.on_install(self.id, meta)
             self.world.note_installed()
             self._bounds.on_loaded(meta.index)
-            self.observer.tell(EventKind.SNAPSHOT, f"installs the snapshot to {meta.index}")
+            self.observer.tell(
+                EventKind.SNAPSHOT, Note(f"installs the snapshot to {meta.index}", Trait.SNAPSHOT)
+            )
         self._do(lambda: self._on_loaded(meta, store))
 
     def _on_loaded(self, meta: SnapshotMeta, store: JobStore) -> None:

@@ -29,7 +29,7 @@ from quorker_sim.cluster.members.host import MemberHost, Performers
 from quorker_sim.cluster.members.world import SimWorld
 from quorker_sim.cluster.oracles.checks import next_state
 from quorker_sim.cluster.oracles.prompt.raft import WatchedRaft
-from quorker_sim.stories.story import EventKind
+from quorker_sim.stories.events import EventKind, Note, Trait
 from quorker_sim.stories.trace import What
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.kernel import ignore
@@ -177,7 +177,9 @@ class SimNode(MemberHost):
 
     def _install(self, snapshot: SnapshotMeta) -> None:
         self.world.oracles.on_install(self.id, snapshot)
-        self.observer.tell(EventKind.SNAPSHOT, f"installs the snapshot to {snapshot.index}")
+        self.observer.tell(
+            EventKind.SNAPSHOT, Note(f"installs the snapshot to {snapshot.index}", Trait.SNAPSHOT)
+        )
         self.world.note_installed()
         self.state, self._applied_index = self.loadable.pop(snapshot), snapshot.index
         self.world.oracles.on_state(self.id, self._applied_index, self.state)

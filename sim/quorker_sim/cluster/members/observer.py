@@ -16,17 +16,20 @@ from quorker_sim.cluster.disks.disk import SimDisk
 from quorker_sim.cluster.disks.file_disk import FileDisk
 from quorker_sim.cluster.members.world import SimWorld
 from quorker_sim.cluster.oracles.bookkeeping import check_windows
-from quorker_sim.stories.story import EventKind
+from quorker_sim.stories.events import EventKind, Note, Trait
 from quorker_sim.stories.trace import What
 from quorker_sim.stories.words import conf_words, message_details, persist_words
 from quorker_sim.world.kernel import MS
+from quorker_sim.world.text import Tag, Text, entry, fill, member
 from quorker_sim.world.violation import Violation
 
 FLUSHED: Final = int(What.DURABLE)
 ROLE_CODES: Final = {role: code for code, role in enumerate(e.Role)}
 REJOINS: Final = "may have forgotten something, so it does not vote until it has caught up"
-STORAGE_WORDS: Final = {
-    "recovery interrupted": "crashes again while it reads its files",
+STORAGE_WORDS: Final[dict[str, str | Note]] = {
+    "recovery interrupted": Note(
+        "crashes again while it reads its files", Trait.DEATH | Trait.DEATH_IN_RECOVERY
+    ),
     "recovery refused": "finds the damage, and refuses to start until an operator allows it to rejoin",
     "began anew": "sets its damaged files aside, and begins with an empty log",
     "older snapshot taken": "cannot read its newest snapshot, and uses the one before",
@@ -54,10 +57,10 @@ class Observer:
             disk.facts = self._story.facts
             disk.tell = partial(self._story.add, f"d{node_id}", EventKind.NOTE)
 
-    def tell(self, kind: EventKind, text: str) -> None:
+    def tell(self, kind: EventKind, what: str | Note) -> None:
         """Add a rare event to the story, which is the run's list of events."""
         if self._story is not None:
-            self._story.begin(self._lane, kind, text)
+            self._story.begin(self._lane, kind, what)
 
     # ------------------------------------------------------------------ the process
 
@@ -76,14 +79,14 @@ class Observer:
         self._oracles.on_started(self._id, raft, applied_index)
         self._record(What.STARTED, raft.term, raft.last_index)
         if self._story is not None:
-            vote = f"its vote for n{raft.voted_for}" if raft.voted_for else "no vote"
-            text = f"starts in term {raft.term} with a log to {raft.last_index} and {vote}"
+            vote = fill("its vote for {}", member(raft.voted_for)) if raft.voted_for else "no vote"
+            text = fill("starts in term {} with a log to {} and {}", raft.term, raft.last_index, vote)
             self._story.recovered(self._id, text, raft.term, raft.commit_index)
             self._story.facts.on_log(raft)
             if raft.rejoining is not None:
                 self._story.add(self._lane, EventKind.NOTE, REJOINS)
 
-    def on_crashed(self, raft: Raft, survived: int, restart_after_ns: int | None, verb: str) -> None:
+    def on_crashed(self, raft: Raft, survived: int, restart_after_ns: int | None, how: Note) -> None:
         self._view = None
         self._read_floors.clear()
         self._world.elections.on_crash(self._id)
@@ -93,7 +96,8 @@ class Observer:
         if restart_after_ns is not None and restart_after_ns < AT_ONCE_NS:
             self._world.note("restarted within 5 ms")
         if self._story is not None:
-            self._story.crashed(self._lane, f"{verb}; {survived} unacknowledged writes survive")
+            words = f"{how.words}; {survived} unacknowledged writes survive"
+            self._story.crashed(self._lane, how._replace(words=words))
 
     def on_inbox_read(self) -> None:
         """Record in the story that everything in the inbox is a cause of the events that follow,
@@ -162,7 +166,8 @@ class Observer:
                 term=raft.term,
             )
         self._world.elections.on_config(self._id, effect.conf_state)
-        self.tell(EventKind.CONFIG, f"has {conf_words(effect.conf_state)} since entry {effect.index}")
+        since = Text(" since ", entry(effect.index), tag=Tag.SINCE)
+        self.tell(EventKind.CONFIG, fill("has {}{}", conf_words(effect.conf_state), since))
 
     def on_disk_went_back(self, effect: e.DiskWentBack) -> None:
         if effect.node == self._id and not self._disk.may_have_lost:
@@ -173,8 +178,8 @@ class Observer:
                 entry=effect.remembered,
             )
         self._world.note("disk went back")
-        went = f"went back from entry {effect.remembered} to entry {effect.found}"
-        self.tell(EventKind.NOTE, f"sees that the disk of n{effect.node} {went}")
+        went = fill("went back from {} to {}", entry(effect.remembered), entry(effect.found))
+        self.tell(EventKind.NOTE, fill("sees that the disk of {} {}", member(effect.node), went))
 
     def on_rejoin_changed(self, effect: e.RejoinChanged) -> None:
         self._world.note("has its say again" if effect.forgotten is DataLoss.NOTHING else "rejoins")
@@ -255,7 +260,7 @@ class Observer:
     def on_disk_broke(self) -> None:
         self._world.note("disk broke")
         self.on_disk_used()
-        self.tell(EventKind.NOTE, "dies in the middle of a write")
+        self.tell(EventKind.NOTE, Note("dies in the middle of a write", Trait.DEATH))
 
     def _record(self, what: What, first: int, second: int = 0) -> None:
         self._trace.record(self._world.kernel.now, what, self._id, first, second)

@@ -8,14 +8,16 @@ from dataclasses import dataclass, field
 
 from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.case import Case, Point, Trap
-from quorker_sim.cases.fault_words import POINTS
+from quorker_sim.cases.fault_words import POINTS, FaultStart
 from quorker_sim.cluster.network.links import Network
 from quorker_sim.cluster.oracles.checks import Oracles
 from quorker_sim.cluster.oracles.elections import Elections
-from quorker_sim.stories.story import NEMESIS, EventKind, Story
+from quorker_sim.stories.events import NEMESIS, EventKind
+from quorker_sim.stories.story import Story
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import SimKernel
 from quorker_sim.world.naming import kind_of
+from quorker_sim.world.text import fill, member
 
 
 class Traps:
@@ -38,8 +40,8 @@ class Traps:
             return None
         waiting.remove(trap)
         if self._story is not None:
-            text = f"{point}: n{node} is killed {POINTS[point]}"
-            self._story.begin(NEMESIS, EventKind.FAULT, text, fault="trap", node=node, for_ns=trap.for_ns)
+            start = FaultStart(point, fill("{} is killed {}", member(node), POINTS[point]))
+            self._story.begin(NEMESIS, EventKind.FAULT, start, fault="trap", node=node, for_ns=trap.for_ns)
         return trap
 
 

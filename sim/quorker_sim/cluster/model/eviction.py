@@ -15,7 +15,7 @@ from typing import Final
 from quorker_sim.cluster.model.batches import record_evicted_member
 from quorker_sim.cluster.model.lifecycle import remove_from_queues
 from quorker_sim.cluster.model.state import BATCH, ENDED, RUNNABLE, ModelJob, ModelState
-from quorker_sim.stories.story import LOG
+from quorker_sim.stories.events import LOG
 from quorker_sim.world.phrases import listed
 from quorker_sim.world.violation import Violation
 

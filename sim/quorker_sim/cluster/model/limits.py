@@ -16,7 +16,7 @@ from typing import Final
 
 from quorker_core.jobs.commands.catalogue import StartOptions
 from quorker_sim.cluster.model.state import ModelJob, ModelState, QueueEntry
-from quorker_sim.stories.story import LOG
+from quorker_sim.stories.events import LOG
 from quorker_sim.world.phrases import counted
 from quorker_sim.world.violation import Violation
 

@@ -15,8 +15,9 @@ from simpy.events import NORMAL, EventPriority
 
 from quorker_sim.cases.case import NetworkKnobs
 from quorker_sim.cluster.network.links import Delivery, Network
-from quorker_sim.stories.story import NOTHING, EventKind, Story
-from quorker_sim.stories.words import answered, asks, line_words, message_details, message_words
+from quorker_sim.stories.events import NOTHING, EventKind, Message
+from quorker_sim.stories.story import Story
+from quorker_sim.stories.words import answered, asks, line_message, message_details, message_to
 from quorker_sim.world.kernel import Callback, SimKernel, when_processed
 
 
@@ -80,15 +81,13 @@ class RecordingNetwork(Network):
         self, source: int, target: int, name: int, item: Any, size_delay_ns: int = 0, *, once: bool = False
     ) -> bool:
         story, message = self._story, item[0]
-        text = f"-> {lane_of(target)} {message_words(message)}"
-        number = story.append(
-            lane_of(source), EventKind.SEND, text, to=lane_of(target), **message_details(message)
-        )
+        sent = message_to(lane_of(target), message)
+        number = story.append(lane_of(source), EventKind.SEND, sent, to=sent.peer, **message_details(message))
         before, story.cause = story.cause, number
         arrives = super().send(source, target, name, TracedMessage(number, item), size_delay_ns, once=once)
         story.cause = before
         if not arrives:
-            self._mark_lost(number, source, target)
+            self._mark_lost(number, sent, source, target)
         story.emit(number)
         return arrives
 
@@ -106,13 +105,13 @@ class RecordingNetwork(Network):
         super().heal(knobs)
         self._cutting.clear()
 
-    def _mark_lost(self, number: int, source: int, target: int) -> None:
+    def _mark_lost(self, number: int, sent: Message, source: int, target: int) -> None:
         """Mark a message as lost. If faults have cut its link, add them to the event's causes."""
         event = self._story[number]
         cutting = self._cutting.get((source, target), [])
         event.causes = tuple(dict.fromkeys((*event.causes, *(cause for cause in cutting if cause))))
-        event.details["lost"] = "the link is cut" if cutting else "lost on the way"
-        event.text += f"  ({event.details['lost']})"
+        event.details["lost"] = fate = "the link is cut" if cutting else "lost on the way"
+        event.describe(sent._replace(fate=fate))
 
     def _arrive(self, call: Callback) -> None:
         link, connection, (_, _, item), _ = call.payload
@@ -125,11 +124,10 @@ class RecordingNetwork(Network):
         story, number = self._story, item.number
         released, story.cause = story.cause, number
         message, lane = item[0], lane_of(target)
-        text = f"<- {lane_of(source)} {message_words(message)}"
-        if story.is_down(lane):
-            text += "  (the process is down)"
+        fate = "the process is down" if story.is_down(lane) else ""
+        arrival = Message(lane_of(source), story[number].words, message, is_arrival=True, fate=fate)
         about = message_details(message)
-        story.begin(lane, EventKind.DELIVER, text, _released_by(released, number), sent=number, **about)
+        story.begin(lane, EventKind.DELIVER, arrival, _released_by(released, number), sent=number, **about)
         self._deliver_untraced(call)
 
 
@@ -172,15 +170,17 @@ def across(
     `move` is called with the function that delivers the message.
     """
     source, target = ends
-    words, details = line_words(act.__name__, arguments)
+    message, details = line_message(target, act.__name__, arguments)
     requested = story.requested(answered(act.__name__, arguments))
-    number = story.add(source, EventKind.SEND, f"-> {target} {words}", requested, to=target, **details)
+    number = story.add(source, EventKind.SEND, message, requested, to=target, **details)
     story.remember(asks(act.__name__, arguments), number)
 
     def deliver(*given: object) -> None:
         released, story.cause = story.cause, number
-        text = f"<- {source} {words}"
-        story.begin(target, EventKind.DELIVER, text, _released_by(released, number), sent=number, **details)
+        arrival = message.arriving_from(source)
+        story.begin(
+            target, EventKind.DELIVER, arrival, _released_by(released, number), sent=number, **details
+        )
         act(*given)
 
     before, story.cause = story.cause, number

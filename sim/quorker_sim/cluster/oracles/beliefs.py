@@ -9,9 +9,10 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final, Protocol
 
-from quorker_sim.stories.story import EventKind
+from quorker_sim.stories.events import EventKind
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.phrases import instant_words
+from quorker_sim.world.text import Tag, Text, fill, job_id, tagged, values_in
 from quorker_sim.world.violation import Violation
 
 TIMED_OUT: Final = "timeout"  # the reason for revoking a job whose worker did not report in time
@@ -69,7 +70,7 @@ class Beliefs:
     def job_holder(self) -> int:
         """Return the client that holds the newest lease of a job, or else of a lock, or 0."""
         leases = (
-            (not what.startswith("lock "), token, belief.holder.id)
+            (not values_in(what, Tag.LOCK), token, belief.holder.id)
             for what, held in self._held.items()
             for token, belief in held.items()
         )
@@ -107,11 +108,7 @@ class Beliefs:
                     token=(token, other.token),
                 )
         others[token] = Belief(holder, token, self._world.run_ns(), may_overlap)
-        story = self._world.trace.story
-        if story is not None:
-            story.add(
-                f"c{holder.id}", EventKind.HOLD, f"holds {what} with token {token}", what=what, token=token
-            )
+        self._tell(EventKind.HOLD, "holds {} with {}", what, others[token])
 
     def let_go(self, what: str, token: int) -> None:
         belief = self._held.get(what, {}).pop(token, None)
@@ -127,9 +124,13 @@ class Beliefs:
                 self._record_end(what, held.pop(token))
 
     def _record_end(self, what: str, belief: Belief) -> None:
-        story, token = self._world.trace.story, belief.token
+        story = self._world.trace.story
         if story is not None and not story.facts.is_cut_off:
-            lane = f"c{belief.holder.id}"
-            story.add(
-                lane, EventKind.LET_GO, f"no longer holds {what} with token {token}", what=what, token=token
-            )
+            self._tell(EventKind.LET_GO, "no longer holds {} with {}", what, belief)
+
+    def _tell(self, kind: EventKind, template: str, what: str, belief: Belief) -> None:
+        """Add an event. `what` is the id of a job, or comes from `fetch_of` or `lock_on`."""
+        if (story := self._world.trace.story) is not None:
+            what = what if isinstance(what, Text) else job_id(what)
+            text = fill(template, what, tagged(Tag.TOKEN, belief.token, "token "))
+            story.add(f"c{belief.holder.id}", kind, text, what=what, token=belief.token)

@@ -17,7 +17,7 @@ from quorker_core.jobs.records.table import Weights
 from quorker_core.jobs.store import JobStore
 from quorker_core.raft.core import Raft
 from quorker_core.raft.progress import REPLICATE
-from quorker_sim.stories.story import LOG
+from quorker_sim.stories.events import LOG
 from quorker_sim.stories.words import record_words
 from quorker_sim.world.violation import Violation
 

@@ -27,7 +27,7 @@ from quorker_core.packing import Decoded
 from quorker_core.raft.log import ENTRY_OVERHEAD_BYTES
 from quorker_core.raft.messages import Entry
 from quorker_sim.cluster.oracles.checks import FIRST
-from quorker_sim.stories.story import LOG
+from quorker_sim.stories.events import LOG
 from quorker_sim.world.violation import Violation
 
 BOUNDED: Final = "bounded work per entry"

@@ -9,7 +9,7 @@ from quorker_core.packing import Decoded
 from quorker_sim.cluster.model.eviction import ENDED_JOBS_GO
 from quorker_sim.cluster.model.state import ENDED
 from quorker_sim.cluster.oracles.bounds import MEMORY, MeteredStore
-from quorker_sim.stories.story import LOG
+from quorker_sim.stories.events import LOG
 from quorker_sim.world.phrases import listed
 from quorker_sim.world.violation import Violation
 

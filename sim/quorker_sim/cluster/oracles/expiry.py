@@ -14,7 +14,7 @@ from quorker_core.jobs.commands.batch import decode_entry, encode_entry, encode_
 from quorker_core.jobs.store import JobStore
 from quorker_sim.cluster.model.eviction import all_held
 from quorker_sim.cluster.model.reference_model import ReferenceModel
-from quorker_sim.stories.story import LOG
+from quorker_sim.stories.events import LOG
 from quorker_sim.stories.words import record_words
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.violation import About, Violation

@@ -44,7 +44,7 @@ from quorker_core.member.replica import Replica
 from quorker_core.raft.messages import NOBODY, Entry, EntryKind, NodeId
 from quorker_core.raft.roles import Leader
 from quorker_sim.cases.case import Case
-from quorker_sim.stories.story import LOG
+from quorker_sim.stories.events import LOG
 from quorker_sim.world.kernel import MS, ignore
 from quorker_sim.world.phrases import instant_words, time_words
 from quorker_sim.world.violation import Violation

@@ -26,8 +26,8 @@ from quorker_sim.cases.case import QUEUES
 from quorker_sim.cluster.model.collections import ModelCollections
 from quorker_sim.cluster.model.reference_model import ReferenceModel
 from quorker_sim.cluster.model.state import ENDED, ModelState
-from quorker_sim.stories.story import LOG
-from quorker_sim.stories.subjects import JOB
+from quorker_sim.stories.events import LOG
+from quorker_sim.stories.foreign_text import JOB
 from quorker_sim.stories.words import record_words
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.violation import Violation

@@ -27,7 +27,7 @@ from quorker_core.jobs.tables import Tables
 from quorker_core.jobs.tenants.counts import Tenant, TenantCounts
 from quorker_core.jobs.tenants.limiters import FairQueue, Limiter, Limiters, LimitQueue
 from quorker_core.jobs.tenants.turns import TurnLane, Turns
-from quorker_sim.stories.story import LOG
+from quorker_sim.stories.events import LOG
 from quorker_sim.stories.words import record_words
 from quorker_sim.world.violation import Violation, error_words
 

@@ -13,7 +13,7 @@ from quorker_core.packing import Decoded, packb
 from quorker_sim.cases.store_moves import COMMANDS
 from quorker_sim.cases.units import is_list
 from quorker_sim.cluster.store_fuzzer.commands import DrawnCommands
-from quorker_sim.stories.story import LOG
+from quorker_sim.stories.events import LOG
 from quorker_sim.stories.words import record_words
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.violation import Violation

@@ -33,12 +33,15 @@ from quorker_sim.cluster.store_fuzzer.health import check_findings
 from quorker_sim.cluster.store_fuzzer.mistakes import check_spoiled_entries, check_spoiled_snapshot
 from quorker_sim.cluster.store_fuzzer.reads import check_drawn_queries
 from quorker_sim.cluster.store_fuzzer.traffic import LogItem, Raise, Traffic
+from quorker_sim.stories.events import LOG, EventKind
 from quorker_sim.stories.facts import CommittedEntry
-from quorker_sim.stories.story import LOG, EventKind
 from quorker_sim.stories.trace import Trace, What
 from quorker_sim.stories.words import record_words, result_words
+from quorker_sim.world import text
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
+from quorker_sim.world.text import Tag, fill
+from quorker_sim.world.violation import call_of
 
 CLIENTS: Final = "c1"  # the row of all clients in a diagram
 GLANCES_PPM: Final = 150_000
@@ -170,9 +173,9 @@ class StoreRun:
 
     # ------------------------------------------------------------------ the story
 
-    def _tell(self, lane: str, kind: EventKind, text: str) -> None:
+    def _tell(self, lane: str, kind: EventKind, words: str) -> None:
         if self.trace.story is not None:
-            self.trace.story.begin(lane, kind, text)
+            self.trace.story.begin(lane, kind, words)
 
     def _tell_commit(self, item: LogItem) -> None:
         if (story := self.trace.story) is not None:
@@ -183,31 +186,37 @@ class StoreRun:
             story.facts.committed.append(
                 CommittedEntry(story.now(), Entry(index=index, term=1, kind=kind, data=data))
             )
-            story.add(LOG, EventKind.COMMIT, f"gets entry {index}", first=index, last=index)
+            story.add(LOG, EventKind.COMMIT, fill("gets {}", text.entry(index)), first=index, last=index)
 
     def _tell_entry(self, batch: CommandBatch, outcome: ApplyResult) -> None:
-        entry, replies = f"entry {self.store.applied_index}", {each[:2]: each[2] for each in outcome.replies}
+        index, replies = text.entry(self.store.applied_index), {each[:2]: each[2] for each in outcome.replies}
         for session, seq, wire in _commands_in(batch):
-            sender = f"{seq} of session {session}" if session else "a member"
+            call = text.hidden(Tag.CALL, call_of(session, seq))
+            sender = fill("{} of {}{}", seq, text.session(session), call) if session else "a member"
             reply = replies.get((session, seq), "deferred") if seq else "done"
+            answer = reply if isinstance(reply, str) else result_words(reply)
             self._tell(
-                CLIENTS,
-                EventKind.OPERATION,
-                f"{entry}, {sender}: {_words(wire)} -> {reply if isinstance(reply, str) else result_words(reply)}",
+                CLIENTS, EventKind.OPERATION, fill("{}, {}: {} -> {}", index, sender, _words(wire), answer)
             )
         for notice in outcome.notices:
             self._tell(
-                LOG, EventKind.DECISION, f"session {notice.session} gets {record_words(notice.payload)}"
+                LOG,
+                EventKind.DECISION,
+                fill("{} gets {}", text.session(notice.session), record_words(notice.payload)),
             )
         for job_id in outcome.finished:
             self._tell(
-                LOG, EventKind.DECISION, f"{job_id} ends: {self.store.jobs.state_of(job_id) or 'gone'}"
+                LOG,
+                EventKind.DECISION,
+                fill("{} ends: {}", text.job_id(job_id), self.store.jobs.state_of(job_id) or "gone"),
             )
         for job_id in outcome.evicted:
-            self._tell(LOG, EventKind.DECISION, f"{job_id} is evicted")
+            self._tell(LOG, EventKind.DECISION, fill("{} is evicted", text.job_id(job_id)))
         for record in outcome.records:
             self._tell(
-                LOG, EventKind.DECISION, f"history record {record.number}: {record.job_id or 'a recall'}"
+                LOG,
+                EventKind.DECISION,
+                fill("history record {}: {}", record.number, text.job_id(record.job_id) or "a recall"),
             )
 
 

@@ -2,28 +2,28 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable
 from functools import lru_cache
 from itertools import combinations
 from typing import Any, Final, TypeAlias
 
 from quorker_core.jobs.commands import catalogue as c
-from quorker_core.raft.messages import NORMAL, Entry
+from quorker_core.raft.messages import NORMAL, AppendResponse, Entry, VoteResponse
 from quorker_sim.cluster.members.host import MemberHost, leader_of
 from quorker_sim.cluster.members.replica_node import ReplicaNode
 from quorker_sim.cluster.oracles.checks import has_quorum
 from quorker_sim.experiments.playground.controls import SENTENCES
 from quorker_sim.experiments.views import DOWN, NodeView, view_of
 from quorker_sim.runs.phases import AnyPhases
+from quorker_sim.stories.events import StoryEvent
 from quorker_sim.stories.ledger import commands_in
 from quorker_sim.stories.names import Names
 from quorker_sim.stories.narration.jobs import ShownJob
 from quorker_sim.stories.narration.sentences import Narration
-from quorker_sim.stories.story import StoryEvent
 from quorker_sim.stories.words import shortened
 from quorker_sim.world.clock import EPOCH_MS
 from quorker_sim.world.kernel import MS
+from quorker_sim.world.text import Tag, without
 
 Data: TypeAlias = dict[str, Any]
 Can: TypeAlias = Callable[..., bool]
@@ -77,7 +77,7 @@ def picture_of(cluster: AnyPhases, narration: Narration, can: Can) -> Data:
         ],
         "jobs": [_job(row, cluster, narration, views) for row in narration.board.rows[-ROWS:]],
         "events": [
-            {"at_ns": sentence.at_ns, "text": sentence.text, "tone": sentence.tone}
+            {"at_ns": sentence.at_ns, "text": narration.written(sentence.text), "tone": sentence.tone}
             for sentence in narration.sentences[-ROWS:]
         ],
     }
@@ -178,11 +178,17 @@ def _message(event: StoryEvent, now_ns: int, latency_ns: int, names: Names) -> D
         "from": sender,
         "to": receiver,
         "kind": MESSAGES.get(str(event.details["message"]), "command"),
-        "is_refusal": " not vote" in event.text or "no match" in event.text,
+        "is_refusal": _is_refusal(event.body),
         "is_lost": "lost" in event.details,
         "progress": min(1.0, (now_ns - event.at_ns) / max(1, latency_ns)),
-        "text": names.renamed(re.sub(r"^\S+ \S+ |session \d+: ", "", event.text)),
+        "text": names.renamed(without(event.words, Tag.SENDER)),
     }
+
+
+def _is_refusal(message: object) -> bool:
+    if isinstance(message, VoteResponse):
+        return not message.granted
+    return isinstance(message, AppendResponse) and message.rejected
 
 
 def _job(row: ShownJob, cluster: AnyPhases, narration: Narration, views: list[NodeView]) -> Data:

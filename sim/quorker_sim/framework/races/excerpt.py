@@ -14,12 +14,12 @@ from quorker_sim.framework.races.statements import SqlStep
 from quorker_sim.framework.races.tally import Finding, Line
 from quorker_sim.framework.races.trials import Trial
 from quorker_sim.framework.summary import harmless
-from quorker_sim.stories.story import StoryEvent
+from quorker_sim.stories.events import StoryEvent, Trait
+from quorker_sim.world.text import Tag, Text, rewritten
 
 STEPS_MAX: Final = 14
 INSERT_END_CHARS: Final = 60
 BACKGROUND: Final = "background"
-WAITS: Final = "waits for a lock of "
 
 
 def finding_of(
@@ -49,15 +49,15 @@ def finding_of(
 
 def _line(owners: dict[SqlStep, str], step: SqlStep, event: StoryEvent) -> Line:
     """An UPDATE keeps its length, because any of its values may be the stale one."""
-    sql, arrow, result = event.text.removeprefix(f"{step.session[1]} ").rpartition(" -> ")
-    if sql.upper().startswith("INSERT") and len(sql) > 2 * INSERT_END_CHARS:
-        sql = f"{sql[:INSERT_END_CHARS]}…{sql[-INSERT_END_CHARS:]}"
-    text = sql + arrow + result
-    if text.startswith(WAITS):
-        holder, colon, rest = text.removeprefix(WAITS).partition(": ")
-        callers = {each.session: who for each, who in owners.items() if each.event < event.number}
-        text = WAITS + callers.get((event.lane, holder), holder) + colon + rest
-    return Line(owners[step], text, harmless(step.line))
+    callers = {each.session: who for each, who in owners.items() if each.event < event.number}
+
+    def shown(part: Text) -> str | None:
+        if part.tag is Tag.CONNECTION:
+            return callers.get((event.lane, str(part.value)))
+        is_long_insert = part.upper().startswith("INSERT") and len(part) > 2 * INSERT_END_CHARS
+        return f"{part[:INSERT_END_CHARS]}…{part[-INSERT_END_CHARS:]}" if is_long_insert else None
+
+    return Line(owners[step], str(rewritten(event.words, shown)), harmless(step.line))
 
 
 def _names_of(trial: Trial) -> list[str]:
@@ -101,15 +101,14 @@ def _events_of(step: SqlStep, events: Sequence[StoryEvent]) -> Iterator[StoryEve
     for event in (events[at] for at in range(step.event, len(events))):
         if (event.lane, event.details.get("session")) != step.session:
             continue
-        text = event.text.removeprefix(f"{step.session[1]} ")
-        if not text.upper().startswith(("BEGIN", "START ", "IS NOTIFIED")) or " -> " in text:
+        if not event.traits & (Trait.BEGIN | Trait.NOTIFICATION):
             yield event
-            if not text.startswith("waits for"):
+            if Trait.WAIT not in event.traits:
                 return
 
 
 def _has_failed(events: Sequence[StoryEvent]) -> bool:
-    return any(" -> error " in event.text for event in events)
+    return any(Trait.ERROR in event.traits for event in events)
 
 
 def _relevant(

@@ -15,6 +15,7 @@ from quorker_sim.real.application.api_user import ApiUser
 from quorker_sim.real.application.calls import IDLE, TaskCall
 from quorker_sim.real.application.program import Program
 from quorker_sim.real.application.timeline import AS_ASKED, name_of, require
+from quorker_sim.stories.events import Trait
 from quorker_sim.world.randomness import Stream
 
 
@@ -38,7 +39,7 @@ def _chains(program: Program, name: str, draw: Stream) -> dict[str, Call[object]
 async def fill(program: Program, user: ApiUser, name: str, draw: Stream) -> None:
     app, ledger, chains = program.app, program.ledger, _chains(program, name, draw)
     era, batch = ledger.era, app.batch(name) if draw.below(2) else None
-    program.tell(f"enqueues {len(chains)} calls and chains")
+    program.tell(f"enqueues {len(chains)} calls and chains", Trait.ENQUEUE)
     if batch is None:
         handles = await app.aenqueue_many(chains.values())
     else:

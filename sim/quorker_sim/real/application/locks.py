@@ -18,6 +18,7 @@ from quorker_sim.real.application.calls import written
 from quorker_sim.real.application.program import Planned, Program
 from quorker_sim.real.application.timeline import AS_ASKED, must_raise, require
 from quorker_sim.real.threads import call_in_loop, run_in_thread
+from quorker_sim.stories.ledger import lock_on
 from quorker_sim.world.randomness import Stream
 
 LOCKS: Final = ("door", "gate")
@@ -113,7 +114,7 @@ class LockUser:
 
     def _on_lost(self, reason: str) -> None:
         self._losses.append(reason)
-        self._holder.let_go_of_timed(f"lock {self._name}", self._token)
+        self._holder.let_go_of_timed(lock_on(self._name), self._token)
 
     async def _work(self, held: HeldLock) -> bool:
         """Check the lock from time to time, and return whether it is lost."""
@@ -121,11 +122,11 @@ class LockUser:
         self._require_without_faults(late_ms <= WAKE_MS, f"enters only {late_ms} ms after the grant")
         if not held.is_lost:
             self._token = held.fence
-            self._holder.hold(f"lock {self._name}", held.fence)
+            self._holder.hold(lock_on(self._name), held.fence)
         try:
             return await self._watch(held)
         finally:
-            self._holder.let_go_of_timed(f"lock {self._name}", held.fence)
+            self._holder.let_go_of_timed(lock_on(self._name), held.fence)
 
     async def _watch(self, held: HeldLock) -> bool:
         pauses = self._draw.sample((0.02, 0.12, 0.12, 0.25), self._draw.below(3))

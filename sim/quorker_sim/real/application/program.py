@@ -22,7 +22,10 @@ from quorker_sim.real.application.workflows import Workflow
 from quorker_sim.real.devices import Process
 from quorker_sim.real.leases import Holder
 from quorker_sim.real.phrase import mismatch
+from quorker_sim.stories.events import NO_TRAIT, Note, Trait
+from quorker_sim.stories.foreign_text import recognized
 from quorker_sim.world.phrases import listed
+from quorker_sim.world.text import Tag, fill, tagged, token
 from quorker_sim.world.violation import Violation
 from quorker_transport.connection import Connection
 
@@ -67,8 +70,8 @@ class Program:
         if self.process.is_dead:
             await trio.sleep_forever()
 
-    def tell(self, text: str) -> None:
-        self.process.tell(text)
+    def tell(self, text: str, traits: Trait = NO_TRAIT) -> None:
+        self.process.tell(Note(recognized(text), traits))
 
     def task_for(self, call: TaskCall, **using: Any) -> RegisteredTask:
         """Announce a call to the oracles, and return its task with its options."""
@@ -86,7 +89,8 @@ class Program:
     ) -> Sequence[AnyHandle]:
         """Enqueue `calls` by calling `send`, and record the outcome."""
         era = self.ledger.era
-        self.tell(f"enqueues {'; '.join(f'{call.name} {dict(call.options)}' for call in calls[:4])}")
+        shown = "; ".join(f"{call.name} {dict(call.options)}" for call in calls[:4])
+        self.tell(f"enqueues {shown}", Trait.ENQUEUE)
         try:
             handles = await send()
         except (NotApplied, Rejected):
@@ -237,7 +241,10 @@ async def attempt_of(name: str, key: str, parcel: Parcel) -> AsyncGenerator[Atte
     program = this_program.get()
     await program.live()
     attempt = Attempt(program, program.ledger.intents.calls[name])
-    program.tell(f"starts {attempt.job_id} ({name}) with token {attempt.token}")
+    program.tell(
+        fill("starts {} ({}) with {}", tagged(Tag.JOB, attempt.job_id), name, token(attempt.token)),
+        Trait.JOB_START,
+    )
     program.running[attempt.token] = attempt.job_id
     try:
         with program.process.judging():

@@ -23,7 +23,7 @@ from quorker_sim.real.application.program import Planned, Program
 from quorker_sim.real.application.timeline import AS_ASKED, RIGHT, must_raise, require
 from quorker_sim.real.leases import Holder
 from quorker_sim.real.phrase import mismatch
-from quorker_sim.stories.ledger import fetch_of
+from quorker_sim.stories.ledger import fetch_of, lock_on
 from quorker_sim.world.phrases import listed
 from quorker_sim.world.randomness import Stream
 from quorker_transport.connection import Connection
@@ -193,13 +193,13 @@ async def hold_storage_lock(program: Program, draw: Stream) -> None:
 
 async def _work_under(lock: DistributedLock, program: Program, seconds: float) -> None:
     """Work until `is_lost`, which is read whenever the session's lease may be over."""
-    program.holder.hold(f"lock {lock.resource}", lock.token)
+    program.holder.hold(lock_on(lock.resource), lock.token)
     try:
         with trio.move_on_after(seconds):
             while not lock.is_lost:  # noqa: ASYNC110  # there is no event to wait for
                 await trio.sleep(max(0.001, min(program.connection.lease_seconds, WATCH_SECONDS)))
     finally:
-        program.holder.let_go_of_timed(f"lock {lock.resource}", lock.token)
+        program.holder.let_go_of_timed(lock_on(lock.resource), lock.token)
 
 
 async def offer_job(storage: StorageConnection, queue: str) -> None:

@@ -7,42 +7,42 @@ what belongs to the subjects, such as the job and the session of a token.
 
 from __future__ import annotations
 
-import re
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from typing import Final
 
 from quorker_sim.cases.expansion_faults import DAMAGE_OF_FILES, DAMAGE_OF_LOGS
+from quorker_sim.stories.events import LOG, EventKind, StoryEvent, Trait, is_process, things_in
 from quorker_sim.stories.explain import HEARTBEATS, is_fault, violation_of
+from quorker_sim.stories.foreign_text import clause_of
 from quorker_sim.stories.narration.process_steps import step_of, steps_of_clients
-from quorker_sim.stories.narration.renaming import in_story_names
 from quorker_sim.stories.narration.sentences import Sentence
 from quorker_sim.stories.narration.store_steps import FailureNarration
-from quorker_sim.stories.story import LOG, EventKind, Story, StoryEvent
-from quorker_sim.stories.subjects import KEY, OF_STORE, events_of_members
-from quorker_sim.stories.words import lanes_named
+from quorker_sim.stories.story import Story
+from quorker_sim.stories.subjects import OF_STORE, events_of_members, only
+from quorker_sim.world.text import Tag, Text, values_in, without
 from quorker_sim.world.violation import Subject, Violation, subjects_of
 
 K = EventKind
 LINES_MAX: Final = 20
 LINES_FEW: Final = 4
-_TIME: Final = re.compile(r"[\d.]+ m?s\b")
 _NO_STEPS: Final = (K.TIMER, K.APPLY, K.TERM, K.DECISION, K.PAUSE, K.CRASH, K.VIOLATION)
 
 
 class Breach:
-    """Holds the `sentences` of a failed run, of which the last is the breach, and the violation's
-    `detail` as a `clause` in their names. It also sets the story's `key_events`."""
+    """Holds the `sentences` of a failed run, of which the last is the breach. It also sets
+    the story's `key_events`."""
 
     def __init__(self, story: Story, narration: FailureNarration, violation: Violation) -> None:
         self._story, self._narration, self._end = story, narration, violation_of(story)
-        self._subjects, detail = violation.subjects, violation.detail.removesuffix(".")
+        self._subjects, detail = violation.subjects, clause_of(violation)
         self._usual = {each.event: each for each in narration.sentences if not each.about}
         of_store = [each for each in narration.sentences if each.about]
         self._steps = _in_order([*of_store, *steps_of_clients(story, narration), *narration.last_renewals()])
-        last = Sentence(max(self._end.at_ns, violation.at_ns), f"{detail}.", "bad", event=self._end.number)
-        self.sentences = [self._finished(each) for each in (*self._chosen(), last)]
-        self.clause = in_story_names(detail, narration)
+        last = Sentence(
+            max(self._end.at_ns, violation.at_ns), Text(detail, "."), "bad", event=self._end.number
+        )
+        self.sentences = [self._with_entries(each) for each in (*self._chosen(), last)]
 
     def _chosen(self) -> list[Sentence]:
         """Let each group in turn add its latest sentences, until the story is full."""
@@ -54,7 +54,7 @@ class Breach:
         for group, count in (
             (own[:2], 2),  # the promise
             (own, 6),  # the steps before the breach
-            ([each for each in own if each.text.startswith(f"{blamed} ")], 2),
+            ([each for each in own if _actor_of(each.text) == blamed], 2),
             ([each for each in faults if _is_damage(self._story[each.event])], 2),
             (self._faults({blamed}, since_ns), 2),
             (faults, 2),
@@ -76,11 +76,11 @@ class Breach:
     def _own_steps(self) -> list[Sentence]:
         """Return the steps of the subjects. An entry stands for its commands only if the store is
         blamed. A minor step counts if its call or its entry is a subject, or its session alone."""
-        wanted = _only(self._subjects, *OF_STORE, "entry" if self._end.lane == LOG else "")
+        wanted = only(self._subjects, *OF_STORE, "entry" if self._end.lane == LOG else "")
         for lease in self._narration.ledger.leases.values():
             if ("token", lease.token) in wanted:  # Other leases of its job or lock are only related.
-                wanted -= _only(lease.about, "job", "lock")
-        closely = _only(wanted, "call", "entry", "" if _only(wanted, "job", "token", "lock") else "session")
+                wanted -= only(lease.about, "job", "lock")
+        closely = only(wanted, "call", "entry", "" if only(wanted, "job", "token", "lock") else "session")
         steps = [each for each in self._steps if each.about & (closely if each.is_minor else wanted)]
         events = [
             self._story[each] for each in events_of_members(self._story, self._end.number, self._subjects)
@@ -100,9 +100,9 @@ class Breach:
         """Return the jobs, locks and sessions in the last steps of the subjects, the leases of a
         session, and the running jobs that share a key."""
         things = self._subjects.union(*(each.about for each in own[-LINES_FEW:]))
-        keys = subjects_of(key=(key.split()[1] for each in own for key in KEY.findall(each.text)))
+        keys = subjects_of(key=(str(key) for each in own for key in values_in(each.text, Tag.KEY)))
         rivals = {thing for each in self._steps if each.subject and each.about & keys for thing in each.about}
-        related = _only(things, "job", "lock")
+        related = only(things, "job", "lock")
         for lease in self._narration.ledger.leases.values():
             if ("token", lease.token) in things:
                 related |= lease.about | subjects_of(session=lease.session)
@@ -110,13 +110,17 @@ class Breach:
                 related |= lease.about
             elif ("session", lease.session) in self._subjects and (lease.to_ns is None or lease.ending):
                 related.add(("token", lease.token))
-        return related or _only(things, "key")
+        return related or only(things, "key")
 
     def _lanes_in(self, steps: Sequence[Sentence]) -> set[str]:
         """Return the processes that have a part in these steps or in the violation."""
-        texts = [self._end.lane, self._end.text, *(str(value) for _, value in self._subjects)]
-        texts += (f"{self._story[each.event].lane} {each.text}" for each in steps)
-        return {*lanes_named(" ".join(texts))}
+        named = [value for _, value in only(self._subjects, "who", "file", "read")]
+        for event, text in (
+            (self._end, self._end.text),
+            *((self._story[each.event], each.text) for each in steps),
+        ):
+            named += [event.lane, *values_in(text, Tag.LANE)]
+        return {*filter(is_process, map(str, named))}
 
     def _faults(self, cast: set[str], since_ns: int) -> list[Sentence]:
         """Return the faults that have touched these lanes since an instant, or all of a few."""
@@ -129,8 +133,8 @@ class Breach:
         cast = cast | {story.facts.hosts.get(lane, lane) for lane in cast}
 
         def touches(event: StoryEvent) -> bool:
-            lanes = lanes_named(f"{event.lane} {event.text}")
-            ends_ns = event.at_ns + int(str(event.details.get("for_ns", 0)))
+            lanes = [*filter(is_process, [event.lane]), *event.values(Tag.LANE)]
+            ends_ns = event.at_ns + event.number_in("for_ns")
             is_over = ends_ns < since_ns and not _is_damage(event)
             return not is_over and not (lanes and since_ns and cast.isdisjoint(lanes))
 
@@ -142,17 +146,19 @@ class Breach:
         """Return what the blamed process has last done or heard: a program's own operations, or
         else the direct cause. If these steps stand alone, they include messages and writes."""
         story, end = self._story, self._end
-        named = {str(lane) for _, lane in _only(self._subjects, "who")}
-        lanes = {*(lane for lane in named if lane[0] == "c"), *lanes_named(end.lane)} or named
+        named = {str(lane) for _, lane in only(self._subjects, "who")}
+        lanes = {*(lane for lane in named if lane[0] == "c"), *filter(is_process, [end.lane])} or named
         if not lanes:
             return [each for each in self._steps if not each.is_minor and not since_ns]
         lanes |= {story.facts.hosts.get(lane, lane.replace("n", "d")) for lane in lanes}  # process or disk
         events = [each for each in story.events if each.lane in lanes and each.kind not in _NO_STEPS]
         operations = [] if end.lane[0] == "n" else [each for each in events if _is_of_program(each, since_ns)]
-        if end.lane[0] != "n" and _only(self._subjects, *OF_STORE):  # Other jobs and locks would distract.
+        if end.lane[0] != "n" and only(self._subjects, *OF_STORE):  # Other jobs and locks would distract.
             of_things = {each.event for each in self._steps}
             events = [
-                each for each in operations if each.number not in of_things and "enqueues" not in each.text
+                each
+                for each in operations
+                if each.number not in of_things and Trait.ENQUEUE not in each.traits
             ]
         else:
             events = operations or [
@@ -171,21 +177,22 @@ class Breach:
             else self._usual[event.number]
         )
 
-    def _finished(self, sentence: Sentence) -> Sentence:
-        """Put a sentence into the story's names, and add its entry if that is a subject."""
-        entries = [f"entry {value}" for _, value in _only(sentence.about & self._subjects, "entry")]
-        notes = "".join(f" ({each})" for each in entries if each not in sentence.text)
-        text = in_story_names(sentence.text + notes, self._narration)
-        return sentence._replace(text=text[0].upper() + text[1:])
+    def _with_entries(self, sentence: Sentence) -> Sentence:
+        """Add the entry of a sentence, if that is a subject."""
+        entries = only(sentence.about & self._subjects, "entry") - things_in(sentence.text)
+        return sentence._replace(text=Text(sentence.text, *(f" (entry {index})" for _, index in entries)))
 
 
-def _only(subjects: Iterable[Subject], *kinds: str) -> set[Subject]:
-    return {each for each in subjects if each[0] in kinds}
+def _actor_of(text: str) -> str:
+    """Return the lane with which a sentence begins, or ""."""
+    while isinstance(text, Text) and text.tag is not Tag.LANE:
+        text = next(filter(None, text.parts), "")
+    return text if isinstance(text, Text) else ""
 
 
 def _is_of_program(event: StoryEvent, since_ns: int) -> bool:
-    is_logged = event.text.startswith("logs:") and event.at_ns > since_ns
-    return is_logged or (event.kind is K.OPERATION and "is asked to" not in event.text)
+    is_logged = Trait.LOGGED in event.traits and event.at_ns > since_ns
+    return is_logged or (event.kind is K.OPERATION and Trait.PLANNED not in event.traits)
 
 
 def _is_damage(event: StoryEvent) -> bool:
@@ -206,7 +213,7 @@ def _in_order(sentences: Iterable[Sentence]) -> list[Sentence]:
 
 
 def _sort_of(sentence: Sentence) -> str:
-    return _TIME.sub("", re.sub(r" \(\d+ times in all\)$", "", sentence.text))
+    return without(sentence.text, Tag.TIME, Tag.LENGTH, Tag.COUNT)
 
 
 def _without_repeats(sentences: Sequence[Sentence]) -> list[Sentence]:
@@ -217,6 +224,6 @@ def _without_repeats(sentences: Sequence[Sentence]) -> list[Sentence]:
     kept: dict[int, Sentence] = {}
     for positions in alike.values():
         first, last = sentences[positions[0]], sentences[positions[-1]]
-        times = f" ({len(positions)} times in all)" if positions[1:-1] else ""
-        kept |= {positions[0]: first, positions[-1]: last._replace(text=last.text + times)}
+        times = Text(f" ({len(positions)} times in all)", tag=Tag.COUNT) if positions[1:-1] else ""
+        kept |= {positions[0]: first, positions[-1]: last._replace(text=Text(last.text, times))}
     return [kept[position] for position in sorted(kept)]

@@ -14,11 +14,12 @@ from operator import itemgetter
 from typing import Final
 
 from quorker_core.jobs.commands import catalogue as c
+from quorker_sim.stories.events import StoryEvent
 from quorker_sim.stories.ledger import Answered, Changes, Ledger
 from quorker_sim.stories.narration.jobs import JobBoard, Say
-from quorker_sim.stories.story import StoryEvent
 from quorker_sim.stories.words import shortened
 from quorker_sim.world.phrases import time_words
+from quorker_sim.world.text import Tag, Text, client, fill, lane, tagged
 
 MAJOR_MAX: Final = 3  # Further moves, repeats and reads are minor sentences.
 REQUESTS: Final = ("attach", "request", "query")
@@ -42,8 +43,8 @@ class ClientNews:
         self._states: dict[str, str] = {}
         self._told = Counter[str]()
 
-    def on_crash(self, lane: str) -> None:
-        self._sessions.pop(lane, None)
+    def on_crash(self, process: str) -> None:
+        self._sessions.pop(process, None)
 
     def on_delivered(self, sent: StoryEvent, member: str) -> None:
         """Tell if a request reaches another member than the one before. A member that was frozen
@@ -55,21 +56,21 @@ class ClientNews:
             self._newest[sent.lane] = sent.number, member
             self.first_members.setdefault(sent.lane, member)
             if member != before:
-                text = f"Worker {sent.lane[1:]} moves from member {before[1:]} to member {member[1:]}."
+                text = fill("{} moves from {} to {}.", lane(sent.lane), lane(before), lane(member))
                 self._say_first_few("move", text)
 
     def on_read(self, event: StoryEvent) -> None:
-        index, asked_ns = (int(str(event.details[name])) for name in ("index", "asked_ns"))
+        index, asked_ns = (event.number_in(name) for name in ("index", "asked_ns"))
         writes = self._writes[str(event.details["about"])]
-        text = f"Worker {event.lane[1:]} {self._board.names.renamed(event.text)}"
+        text = fill("{} {}", lane(event.lane), event.text)
         missed = bisect_right(writes, index, key=itemgetter(0))
         if missed < len(writes) and writes[missed][1] < asked_ns:
             self.stale_ns.append(age_ns := event.at_ns - writes[missed][1])
-            self._say_first_few("read", f"{text}, which has been stale for {time_words(age_ns)}.")
+            self._say_first_few("read", fill("{}, which has been stale for {}.", text, time_words(age_ns)))
         elif str(event.details["about"]) in self._counters:
-            self._say_first_few("fresh read", f"{text}.", tone="")
+            self._say_first_few("fresh read", Text(text, "."), tone="")
         elif writes:
-            self._say(f"{text}.", is_minor=True)
+            self._say(Text(text, "."), is_minor=True)
 
     def follow(self, changes: Changes) -> None:
         written = changes.committed.entry.index, changes.committed.at_ns
@@ -82,31 +83,36 @@ class ClientNews:
                 self._on_session(value)
             elif isinstance(command, c.IncrementCounter) and command.delta and not refusal:
                 self._writes[command.key].append(written)
-                text = f"adds {command.delta} to the counter `{command.key}`"
-                self._say(f"Worker {self._ledger.worker(session)} {text}.", is_minor=True)
+                worker, key = client(self._ledger.worker(session)), tagged(Tag.KEY, command.key)
+                text = fill("{} adds {} to the counter `{}`.", worker, command.delta, key)
+                self._say(text, is_minor=True, is_write=True)
         for repeat in changes.repeats:
             if what := self._command_words(repeat):
-                text = f"has sent {what} again, and the store applies it only once"
-                self._say_first_few("repeat", f"Worker {self._ledger.worker(repeat.session)} {text}.")
+                words = "{} has sent {} again, and the store applies it only once."
+                self._say_first_few("repeat", fill(words, client(self._ledger.worker(repeat.session)), what))
 
     def _on_session(self, session: int) -> None:
         """Tell if a process opens a session after the store has ended its last one."""
-        lane, worker = self._ledger.holder(session).replace("node-", "n"), self._ledger.worker(session)
-        before, self._sessions[lane] = self._sessions.get(lane), session
+        process, worker = self._ledger.holder(session).replace("node-", "n"), self._ledger.worker(session)
+        before, self._sessions[process] = self._sessions.get(process), session
         if before in self._ledger.expired and f"c{worker}" in self._lanes:
-            self._say(f"Worker {worker} learns that its session has ended, and opens a new one.")
+            self._say(fill("{} learns that its session has ended, and opens a new one.", client(worker)))
 
     def _command_words(self, answered: Answered) -> str:
         """Name a command that would do harm if it were applied twice, or return ""."""
         match command := answered.command:
             case c.EnqueueJobs():
                 ids = answered.value[0] if isinstance(command, c.EnqueueUnique) else answered.value
-                names = [self._board.by_id[each].name for each in ids if each in self._board.by_id]
-                return f"the enqueue of job {shortened(names)}" if names else ""
+                names = [
+                    tagged(Tag.VALUE, self._board.by_id[each].name)
+                    for each in ids
+                    if each in self._board.by_id
+                ]
+                return fill("the enqueue of job {}", shortened(names)) if names else ""
             case c.IncrementCounter():
                 return "its increment"
             case c.StorageCall() | c.Transaction() | c.EnqueueBatch() | c.AcquireLock():
-                return f"its `{type(command).__name__}` command"
+                return fill("its `{}` command", tagged(Tag.VALUE, type(command).__name__))
             case _:
                 return ""
 

@@ -3,79 +3,81 @@ writes and calls, and when they start and stop their work."""
 
 from __future__ import annotations
 
-import re
 from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from operator import attrgetter
 from typing import Final
 
+from quorker_core.jobs.commands.new_job import JobGrant
+from quorker_core.jobs.commands.outcome import LockGrant
 from quorker_sim.stories.calls import FAILED, UNKNOWN, CallRecord
+from quorker_sim.stories.events import LOG, EventKind, StoryEvent, Trait, is_process
+from quorker_sim.stories.foreign_text import recognized
+from quorker_sim.stories.narration.naming import as_in_sentence
 from quorker_sim.stories.narration.sentences import Sentence
 from quorker_sim.stories.narration.store_steps import FailureNarration
-from quorker_sim.stories.story import LOG, EventKind, Story, StoryEvent
-from quorker_sim.world.phrases import clipped
+from quorker_sim.stories.story import Story
+from quorker_sim.stories.subjects import only
+from quorker_sim.stories.words import Refused, Replied, Submitted
+from quorker_sim.world.text import Tag, Text, clipped, entry, fill, lane, part_for, tagged, token, values_in
 from quorker_sim.world.violation import Subject, call_of, subjects_of
 
 K = EventKind
-_CONTENTS: Final = re.compile(r" \(\d+: .*?\)(?=,| after|;|$)|; it holds back .*|, commit \d+| of term 0")
-_RANGE: Final = re.compile(r"\bentries (\d+)(?:\.\.(\d+))?")
-_REQUEST: Final = re.compile(r"\b([A-Z]\w+) (\d+)([^,]*)")
-_LOCK: Final = re.compile(r"\block (\S+(?: \d+\b)?)")
-_REPLY: Final = re.compile(r"reply: (.*) to (\d+) of session (\d+)")
-_SESSION: Final = re.compile(r"request: session (\d+)")
+UNAPPLIED: Final = ", and the store has not applied it by the end."
 
 
 def step_of(story: Story, event: StoryEvent, about: frozenset[Subject] = frozenset()) -> Sentence:
-    """Return a sentence for any event of a process, with the ids of the trace."""
-    words = _RANGE.sub(
-        lambda found: f"entries {found[1]} to {found[2]}" if found[2] else f"entry {found[1]}",
-        _words(story, event),
-    )
-    return Sentence(event.at_ns, f"{clipped(words, 180)}.", "", event=event.number, about=about)
+    """Return a sentence for any event of a process."""
+    words = clipped(as_in_sentence(_words(story, event)), 180)
+    return Sentence(event.at_ns, Text(words, "."), "", event=event.number, about=about)
 
 
 def _words(story: Story, event: StoryEvent) -> str:
-    who = "the store" if event.lane == LOG else re.sub(r"^d(?=\d)", "n", event.lane)
-    if (event.details.get("message") == "notice" and event.kind is K.DELIVER) or (
-        event.kind is K.OPERATION and not event.text.startswith("is asked")
-    ):
-        who = _client_in(story, who)
-    text = _CONTENTS.sub("", event.text)
+    who = _actor(story, event)
     match event.kind:
         case K.SEND | K.DELIVER:
-            return f"{who} {_message_words(event, text)}"
+            return fill("{} {}", who, _message_words(event))
         case K.PERSIST if "seq" in event.details:
-            return f"{who} begins to write: {text.partition(': ')[2]}"
+            return fill("{} begins to write: {}", who, event.words)
         case K.DURABLE if event.causes and story[event.causes[0]].kind is K.PERSIST:
-            return _words(story, story[event.causes[0]]).replace(
-                "begins to write", "takes this write to be durable"
-            )
+            return fill("{} takes this write to be durable: {}", who, story[event.causes[0]].words)
         case K.HOLD | K.LET_GO:
-            what = re.sub("^lock ", "the lock on ", str(event.details["what"]))
-            verb = "starts" if event.kind is K.HOLD else "stops"
-            if what.startswith("the "):
-                verb += " using"
-            return f"{who} {verb} {what} with token {event.details['token']}"
-        case K.OPERATION if text[:1].isupper():  # It begins with the name of a command.
-            return f"{who} sees that {text}"
+            verb, what = "starts" if event.kind is K.HOLD else "stops", part_for(event.details["what"])
+            return fill("{} {} {} with {}", who, verb, _held_words(what), token(event.number_in("token")))
+        case K.OPERATION if Trait.ANSWER in event.traits:
+            return fill("{} sees that {}", who, event.text)
         case K.COMMIT:
-            return f"{who} commits its log up to entry {event.details['last']}"
+            return fill("{} commits its log up to {}", who, entry(event.number_in("last")))
         case _:
-            return f"{who} {text}"
+            return fill("{} {}", who, event.text)
 
 
-def _message_words(event: StoryEvent, text: str) -> str:
-    _, peer, said = text.split(" ", 2)
-    said, details = said.partition("  (")[0], event.details
+def _actor(story: Story, event: StoryEvent) -> str:
+    """Return who acts in an event. A member acts for its disk, and a client for its process."""
+    process = f"n{event.lane[1:]}" if event.lane[0] == "d" else event.lane
+    if not is_process(process):
+        return "the store" if event.lane == LOG else event.lane
+    is_of_program = _is_notice(event) or (event.kind is K.OPERATION and Trait.PLANNED not in event.traits)
+    return lane(_client_in(story, process) if is_of_program else process)
+
+
+def _held_words(what: str) -> str:
+    if locks := values_in(what, Tag.LOCK):
+        return fill("using the lock on {}", tagged(Tag.LOCK, locks[0]))
+    return what if isinstance(what, Text) and what.tag is Tag.JOB else fill("using {}", what)
+
+
+def _message_words(event: StoryEvent) -> str:
+    peer, details = lane(event.peer), event.details
     if event.kind is K.DELIVER:
-        return f"hears from {peer}: “{said.removeprefix('notice: ')}”"
+        return fill("hears from {}: “{}”", peer, event.words)
     lost = ", but the message is lost" if "lost" in details else ""
     if "votes_for" in details:
-        return f"votes for {peer} in term {details['term']}{lost}"
+        return fill("votes for {} in term {}{}", peer, details["term"], lost)
     if "holds" in details:
-        return f"tells {peer} that it has the log up to entry {details['holds']}{lost}"
-    return f"tells {peer}: “{said}”{lost}"
+        return fill("tells {} that it has the log up to {}{}", peer, entry(event.number_in("holds")), lost)
+    return fill("tells {}: “{}”{}", peer, event.words, lost)
 
 
 def steps_of_clients(story: Story, narration: FailureNarration) -> Iterator[Sentence]:
@@ -84,17 +86,20 @@ def steps_of_clients(story: Story, narration: FailureNarration) -> Iterator[Sent
         return
     told, leases = {each.event for each in narration.sentences if each.about}, narration.ledger.leases
     for event in filter(_is_of_client, story.events):
-        things = narration.things_in(event.text) | subjects_of(lock=_LOCK.findall(event.text))
+        things = narration.leases_among(event.about) | only(event.about, "lock")
         if things and not (event.kind is K.LET_GO and event.number in told):
             about = things.union(*(leases[int(value)].about for _, value in things if value in leases))
-            is_minor = "is yours" in event.text or event.text.startswith("starts ")  # A `HOLD` follows.
-            yield step_of(story, event, about)._replace(is_minor=is_minor)
+            is_grant = isinstance(event.body, JobGrant | LockGrant) or Trait.JOB_START in event.traits
+            yield step_of(story, event, about)._replace(is_minor=is_grant)  # A `HOLD` follows a grant.
     yield from _steps_of_calls(story, narration)
 
 
+def _is_notice(event: StoryEvent) -> bool:
+    return event.kind is K.DELIVER and event.details.get("message") == "notice"
+
+
 def _is_of_client(event: StoryEvent) -> bool:
-    is_notice = event.kind is K.DELIVER and event.details.get("message") == "notice"
-    return is_notice or event.kind in (K.HOLD, K.LET_GO, K.OPERATION) or event.text.startswith("logs:")
+    return _is_notice(event) or event.kind in (K.HOLD, K.LET_GO, K.OPERATION) or Trait.LOGGED in event.traits
 
 
 def _messages_by_call(story: Story, narration: FailureNarration) -> dict[str, list[StoryEvent]]:
@@ -103,18 +108,19 @@ def _messages_by_call(story: Story, narration: FailureNarration) -> dict[str, li
     found, sessions = defaultdict[str, list[StoryEvent]](list), dict[str, int]()
     for event in story.events:
         calls: list[str] = []
-        if event.kind is K.SEND and (request := _SESSION.search(event.text)):
-            sessions[event.lane] = int(request[1])
-            for name, seq, rest in _REQUEST.findall(event.text):
-                found[call := call_of(int(request[1]), int(seq))].append(event)
-                named = subjects_of(session=int(request[1]) * (name == "KeepAlive"), lock=_LOCK.findall(rest))
-                narration.calls.setdefault(call, (name, named | narration.things_in(rest)))
-        elif event.kind is K.DELIVER and (reply := _REPLY.search(event.text)):
-            calls = [call_of(int(reply[3]), int(reply[2]))]
-        elif event.kind is K.DELIVER and event.details.get("message") == "refused":
-            calls = [
-                call_of(sessions.get(event.lane, 0), int(seq)) for seq in re.findall(r"\b\d+", event.text)
-            ]
+        match event.kind, event.body:
+            case K.SEND, Submitted(session, sent) if session:
+                sessions[event.lane] = session
+                for seq, name, things in sent:
+                    found[call := call_of(session, seq)].append(event)
+                    named = subjects_of(session=session * (name == "KeepAlive")) | only(things, "lock")
+                    narration.calls.setdefault(call, (name, named | narration.leases_among(things)))
+            case K.DELIVER, Replied(session, seq):
+                calls = [call_of(session, seq)]
+            case K.DELIVER, Refused(seqs):
+                calls = [call_of(sessions.get(event.lane, 0), seq) for seq in seqs]
+            case _:
+                pass
         for call in found.keys() & calls:
             found[call].append(event)
     return found
@@ -127,20 +133,23 @@ def _steps_of_calls(story: Story, narration: FailureNarration) -> Iterator[Sente
         records[record.lane, record.request].append(record)
     for call, events in _messages_by_call(story, narration).items():
         name, things = narration.calls[call]
-        about, who = things | subjects_of(call=call), _client_in(story, events[0].lane)
+        about, who = things | subjects_of(call=call), lane(_client_in(story, events[0].lane))
         failure = _failure_of(records[who, name], events[0].at_ns)
         for event in events:
-            peer, reply = event.text.split()[1], _REPLY.search(event.text)
             if event.kind is K.SEND:
-                words = f"sends {'' if event is events[0] else 'the same '}`{name}` to {peer}"
-                words += "" if call in committed else ", and the store has not applied it by the end"
+                words = "{} sends {again}`{}` to {}" + ("." if call in committed else UNAPPLIED)
+                text = fill(
+                    words, who, name, lane(event.peer), again="" if event is events[0] else "the same "
+                )
             else:
-                words = f"hears from {peer} that `{name}` is {reply[1] if reply else 'not taken this time'}"
-            is_minor = call in committed and not failure
-            yield Sentence(event.at_ns, f"{who} {words}.", "", is_minor, event.number, about=about)
+                outcome = event.body.outcome if isinstance(event.body, Replied) else "not taken this time"
+                text = fill("{} hears from {} that `{}` is {}.", who, lane(event.peer), name, outcome)
+            yield Sentence(
+                event.at_ns, text, "", call in committed and not failure, event.number, about=about
+            )
         if failure and (at_ns := failure.returned_ns):
             how = "has failed without any effect" if failure.outcome == FAILED else "has an unknown outcome"
-            text = f"{who} tells its caller that `{name}` {how}: “{failure.result}”."
+            text = fill("{} tells its caller that `{}` {}: “{}”.", who, name, how, recognized(failure.result))
             number = bisect_right(story.events, at_ns, key=attrgetter("at_ns"))
             yield Sentence(at_ns, text, "", event=number, about=about)
 
@@ -152,6 +161,6 @@ def _failure_of(records: Sequence[CallRecord], sent_ns: int) -> CallRecord | Non
     return last if last and last.outcome in (FAILED, UNKNOWN) and (last.returned_ns or 0) >= sent_ns else None
 
 
-def _client_in(story: Story, lane: str) -> str:
+def _client_in(story: Story, process: str) -> str:
     """Return the client that lives in a process, which may be that of a member."""
-    return next((client for client, host in story.facts.hosts.items() if host == lane), lane)
+    return next((client for client, host in story.facts.hosts.items() if host == process), process)

@@ -3,49 +3,60 @@ of the messages in flight."""
 
 from __future__ import annotations
 
-import re
 from collections.abc import Container
 from itertools import takewhile
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Unpack
 
+from quorker_core.raft.messages import VoteResponse
 from quorker_sim.cases.blame import guarantee_of
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.oracle_names import LOSSES, ORACLES
 from quorker_sim.cases.real_stack import timing_of
+from quorker_sim.stories.events import EventKind, StoryEvent, Trait
 from quorker_sim.stories.explain import PROBE
+from quorker_sim.stories.foreign_text import recognized
 from quorker_sim.stories.ledger import Ledger
 from quorker_sim.stories.narration.clients import ClientNews
-from quorker_sim.stories.narration.jobs import JobBoard
-from quorker_sim.stories.story import EventKind, Story, StoryEvent
-from quorker_sim.stories.words import lanes_named
+from quorker_sim.stories.narration.jobs import JobBoard, SentenceFields
+from quorker_sim.stories.narration.naming import (
+    as_in_sentence,
+    capitalized,
+    client_name,
+    entries_in_words,
+    with_process_names,
+)
+from quorker_sim.stories.story import Story
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.phrases import counted, listed
+from quorker_sim.world.text import Tag, Text, entry, fill, lane, part_for, rewritten, without
 from quorker_sim.world.violation import Subject, Violation
 
 ROLES: Final = {
-    "pre-candidate": ("Member {} hears no leader, and asks who would vote for it.", ""),
-    "candidate": ("Member {} asks for votes in term {}.", ""),
-    "leader": ("Member {} wins the election, and leads term {}.", "lead"),
+    "pre-candidate": ("{} hears no leader, and asks who would vote for it.", ""),
+    "candidate": ("{} asks for votes in term {}.", ""),
+    "leader": ("{} wins the election, and leads term {}.", "lead"),
 }
 VOTES: Final = {
-    "votes for you": "Member {} votes for member {}.",
-    "does not vote for you": "Member {} refuses to vote for member {}.",
-    "would not vote for you": "Member {} would not vote for member {}.",
+    (True, False): "{} votes for {}.",
+    (False, False): "{} refuses to vote for {}.",
+    (False, True): "{} would not vote for {}.",
 }
+"""Tells a vote, by whether it is granted and whether it is a pre-vote."""
 STEPS_DOWN: Final = {
     "leader gave way with a stalled disk": "its disk is stalled",
     "leader left the configuration": "it is no longer a voter",
 }
 """Says why a leader steps down, by the situation that the run marks at that moment."""
 KILLS: Final = ("crash", "silent-crash", "client-crash", "power-cut")
-_ANSWER: Final = re.compile(r"<- n\d+ (?:Append|Heartbeat)Response")
-_NO_KEY: Final = "(?<!`)(?<!counter )(?<!key )"  # A scenario may name its counter "c1".
-_MEMBERS: Final = re.compile(rf"{_NO_KEY}\bn\d+(?:(?:,| and) n\d+)*\b")
+CRASHES: Final = (*KILLS, "trap", "lose-suffix", "spoil-snapshot", "wipe", "roll-back")
+"""The words of these faults tell that their process dies."""
+UNTOLD: Final = Trait.LOGGED | Trait.ENTRY | Trait.DAMAGE  # among the notes of a member
+RESPONSES: Final = ("AppendResponse", "HeartbeatResponse")
 
 
 class Sentence(NamedTuple):
     """Describes one event to the reader. Its `tone` is "", "action", "lead", "ok", "warn" or "bad".
-    A summary leaves out the minor sentences first."""
+    A summary leaves out the minor sentences first. `Narration.written` makes its final text."""
 
     at_ns: int
     text: str
@@ -54,19 +65,8 @@ class Sentence(NamedTuple):
     event: int = 0  # the number of the event at which it is told, if there is one
     subject: str = ""  # such as "job A" or "lock resource 0", if it is a step of their leases
     about: frozenset[Subject] = frozenset()
-
-
-def sentence_of(words: str) -> str:
-    """Return words about lanes, such as "n1 is frozen", as a sentence about members and workers."""
-    text = in_full_names(words)
-    return f"{text[0].upper()}{text[1:]}."
-
-
-def in_full_names(words: str) -> str:
-    def members(found: re.Match[str]) -> str:
-        return f"{'members' if ' ' in found[0] else 'member'} {re.sub(r'n(?=[0-9])', '', found[0])}"
-
-    return re.sub(rf"{_NO_KEY}\bc(\d+)\b", r"worker \1", _MEMBERS.sub(members, words))
+    is_trouble: bool = False  # Its subject has lost a lease, or has suffered in another way.
+    is_write: bool = False  # Several equal writes may commit at one instant.
 
 
 class Narration:
@@ -98,20 +98,32 @@ class Narration:
         """Return a number that grows with each sentence and each delivered message."""
         return len(self.sentences) + self._deliveries
 
+    def written(self, text: str) -> str:
+        """Return a text in the story's names, as the beginning of a sentence."""
+        return capitalized(self.in_story_names(text))
+
+    def in_story_names(self, text: str) -> str:
+        return with_process_names(rewritten(as_in_sentence(text), self._name_for), self._client_name)
+
+    def lines(self) -> list[str]:
+        return [self.written(each.text) for each in self.sentences]
+
+    def _name_for(self, part: Text) -> str | None:
+        return self.board.names.name_for(part)
+
+    def _client_name(self, name: str) -> str:
+        if name == "c0":  # See `Ledger.worker`.
+            return "an unknown client"
+        # The workers that the recovery starts may take jobs of the scenario.
+        is_extra = PROBE.fullmatch(name) and not self.board.tells_all
+        return "an extra worker" if is_extra else client_name(self._case, name)
+
     def tell(self, text: str, tone: str = "") -> None:
         self.sentences.append(Sentence(self._story.now(), text, tone))
 
-    def _say(
-        self,
-        text: str,
-        tone: str = "",
-        *,
-        is_minor: bool = False,
-        subject: str = "",
-        about: frozenset[Subject] = frozenset(),
-    ) -> None:
+    def _say(self, text: str, tone: str = "", **fields: Unpack[SentenceFields]) -> None:
         if not 0 < self._number <= self._story.start_events:
-            self.sentences.append(Sentence(self._at_ns, text, tone, is_minor, self._number, subject, about))
+            self.sentences.append(Sentence(self._at_ns, text, tone, event=self._number, **fields))
         self._restarted = []
 
     def follow(self, last: int | None = None) -> None:
@@ -144,7 +156,8 @@ class Narration:
         verdict = (
             "This guarantee is broken" if guarantee_of(violation.oracle) else "This internal check fails"
         )
-        self.tell(f"{verdict}: “{sentence_of(ORACLES.get(violation.oracle, str(violation)))}”", "bad")
+        promise = ORACLES.get(violation.oracle) or recognized(str(violation), violation.subjects)
+        self.tell(f"{verdict}: “{self.written(promise)}.”", "bad")
 
     def _is_news(self, event: StoryEvent) -> bool:
         is_start = not (event.at_ns or event.kind is EventKind.FAULT or self._case.deployment)
@@ -160,25 +173,27 @@ class Narration:
         self.clients.follow(changes)
 
     def _on_commit(self, event: StoryEvent) -> None:
-        committed, index = self._story.facts.committed, int(str(event.details["last"]))
+        committed, index = self._story.facts.committed, event.number_in("last")
         untold = map(committed.__getitem__, range(self.ledger.position, len(committed)))
         due = takewhile(lambda each: each.entry.index <= index and each.at_ns <= event.at_ns, untold)
         new = [each.entry for each in due]
         if older := [entry for entry in new if entry.term < new[-1].term]:
-            own = f"Member {event.lane[1:]} commits an entry of its term {new[-1].term}"
-            self._say(f"{own}, and with it the older {_entries_words(older[0].index, older[-1].index)}.")
+            words = "{} commits an entry of its term {}, and with it the older {}."
+            self._say(
+                fill(words, lane(event.lane), new[-1].term, entries_in_words(older[0].index, older[-1].index))
+            )
         self._follow_log(len(new))
 
     def _follow_message(self, event: StoryEvent) -> None:
         if event.kind is EventKind.DELIVER:
-            sent = int(str(event.details["sent"]))
+            sent = event.number_in("sent")
             self._deliveries += self.in_flight.pop(sent, None) is not None
             self.clients.on_delivered(self._story[sent], event.lane)
-        elif event.lane[0] == "n" == str(event.details["to"])[0]:
+        elif event.lane[0] == "n" == event.peer[0]:
             self.in_flight[event.number] = event
-            answer = event.text.partition(": ")[2].partition("  ")[0]
-            if answer in VOTES:
-                self._say(VOTES[answer].format(event.lane[1:], str(event.details["to"])[1:]), is_minor=True)
+            vote = event.body
+            if isinstance(vote, VoteResponse) and (words := VOTES.get((vote.granted, vote.pre_vote))):
+                self._say(fill(words, lane(event.lane), lane(event.peer)), is_minor=True)
 
     def _follow_event(self, event: StoryEvent) -> None:
         match event.kind:
@@ -196,34 +211,32 @@ class Narration:
                 self.clients.on_read(event)
             case _:
                 if words := self._words_of_member(event):
-                    self._say(sentence_of(words), "warn", is_minor="crashes again" in words)
+                    self._say(Text(words, "."), "warn", is_minor=Trait.DEATH_IN_RECOVERY in event.traits)
 
     def _words_of_member(self, event: StoryEvent) -> str:
         """Return what a member does about its log, its disk or the configuration, or ""."""
-        who, text = f"n{event.lane[1:]}", event.text
+        who, text = lane(f"n{event.lane[1:]}"), event.text
         match event.kind:
-            case EventKind.PERSIST if event.details.get("cut") and "snapshot" not in text:
-                return f"{who} drops its log from entry {event.details['cut']} on, which was never committed"
-            case EventKind.SNAPSHOT if text.startswith("installs"):
-                return f"{who} lacks entries that the leader no longer has, so it installs a snapshot"
+            case EventKind.PERSIST if event.details.get("cut") and Trait.SNAPSHOT not in event.traits:
+                words = "{} drops its log from {} on, which was never committed"
+                return fill(words, who, entry(event.number_in("cut")))
+            case EventKind.SNAPSHOT if Trait.SNAPSHOT in event.traits:
+                return fill("{} lacks entries that the leader no longer has, so it installs a snapshot", who)
             case EventKind.DISK_FAILED:
-                return f"the disk of {who} reports an error, so its process must end"
+                return fill("the disk of {} reports an error, so its process must end", who)
             case EventKind.CONFIG if self._roles.get(who) == "leader" and text not in self._configurations:
                 self._configurations.add(text)
-                return f"the cluster now {text.partition(' since ')[0]}"
+                return fill("the cluster now {}", without(text, Tag.SINCE))
             case EventKind.OPERATION if "news" in event.details and self._case.timing:
-                return str(event.details["news"])
-            case EventKind.OPERATION if re.match("is asked to (add|remove) ", text):
-                return f"{who} {text}"
-            case EventKind.NOTE if event.lane == who and not text.startswith(
-                ("logs:", "commits", "has a damaged")
-            ):
-                return f"{who} {text}"
+                return part_for(event.details["news"])
+            case EventKind.OPERATION if Trait.MEMBERSHIP in event.traits:
+                return fill("{} {}", who, text)
+            case EventKind.NOTE if event.lane == who and not event.traits & UNTOLD:
+                return fill("{} {}", who, text)
             case _:
                 return ""
 
     def _on_fault(self, event: StoryEvent) -> None:
-        words = event.text.partition(": ")[2]
         if "missed" in event.details:
             word = event.details.get("word", event.details["fault"])
             self._say(f"The planned fault `{word}` has no effect.", "warn")
@@ -232,73 +245,79 @@ class Narration:
             if self._case.real and (
                 event.details["fault"] in KILLS or event.details.get("word") == "lost-disk"
             ):
-                self._kills.update(dict.fromkeys(lanes_named(words) or self._roles, event))
-            self._say(sentence_of(words or event.text), "action")
-        elif event.kind is EventKind.FAULT_END and self._start_of(event).details.get("ends"):
+                self._kills.update(dict.fromkeys(map(str, event.values(Tag.LANE) or self._roles), event))
+            self._say(Text(event.words, "."), "action")
+        elif event.kind is EventKind.FAULT_END and (ending := self._start_of(event).details.get("ends")):
             began = self._start_of(event)
             count = self.ledger.position - self._committed_at.get(began.number, self.ledger.position)
             is_long = event.at_ns - began.at_ns >= self.election_ms * MS
-            meanwhile = f" Meanwhile, the cluster committed {counted(count, 'entry', 'entries')}."
-            self._say(sentence_of(words) + (meanwhile if is_long else ""), "action", is_minor=not is_long)
+            meanwhile = fill(" Meanwhile, the cluster committed {}.", counted(count, "entry", "entries"))
+            self._say(fill("{}.{}", ending, meanwhile if is_long else ""), "action", is_minor=not is_long)
         elif event.kind is EventKind.PHASE:
-            self._say(sentence_of(self.board.names.renamed(event.text)), "action")
+            self._say(Text(event.text, "."), "action")
 
     def _start_of(self, end: StoryEvent) -> StoryEvent:
-        return self._story[int(str(end.details["began"]))]
+        return self._story[end.number_in("began")]
 
     def _is_told_crash(self, number: int) -> bool:
         """Return whether an event is a fault whose sentence has told of the crash."""
         event = self._story[number]
         if event.kind is EventKind.CRASH:  # A power cut strikes one member after the other.
             return any(map(self._is_told_crash, event.causes))
-        return event.at_ns == self._at_ns and bool(
-            re.search("killed|crashes|lose power|fails|dies in", event.text)
-        )
+        is_death = event.kind is EventKind.DISK_FAILED or Trait.DEATH in event.traits
+        return event.at_ns == self._at_ns and (is_death or event.details.get("fault") in CRASHES)
 
     def _on_crash(self, event: StoryEvent) -> None:
         """Tell of a crash, unless its fault has just done so."""
         fault = self._kills.pop(event.lane, None)
         if fault is None:
-            verb = "stops" if event.text.startswith(("stops", "ends", "is turned off")) else "crashes"
-            self._say(sentence_of(f"{event.lane} {verb}"), "warn")
+            self._say(
+                fill("{} stops." if Trait.EXIT in event.traits else "{} crashes.", lane(event.lane)), "warn"
+            )
         elif fault.at_ns < event.at_ns:
-            what = "power cut" if fault.details["fault"] == "power-cut" else f"crash of {event.lane}"
-            self._say(sentence_of(f"the {what} takes effect now, after waiting for a disk write"), "warn")
+            what = (
+                "power cut"
+                if fault.details["fault"] == "power-cut"
+                else fill("crash of {}", lane(event.lane))
+            )
+            self._say(fill("the {} takes effect now, after waiting for a disk write.", what), "warn")
             self._kills = {lane: event if each is fault else each for lane, each in self._kills.items()}
 
     def _on_start(self, event: StoryEvent) -> None:
         """Tell of a restart. Members that start together share one sentence."""
         self._kills.pop(event.lane, None)  # Its fault has found the process dead.
         if event.lane not in self._ended:
-            self._say(sentence_of(f"{event.lane} starts"))
+            self._say(fill("{} starts.", lane(event.lane)))
             return
         together = self._restarted if self.sentences and self.sentences[-1].at_ns == event.at_ns else []
         if event.lane[0] != "n":
             if not together:  # A member's own worker starts with it.
-                self._say(sentence_of(f"{event.lane} starts again"))
+                self._say(fill("{} starts again.", lane(event.lane)))
             return
         if together:
             self.sentences.pop()
         lanes = [*together, event.lane]
-        self._say(sentence_of(f"{listed(lanes)} {'start' if together else 'starts'} again"))
+        self._say(fill("{} {} again.", listed([*map(lane, lanes)]), "start" if together else "starts"))
         self._restarted = lanes
 
     def _on_let_go(self, event: StoryEvent) -> None:
         """Add a sentence if a worker gives up a job or a lock that it still wanted."""
-        lease = self.ledger.leases.get(int(str(event.details["token"])))
+        lease = self.ledger.leases.get(event.number_in("token"))
         if lease and lease.token in self._story.facts.given_up:
-            what = "using the lock on {name}" if lease.kind == "lock" else "job {name}"
-            self.board.tell(lease, f"Worker {{worker}} stops {what}, because its lease may be over.", "warn")
+            what = "using the lock on {name}" if lease.kind == "lock" else "{name}"
+            self.board.tell(
+                lease, f"{{worker}} stops {what}, because its lease may be over.", "warn", is_trouble=True
+            )
 
     def _on_role(self, event: StoryEvent) -> None:
-        role, term, number = str(event.details["role"]), event.details["term"], event.lane[1:]
+        role, term, who = str(event.details["role"]), event.details["term"], lane(event.lane)
         before, self._roles[event.lane] = self._roles.get(event.lane), role
         if before == "leader" != role:
-            self._say(f"Member {number} steps down as the leader{self._why_it_steps_down(event)}.", "warn")
+            self._say(fill("{} steps down as the leader{}.", who, self._why_it_steps_down(event)), "warn")
         is_new_term, self._terms[event.lane] = term != self._terms.get(event.lane), term
         if role in ROLES and (role != before or (role == "candidate" and is_new_term)):
             text, tone = ROLES[role]
-            self._say(text.format(number, term), tone, is_minor=not tone)
+            self._say(fill(text, who, term), tone, is_minor=not tone)
 
     def _why_it_steps_down(self, event: StoryEvent) -> str:
         for mark in self._story.marks:
@@ -307,15 +326,10 @@ class Narration:
         earlier = self._story.events[: event.number]
         since_ns = event.at_ns - self.election_ms * MS
         recent = takewhile(lambda each: each.at_ns >= since_ns, reversed(earlier))
-        heard = {
-            each.text.split()[1] for each in recent if each.lane == event.lane and _ANSWER.match(each.text)
-        }
+        arrivals = (each for each in recent if (each.lane, each.kind) == (event.lane, EventKind.DELIVER))
+        heard = {each.peer for each in arrivals if each.details.get("message") in RESPONSES}
         term = next((each for each in reversed(earlier) if each.kind is EventKind.TERM), event)
         is_newer = (term.lane, term.at_ns) == (event.lane, event.at_ns) and term is not event
         if is_newer:
-            return f", because it hears of term {event.details['term']}"
+            return fill(", because it hears of term {}", event.details["term"])
         return ", because it hears no majority" if len(heard) < self._case.voters // 2 else ""
-
-
-def _entries_words(first: int, last: int) -> str:
-    return f"entry {first}" if first == last else f"entries {first} to {last}"

@@ -3,25 +3,28 @@ answer, each session, and until when each lease lasts."""
 
 from __future__ import annotations
 
-import re
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.raft.messages import Entry
 from quorker_core.session_terms import LEASE_SHARE
 from quorker_sim.cases.case import Case
+from quorker_sim.stories.events import EventKind, StoryEvent, things_in
+from quorker_sim.stories.foreign_text import JOB
 from quorker_sim.stories.ledger import Answered, Changes, Ending, commands_in
 from quorker_sim.stories.narration.sentences import Narration, Sentence
-from quorker_sim.stories.story import EventKind, Story, StoryEvent
-from quorker_sim.stories.subjects import JOB, keys_in
-from quorker_sim.stories.words import fields_words, record_words
+from quorker_sim.stories.story import Story
+from quorker_sim.stories.subjects import only
+from quorker_sim.stories.words import NO_OPTIONS, fields_words, keys_in, record_words
 from quorker_sim.world.kernel import MS
-from quorker_sim.world.phrases import clipped, instant_words, listed, time_words
-from quorker_sim.world.violation import Subject, call_of, subjects_of
+from quorker_sim.world.phrases import instant_words, listed, time_words
+from quorker_sim.world.text import Tag, Text, client, clipped, fill, lane, tagged, tagged_parts, token
+from quorker_sim.world.violation import Subject, call_of, session_in, subjects_of
 
-_NUMBER: Final = re.compile(r"\b\d{5,}\b")
+SMALLEST_TOKEN: Final = 10_000  # A malformed command may have any number as its token.
+LONG_NUMBER: Final = 10**14  # such as the random number that opens a session
 
 
 class FailureNarration(Narration):
@@ -34,39 +37,63 @@ class FailureNarration(Narration):
         self.calls: dict[str, tuple[str, frozenset[Subject]]] = {}
         self._ends_lt: dict[int, int] = {}  # of fetches and locks that have a time of their own
         self._sessions: set[int] = set()  # the open ones
-        self._renewals: dict[int, Sentence] = {}  # the last one of each session
+        self._renewals: dict[int, Sentence] = {}  # until when each session lasts, as of its last renewal
 
     def who(self, session: int) -> str:
         """Return the lane of the process that has a session."""
         if number := self.ledger.worker(session):
-            return f"c{number}"
+            return client(number)
         name = self.ledger.holder(session)
-        return name.replace("node-", "n") if name.startswith("node-") else "a client"
+        return lane(name.replace("node-", "n")) if name.startswith("node-") else "a client"
 
-    def session_words(self, session: int) -> str:
-        who = self.who(session)
-        own = [each for each in self.ledger.sessions if self.who(each) == who]
-        if session not in own:
-            return "an unknown session"
-        return f"session no. {own.index(session) + 1} of {who}" if own[1:] else f"the session of {who}"
-
-    def things_in(self, text: str) -> frozenset[Subject]:
-        """Return the jobs and tokens that a text of the trace names."""
-        numbers, ledger = {*map(int, _NUMBER.findall(text))}, self.ledger
-        return subjects_of(
-            job=JOB.findall(text), token=(ledger.leases.keys() & numbers) | (ledger.tickets & numbers)
-        )
+    def leases_among(self, things: Iterable[Subject]) -> frozenset[Subject]:
+        """Return the jobs, and the numbers that are tokens."""
+        numbers, ledger = {value for kind, value in things if kind in (Tag.TOKEN, Tag.NUMBER)}, self.ledger
+        tokens = (each for each in (*ledger.leases, *ledger.tickets) if each in numbers)
+        return subjects_of(token=tokens) | only(things, "job")
 
     def last_renewals(self) -> Iterator[Sentence]:
         """Yield the last renewal of each session. It is minor if it is recent, or if the session
         was closed."""
-        for session, sentence in self._renewals.items():
+        for session, lasts in self._renewals.items():
             is_old = (
-                self._story.events[-1].at_ns - sentence.at_ns > self.ledger.sessions[session].ttl_ms * MS / 2
+                self._story.events[-1].at_ns - lasts.at_ns > self.ledger.sessions[session].ttl_ms * MS / 2
             )
             is_missed = session in self.ledger.expired or (is_old and session in self._sessions)
-            text = sentence.text.replace(".", " for the last time." if is_missed else ".", 1)
-            yield sentence._replace(text=text, is_minor=not is_missed)
+            words = (
+                "{} renews its session for the last time. {}" if is_missed else "{} renews its session. {}"
+            )
+            yield lasts._replace(text=fill(words, self.who(session), lasts.text), is_minor=not is_missed)
+
+    def _name_for(self, part: Text) -> str | None:
+        """Give a name to each job, token, session and call, even if no entry has created it."""
+        value, ledger = part.value, self.ledger
+        if isinstance(value, str):
+            if part.tag in (Tag.JOB, Tag.BATCH) and JOB.fullmatch(value):
+                self.board.name(value)
+            return self._call_words(value) if part.tag is Tag.CALL and part else super()._name_for(part)
+        is_number = part.tag is Tag.NUMBER and value >= SMALLEST_TOKEN
+        if part.tag is Tag.SESSION or (is_number and value in ledger.sessions and value not in ledger.leases):
+            return self._session_words(value)
+        is_lease = is_number and (value in ledger.leases or value in ledger.tickets)
+        if is_lease or (part.tag is Tag.TOKEN and value >= SMALLEST_TOKEN):
+            return f"token {self.board.token(value)}"
+        return f"…{str(value)[-4:]}" if is_number and value >= LONG_NUMBER else None
+
+    def _call_words(self, call: str) -> str:
+        name = f"the `{self.calls[call][0]}`" if call in self.calls else "a"
+        return fill("{} call of {}", name, self.who(session_in(call)))
+
+    def _session_words(self, session: int) -> str:
+        who = self.who(session)
+        own = [each for each in self.ledger.sessions if self.who(each) == who]
+        if session not in own:
+            return "an unknown session"
+        return (
+            fill("session no. {} of {}", own.index(session) + 1, who)
+            if own[1:]
+            else fill("the session of {}", who)
+        )
 
     def _is_news(self, event: StoryEvent) -> bool:
         return event.kind in (EventKind.FAULT, EventKind.CRASH) or super()._is_news(event)
@@ -98,14 +125,18 @@ class FailureNarration(Narration):
         """Name the commands of an entry that has ended a lease or a session early."""
         commands = commands_in(changes.committed.entry)
         names = {
-            f"`{type(each).__name__}` of {self._sender(session, seq)}": None
+            fill("`{}` of {}", type(each).__name__, self._sender(session, seq)): None
             for session, seq, each in commands
         }
-        return f"while it applies {clipped(listed([*names]))}"
+        return fill("while it applies {}", clipped(listed([*names])))
 
     def _on_changes(self, changes: Changes) -> None:
         enqueues = (each for each in changes.commands if isinstance(each.command, c.EnqueueJobs))
-        calls = Counter(job for each in enqueues for job in JOB.findall(str(each.value)))
+        calls = Counter(
+            job
+            for each in enqueues
+            for job in (part.value for part in tagged_parts(record_words(each.value), Tag.JOB))
+        )
         told = subjects_of(  # The creation of a job does not tell that several calls were merged into it.
             job=(job.id for job in changes.jobs if job.id not in self.board.by_id and calls[job.id] <= 1),
             token=(each.token for each in (*changes.granted, *(lease for lease, _ in changes.reports))),
@@ -124,9 +155,9 @@ class FailureNarration(Narration):
             if (lease.ending is None and not is_reported) or (
                 lease.ending is Ending.NOT_RENEWED and is_early
             ):
-                lease.ending, what = None, "the lock on" if lease.kind == "lock" else "job"
-                words = f"The store takes {what} {{name}} from worker {{worker}} before its lease is over"
-                self.board.tell(lease, f"{words}, {self._occasion(changes)}.")
+                lease.ending, what = None, "the lock on " if lease.kind == "lock" else ""
+                words = "The store takes {what}{name} from {worker} before its lease is over, {occasion}."
+                self.board.tell(lease, words, what=what, occasion=self._occasion(changes))
         first = len(self.sentences)
         self.board.follow(changes)
         self.clients.follow(changes)
@@ -140,7 +171,8 @@ class FailureNarration(Narration):
         named = subjects_of(
             job=getattr(command, "job_id", ""), lock=getattr(command, "resource", ""), token=tokens
         )
-        return named | subjects_of(key=keys_in(command)) | self.things_in(f"{command} {answered.value}")
+        shown = things_in(Text(fields_words(command), record_words(answered.value)))
+        return named | subjects_of(key=keys_in(command)) | self.leases_among(shown)
 
     def _on_command(self, answered: Answered, verb: str, *, is_minor: bool) -> None:
         """Tell a command. It is minor if another sentence tells what it has done."""
@@ -150,59 +182,73 @@ class FailureNarration(Narration):
         whose = self._sender(session, seq)
         if isinstance(command, c.OpenSession) and value:
             lease = time_words(command.ttl_ms * MS)
-            text = f"{self.who(value)} opens a session, which ends {lease} after its last renewal."
+            text = fill("{} opens a session, which ends {} after its last renewal.", self.who(value), lease)
             self._say(text, is_minor=True, about=subjects_of(session=value, call=call))
             return
-        given = "" if isinstance(command, c.CompleteJobs) else f" ({clipped(fields_words(command))})"
-        answer = "" if value is None else f", and answers {clipped(record_words(value))}"
+        options = NO_OPTIONS if isinstance(command, c.CompleteJobs) else fields_words(command)
+        given = "" if options is NO_OPTIONS else fill(" ({})", clipped(options))
+        answer = "" if value is None else fill(", and answers {}", clipped(record_words(value)))
         if isinstance(command, c.AcquireLock) and value and value[0] == "waiting":
-            answer = f", and lets it wait with token {value[1]}"
+            answer = fill(", and lets it wait with {}", token(value[1]))
         if isinstance(command, c.TryLock) or (isinstance(command, c.AcquireLock) and command.ttl_ms):
             is_minor = False  # Only the command says for how long, and for which owner.
-        text = f"The store {verb} `{name}`{given.removesuffix(' (no options)')} of {whose}"
+        text = fill(
+            "The store {} `{}`{} of {}{}.",
+            verb,
+            name,
+            given,
+            whose,
+            f" as `{refusal}`" if refusal else answer,
+        )
         of_session = isinstance(command, c.Subscribe | c.CloseSession | c.ReplaceSessions)
         sessions = getattr(command, "session_ids", session * of_session)
         is_minor |= bool(sessions) or (isinstance(command, c.Transaction) and not refusal)
         about = things | subjects_of(call=call, session=sessions)
-        self._say(f"{text}{f' as `{refusal}`' if refusal else answer}.", is_minor=is_minor, about=about)
+        self._say(text, is_minor=is_minor, about=about)
 
     def _follow_sessions(self, changes: Changes) -> None:
         store, before = self.ledger.store, self._sessions
         self._sessions = self.ledger.sessions.keys() & store.sessions
         for session in sorted(before - self._sessions):
             how = "as expired" if session in self.ledger.expired else self._occasion(changes)
-            self._say(f"The store ends session {session} {how}.", about=subjects_of(session=session))
+            self._say(
+                fill("The store ends {} {}.", tagged(Tag.SESSION, session, "session "), how),
+                about=subjects_of(session=session),
+            )
         for session in sorted(
             self._sessions & {each.session for each in (*changes.commands, *changes.repeats)}
         ):
             lasts = self._lasts(session, store.sessions[session].expires_lt)
-            text = f"{self.who(session)} renews its session. {lasts}"
             self._renewals[session] = Sentence(
-                self._at_ns, text, "", event=self._number, about=subjects_of(session=session)
+                self._at_ns, lasts, "", event=self._number, about=subjects_of(session=session)
             )
 
     def _add_ends(self, first: int) -> None:
         """Add the end of a timed lease to the sentences about it, from position `first` on."""
         store, before = self.ledger.store, self._ends_lt
         self._ends_lt = {each.token: each.expires_lt for each in store.locks.values() if each.expires_lt}
-        for token in store.leases.fetched:
-            self._ends_lt[token] = store.leases[token].since_lt + store.limits.invisibility_ms
+        for fetched in store.leases.fetched:
+            self._ends_lt[fetched] = store.leases[fetched].since_lt + store.limits.invisibility_ms
         for position, each in enumerate(self.sentences[first:], first):
-            for token, end_lt in self._ends_lt.items():
-                if ("token", token) in each.about:
+            for lease, end_lt in self._ends_lt.items():
+                if ("token", lease) in each.about:
                     end = (
                         "The store leaves its end unchanged."
-                        if before.get(token) == end_lt
-                        else self._lasts(token, end_lt)
+                        if before.get(lease) == end_lt
+                        else self._lasts(lease, end_lt)
                     )
-                    self.sentences[position] = each._replace(text=f"{each.text} {end}")
+                    self.sentences[position] = each._replace(text=fill("{} {}", each.text, end))
 
     def _lasts(self, lease: int, end_lt: int) -> str:
         """Tell the end of a lease in true time, from which the clocks of a run differ a little."""
         left_ns = (end_lt - self.ledger.store.lt) * MS
         end = instant_words(self._at_ns + left_ns)
         if checked_ns := self._story.facts.deadlines.get((lease, self.ledger.store.applied_index)):
-            stop = f"by {instant_words(checked_ns)}"
+            stop = fill("by {}", instant_words(checked_ns))
         else:
-            stop = f"within {time_words(int(left_ns * LEASE_SHARE))} on the holder's clock"
-        return f"It lasts until about {end}{'' if self._case.store else f', and work must stop {stop}'}."
+            stop = fill("within {} on the holder's clock", time_words(int(left_ns * LEASE_SHARE)))
+        return fill(
+            "It lasts until about {}{}.",
+            end,
+            "" if self._case.store else fill(", and work must stop {}", stop),
+        )

@@ -8,9 +8,10 @@ from typing import Final
 
 from quorker_core.errors import InvalidInput
 from quorker_sim.stories.calls import OK, CallRecord, made
+from quorker_sim.stories.events import RUN, EventKind, StoryEvent
 from quorker_sim.stories.pictures import canvas as c
 from quorker_sim.stories.spans import spans_of
-from quorker_sim.stories.story import RUN, EventKind, Story, StoryEvent
+from quorker_sim.stories.story import Story
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.phrases import time_words
 

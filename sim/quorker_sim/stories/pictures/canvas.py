@@ -12,8 +12,9 @@ from pathlib import Path
 from typing import Any, Final, TypeAlias
 
 from quorker_core.errors import InvalidInput
+from quorker_sim.stories.events import EventKind, StoryEvent
 from quorker_sim.stories.spans import StorySpan, host_of
-from quorker_sim.stories.story import EventKind, Story, StoryEvent
+from quorker_sim.stories.story import Story
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.phrases import LONG_RUN_NS
 

@@ -7,9 +7,10 @@ from dataclasses import replace
 from typing import Final
 
 from quorker_core.errors import InvalidInput
+from quorker_sim.stories.events import EventKind, StoryEvent
 from quorker_sim.stories.pictures import canvas as c
 from quorker_sim.stories.spans import StorySpan, spans_of
-from quorker_sim.stories.story import EventKind, Story, StoryEvent
+from quorker_sim.stories.story import Story
 from quorker_sim.world.kernel import MS
 
 BAR: Final = 0.42  # the height of a member's bar, in rows
@@ -144,4 +145,4 @@ def _purpose(send: StoryEvent) -> str:
     """Return the key of `MESSAGE_COLORS` for a request or its response."""
     if send.details.get("message") not in ("RequestVote", "VoteResponse"):
         return "other message"
-    return "pre-vote" if "would" in send.text else "vote"
+    return "pre-vote" if getattr(send.body, "pre_vote", False) else "vote"

@@ -10,9 +10,10 @@ from typing import Final
 from quorker_core.disk import wal
 from quorker_core.disk.filesystem import SECTOR_BYTES
 from quorker_core.errors import InvalidInput
+from quorker_sim.stories.events import EventKind
 from quorker_sim.stories.facts import TornWrite
 from quorker_sim.stories.pictures import canvas as c
-from quorker_sim.stories.story import EventKind, Story
+from quorker_sim.stories.story import Story
 
 STAGES: Final = ("before the write", "written, but not synced", "after the power cut", "after the restart")
 CUT: Final = 2  # the stage after the power cut

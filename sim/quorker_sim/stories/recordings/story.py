@@ -15,14 +15,15 @@ from quorker_core.member.replica import Replica
 from quorker_core.raft.effects import ConfigChanged, Persist, ReadReady, RoleChanged, Send
 from quorker_core.wire import raft_codec
 from quorker_core.wire.recording import Input, InputKind, Recording
+from quorker_sim.stories.events import NOTHING, EventKind, Note, Trait
 from quorker_sim.stories.recordings.replay import Difference, replay
-from quorker_sim.stories.story import NOTHING, EventKind, Story
+from quorker_sim.stories.story import Story
 from quorker_sim.stories.words import (
     Forwarded,
     conf_words,
     group_words,
     message_details,
-    message_words,
+    message_to,
     persist_words,
 )
 
@@ -97,14 +98,14 @@ class _EventRecorder:
                 self._story.begin(self._lane, EventKind.NOTE, f"gets: {words}")
 
     def _received(self, sender: int, data: bytes, message: object) -> None:
-        text = f"<- n{sender} {message_words(message)}"
-        number = self._story.begin(self._lane, EventKind.DELIVER, text, **message_details(message))
+        arrival = message_to(self._lane, message).arriving_from(f"n{sender}")
+        number = self._story.begin(self._lane, EventKind.DELIVER, arrival, **message_details(message))
         self.told.heard.setdefault((sender, self.told.node_id, data), []).append(number)
 
     def _submitted(self, group: bytes, origin: int) -> None:
         if origin == self.told.node_id:
-            text = f"is asked by its clients: {group_words(group)}"
-            self._story.begin(self._lane, EventKind.OPERATION, text)
+            asked = Note(group_words(group), Trait.PLANNED, "is asked by its clients: ")
+            self._story.begin(self._lane, EventKind.OPERATION, asked)
         else:
             self._received(origin, group, Forwarded(origin, group))
 
@@ -155,8 +156,8 @@ class _EventRecorder:
                 pass  # the next events show refusals and new leaders
 
     def _sent(self, to: int, data: bytes, message: object) -> None:
-        text = f"-> n{to} {message_words(message)}"
-        number = self._story.add(self._lane, EventKind.SEND, text, to=f"n{to}", **message_details(message))
+        sent = message_to(f"n{to}", message)
+        number = self._story.add(self._lane, EventKind.SEND, sent, to=sent.peer, **message_details(message))
         self.told.sent.setdefault((self.told.node_id, to, data), []).append(number)
 
 

@@ -13,7 +13,8 @@ from quorker.dashboard.pages.faults import NS, live_story
 from quorker.dashboard.timeline.picture import BARS_MAX, LANES_MAX, picture_of
 from quorker_jepsen_like.waiting import poll
 from quorker_sim.stories.diagram import page_of, read_story
-from quorker_sim.stories.story import NEMESIS, EventKind, Story
+from quorker_sim.stories.events import NEMESIS, EventKind
+from quorker_sim.stories.story import Story
 from quorker_transport.member.events import MemberEvent
 from tests.support.local_cluster import local_cluster
 

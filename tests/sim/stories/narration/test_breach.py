@@ -19,11 +19,11 @@ from quorker_sim.cases.disk_trials import Trial, trial
 from quorker_sim.cluster.clients.client import SimClient
 from quorker_sim.runs.narrated import narrated
 from quorker_sim.stories.diagram import content_of
+from quorker_sim.stories.foreign_text import JOB
 from quorker_sim.stories.narration.breach import LINES_MAX
 from quorker_sim.stories.narration.sentences import in_full_names
 from quorker_sim.stories.narration.summary import failure_lines
 from quorker_sim.stories.story import Story
-from quorker_sim.stories.subjects import JOB
 from quorker_sim.verification.mutants.cases import diverging, store_alone
 from quorker_sim.verification.mutants.catalogue import MUTANTS, _cost
 from quorker_sim.verification.mutants.hunt import hunt

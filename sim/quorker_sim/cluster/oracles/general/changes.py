@@ -13,7 +13,7 @@ from quorker_core.packing import Decoded
 from quorker_sim.cases.units import is_list
 from quorker_sim.cluster.oracles.bounds import MeteredStore
 from quorker_sim.cluster.oracles.general.copies import first_difference
-from quorker_sim.stories.story import LOG
+from quorker_sim.stories.events import LOG
 from quorker_sim.stories.words import record_words
 from quorker_sim.world.violation import Violation
 

@@ -40,8 +40,9 @@ from quorker_sim.framework.programs.processes.process import ProgramProcess, her
 from quorker_sim.framework.programs.threading.switching import crash_point, die, pause, wait_until, wake
 from quorker_sim.framework.programs.time.timeouts import duration_of
 from quorker_sim.real.threads import in_loop
-from quorker_sim.stories.story import EventKind
+from quorker_sim.stories.events import EventKind, Note, Trait
 from quorker_sim.world.kernel import SECOND
+from quorker_sim.world.text import Tag, tagged
 from quorker_transport.machine import REAL, running_on
 
 T = TypeVar("T")
@@ -304,7 +305,8 @@ def _narrate(process: ProgramProcess, sql: str) -> None:
         half = CHARACTERS_SHOWN // 2  # A statement ends with its condition.
         shown = text if len(text) <= CHARACTERS_SHOWN else f"{text[:half]}...{text[-half:]}"
         kind = EventKind.READ if text.lower().startswith("select") else EventKind.PERSIST
-        process.site.tell(process.name, kind, f"SQL: {shown}", outlined=int(process.up.is_set()))
+        statement = Note(tagged(Tag.REQUEST, shown), Trait.STATEMENT, "SQL: ")
+        process.site.tell(process.name, kind, statement, outlined=int(process.up.is_set()))
 
 
 # ---------------------------------------------------------------------- time and chance in SQL

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
 from typing import Any, Final
 
@@ -11,6 +10,7 @@ import trio
 from quorker_sim.cases.case import Fault
 from quorker_sim.cases.deployments.faults import Link
 from quorker_sim.cases.fault_table import OF_CLIENTS, OF_SIDES, On, Strikes, kinds_on, rule_of
+from quorker_sim.cases.fault_words import FaultStart, NodeWords
 from quorker_sim.cluster.disks.crash_states import UNLIMITED
 from quorker_sim.cluster.faults.network import links_across
 from quorker_sim.framework.programs.network.sockets import UNNAMED
@@ -32,21 +32,16 @@ class HostStrike(Strike):
     def __init__(self, deployment: ProgramDeployment, fault: Fault) -> None:
         super().__init__(deployment, fault)
         self._members = deployment.hosts
+        self._node_words = NodeWords("host", "all others", deployment.hosts)
 
     def _target(self) -> str:
         names = self._clients() if self._fault.kind in OF_CLIENTS else self._members
         return self._fault.host or names[((self._fault.client or self._fault.node) - 1) % len(names)]
 
-    def _words(self, name: str) -> tuple[str, dict[str, Any]]:
-        def named(text: str) -> str:
-            text = re.sub(
-                r"(?<![\w.-])n(\d+)(?![\w.-])", lambda found: self._members[int(found[1]) - 1], text
-            )
-            return text.replace("the other members", "all others").replace(" members", " hosts")
-
-        text, details = super()._words(name)
+    def _words(self, name: str) -> tuple[FaultStart, dict[str, Any]]:
+        start, details = super()._words(name)
         host = {} if rule_of(self._fault.kind).strikes is Strikes.SEVERAL else {"host": name}
-        return named(text), {**details, **host, "ends": named(details["ends"])}
+        return start, details | host
 
     def _others(self) -> list[str]:
         return [name for name in self._deployment.computers if name != self._process.name]

@@ -14,7 +14,7 @@ from weakref import WeakKeyDictionary
 from quorker_sim.framework.programs.network.http_exchanges import START, record_sent
 from quorker_sim.framework.programs.processes.process import ProgramProcess
 from quorker_sim.stories.arrivals import LATE_NS
-from quorker_sim.stories.story import EventKind, StoryEvent
+from quorker_sim.stories.events import EventKind, StoryEvent
 
 LENGTH: Final = re.compile(rb"\r\ncontent-length: *(\d{1,18})", re.IGNORECASE)
 CHUNKED: Final = re.compile(rb"\r\ntransfer-encoding:[^\r]*chunked", re.IGNORECASE)

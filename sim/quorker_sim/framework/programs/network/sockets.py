@@ -38,7 +38,7 @@ from quorker_sim.framework.programs.time.standstill import POLLS
 from quorker_sim.framework.programs.time.timeouts import seconds_to_timeout
 from quorker_sim.real.devices import RETRANSMIT_SECONDS
 from quorker_sim.real.threads import has_turn, in_loop
-from quorker_sim.stories.story import EventKind
+from quorker_sim.stories.events import EventKind
 
 T = TypeVar("T")
 Address: TypeAlias = tuple[str, int]

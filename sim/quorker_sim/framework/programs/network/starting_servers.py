@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from quorker_sim.framework.handles import SimulatedCluster
-from quorker_sim.stories.story import EventKind
+from quorker_sim.stories.events import EventKind
 from quorker_sim.world.kernel import SECOND
 
 if TYPE_CHECKING:

@@ -27,7 +27,7 @@ from quorker_sim.framework.programs.threading.switching import is_collecting
 from quorker_sim.framework.programs.verdict.lines import line_with_caller
 from quorker_sim.real.devices import PARTIAL_WRITES, RETRANSMIT_SECONDS, Sent, Socket
 from quorker_sim.real.threads import in_loop
-from quorker_sim.stories.story import EventKind
+from quorker_sim.stories.events import EventKind, Message
 from quorker_sim.stories.trace import What
 from quorker_sim.world.kernel import SECOND
 from quorker_sim.world.violation import budget_spent
@@ -255,17 +255,17 @@ class Connection(Socket):
         if (story := self._site.trace.story) is None:
             return ()
         is_outlined = not (self.process.is_service or self.other.process.is_service)
-        text, to = self._describe(data, offered, is_outlined=is_outlined), self.other.process.name
-        details: dict[str, Any] = {"to": to, "outlined": int(is_outlined)}
+        message = Message(self.other.process.name, self._describe(data, offered, is_outlined=is_outlined))
+        details: dict[str, Any] = {"to": message.peer, "outlined": int(is_outlined)}
         if self._is_encrypted:
             details["encrypted"] = 1
         if self._is_held:
             details |= {"held": 1, "outlined": 1}
-        sent = self._site.tell(self.process.name, EventKind.SEND, f"-> {to} {text}", **details)
+        sent = self._site.tell(self.process.name, EventKind.SEND, message, **details)
         if sent and is_outlined and not self._is_encrypted:
             self._http.follow(story[sent], offered, len(data), answers_head=self.other._http.asks_for_head)
         self._is_held = False
-        return [(sent, (text, {}))]
+        return [(sent, (message, {}))]
 
     def _describe(self, data: bytes, offered: bytes, *, is_outlined: bool) -> str:
         if self._is_encrypted:

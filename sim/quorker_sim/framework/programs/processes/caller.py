@@ -19,7 +19,7 @@ from quorker_sim.framework.programs.verdict.errors import class_and_line, leaves
 from quorker_sim.framework.programs.verdict.waits import Stack, place_of, stack_of, trio_stacks
 from quorker_sim.real.cancellation import CallCancelled, cancellable
 from quorker_sim.real.devices import Process
-from quorker_sim.stories.story import EventKind
+from quorker_sim.stories.events import EventKind
 from quorker_sim.stories.trace import What
 from quorker_sim.world.violation import Violation, error_repr
 

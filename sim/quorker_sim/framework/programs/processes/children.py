@@ -19,7 +19,7 @@ from quorker_sim.framework.programs.processes.named import NamedProgram
 from quorker_sim.framework.programs.processes.process import POWER_LOSS, ProgramProcess
 from quorker_sim.framework.programs.threading.locks import release_all
 from quorker_sim.real.devices import Directory, Process
-from quorker_sim.stories.story import EventKind
+from quorker_sim.stories.events import ENDS, EventKind, Note
 
 
 class ChildProcess(ProgramProcess):
@@ -45,7 +45,7 @@ class ChildProcess(ProgramProcess):
         self.has_disk_error |= self.host.has_disk_error
         super().on_uncaught(error)
 
-    def kill(self, text: str = POWER_LOSS) -> None:
+    def kill(self, how: str | Note = POWER_LOSS) -> None:
         """End this process, or the whole host for a loss of power. If the process must restart, the
         host stops its other programs, and restarts them all."""
         if self.is_dead:
@@ -54,11 +54,12 @@ class ChildProcess(ProgramProcess):
         delay = max(
             (each for each in (self.restart_seconds, host.restart_seconds) if each is not None), default=None
         )
-        if text == POWER_LOSS and not host.is_dead:
+        if how == POWER_LOSS and not host.is_dead:
             host.restart_seconds = delay
             host.kill()
             return
-        host.note(EventKind.NOTE, f"has a process that {text}: `{self.program}`")
+        words = how if isinstance(how, str) else how.words
+        host.note(EventKind.NOTE, f"has a process that {words}: `{self.program}`")
         self.is_dead = True
         self.site.frozen.add(self)
         self.files, self.inodes = Directory(self.files.image()), {**self.inodes}  # for what it still writes
@@ -87,4 +88,4 @@ async def run_children(
             await child.last_command_begins.wait()
     for child in children:
         await child.ended.wait()
-    host.kill("ends")
+    host.kill(ENDS)

@@ -34,7 +34,7 @@ from quorker_sim.framework.step_faults import StepFaults
 from quorker_sim.framework.summary import harmless
 from quorker_sim.real.devices import Computer, Directory, Process, Site
 from quorker_sim.real.threads import SimulatedThread, call_in_loop, has_turn, in_loop, is_simulated_thread
-from quorker_sim.stories.story import NEMESIS, NOTHING, EventKind
+from quorker_sim.stories.events import NEMESIS, NOTHING, EventData, EventKind, Note, Trait
 from quorker_sim.world.kernel import SECOND
 from quorker_sim.world.randomness import key
 from quorker_sim.world.violation import Violation
@@ -123,10 +123,10 @@ class ProgramProcess(Process):
     def family(self) -> list[ProgramProcess]:
         return [self, *(each for each in self.children if not each.is_dead)]
 
-    def note(self, kind: EventKind, text: str) -> None:
+    def note(self, kind: EventKind, what: str | EventData) -> None:
         """Add an event to the run's story, including its outline."""
         if not self.is_dead:
-            self.site.tell(self.name, kind, text, outlined=1)
+            self.site.tell(self.name, kind, what, outlined=1)
 
     def own_memory(self) -> Memory:
         """Give the process its own memory if it has none. Call this in a thread of the process."""
@@ -141,7 +141,8 @@ class ProgramProcess(Process):
         prints while it starts, such as a banner."""
         details = {"outlined": 1} if self.up.is_set() else {"banner": 1}
         for line in () if self.is_dead else filter(str.strip, text.expandtabs().splitlines()):
-            self.site.tell(self.name, EventKind.NOTE, f"prints: {harmless(line)}", NOTHING, **details)
+            printed = Note(harmless(line), Trait.PRINTED, "prints: ")
+            self.site.tell(self.name, EventKind.NOTE, printed, NOTHING, **details)
 
     # ------------------------------------------------------------------ life and death
 
@@ -174,17 +175,17 @@ class ProgramProcess(Process):
         """End the process, or fail the run, for an error that the program did not catch."""
         self.errors.on_uncaught(self, error)
 
-    def kill(self, text: str = POWER_LOSS) -> None:
+    def kill(self, how: str | Note = POWER_LOSS) -> None:
         """End the process. Only a loss of power affects what was not synced."""
         if self.is_dead:
             return
         files, before = self.files, self.files.image()
         self.site.frozen.add(self)
-        Context().run(super().kill, text)  # Tasks that this starts must not belong to the dead process.
+        Context().run(super().kill, how)  # Tasks that this starts must not belong to the dead process.
         self.files = Directory(before)  # takes whatever the process still writes
-        self._left_behind = None if text == POWER_LOSS else files
+        self._left_behind = None if how == POWER_LOSS else files
         after = self.computer.image or {}
-        if text == POWER_LOSS and (lost := [path for path in before if before[path] != after.get(path, 0)]):
+        if how == POWER_LOSS and (lost := [path for path in before if before[path] != after.get(path, 0)]):
             self.lost_files = lost
             self.site.tell(self.name, EventKind.NOTE, f"loses unsynced data of {', '.join(lost)}", outlined=1)
 
@@ -250,7 +251,7 @@ class ProgramProcess(Process):
         if due is None:
             return None
         self.site.struck.add(self.name)
-        self.site.tell(NEMESIS, EventKind.FAULT, due.text, node=0, host=self.name, **due.details)
+        self.site.tell(NEMESIS, EventKind.FAULT, due.start, node=0, host=self.name, **due.details)
         return due.fault
 
     def crash_for(self, fault: Fault) -> None:

@@ -24,7 +24,7 @@ from quorker_sim.framework.programs.processes.process import ProgramProcess, her
 from quorker_sim.framework.programs.threading.switching import wait_until, wake
 from quorker_sim.framework.programs.time.timeouts import duration_of
 from quorker_sim.real.threads import in_loop, is_simulated_thread
-from quorker_sim.stories.story import EventKind
+from quorker_sim.stories.events import EventKind
 
 ITIMER_REAL: Final = 0  # These are as in the module `signal`, which lacks them on Windows.
 CPU_TIMERS: Final = {1: "ITIMER_VIRTUAL", 2: "ITIMER_PROF"}

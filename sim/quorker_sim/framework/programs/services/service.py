@@ -19,7 +19,8 @@ from quorker_sim.framework.programs.network.sockets import ANY, ProgramSocket
 from quorker_sim.framework.programs.network.tcp import WINDOW_BYTES, Connection
 from quorker_sim.framework.programs.processes.process import ProgramProcess, here
 from quorker_sim.framework.summary import harmless
-from quorker_sim.stories.story import EventKind
+from quorker_sim.stories.events import NO_TRAIT, EventKind, Note, Trait
+from quorker_sim.world.text import converted
 
 SETUP_LEAD_MS: Final = 60_000  # A setup begins this long before the runs, so its rows are in their past.
 RunSetup: TypeAlias = "Callable[[Service, Callable[[], object]], dict[str, str]]"
@@ -119,13 +120,13 @@ class Engine(ABC, Generic[S]):
         """Return a function that brings back the current data, if the engine has it in memory."""
         return None
 
-    def tell(self, session: S, text: str, *, is_outlined: bool = True) -> None:
+    def tell(self, session: S, text: str, traits: Trait = NO_TRAIT, *, is_outlined: bool = True) -> None:
         """Add a line to the story. The outline shows these lines instead of the packets."""
         name, site = self.process.name, self.process.site
         site.tell(
             name,
             EventKind.NOTE,
-            f"{session} {harmless(text)}",
+            Note(converted(text, harmless), Trait.STATEMENT | traits, f"{session} "),
             outlined=int(is_outlined),
             session=str(session),
         )

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from quorker_sim.cases.case import Fault, FaultKind
 from quorker_sim.framework.programs.processes.hosts import ProgramDeployment
 from quorker_sim.framework.programs.processes.process import ProgramProcess
-from quorker_sim.stories.story import EventKind
+from quorker_sim.stories.events import EventKind
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.phrases import time_words
 

@@ -30,7 +30,7 @@ from quorker_sim.framework.programs.verdict.lines import line_of, without_own_pa
 from quorker_sim.framework.programs.verdict.waits import is_users_frame
 from quorker_sim.real.devices import Process
 from quorker_sim.real.threads import in_loop
-from quorker_sim.stories.story import EventKind
+from quorker_sim.stories.events import ENDS, EventKind, Note, Trait
 from quorker_sim.world.violation import Violation, error_repr
 from quorker_transport.assumptions import assumption
 
@@ -137,7 +137,7 @@ class ErrorJudge:
         is_outage = self.is_outage(process, error)
         is_explained = is_outage or (process.has_disk_error and isinstance(error, OSError))
         if isinstance(error, SystemExit) and not error.code:
-            process.kill("ends")
+            process.kill(ENDS)
         elif self._unexpected(error) and (self.is_strict or not is_explained):
             _fail(process, error, f" ({STRICT_REMEDY})" if is_explained else self.remark_on(process, error))
         else:
@@ -153,7 +153,12 @@ class ErrorJudge:
         if error is not None and not process.is_dead:
             self.on_raised(process, error)
             self._count(process, error)
-            process.site.tell(process.name, EventKind.NOTE, f"does not catch {error_repr(error)}", outlined=1)
+            process.site.tell(
+                process.name,
+                EventKind.NOTE,
+                Note(f"does not catch {error_repr(error)}", Trait.ERROR),
+                outlined=1,
+            )
 
     def on_raised(self, process: Process, error: BaseException) -> None:
         """Judge an error that has ended a task or a call. Any built-in class fails the run, except

@@ -14,7 +14,7 @@ from typing import Any, Final
 from quorker_sim.framework.programs.processes.process import here
 from quorker_sim.framework.programs.verdict.lines import is_users
 from quorker_sim.real.threads import in_loop
-from quorker_sim.stories.story import EventKind
+from quorker_sim.stories.events import EventKind, Note, Trait
 from quorker_sim.world.violation import error_repr
 
 WORKER: Final = "quorker.worker"  # This logger has a warning for each attempt that is retried.
@@ -59,20 +59,23 @@ def _call_handlers(_: Any, logger: logging.Logger, record: logging.LogRecord) ->
     elif here().site.trace.story is not None:
         error = record.exc_info[1] if record.exc_info else None
         cause = f": {error_repr(error)}" if error is not None else ""
-        _tell(f"logs: {record.getMessage().strip()}{cause}", is_grave=record.levelno >= logging.ERROR)
+        _tell(
+            Note(f"{record.getMessage().strip()}{cause}", Trait.LOGGED | Trait.ERROR, "logs: "),
+            is_grave=record.levelno >= logging.ERROR,
+        )
 
 
 def _print_error(*_: object) -> None:
     """Replace a method with which a server of the standard library prints the current error."""
     if (error := sys.exception()) is not None:
-        _tell(f"prints {error_repr(error)}", is_grave=True)
+        _tell(Note(f"prints {error_repr(error)}", Trait.ERROR), is_grave=True)
         _judge(error)
 
 
-def _tell(text: str, *, is_grave: bool) -> None:
+def _tell(what: Note, *, is_grave: bool) -> None:
     process = here()
     if not process.is_dead:
-        process.site.tell(process.name, EventKind.NOTE, text, outlined=int(is_grave))
+        process.site.tell(process.name, EventKind.NOTE, what, outlined=int(is_grave))
 
 
 def _judge(error: BaseException, *, is_retried: bool = False) -> None:

@@ -38,6 +38,7 @@ from quorker_sim.framework.programs.services.postgres.values import encoded
 from quorker_sim.framework.programs.services.postgres.wire import Message, Reader
 from quorker_sim.framework.programs.services.service import Engine
 from quorker_sim.world.kernel import SECOND, US
+from quorker_sim.world.text import Tag, Text, joined, tagged
 
 DELAY_CHANCE, DELAY_SECONDS_MIN, DELAY_SECONDS_MAX = 1 / 4, 1e-4, 2e-2
 COMMIT: Final = re.compile(r"\s*(commit|end)\b", re.IGNORECASE)
@@ -313,15 +314,18 @@ class Bridge(Engine[SqlSession]):
     def _tell_wait(self, session: SqlSession, pids: Sequence[int]) -> None:
         self.process.site.note("PostgreSQL waits for a lock")
         holders = (each for each in self._living() if each.has_started and each.backend.pid in pids)
-        names = " and ".join(
-            f"{each} (whose program has died)" if each.client.is_dead else str(each) for each in holders
+        names = (
+            Text(
+                tagged(Tag.CONNECTION, str(each)), " (whose program has died)" if each.client.is_dead else ""
+            )
+            for each in holders
         )
-        self._tell_all(session, session.narrator.waits(session.backend.owed, names))
+        self._tell_all(session, session.narrator.waits(session.backend.owed, joined(" and ", names)))
 
     def _tell_all(self, session: SqlSession, lines: Iterable[Line]) -> None:
         """Most runs record no story, and so never produce the lines."""
-        for text, is_outlined in () if self.process.site.trace.story is None else lines:
-            self.tell(session, text, is_outlined=is_outlined)
+        for text, topics, is_outlined in () if self.process.site.trace.story is None else lines:
+            self.tell(session, text, topics, is_outlined=is_outlined)
 
     # ------------------------------------------------------------------ changes by the simulator
 

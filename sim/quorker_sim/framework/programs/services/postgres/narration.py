@@ -16,6 +16,8 @@ from quorker_sim.framework.programs.services.postgres import wire
 from quorker_sim.framework.programs.services.postgres.sql_text import Token, tokens_of
 from quorker_sim.framework.programs.services.postgres.values import decoded
 from quorker_sim.framework.programs.services.postgres.wire import Call, Message, Reader
+from quorker_sim.stories.events import NO_TRAIT, Trait
+from quorker_sim.world.text import Tag, Text, fill, tagged
 
 SQL_CHARS_MAX, LIST_CHARS_MAX, VALUE_CHARS_MAX, ROW_CHARS_MAX, ROWS_MAX = 180, 50, 40, 70, 3
 WRITE_CHARS_MAX: Final = 500  # An ORM writes all columns, and any of them may be the stale one.
@@ -36,11 +38,16 @@ PLAIN_NAME: Final = re.compile(r'"[a-z_][a-z0-9_]*"')
 
 class Line(NamedTuple):
     text: str
+    traits: Trait = NO_TRAIT
     is_outlined: bool = True
 
 
 def is_of_driver(call: Call) -> bool:
     return bool(OF_DRIVERS.match(call.statement.sql))
+
+
+def _with_result(call: Call, result: str) -> str:
+    return Text(tagged(Tag.REQUEST, sql_words(call)), f" -> {result}" if result else "")
 
 
 class Narrator:
@@ -57,29 +64,39 @@ class Narrator:
         lines = [line for request, reply in replies for line in self._on_reply(request, reply, has_committed)]
         is_told = any(reply == wire.COMMITTED for _, reply in replies)
         if has_committed and not is_told:
-            lines[-1:] = [Line(f"{lines[-1].text}, and commits" if lines else "commits")]
+            text, traits = (
+                (fill("{}, and commits", lines[-1].text), lines[-1].traits)
+                if lines
+                else ("commits", NO_TRAIT)
+            )
+            lines[-1:] = [Line(text, traits | Trait.COMMIT)]
         yield from lines
 
     def waits(self, owed: Sequence[Message], holders: str) -> Iterator[Line]:
         """The server holds back its first replies, so PARSE may be owed although EXECUTE waits."""
         calls = (call for kind, _, call in owed if kind == wire.EXECUTE)
         call = next(calls, owed[0].call if owed else None)
-        yield from self._outlined(f"waits for a lock of {holders}" + (f": {sql_words(call)}" if call else ""))
+        yield from self._outlined(
+            fill("waits for a lock of {}{}", holders, f": {sql_words(call)}" if call else ""), Trait.WAIT
+        )
 
-    def _outlined(self, text: str) -> Iterator[Line]:
+    def _outlined(self, text: str, traits: Trait = NO_TRAIT) -> Iterator[Line]:
         begin, self._begin = self._begin, ""
-        yield from map(Line, filter(None, (begin, text)))
+        yield from (line for line in (Line(begin, Trait.BEGIN), Line(text, traits)) if line.text)
 
     def _on_reply(self, request: Message, reply: Message, has_committed: bool) -> Iterator[Line]:
         call, reader = request.call, Reader(reply.body)
         if reply.kind == wire.NOTIFICATION:
             reader.number()
-            yield Line(f"is notified on {reader.text()}: {_literal(reader.text())}")
+            yield Line(f"is notified on {reader.text()}: {_literal(reader.text())}", Trait.NOTIFICATION)
         elif reply.kind == wire.ERROR:
             error = reader.fields()
             words = f"error {error[wire.CODE]}: {_cut(error[wire.MESSAGE], SQL_CHARS_MAX)}"
             self._rows, self._count, self._results, self._tags = [], 0, [], []
-            yield from self._outlined(f"{sql_words(call)} -> {words}" if call else f"gets {words}")
+            if call:
+                yield from self._outlined(_with_result(call, words), Trait.ERROR)
+            else:
+                yield from self._outlined(f"gets {words}")
         elif call is not None:
             self._collect(call, reply)
             if self._tags and reply.kind in wire.LAST_REPLIES[request.kind]:
@@ -111,16 +128,16 @@ class Narrator:
     def _finished(self, call: Call, *, has_committed: bool) -> Iterator[Line]:
         results, tags = _cut("; ".join(filter(None, self._results)), SQL_CHARS_MAX), ";".join(self._tags)
         self._results, self._tags = [], []
-        text = sql_words(call) + (f" -> {results}" if results else "")
+        text = _with_result(call, results)
         if tags in BEGINS:
             self._begin = text
         elif tags in ENDS and self._begin:
-            yield Line(f"{self._begin}; {text}", is_outlined=False)
+            yield Line(f"{self._begin}; {text}", Trait.BEGIN, is_outlined=False)
             self._begin = ""
         elif not has_committed and tags not in ENDS and is_of_driver(call):
             yield Line(text, is_outlined=False)
         else:
-            yield from self._outlined(text)
+            yield from self._outlined(text, Trait.COMMIT if tags.endswith("COMMIT") else NO_TRAIT)
 
 
 def sql_words(call: Call) -> str:

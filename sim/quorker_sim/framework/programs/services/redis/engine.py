@@ -28,7 +28,7 @@ from quorker_sim.framework.programs.services.redis.story import (
     reply_text,
 )
 from quorker_sim.framework.programs.services.service import Engine, Session
-from quorker_sim.stories.story import EventKind
+from quorker_sim.stories.events import EventKind
 from quorker_sim.world.violation import Violation
 
 HANDSHAKE: Final = (b"AUTH", b"CLIENT", b"HELLO")  # Drivers send these commands, some with a password.

@@ -14,6 +14,7 @@ from itertools import islice
 from typing import Final
 
 from quorker_sim.framework.programs.services.redis.resp import Reply, Status
+from quorker_sim.world.text import Tag, fill, joined, tagged
 
 ITEMS_MAX: Final = 8
 VALUE_BYTES_MAX: Final = 48
@@ -39,7 +40,7 @@ class Narrator:
     def line(self, command: Sequence[bytes], replies: Sequence[Reply]) -> tuple[str, bool]:
         """Return the line of a command that has ended, and whether the outline has it."""
         name, answer = command[0].upper(), ", ".join(map(reply_text, replies)) or "no reply"
-        text = f"{command_text(command)} -> {answer}"
+        text = _with_answer(command, answer)
         if (name, answer) == (b"MULTI", "OK"):
             self._queued = []
         elif answer == "QUEUED":
@@ -48,18 +49,22 @@ class Narrator:
             queued, self._queued = self._queued, []
             results = replies[0] if replies else None
             if not isinstance(results, list):
-                return "; ".join(["MULTI", *map(command_text, queued), text]), True
+                return joined("; ", ["MULTI", *map(command_text, queued), text]), True
             if performed := [*_performed(queued, results)]:
-                return "; ".join(["MULTI", *performed, "EXEC"]), True
+                return joined("; ", ["MULTI", *performed, "EXEC"]), True
         else:
             return text, _matters(command, replies)
         return text, False
 
 
+def _with_answer(command: Sequence[bytes], answer: str) -> str:
+    return fill("{} -> {}", tagged(Tag.REQUEST, command_text(command)), answer)
+
+
 def _performed(commands: Sequence[Sequence[bytes]], results: Sequence[Reply]) -> Iterator[str]:
     for command, result in zip(commands, results, strict=False):
         if _matters(command, [result]):
-            yield f"{command_text(command)} -> {reply_text(result)}"
+            yield _with_answer(command, reply_text(result))
 
 
 def _matters(command: Sequence[bytes], replies: Sequence[Reply]) -> bool:

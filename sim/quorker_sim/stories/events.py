@@ -1,0 +1,206 @@
+"""Defines the events of a story, and the typed data from which their texts are made.
+
+Code that chooses or follows events reads their fields: `lane`, `kind`, `details`, `data`, `traits`
+and `about`. Only code that prints reads `text`, so rewording an event changes nothing else.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from enum import Flag, StrEnum, auto
+from functools import cached_property
+from typing import Final, NamedTuple, TypeAlias
+
+from quorker_sim.cases.fault_words import FaultStart
+from quorker_sim.world.text import Tag, Text, Value, lane, tagged_parts, values_in
+from quorker_sim.world.violation import About, Subject
+
+Detail: TypeAlias = int | str | list[str]
+
+NOTHING: Final = 0  # means "no event"; event numbers begin at 1
+NEMESIS: Final = "nemesis"
+RUN: Final = "run"
+LOG: Final = "log"  # the diagram's row for the decisions of the replicated state machine
+
+
+def is_process(name: str) -> bool:
+    """Return whether a lane is that of a member, a host of a protocol or a client."""
+    return name[:1] in ("n", "c") and name[1:].isdigit()
+
+
+class EventKind(StrEnum):
+    """Names the kind of an event. SEND and DELIVER cover all messages, both between members and to
+    clients."""
+
+    SEND = "send"
+    DELIVER = "deliver"
+    TIMER = "timer"
+    PERSIST = "persist"
+    DURABLE = "durable"
+    DISK_FAILED = "disk failed"
+    TERM = "term"
+    ROLE = "role"
+    COMMIT = "commit"
+    APPLY = "apply"
+    CONFIG = "config"
+    SNAPSHOT = "snapshot"
+    READ = "read"
+    OPERATION = "operation"
+    HOLD = "hold"
+    LET_GO = "let go"
+    DECISION = "decision"
+    START = "start"
+    CRASH = "crash"
+    PAUSE = "pause"
+    RESUME = "resume"
+    FAULT = "fault"
+    FAULT_END = "fault end"
+    PHASE = "phase"
+    NOTE = "note"
+    VIOLATION = "violation"
+
+
+class Trait(Flag):
+    """Tells apart the events of one kind."""
+
+    PLANNED = auto()  # The case asks a process to perform an operation.
+    READ = auto()
+    MEMBERSHIP = auto()
+    ENQUEUE = auto()
+    ANSWER = auto()  # A client's command returns.
+    JOB_START = auto()
+    ENTRY = auto()  # The first member commits an entry.
+    SNAPSHOT = auto()  # A member receives a snapshot.
+    DAMAGE = auto()  # A fault has damaged a disk.
+    DEATH = auto()  # The words say that the process dies.
+    DEATH_IN_RECOVERY = auto()
+    EXIT = auto()  # The process ends without a crash.
+    LOGGED = auto()
+    PRINTED = auto()
+    ERROR = auto()
+    STATEMENT = auto()  # of SQL or Redis
+    BEGIN = auto()  # The statement only begins a transaction.
+    COMMIT = auto()
+    WAIT = auto()  # The statement waits for a lock.
+    NOTIFICATION = auto()
+
+
+NO_TRAIT: Final = Trait(0)
+
+
+class Note(NamedTuple):
+    """Holds the words of an event with its traits. The trace puts `prefix` before the words."""
+
+    words: str
+    traits: Trait = NO_TRAIT
+    prefix: str = ""
+
+    @property
+    def text(self) -> str:
+        return Text(self.prefix, self.words) if self.prefix else self.words
+
+
+ENDS: Final = Note("ends", Trait.EXIT)
+STOPS: Final = Note("stops", Trait.EXIT)
+CRASHES: Final = Note("crashes")
+
+
+class Message(NamedTuple):
+    """Describes a message that a process sends to `peer`, or that arrives from there. `body` is
+    the decoded message, and `fate` says why it has no effect."""
+
+    peer: str
+    words: str
+    body: object = None
+    is_arrival: bool = False
+    fate: str = ""
+
+    @property
+    def text(self) -> str:
+        arrow, fate = "<- " if self.is_arrival else "-> ", f"  ({self.fate})" if self.fate else ""
+        return Text(arrow, lane(self.peer), " ", self.words, fate)
+
+    def arriving_from(self, sender: str) -> Message:
+        return Message(sender, self.words, self.body, is_arrival=True)
+
+
+class FileChange(NamedTuple):
+    """Describes a write or a sync of a user's program. `synced` has the words for a write together
+    with its sync, and is empty for all else."""
+
+    words: str
+    path: str
+    synced: str = ""
+
+    @property
+    def text(self) -> str:
+        return self.words
+
+
+EventData: TypeAlias = Note | Message | FileChange | FaultStart
+
+
+@dataclass
+class StoryEvent:
+    """Describes one event of a story. Its `lane` is a row of the diagram: n1 is a member, d1 its
+    disk and c1 a client. `causes` has event numbers. Tables show all fields but `data`."""
+
+    number: int
+    at_ns: int
+    lane: str
+    kind: EventKind
+    text: str
+    causes: tuple[int, ...] = ()
+    details: dict[str, Detail] = field(default_factory=dict[str, Detail])
+    data: EventData | None = field(default=None, repr=False, compare=False)
+
+    @property
+    def traits(self) -> Trait:
+        return self.data.traits if isinstance(self.data, Note) else NO_TRAIT
+
+    @property
+    def words(self) -> str:
+        """Return the text without a prefix, such as a message's peer or a fault's kind."""
+        return self.text if self.data is None else self.data.words
+
+    @property
+    def peer(self) -> str:
+        """Return the process at the other end of a message, or ""."""
+        return self.data.peer if isinstance(self.data, Message) else ""
+
+    @property
+    def body(self) -> object:
+        """Return the decoded message, or None."""
+        return self.data.body if isinstance(self.data, Message) else None
+
+    @cached_property
+    def about(self) -> frozenset[Subject]:
+        """Return the jobs, tokens, processes and other things that the event concerns."""
+        return things_in(self.text)
+
+    def number_in(self, name: str) -> int:
+        """Return a detail that is a number, or 0."""
+        value = self.details.get(name)
+        return value if isinstance(value, int) else 0
+
+    def values(self, *tags: Tag) -> list[Value]:
+        """Return the values with these tags that the event names, in their order."""
+        return values_in(self.text, *tags)
+
+    def describe(self, data: EventData) -> None:
+        """Replace the data, when more has become known about the event."""
+        self.data, self.text = data, data.text
+
+
+_THINGS: Final[Mapping[Tag | None, str]] = {
+    **{tag: tag.value for tag in Tag if tag.value in About.__optional_keys__},
+    Tag.BATCH: Tag.JOB.value,
+    Tag.NAME: Tag.KEY.value,
+    Tag.NUMBER: Tag.NUMBER.value,
+}
+
+
+def things_in(text: str) -> frozenset[Subject]:
+    """Return the things that a text names, in the form of a violation's subjects."""
+    return frozenset((_THINGS[part.tag], part.value) for part in tagged_parts(text) if part.tag in _THINGS)

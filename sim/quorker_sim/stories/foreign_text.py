@@ -1,0 +1,83 @@
+"""Finds values in the texts that reach a story as plain strings. No other module does so.
+
+Such texts are the `detail` of a violation, which users' oracles write too, the logs and errors of
+production code, and the `repr` of an answer. Each is read once, when it enters the story. Whatever
+the simulator says itself is built with `fill` instead.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from typing import Final
+
+from quorker_sim.world.text import Tag, Text, aside, tagged, without
+from quorker_sim.world.violation import Subject, Violation
+
+JOB: Final = re.compile(r"\b\w000[0-9A-Z]{9}\b")
+_VALUES: Final = {
+    Tag.CALL: r"\b(?P<call>call \d+ of session \d+)",
+    Tag.SESSION: r"\b(?:the )?session(?:_ids)? (?P<session>\d+)",
+    Tag.TOKEN: r"\btoken (?P<token>\d+)\b",
+    Tag.BATCH: rf"\bbatch(?:_id)? (?P<batch>{JOB.pattern})",
+    Tag.JOB: rf"(?:\bjob )?(?P<job>{JOB.pattern})",
+    Tag.ENTRY: r"\bentry (?P<entry>\d+)\b",
+    Tag.TERM: r"\bterm (?P<term>\d+)\b",
+    Tag.LANE: r"(?<!`)\b(?P<who>[nc]\d+)\b",
+    Tag.TIME: r"(?<![\w.])(?P<time>[\d.]+ m?s)\b",
+    Tag.NUMBER: r"(?<![\w.])(?P<number>\d{5,})\b(?![.]\d| bytes\b)",
+}
+_OF_NUMBERS: Final = (Tag.SESSION, Tag.TOKEN, Tag.ENTRY, Tag.TERM, Tag.NUMBER)
+_ANY_VALUE: Final = "|".join([r"\bits session (?P<own>\d+)", *_VALUES.values()])
+_LABELS: Final = {"key": r"(?<=key )|(?<=counter )|(?<=queue )|(?<=[`'])", "lock": r"\b", "job": r"\bjob "}
+_ACTOR: Final = re.compile(r"(?:the \w+ of )?([nc]\d+)\b")
+_IDENTIFIER: Final = re.compile(r"(?<![\w.])(?=\w*\d)\w{5,}\b(?![.]\d| [mn]s\b)")
+_QUOTED: Final = re.compile(r"(?<!\w)'([\w-]+)'")
+
+
+def recognized(text: str, subjects: Iterable[Subject] = ()) -> str:
+    """Return the same text, with tags on the ids and lanes in it. The keys, locks and jobs among
+    the `subjects` are names that a user has chosen, so nothing inside them is taken for an id."""
+    if isinstance(text, Text):
+        return text
+    names = sorted((each for each in subjects if each[0] in _LABELS), key=lambda each: -len(str(each[1])))
+    chosen = [
+        rf"(?P<name{at}>(?:{_LABELS[kind]}){re.escape(str(name))})(?!\w)"
+        for at, (kind, name) in enumerate(names)
+        if not JOB.fullmatch(str(name))
+    ]
+    parts, end = list[str](), 0
+    for found in re.finditer("|".join([*chosen, _ANY_VALUE]), text):
+        parts += [text[end : found.start()], _part_for(found, names)]
+        end = found.end()
+    return Text(*parts, text[end:])
+
+
+def _part_for(found: re.Match[str], names: list[Subject]) -> Text:
+    group = found.lastgroup or ""
+    if group == "own":
+        return Text("its session", aside(tagged(Tag.SESSION, int(found[group]), " ")))
+    if group.startswith("name"):
+        kind, name = names[int(group.removeprefix("name"))]
+        return Text(found[0], tag=Tag(kind), value=name)
+    tag = Tag(group)
+    return Text(found[0], tag=tag, value=int(found[group]) if tag in _OF_NUMBERS else found[group])
+
+
+def clause_of(violation: Violation) -> str:
+    """Return the `detail` of a violation without its full stop."""
+    return recognized(violation.detail.removesuffix("."), violation.subjects)
+
+
+def actor_in(detail: str) -> str:
+    """Return the member or client that is the subject of a sentence, or ""."""
+    found = _ACTOR.match(detail)
+    return found[1] if found else ""
+
+
+def pattern_for(text: str) -> re.Pattern[str] | None:
+    """Return a pattern for users' own values in a text: identifiers and quoted words. It is a
+    guess, because a user's oracle names no subjects. Return None if the text has no such value."""
+    rest = without(text, Tag.CALL, Tag.SESSION, Tag.TOKEN, Tag.JOB, Tag.BATCH, Tag.ENTRY, Tag.TERM)
+    words = [*_IDENTIFIER.findall(rest), *_QUOTED.findall(rest)]
+    return re.compile(rf"\b(?:{'|'.join(words)})\b") if words else None

@@ -50,7 +50,7 @@ def picture(view):
 
 
 def told(playground):
-    return [sentence.text for sentence in playground.narration.sentences]
+    return playground.narration.lines()
 
 
 def course(story, before_ms):

@@ -6,11 +6,13 @@ import re
 
 import pytest
 
+from quorker_core.jobs.commands.catalogue import KeepAlive
+from quorker_core.packing import packb
 from quorker_core.raft.state import RaftState
 from quorker_sim.cases.expansion import expand
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.runs.reports import end_story
-from quorker_sim.stories.events import LOG, RUN, EventKind
+from quorker_sim.stories.events import LOG, RUN, EventKind, Message
 from quorker_sim.stories.explain import (
     NothingToExplain,
     causal_past,
@@ -19,11 +21,14 @@ from quorker_sim.stories.explain import (
     explain,
     violation_of,
 )
+from quorker_sim.stories.foreign_text import JOB, recognized
 from quorker_sim.stories.story import Story
-from quorker_sim.stories.subjects import JOB, events_about
+from quorker_sim.stories.subjects import events_about
+from quorker_sim.stories.words import group_words, line_message
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.hunt import hunt
 from quorker_sim.verification.mutants.mutant import planted
+from quorker_sim.world.text import job_id, lock
 from quorker_sim.world.violation import Violation
 from tests.support.plain_words import assert_plain
 
@@ -97,10 +102,10 @@ def test_shortened_explanation_keeps_rare_events_and_direct_causes() -> None:
 def test_explanation_keeps_later_events_of_the_same_job() -> None:
     """Later decisions about other jobs are left out."""
     story = Story()
-    started = story.enter("n1", EventKind.OPERATION, "starts 000000000P002 by 1048577")
-    taken = story.enter("n1", EventKind.DECISION, "000000000P002 is taken from 1048577")
+    started = story.enter("n1", EventKind.OPERATION, recognized("starts 000000000P002 by 1048577"))
+    taken = story.enter("n1", EventKind.DECISION, recognized("000000000P002 is taken from 1048577"))
     for number in range(50):
-        story.enter("n1", EventKind.DECISION, f"0000000{number:02}J003 is granted")
+        story.enter("n1", EventKind.DECISION, recognized(f"0000000{number:02}J003 is granted"))
     add_noise(story, 50)
     last = story.add("n1", EventKind.VIOLATION, "breaks fenced [T4]", (started,))
     assert {started, taken, last} <= set(chosen(story, last, 8)[0])
@@ -220,7 +225,9 @@ def test_key_events_of_a_protocol_are_the_last_steps_of_the_blamed_hosts(blames,
 def test_forgotten_vote_is_a_key_event_although_another_term_is_named_first() -> None:
     story = Story()
     voted = story.enter("n2", EventKind.SEND, "-> n1 votes for you", to="n1", term=2, votes_for=1)
-    last = story.violation("durability", "n2 restarts in term 1, but has voted in term 2", (), "n2")
+    last = story.violation(
+        "durability", recognized("n2 restarts in term 1, but has voted in term 2"), (), "n2"
+    )
     assert events_about(story, last) == [voted]
 
 
@@ -249,24 +256,29 @@ def test_explain_raises_with_a_reason_if_there_is_nothing_to_explain(
         list(explain(small(), number, limit))
 
 
+def reply(seq):
+    return line_message("c1", "on_reply", (1048577, seq, [0, None]))[0].words
+
+
+def request(*seqs):
+    return group_words(packb([1048577, 0, [[seq, [KeepAlive.OP]] for seq in seqs]]))
+
+
 @pytest.mark.parametrize(
     ("named", "asked", "other"),
     [
-        ("000000000P002", "000000000P002", "000000000P003"),
-        ("c1 holds lock resource 1", "resource 1", "resource 10"),
-        (
-            "reply to 7 of session 1048577",
-            "session 1048577: KeepAlive 6, DeleteJob 7",
-            "session 1048577: DeleteJob 70",
-        ),
-        ("reply to 7 of session 1048577", "done to 7 of session 1048577", "done to 17 of session 1048577"),
+        (job_id("000000000P002"), job_id("000000000P002"), job_id("000000000P003")),
+        (lock("resource 1"), lock("resource 1"), lock("resource 10")),
+        (recognized("reply to call 7 of session 1048577"), request(6, 7), request(70)),
+        (recognized("reply to call 7 of session 1048577"), reply(7), reply(17)),
+        ("the order 'a-7' is lost", "ships 'a-7'", "ships 'a-70'"),
     ],
 )
 def test_explanation_shows_the_events_of_the_job_lock_or_command_in_the_violation(
     named: str, asked: str, other: str
 ) -> None:
     story = Story()
-    sent = story.enter("c1", EventKind.SEND, f"-> n1 {asked}")
+    sent = story.enter("c1", EventKind.SEND, Message("n1", asked))
     for _ in range(100):
         last = story.enter("c1", EventKind.OPERATION, asked)
     for _ in range(100):

@@ -5,7 +5,7 @@ import re
 import pytest
 
 from quorker_sim.stories.arrivals import LATE_NS
-from quorker_sim.stories.events import EventKind
+from quorker_sim.stories.events import EventKind, FileChange, Message
 from quorker_sim.stories.explain import explain
 from quorker_sim.stories.outline import outline
 from quorker_sim.stories.story import Story
@@ -26,7 +26,8 @@ def told(story):
     return short
 
 
-WRITE, SYNC = ("db", K.PERSIST, "writes 'a to b' to log"), ("db", K.DURABLE, "syncs log")
+WRITE = ("db", K.PERSIST, FileChange("writes 'a to b' to log", "log", "writes 'a to b' to log, and syncs it"))
+SYNC = ("db", K.DURABLE, FileChange("syncs log", "log"))
 
 
 def program(*events):
@@ -43,15 +44,15 @@ def test_write_shares_a_line_with_its_sync():
 @pytest.mark.parametrize(
     "events",
     [
-        [WRITE, ("db", K.DURABLE, "syncs index")],
-        [WRITE, ("web", K.DURABLE, "syncs log")],
-        [WRITE, ("db", K.SEND, "-> c1 'ok'"), SYNC],
+        [WRITE, ("db", K.DURABLE, FileChange("syncs index", "index"))],
+        [WRITE, ("web", *SYNC[1:])],
+        [WRITE, ("db", K.SEND, Message("c1", "'ok'")), SYNC],
         [WRITE, ("db", K.CRASH, "crashes"), SYNC],
         [("db", K.PERSIST, "renames new to log"), SYNC],
     ],
 )
 def test_sync_that_does_not_cover_the_last_event_keeps_its_line(events):
-    assert told(program(*events)) == [text for _, _, text in events]
+    assert told(program(*events)) == [getattr(what, "text", what) for _, _, what in events]
 
 
 @pytest.mark.parametrize(
@@ -84,9 +85,9 @@ def protocol():
 def handle(story, message, answer, *, writes=False, lane="n1"):
     story.enter(lane, K.DELIVER, f"<- n2 {message}")
     if writes:
-        story.add(lane, K.PERSIST, "pwrite state")
-        story.add(lane, K.DURABLE, "fdatasync state")
-    story.add(lane, K.SEND, f"-> n2 {answer}", to="n2")
+        story.add(lane, K.PERSIST, FileChange("pwrite state", "state", "writes and syncs state"))
+        story.add(lane, K.DURABLE, FileChange("fdatasync state", "state"))
+    story.add(lane, K.SEND, Message("n2", answer), to="n2")
 
 
 def explained(story, limit=40):
@@ -98,7 +99,7 @@ def explained(story, limit=40):
 def test_input_of_a_host_shares_a_line_with_its_response():
     story = protocol()
     handle(story, "prepare", "promise", writes=True)
-    story.add("n1", K.SEND, "-> n3 promise  (the link is cut)", to="n3", lost="the link is cut")
+    story.add("n1", K.SEND, Message("n3", "promise", fate="the link is cut"), to="n3", lost="the link is cut")
     assert explained(story)[1] == "<- n2 prepare; writes and syncs state; -> n2, n3 (lost) promise"
     assert texts(explain(story, 4))[1:] == ["<- n2 prepare; pwrite state", "fdatasync state"]
 
@@ -108,14 +109,14 @@ def test_late_response_of_a_frozen_host_has_its_own_line():
     story.enter("n1", K.DELIVER, "<- n2 prepare")
     story.now = lambda: 1
     for to in ("n2", "n3"):
-        story.add("n1", K.SEND, f"-> {to} promise", to=to)
+        story.add("n1", K.SEND, Message(to, "promise"), to=to)
     assert explained(story)[1:3] == ["<- n2 prepare", "-> n2, n3 promise"]
 
 
 def test_long_response_continues_on_further_lines():
     story = protocol()
     for number in range(25):
-        story.add("n1", K.SEND, f"-> n2 {number}", to="n2")
+        story.add("n1", K.SEND, Message("n2", str(number)), to="n2")
     assert [line.count("->") for line in explained(story)] == [9, 10, 6, 0]
 
 

@@ -4,15 +4,26 @@ import re
 
 import pytest
 
-from quorker_sim.stories.events import EventKind
+from quorker_sim.stories.events import NO_TRAIT, EventKind, Note, Trait
 from quorker_sim.stories.explain import OUTLINE_MAX, explain
 from quorker_sim.stories.outline import full_outline, outline
 from quorker_sim.stories.story import Story
 from quorker_sim.world.kernel import MS
+from quorker_sim.world.text import Tag, Text, tagged
 
 K = EventKind
 CALL, RETURN, FAULT, CALM = "calls f()", "gets None for f()", "crash: web is killed", "all faults end"
 POLL = "w#1 GET job -> nil"
+
+
+def note_for(line):
+    """Return the data of a statement, or of a line that a program prints or logs."""
+    prefix, _, words = line.partition(" ")
+    if "#" not in prefix:
+        return Note(words, Trait.PRINTED if prefix == "prints:" else Trait.LOGGED, f"{prefix} ")
+    request, arrow, result = words.partition(" -> ")
+    commits = Trait.COMMIT if words.endswith(("COMMIT", "commits")) else NO_TRAIT
+    return Note(Text(tagged(Tag.REQUEST, request), arrow, result), Trait.STATEMENT | commits, f"{prefix} ")
 
 
 def story_of(texts, *, is_of_programs=True, gap_ns=10 * MS):
@@ -26,7 +37,13 @@ def story_of(texts, *, is_of_programs=True, gap_ns=10 * MS):
         elif text in (FAULT, CALM):
             story.enter(*(("nemesis", K.FAULT) if text == FAULT else ("run", K.PHASE)), text)
         else:
-            story.enter("db", K.NOTE, text, outlined=1, **{"session": text.split()[0]} if "#" in text else {})
+            story.enter(
+                "db",
+                K.NOTE,
+                note_for(text),
+                outlined=1,
+                **{"session": text.split()[0]} if "#" in text else {},
+            )
     return story
 
 

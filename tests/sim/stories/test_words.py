@@ -23,19 +23,20 @@ from quorker_core.raft.messages import (
     RequestVote,
     SnapshotMeta,
 )
+from quorker_sim.stories.foreign_text import recognized
 from quorker_sim.stories.words import (
     asks,
     conf_words,
     entries_words,
     group_words,
-    lanes_named,
-    line_words,
+    line_message,
     message_details,
     message_words,
     notice_words,
     persist_words,
     record_words,
 )
+from quorker_sim.world.text import Tag, values_in
 
 _codec: Any = msgpack
 
@@ -92,10 +93,10 @@ def test_messages_are_described_in_sentences() -> None:
 def test_description_of_a_write_counts_the_messages_that_wait_for_it() -> None:
     beat = Send(2, Heartbeat(1, 2, 3, 4))
     record = Persist(9, HardState(3, 1, 4), 5, (Entry(3, 5),), SnapshotMeta(4, 2), then=(beat,))
-    assert persist_words(record) == (
+    assert persist_words(record).text == (
         "write 9: cut from 5, snapshot to 4, entries 5, term 3, vote for n1, commit 4; it holds back 1 message"
     )
-    assert persist_words(Persist(9)) == "write 9: nothing"
+    assert persist_words(Persist(9)).text == "write 9: nothing"
 
 
 def test_notices_to_clients_have_descriptions() -> None:
@@ -107,11 +108,12 @@ def test_notices_to_clients_have_descriptions() -> None:
         == "job j1 with token 5 is cancelled: deleted"
     )
     assert notice_words(Notice(1, "session_closed", "expired")) == "the session ends: expired"
-    assert line_words("on_reply", (1, 2, (1, "stale_token", ""))) == (
+    message, details = line_message("c1", "on_reply", (1, 2, (1, "stale_token", "")))
+    assert (message.words, details) == (
         "reply: refused, stale_token to 2 of session 1",
         {"message": "reply"},
     )
-    assert line_words("on_something_new", ())[1] == {"message": "on_something_new"}
+    assert line_message("c1", "on_something_new", ())[1] == {"message": "on_something_new"}
 
 
 def test_records_and_sequences_are_described_without_pythons_notation() -> None:
@@ -123,5 +125,6 @@ def test_records_and_sequences_are_described_without_pythons_notation() -> None:
 
 
 def test_names_of_members_and_clients_are_extracted_from_a_text() -> None:
-    assert lanes_named("n3 sends to n1, c2 and n3; on2 and n are none") == ["n3", "n1", "c2"]
+    named = recognized("n3 sends to n1, c2 and n3; on2 and n are none")
+    assert values_in(named, Tag.LANE) == ["n3", "n1", "c2"]
     assert conf_words(ConfState((1, 2), (3,), (1,))) == "voters 1 2, learners 3, old voters 1"

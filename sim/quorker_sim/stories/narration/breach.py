@@ -1,8 +1,10 @@
 """Chooses the lines that tell how a run has broken a guarantee. One rule serves all oracles.
 
-The steps of the violation's subjects come first, and then the faults that have touched them. The
-remaining lines show the last steps of the blamed process, changes of the leader in that time, and
-what belongs to the subjects, such as the job and the session of a token.
+The steps of the violation's subjects come first, and then the faults. A run with few faults, such
+as a shrunk one, tells all of them, and any other run those that have touched the subjects. If the
+cluster is stuck, the story tells what it keeps trying. The remaining lines show the last steps of
+the blamed process, changes of the leader in that time, and what belongs to the subjects, such as
+the job and the session of a token.
 """
 
 from __future__ import annotations
@@ -12,9 +14,10 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from quorker_sim.cases.expansion_faults import DAMAGE_OF_FILES, DAMAGE_OF_LOGS
-from quorker_sim.stories.events import LOG, EventKind, StoryEvent, Trait, is_process, things_in
-from quorker_sim.stories.explain import HEARTBEATS, is_fault, violation_of
+from quorker_sim.stories.events import LOG, NEMESIS, EventKind, StoryEvent, Trait, is_process, things_in
+from quorker_sim.stories.explain import is_fault, violation_of
 from quorker_sim.stories.foreign_text import clause_of
+from quorker_sim.stories.narration.attempts import attempts, is_news
 from quorker_sim.stories.narration.process_steps import step_of, steps_of_clients
 from quorker_sim.stories.narration.sentences import Sentence
 from quorker_sim.stories.narration.store_steps import FailureNarration
@@ -26,6 +29,7 @@ from quorker_sim.world.violation import Subject, Violation, subjects_of
 K = EventKind
 LINES_MAX: Final = 20
 LINES_FEW: Final = 4
+FAULTS_TOLD: Final = 10
 _NO_STEPS: Final = (K.TIMER, K.APPLY, K.TERM, K.DECISION, K.PAUSE, K.CRASH, K.VIOLATION)
 
 
@@ -35,6 +39,7 @@ class Breach:
 
     def __init__(self, story: Story, narration: FailureNarration, violation: Violation) -> None:
         self._story, self._narration, self._end = story, narration, violation_of(story)
+        self._is_stuck = violation.oracle == "liveness"
         self._subjects, detail = violation.subjects, clause_of(violation)
         self._usual = {each.event: each for each in narration.sentences if not each.about}
         of_store = [each for each in narration.sentences if each.about]
@@ -50,10 +55,13 @@ class Breach:
         related, since_ns = self._related_steps(own), own[0].at_ns if own else 0
         faults = self._faults(self._lanes_in([*own, *related]), since_ns)
         leaders = [each for each in self._usual.values() if each.tone == "lead" and each.at_ns > since_ns]
+        struck = [each for each in self._usual.values() if has_struck(self._story[each.event])]
         kept: dict[tuple[int, str], Sentence] = {}
         for group, count in (
             (own[:2], 2),  # the promise
             (own, 6),  # the steps before the breach
+            (struck if len(struck) <= FAULTS_TOLD else [], FAULTS_TOLD),
+            (attempts(self._story, self._lanes_in([])) if self._is_stuck else [], 4),
             ([each for each in own if _actor_of(each.text) == blamed], 2),
             ([each for each in faults if _is_damage(self._story[each.event])], 2),
             (self._faults({blamed}, since_ns), 2),
@@ -162,7 +170,7 @@ class Breach:
             ]
         else:
             events = operations or [
-                each for each in events if each.number in end.causes[:1] or (is_alone and _is_news(each))
+                each for each in events if each.number in end.causes[:1] or (is_alone and is_news(each))
             ]
         return _without_repeats([*map(self._sentence, events[-LINES_MAX:])])
 
@@ -190,6 +198,11 @@ def _actor_of(text: str) -> str:
     return text if isinstance(text, Text) else ""
 
 
+def has_struck(event: StoryEvent) -> bool:
+    """Return whether an event is the beginning of a fault that has an effect."""
+    return event.lane == NEMESIS and event.kind in (K.FAULT, K.PHASE) and "missed" not in event.details
+
+
 def _is_of_program(event: StoryEvent, since_ns: int) -> bool:
     is_logged = Trait.LOGGED in event.traits and event.at_ns > since_ns
     return is_logged or (event.kind is K.OPERATION and Trait.PLANNED not in event.traits)
@@ -198,10 +211,6 @@ def _is_of_program(event: StoryEvent, since_ns: int) -> bool:
 def _is_damage(event: StoryEvent) -> bool:
     """Return whether a fault has destroyed data, which outlasts the fault."""
     return event.details.get("fault") in (*DAMAGE_OF_FILES, *DAMAGE_OF_LOGS)
-
-
-def _is_news(event: StoryEvent) -> bool:
-    return event.at_ns > 0 and event.details.get("message") not in HEARTBEATS
 
 
 def _identity(sentence: Sentence) -> tuple[int, str]:

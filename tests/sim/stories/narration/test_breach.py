@@ -18,10 +18,10 @@ from quorker_sim.cases.case import Case, JobsKnobs
 from quorker_sim.cases.disk_trials import Trial, trial
 from quorker_sim.cluster.clients.client import SimClient
 from quorker_sim.runs.narrated import narrated
+from quorker_sim.runs.shrink import shrink
 from quorker_sim.stories.diagram import content_of
 from quorker_sim.stories.foreign_text import JOB
-from quorker_sim.stories.narration.breach import LINES_MAX
-from quorker_sim.stories.narration.sentences import in_full_names
+from quorker_sim.stories.narration.breach import FAULTS_TOLD, LINES_MAX, has_struck
 from quorker_sim.stories.narration.summary import failure_lines
 from quorker_sim.stories.story import Story
 from quorker_sim.verification.mutants.cases import diverging, store_alone
@@ -29,6 +29,7 @@ from quorker_sim.verification.mutants.catalogue import MUTANTS, _cost
 from quorker_sim.verification.mutants.hunt import hunt
 from quorker_sim.verification.mutants.mutant import planted
 from quorker_sim.world.violation import Violation
+from quorker_transport.directory.snapshot_receiver import SnapshotReceiver
 from tests.support.application_cases import using
 
 RAW = re.compile(rf"{JOB.pattern}|\b(?:token \d{{5}}|session \d|[nc]\d+\b|1152921\d{{12}})")
@@ -129,6 +130,27 @@ def test_story_names_its_subject_and_ends_with_the_breach(oracle, name):
     assert RAW.findall(text) == []
     is_named = any(each.lower() in text.lower() for each in names_of(violation, story))
     assert is_named or violation.oracle == "event budget", text
+
+
+def with_few_faults(case):
+    """Shrink a case only until a story must have all of its faults, which saves most runs."""
+    counts = [len(case.plan) + len(case.traps)]
+    if counts[0] <= FAULTS_TOLD:
+        return case
+    return shrink(
+        case, on_step=lambda step: counts.append(step.size[0]), is_stopped=lambda: counts[-1] <= FAULTS_TOLD
+    ).case
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("oracle", "name"), one_bug_for_each_oracle())
+def test_story_of_a_shrunk_case_has_each_of_its_faults(oracle, name):
+    case, story = failed_run(name, oracle).case, Story()
+    with planted(MUTANTS[name]):
+        report, narration = narrated(with_few_faults(case), story)
+    text = "\n".join(failure_lines(story, report, narration))
+    faults = [narration.written(each.words) for each in story.events if has_struck(each)]
+    assert [each for each in faults if text.count(each) < faults.count(each)] == [], text
 
 
 @pytest.mark.slow
@@ -265,7 +287,32 @@ def test_story_tells_each_call_that_is_merged_into_a_new_job():
     assert re.search(f"args {used}.*args {given}", " ".join(lines))
 
 
-def test_counter_keeps_a_name_that_looks_like_a_lane():
-    assert in_full_names("c1 asks n2 for counter c1, key n2 and `c3`") == (
-        "worker 1 asks member 2 for counter c1, key n2 and `c3`"
+@pytest.mark.parametrize("counter", ["c1", "n2", "worker 100", "token 1048577", "000000000P002"])
+def test_counter_keeps_a_name_that_looks_like_one_of_the_story(counter):
+    ops = [
+        {"at": f"{600 + 100 * at}ms", "kind": kind, "node": 1, "counter": counter}
+        for at, kind in enumerate(("increment", "read-linear"))
+    ]
+    scenario = {"chaos": "1s", "ops": ops, "jobs": {"clients": 1, "colocated": 0, "reliable": True}}
+    assert run(scenario).tell().count(f"the counter `{counter}`") == 2
+
+
+@pytest.mark.slow
+def test_story_of_a_member_that_stays_behind_tells_the_failed_transfers(monkeypatch):
+    monkeypatch.setattr(SnapshotReceiver, "on_begin", lambda *_: None)
+    sends = [{"at": f"{300 * each}ms", "kind": "send", "node": 1, "queue": "default"} for each in range(1, 6)]
+    story = run(
+        {
+            "chaos": "3s",
+            "calm": "15s",
+            "real": True,
+            "disk_trial": True,
+            "machine": {"snapshot_every": 7},
+            "jobs": {"clients": 1, "colocated": 0},
+            "plan": [{"at": "500ms", "kind": "crash", "for": "1500ms", "target": "follower"}],
+            "ops": sends,
+        }
+    ).tell()
+    assert re.search(
+        r"sends a snapshot to (member \d) again, .* times since(?s:.*)\1 does not catch up", story
     )

@@ -18,8 +18,8 @@ from quorker_sim.cluster.disks.crash_states import Image
 from quorker_sim.cluster.disks.file_disk import REDUNDANT
 from quorker_sim.cluster.faults.damage import FilesAtRest
 from quorker_sim.real.devices import Computer, Directory, Harm, Process, Site
-from quorker_sim.stories.events import ENDS, EventKind, Note, Trait
-from quorker_sim.stories.words import record_words
+from quorker_sim.stories.events import ENDS, EventKind
+from quorker_sim.stories.words import damaged_disk, record_words
 from quorker_sim.world.violation import Violation
 from quorker_transport.history.sqlite import FILE
 
@@ -66,7 +66,7 @@ def damage_files(process: Process, act: Callable[[FilesAtRest], str]) -> None:
     if what := act(files):
         computer.image, computer.harm = files.image(), Harm(damage=what)
         process.site.note("disk damaged")
-        process.site.tell(process.name, EventKind.NOTE, Note(f"has a damaged disk: {what}", Trait.DAMAGE))
+        process.site.tell(process.name, EventKind.NOTE, damaged_disk(what))
 
 
 def replace_diverged(process: Process) -> None:

@@ -163,12 +163,12 @@ class Story:
             start = fault.data
             assert isinstance(start, FaultStart)
             is_of_process = start.kind in ENDED_BY.get(end.kind, ()) and fault.values(Tag.LANE) == [end.lane]
+            if is_of_process:  # Nothing is left to tell at its planned end.
+                start, fault.details["ends"] = start._replace(ending=""), ""
             if end.kind is EventKind.PHASE or is_of_process:
                 fault.details.setdefault("planned", fault.text)
                 fault.details["for_ns"] = end.at_ns - fault.at_ns
                 fault.describe(start.lasting(end.at_ns - fault.at_ns))
-            if is_of_process:  # Nothing is left to tell at its planned end.
-                fault.details["ends"] = ""
 
     def bookmark(self) -> Callable[[], None]:
         """Stop passing events to the sink, and return a function that drops all that follows."""

@@ -103,7 +103,7 @@ def events_around(story: Story, numbers: Sequence[int]) -> list[int]:
     rivals = {thing for each, thing in decided.items() if keys.intersection(story[each].values(Tag.KEY))}
     wanted = rivals | {(Tag.SESSION, each) for each in sessions}
     found = [each for each, thing in decided.items() if thing in wanted]
-    if events[-1].values(Tag.TOKEN):  # It is about a lease.
+    if len(events[-1].values(Tag.TOKEN)) == 1 and events[-1].lane != LOG:  # It is about a holder's lease.
         replies = (
             each for each in earlier if each.kind is EventKind.DELIVER and isinstance(each.body, Replied)
         )

@@ -174,6 +174,8 @@ def _field_words(name: str, value: Any) -> str:
     """Describe a field. Its name says what its value stands for."""
     if _is_record(value):
         return fill("{} ({})", name, fields_words(value))
+    if name == "parent_id":  # It may also name a batch, or a part of one.
+        return fill("{} {}", name, recognized(record_words(value)))
     if name in ("token", "batch_id") and value:
         return tagged(Tag.TOKEN if name == "token" else Tag.BATCH, value, f"{name} ")
     tag = {**_IDS, "key": Tag.KEY, "resource": Tag.LOCK}.get(
@@ -365,7 +367,7 @@ def _call(owner: int, seq: int) -> str:
 def command_words(seq: int, wire: Sequence[Decoded]) -> str:
     if wire[0] == MachineCommand.OP:
         return f"command {seq} {value_words(unpack_value(wire[1]))}"
-    return Text(f"{_COMMANDS.get(wire[0], 'command')} {seq}", _object_words(wire))
+    return fill("{} {}{}", _COMMANDS.get(wire[0], "command"), seq, _object_words(wire))
 
 
 def _object_words(wire: Decoded) -> str:
@@ -440,6 +442,11 @@ def persist_words(record: Persist) -> Note:
     return Note(Text(joined(", ", parts) or "nothing", aside(waiting)), traits, f"write {record.seq}: ")
 
 
+def damaged_disk(how: str) -> Note:
+    """Describe the damage of a disk. Its long numbers, as in the names of files, become data."""
+    return Note(Text("has a damaged disk: ", recognized(how)), Trait.DAMAGE)
+
+
 def reply_words(reply: Decoded) -> str:
     return "done" if not reply[0] else f"refused, {reply[1]}"
 
@@ -508,7 +515,7 @@ def notice_words(notice: Notice) -> str:
 
 def _reply(owner: int, seq: int, reply: Decoded) -> tuple[str, object]:
     outcome = _packed_reply_words(reply, reply_words)
-    words = fill("{} to {} of {}{}", outcome, str(seq), session(owner), _call(owner, seq))
+    words = fill("{} to {} of {}{}", outcome, seq, session(owner), _call(owner, seq))
     return words, Replied(owner, seq, outcome)
 
 
@@ -526,7 +533,10 @@ _ON_A_LINE: Final[Mapping[str, tuple[str, Callable[[Arguments], tuple[str, objec
     "on_notice": ("notice", lambda given: (notice_words(given[0]), given[0].payload)),
     "on_refused": (
         "refused",
-        lambda given: (f"{shortened([*map(str, given[0].seqs)])}, try again", Refused(given[0].seqs)),
+        lambda given: (
+            Text(shortened([*map(part_for, given[0].seqs)]), ", try again"),
+            Refused(given[0].seqs),
+        ),
     ),
     "on_route_changed": ("route changed", lambda _: ("there is another leader", None)),
 }

@@ -31,7 +31,8 @@ from quorker_sim.cluster.faults.network import End, Faults, missed
 from quorker_sim.cluster.members.host import MemberHost
 from quorker_sim.cluster.members.world import SimWorld
 from quorker_sim.cluster.oracles.checks import FIRST, majorities_of
-from quorker_sim.stories.events import EventKind, Note, Trait
+from quorker_sim.stories.events import EventKind
+from quorker_sim.stories.words import damaged_disk
 from quorker_sim.world.phrases import members_words
 from quorker_sim.world.randomness import Stream, mix
 from quorker_sim.world.violation import Violation
@@ -214,7 +215,7 @@ class FileFaults(Faults):
 
     def _record_damage(self, node: MemberHost, what: str) -> None:
         self._world.note("disk damaged")
-        node.observer.tell(EventKind.NOTE, Note(f"has a damaged disk: {what}", Trait.DAMAGE))
+        node.observer.tell(EventKind.NOTE, damaged_disk(what))
 
 
 def _files_of(node: MemberHost) -> FileDisk:

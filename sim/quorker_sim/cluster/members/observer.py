@@ -17,6 +17,7 @@ from quorker_sim.cluster.disks.file_disk import FileDisk
 from quorker_sim.cluster.members.world import SimWorld
 from quorker_sim.cluster.oracles.bookkeeping import check_windows
 from quorker_sim.stories.events import EventKind, Note, Trait
+from quorker_sim.stories.foreign_text import recognized
 from quorker_sim.stories.trace import What
 from quorker_sim.stories.words import conf_words, message_details, persist_words
 from quorker_sim.world.kernel import MS
@@ -55,7 +56,8 @@ class Observer:
         self.on_send: Callable[[Message], None] = partial(world.oracles.on_send, node_id)
         if self._story is not None and isinstance(disk, FileDisk):
             disk.facts = self._story.facts
-            disk.tell = partial(self._story.add, f"d{node_id}", EventKind.NOTE)
+            add = partial(self._story.add, f"d{node_id}", EventKind.NOTE)
+            disk.tell = lambda words: add(recognized(words))
 
     def tell(self, kind: EventKind, what: str | Note) -> None:
         """Add a rare event to the story, which is the run's list of events."""

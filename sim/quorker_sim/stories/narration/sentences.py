@@ -9,7 +9,7 @@ from typing import Final, NamedTuple, Unpack
 
 from quorker_core.raft.messages import VoteResponse
 from quorker_sim.cases.blame import guarantee_of
-from quorker_sim.cases.case import Case
+from quorker_sim.cases.case import Case, FaultKind
 from quorker_sim.cases.oracle_names import LOSSES, ORACLES
 from quorker_sim.cases.real_stack import timing_of
 from quorker_sim.stories.events import EventKind, StoryEvent, Trait
@@ -48,7 +48,7 @@ STEPS_DOWN: Final = {
 }
 """Says why a leader steps down, by the situation that the run marks at that moment."""
 KILLS: Final = ("crash", "silent-crash", "client-crash", "power-cut")
-CRASHES: Final = (*KILLS, "trap", "lose-suffix", "spoil-snapshot", "wipe", "roll-back")
+CRASHES: Final = (*KILLS, "trap", "lose-suffix", "spoil-snapshot", "wipe")
 """The words of these faults tell that their process dies."""
 UNTOLD: Final = Trait.LOGGED | Trait.ENTRY | Trait.DAMAGE  # among the notes of a member
 RESPONSES: Final = ("AppendResponse", "HeartbeatResponse")
@@ -264,8 +264,12 @@ class Narration:
         event = self._story[number]
         if event.kind is EventKind.CRASH:  # A power cut strikes one member after the other.
             return any(map(self._is_told_crash, event.causes))
+        if event.at_ns != self._at_ns:
+            return False
+        if event.kind is EventKind.FAULT_END:  # The old copy of a disk comes back at the end.
+            return self._start_of(event).details["fault"] == FaultKind.ROLL_BACK
         is_death = event.kind is EventKind.DISK_FAILED or Trait.DEATH in event.traits
-        return event.at_ns == self._at_ns and (is_death or event.details.get("fault") in CRASHES)
+        return is_death or event.details.get("fault") in CRASHES
 
     def _on_crash(self, event: StoryEvent) -> None:
         """Tell of a crash, unless its fault has just done so."""

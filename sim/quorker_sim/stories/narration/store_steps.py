@@ -24,7 +24,7 @@ from quorker_sim.world.text import Tag, Text, client, clipped, fill, lane, tagge
 from quorker_sim.world.violation import Subject, call_of, session_in, subjects_of
 
 SMALLEST_TOKEN: Final = 10_000  # A malformed command may have any number as its token.
-LONG_NUMBER: Final = 10**14  # such as the random number that opens a session
+LONG_DIGITS: Final = 15  # as in the name of a file, or the random number that opens a session
 
 
 class FailureNarration(Narration):
@@ -78,7 +78,11 @@ class FailureNarration(Narration):
         is_lease = is_number and (value in ledger.leases or value in ledger.tickets)
         if is_lease or (part.tag is Tag.TOKEN and value >= SMALLEST_TOKEN):
             return f"token {self.board.token(value)}"
-        return f"…{str(value)[-4:]}" if is_number and value >= LONG_NUMBER else None
+        return (
+            f"…{part[-4:]}"
+            if part.tag is Tag.NUMBER and len(part) >= LONG_DIGITS and part.isdigit()
+            else None
+        )
 
     def _call_words(self, call: str) -> str:
         name = f"the `{self.calls[call][0]}`" if call in self.calls else "a"

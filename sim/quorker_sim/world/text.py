@@ -172,7 +172,7 @@ def clipped(text: str, chars_max: int = 90) -> str:
     short = shorten(text, chars_max, placeholder=_CUT)
     if short == text:
         return text
-    if not isinstance(text, Text):
+    if not isinstance(text, Text) or short == _CUT.strip():
         return short
     is_cut = short.split() != text.split()
     kept = _beginning(text, len("".join(short.removesuffix(_CUT).split()))) if is_cut else text

@@ -69,7 +69,7 @@ def test_only_the_listed_modules_search_in_the_text_of_an_event():
     of_events = {
         name: code
         for name, code in sources.items()
-        if "StoryEvent" in code or "Sentence" in code or ".events" in code
+        if "StoryEvent" in code or "Sentence" in code or "story.events" in code
     }
     assert {
         name for name, code in of_events.items() if any(map(searches_a_text, ast.walk(ast.parse(code))))

@@ -11,14 +11,13 @@ from __future__ import annotations
 
 import os
 import random
-import sys
 import threading
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator
 from contextlib import ExitStack, contextmanager
 from contextvars import ContextVar
-from types import ModuleType
 from typing import Any, Final, TypeVar
 
+from quorker_sim.framework.imported_names import ImportedNames
 from quorker_sim.world.randomness import key
 
 T = TypeVar("T")
@@ -67,23 +66,7 @@ _SWITCHES: Final[dict[int, object]] = {
     id(_real_bytes): staticmethod(_urandom),
     **{id(real): _switch(name, real) for name, real in _METHODS.items()},
 }
-_names_by_module: Final[dict[str, list[str]]] = {}  # Searching all modules in each run is slow.
-
-
-def _places() -> Iterator[tuple[object, str, object]]:
-    """Yield each owner and name that has a real function, with its replacement."""
-    yield random.Random, "seed", _seed
-    for name, module in sys.modules.copy().items():
-        if type(module) is not ModuleType or name in (__name__, "posix", "nt"):
-            continue
-        variables = vars(module)
-        if name not in _names_by_module or name == "__main__":  # which grows in a notebook
-            _names_by_module[name] = [
-                each for each, value in variables.copy().items() if id(value) in _SWITCHES
-            ]
-        for each in _names_by_module[name]:
-            if switch := _SWITCHES.get(id(variables.get(each))):
-                yield module, each, switch
+_IMPORTED: Final = ImportedNames(lambda name, _: name not in (__name__, "posix", "nt"))
 
 
 class _Replacements:
@@ -97,7 +80,7 @@ class _Replacements:
         try:
             with self._lock:
                 self._runs += 1
-                for owner, name, replacement in [*_places()]:
+                for owner, name, replacement in [(random.Random, "seed", _seed), *_IMPORTED.find(_SWITCHES)]:
                     self._undo.callback(setattr, owner, name, vars(owner)[name])
                     setattr(owner, name, replacement)
             yield

@@ -66,7 +66,7 @@ MISTAKES = {
     "fetch-before-a-turn": [around(storage_api, "take_entry", confuse_a_fetch_with_a_later_turn)],
     "late-job-queued-again": [around(storage_api, "_lend", refuse_a_job_that_was_late)],
     "paused-worker-fetches-nothing": [
-        before("quorker_sim.real.application.storage_api", "_job", wait_only_in_the_first_fetch)
+        before("quorker_sim.real.application.storage_answers", "_job", wait_only_in_the_first_fetch)
     ],
     "calm-waits-for-a-wrong-clock": [instead(Oracles, "uncommitted", always([]))],
     "child-of-one-that-waits-for-good": [

@@ -71,6 +71,7 @@ OF_JOBS: Final = {
     "no overlap [T3]": "the holder of a job or lock stops at its local deadline, before the next holder starts",
     "one failure costs no lease": "healthy processes keep their jobs and locks if one of three members fails",
     "renewals keep a fetch": "a healthy process that renews a fetch in the background does not lose it",
+    "lost leases are reported": "the holder of a fetch or a lock is told when it has lost its lease",
     "calls leave nothing behind": "a call that has ended gives back its lock, its fetch, its job, its slot and its place among the waiters",
     "tokens grow [C6]": "tokens of jobs and of each lock only grow",
     "applied once [C2]": "a repeated command takes effect once, and gets the same answer each time",
@@ -125,7 +126,7 @@ OF_JOBS: Final = {
     "tasks get what was sent": "a task gets the arguments, headers, queue and tenant of its call, and its parent's result",
     "jobs end as declared": "a job is retried, fails, is deleted or starts after its parent only as its options say",
     "workers keep their bounds": "a worker runs no more jobs than it has slots, and stops those that time out or are deleted",
-    "readers get what was stored": "results, searches and counts show each job as it is, in memory or on disk",
+    "readers get what was stored": "results, searches, counts and the storage API show what was stored, in memory or on disk",
     "the API does what is asked": "a call of the App sends what its arguments ask for, and returns what the store has replied",
     "finished jobs are kept [D6]": "a finished job is found until its retention ends, unless a gap is reported",
     "members change as asked": "an acknowledged change of the members is in the log",
@@ -197,10 +198,9 @@ _BY_LOSS: Final = {
     ),
     "A job could run that nobody asked for, or with wrong arguments.": (
         "no job from nowhere", "tasks get what was sent", "newest arguments run", "only slots of its schedule",
-        "the API does what is asked",
     ),
     "Two workers could run one job, or hold one lock, at the same time.": (
-        "one holder", "no overlap", "started once",
+        "one holder", "no overlap", "started once", "lost leases are reported",
     ),
     "A worker that has lost its lease could overwrite the work of the next worker.": (
         "fenced", "tokens grow", "completed once",
@@ -213,6 +213,7 @@ _BY_LOSS: Final = {
         "witness", "answers in order", "readers get what was stored", "queries match the records",
         "jobs on disk get the same answers", "jobs end as declared", "rules hold at once",
         "missed slots as declared", "finished jobs are kept", "no step after a mismatch", "answers have a place",
+        "the API does what is asked",
     ),
     "A healthy worker could lose its jobs and locks too early, so that its work is repeated.": (
         "time goes on", "log time is slow enough", "not before its time", "leases last", "told ends are true",

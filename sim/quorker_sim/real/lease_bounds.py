@@ -108,6 +108,9 @@ class LocalDeadlines:
                     return Violation("no overlap [T3]", f"{holder.lane} {late}", at_ns=at_ns, token=token)
         return None
 
+    def has_passed(self, token: int) -> bool:
+        return self._deadline_of(token) < self._site.seconds()
+
     def _deadline_of(self, token: int) -> float:
         return min(self._deadlines.get(lease, math.inf) for lease in (token, self._sessions.get(token, 0)))
 

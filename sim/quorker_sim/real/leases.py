@@ -13,6 +13,7 @@ from functools import partial
 from typing import Final, Unpack
 
 from quorker.worker.worker import Worker
+from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.jobs.commands.outcome import ApplyResult, Cancellation, LockGrant
 from quorker_core.jobs.records.sessions import Session
 from quorker_core.jobs.store import JobStore
@@ -142,6 +143,13 @@ class LeaseChecks:
             if process.is_running and process not in self._site.frozen:
                 self._leader_delays.check(leader, until)
 
+    def check_start(self, holder: Holder, what: str, token: int, *, knows_it_is_late: bool) -> None:
+        """Check that a holder does not begin after its local deadline. `check_bounds` misses a
+        holder that stops at the same instant, although its first step may have had an effect."""
+        if (knows_it_is_late or self._local_deadlines.has_passed(token)) and not holder.waking:
+            problem = f"{holder.lane} starts {what} with token {token} after its local deadline"
+            raise Violation("no overlap [T3]", problem, token=token)
+
     def catch_up(self) -> None:
         """Check the entries that members have committed since their last I/O. A lone member that
         ends a fetch, or a lock with a `ttl`, sends nothing, so a late holder would go unnoticed."""
@@ -251,12 +259,17 @@ class Holder:
         """Return whether the process has resumed at this instant. Its code takes no time."""
         return self._site.seconds() <= self.process.resumed_at
 
-    def hold(self, what: str, token: int) -> None:
+    def start_job(self, grant: JobGrant) -> None:
+        """Hold a job. Its lease is that of the session, whose deadline the process knows."""
+        self.hold(grant.job_id, grant.token, knows_it_is_late=self._connection.lease_seconds <= 0)
+
+    def hold(self, what: str, token: int, *, knows_it_is_late: bool = False) -> None:
         if not self.process.is_dead and token >= self._leases.first_token:
             self.tokens[token] = what
             self._leases.situations.unstarted.pop(token, None)
             with self.process.judging():
                 self._leases.beliefs.hold(what, token, self, may_overlap=bool(self._site.violation))
+                self._leases.check_start(self, what, token, knows_it_is_late=knows_it_is_late)
 
     def let_go(self, what: str, token: int) -> None:
         if token not in self.tokens or self.process.is_dead:

@@ -1,5 +1,6 @@
 """Runs of the real stack notice a lease that ends too early, lasts too long or is left behind."""
 
+import re
 from dataclasses import replace
 from itertools import count, islice
 from unittest.mock import AsyncMock
@@ -7,11 +8,13 @@ from unittest.mock import AsyncMock
 import pytest
 
 from quorker.client import lock_requests
+from quorker.locks import HeldLock
 from quorker.worker.worker import Worker
 from quorker_core import session as sessions
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.log_time import LogClock
 from quorker_core.session import ClientSession
+from quorker_sim.cases.blame import guarantee_of
 from quorker_sim.cases.case import (
     Case,
     DiskKnobs,
@@ -29,6 +32,7 @@ from quorker_sim.cases.expansion import API, LEASES, PRODUCT, REAL, expand
 from quorker_sim.cases.lease_situations import OF_LEASES, ROUND, Stake, Trouble, name_of, situation_of
 from quorker_sim.cases.lease_trials import TIMINGS as DRAWN_TIMINGS
 from quorker_sim.cases.limits import check_case
+from quorker_sim.cases.oracle_names import LOSSES
 from quorker_sim.cases.real_stack import AROUND_CLIENTS
 from quorker_sim.real.leftovers import OpenCalls
 from quorker_sim.runs.cluster import run_case
@@ -317,3 +321,32 @@ def test_log_time_at_a_wrong_rate_is_noticed(rate, oracle):
 def test_promotion_of_a_learner_has_the_current_log_time():
     case = replace(ALONE, spares=1, ops=(Op(SECOND, OpKind.ADD_MEMBER, 2),))
     assert [run_case(replace(case, seed=seed)).violation for seed in range(3)] == 3 * [None]
+
+
+def test_holder_that_is_not_told_of_a_refused_acknowledgement_is_noticed():
+    found = hunt(MUTANTS["real-refused-acknowledgement-is-no-loss"]).violation
+    assert found.oracle == "lost leases are reported"
+    assert guarantee_of(found.oracle) == "T3"
+    assert "one job, or hold one lock" in LOSSES[found.oracle]
+
+
+def test_lost_lock_that_passes_its_check_is_noticed_by_the_same_oracle():
+    case = of_app(replace(ALONE, plan=(CUT_OFF,)), "session-lock")
+    assert verdict(case, instead(HeldLock, "check", always(None))).oracle == "lost leases are reported"
+
+
+@pytest.mark.parametrize("trusts_its_lease", [False, True])
+def test_job_that_starts_after_its_deadline_is_noticed_although_it_takes_no_time(trusts_its_lease):
+    """A grant waits in the network. After some of these outages, the worker's deadline has passed,
+    but its lease has not ended."""
+    case = with_jobs(
+        replace(ALONE, ops=(Op(1_010 * MS, OpKind.ENQUEUE, 2),)), clients=2, visitors=1, endless_ppm=0
+    )
+    changes = MUTANTS["real-late-job-is-started"].changes
+    if trusts_its_lease:
+        trusting = property(lambda session: session._renewed_ms + 3 * session.config.ttl_ms)
+        changes = [instead(ClientSession, "lease_deadline_ms", trusting)]
+    outages = (replace(CUT_OFF, for_ns=ms * MS) for ms in range(500, 1_000, 100))
+    found = next(filter(None, (verdict(replace(case, plan=(each,)), *changes) for each in outages)))
+    assert found.oracle == "no overlap [T3]"
+    assert re.fullmatch("c1 starts .* after its local deadline", found.detail)

@@ -8,6 +8,7 @@ the run.
 
 `api_user` calls any operation that `public_api` finds, with what `arguments` draws from its
 signature. `answers` says what each read must return, and `effects` checks each change.
+`storage_answers` does both for the storage API.
 
 The oracles do not predict replies, as the reference model does. They compare what callers asked
 for with what tasks experienced and with what readers are told:

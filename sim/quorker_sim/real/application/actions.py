@@ -42,13 +42,13 @@ from quorker_sim.real.application.filling import fill
 from quorker_sim.real.application.ledger import UNLIMITED_BYTES
 from quorker_sim.real.application.locks import LOCKS, LockUser, hold_eventful_lock
 from quorker_sim.real.application.program import Program, Work
+from quorker_sim.real.application.storage_answers import use_storage_api
 from quorker_sim.real.application.storage_api import (
     FETCH_QUEUE,
     HOUR_MS,
     hold_fetched_job,
     hold_renewed_fetch,
     hold_storage_lock,
-    use_storage_api,
 )
 from quorker_sim.real.application.timeline import ENDED
 from quorker_sim.real.application.workflows import SentSignal

@@ -16,7 +16,7 @@ import trio
 from quorker_sim.cases.lease_situations import BRIEF_HOLDS_MS
 from quorker_sim.real.application.program import Program, Work
 from quorker_sim.real.application.storage_api import offer_job, settle_fetch
-from quorker_sim.real.application.timeline import AS_ASKED, require
+from quorker_sim.real.application.timeline import ON_TIME, require
 from quorker_sim.world.randomness import Stream
 from quorker_transport.hangfire_api.storage import StorageConnection
 
@@ -33,7 +33,7 @@ async def _repeat(program: Program, what: str, hold: Work, draw: Stream) -> None
         if call.cancelled_caught:
             late = trio.current_time() - max(call.deadline, program.process.resumed_at)
             problem = f"{program.holder.lane} cancels its call for {what}, which ends only {late:.1f} s later"
-            require(late <= CANCEL_SECONDS, AS_ASKED, problem, session=program.holder.session_id)
+            require(late <= CANCEL_SECONDS, ON_TIME, problem, session=program.holder.session_id)
             program.tell(f"has cancelled its call for {what} after {patience} s")
 
 

@@ -17,7 +17,7 @@ from quorker_sim.real.application.locks import NOTICE_SECONDS
 from quorker_sim.real.application.program import Planned, Program
 from quorker_sim.real.application.storage_api import offer_job
 from quorker_sim.real.application.tasks import open_program
-from quorker_sim.real.application.timeline import AS_ASKED, require
+from quorker_sim.real.application.timeline import TOLD_OF_LOSS, require
 from quorker_sim.real.deployment import address_of
 from quorker_sim.real.devices import SECRET
 from quorker_transport.client.client import Client, open_client
@@ -76,7 +76,7 @@ async def _hold(program: Program, client: Client, name: str, number: int) -> Non
                 require(held.is_lost, UNTOLD, problem, session=session_id)
             program.process.site.note("session ended before its local deadline")
         problem = "a client leaves the block of a lost lease without an error"
-        require(not inner.is_lost, AS_ASKED, problem, session=session_id)
+        require(not inner.is_lost, TOLD_OF_LOSS, problem, session=session_id)
 
 
 async def _close(client: Client) -> None:

@@ -14,7 +14,7 @@ import trio
 from quorker_core.errors import QuorkerError
 from quorker_sim.real.application.program import Program
 from quorker_sim.real.application.storage_api import offer_job
-from quorker_sim.real.application.timeline import AS_ASKED, require
+from quorker_sim.real.application.timeline import ON_TIME, require
 from quorker_sim.world.randomness import Stream
 from quorker_transport.connection import Connection, QueryResult
 from quorker_transport.fetch_waits import POLL_S
@@ -55,7 +55,7 @@ async def fetch_in_line(program: Program, queue: str, draw: Stream) -> None:
         await trio.sleep(POLLS * POLL_S)
         most = QUERIES_PER_POLL * POLLS + QUERIES_PER_CALLER * (staying + leaving)
         problem = f"the callers that wait for {queue} send {counting.queries} queries, not at most {most}"
-        require(counting.queries <= most or not intents.is_quiet, AS_ASKED, problem, key=queue)
+        require(counting.queries <= most or not intents.is_quiet, ON_TIME, problem, key=queue)
         try:
             for _ in range(staying):
                 await offer_job(storage, queue)

@@ -16,7 +16,7 @@ from quorker_core.errors import InvalidInput, OperationError
 from quorker_core.jobs.commands.catalogue import ReleaseLock
 from quorker_sim.real.application.calls import written
 from quorker_sim.real.application.program import Planned, Program
-from quorker_sim.real.application.timeline import AS_ASKED, must_raise, require
+from quorker_sim.real.application.timeline import AS_ASKED, TOLD_OF_LOSS, must_raise, require
 from quorker_sim.real.threads import call_in_loop, run_in_thread
 from quorker_sim.world.randomness import Stream
 
@@ -134,13 +134,15 @@ class LockUser:
             if not held.is_lost:
                 held.check()
                 self._check_options(held)
-        self._require(held.is_lost or not self._losses, "loses it, but then counts it as held again")
+        self._require(
+            held.is_lost or not self._losses, "loses it, but then counts it as held again", TOLD_OF_LOSS
+        )
         if held.is_lost:
             await trio.sleep(NOTICE_SECONDS)
-            self._require_without_faults(
-                len(self._losses) == 1, f"loses it, but calls `on_lost` {len(self._losses)} times, not once"
-            )
-            with must_raise(LockLost, f"`check()` of the lost lock {self._name}", token=held.fence):
+            problem = f"loses it, but calls `on_lost` {len(self._losses)} times, not once"
+            self._require_without_faults(len(self._losses) == 1, problem, TOLD_OF_LOSS)
+            check = f"`check()` of the lost lock {self._name}"
+            with must_raise(LockLost, check, oracle=TOLD_OF_LOSS, token=held.fence):
                 held.check()
         return held.is_lost
 
@@ -154,7 +156,8 @@ class LockUser:
 
     def _check_loss(self) -> None:
         has_expired = self._ttl_ms and self._elapsed_ms() >= self._ttl_ms / 2
-        self._require_without_faults(has_expired, f"loses it after {self._elapsed_ms()} ms, without a fault")
+        problem = f"loses it after {self._elapsed_ms()} ms, without a fault"
+        self._require_without_faults(has_expired, problem, "leases last [T2]")
 
     def _look(self) -> None:
         if lock := self._ledger.store.locks.get(self._name):
@@ -168,10 +171,10 @@ class LockUser:
     def _elapsed_ms(self) -> int:
         return round(1000 * (self._ledger.site.seconds() - self._began))
 
-    def _require_without_faults(self, holds: object, problem: str) -> None:
+    def _require_without_faults(self, holds: object, problem: str, oracle: str = AS_ASKED) -> None:
         intents = self._ledger.intents
-        self._require(holds or not (intents.is_quiet and intents.is_fast), problem)
+        self._require(holds or not (intents.is_quiet and intents.is_fast), problem, oracle)
 
-    def _require(self, holds: object, problem: str) -> None:
+    def _require(self, holds: object, problem: str, oracle: str = AS_ASKED) -> None:
         problem = f"{self._holder.lane} asks for the lock on {self._name} and {problem}"
-        require(holds, AS_ASKED, problem, lock=self._name, token=self._token)
+        require(holds, oracle, problem, lock=self._name, token=self._token)

@@ -1,14 +1,9 @@
-"""Makes the same random calls of the storage API on the cluster and on a store in memory.
-
-The calls use keys of their own, so both must give the same answers, whatever else happens.
-The functions that hold a fetch or a lock instead compete with other callers.
-"""
+"""Holds fetches and locks of the storage API in competition with other callers."""
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from contextlib import nullcontext, suppress
-from itertools import count
+from contextlib import suppress
 from typing import Final
 
 import trio
@@ -20,167 +15,23 @@ from quorker_core.jobs.commands.catalogue import RequeueFetched
 from quorker_sim.cases.case import JobsKnobs
 from quorker_sim.cases.lease_situations import FETCH_EVENTS
 from quorker_sim.real.application.program import Planned, Program
-from quorker_sim.real.application.timeline import AS_ASKED, RIGHT, must_raise, require
+from quorker_sim.real.application.timeline import TOLD_OF_LOSS, must_raise, require
 from quorker_sim.real.leases import Holder
-from quorker_sim.real.phrase import mismatch
 from quorker_sim.stories.ledger import fetch_of
 from quorker_sim.world.phrases import listed
 from quorker_sim.world.randomness import Stream
-from quorker_transport.connection import Connection
 from quorker_transport.hangfire_api.records import (
-    DistributedLockTimeout,
     Invocation,
     LeaseLost,
-    ServerContext,
-    State,
 )
 from quorker_transport.hangfire_api.storage import StorageConnection
-from quorker_transport.hangfire_api.transaction import DistributedLock, LeasedJob, WriteTransaction
+from quorker_transport.hangfire_api.transaction import DistributedLock, LeasedJob
 from quorker_transport.lease_watch import WATCH_SECONDS
-from quorker_transport.member.memory import MemoryStore
 
 HOUR_MS: Final = 3_600_000
 FETCH_QUEUE: Final = "fetches"  # No worker serves this queue.
 STORAGE_LOCK: Final = "hatch"
 LONGEST_FETCH_MS: Final = 1_000  # No holder waits for the end of a longer lease.
-_WRITES: Final[tuple[Callable[[WriteTransaction, str, str], None], ...]] = (
-    lambda write, key, _: write.increment_counter(key),
-    lambda write, key, _: write.decrement_counter(key, HOUR_MS),
-    lambda write, key, value: write.add_to_set(key, value, len(value)),
-    lambda write, key, value: write.add_range_to_set(key, (value, "z")),
-    lambda write, key, value: write.remove_from_set(key, value),
-    lambda write, key, _: write.remove_set(key),
-    lambda write, key, _: write.expire_set(key, HOUR_MS),
-    lambda write, key, _: write.persist_set(key),
-    lambda write, key, value: write.insert_to_list(key, value),
-    lambda write, key, value: write.remove_from_list(key, value),
-    lambda write, key, _: write.trim_list(key, 0, 1),
-    lambda write, key, _: write.expire_list(key, HOUR_MS),
-    lambda write, key, _: write.persist_list(key),
-    lambda write, key, value: write.set_range_in_hash(key, {value: key}),
-    lambda write, key, _: write.remove_hash(key),
-    lambda write, key, _: write.expire_hash(key, HOUR_MS),
-    lambda write, key, _: write.persist_hash(key),
-)
-_READS: Final[tuple[Callable[[StorageConnection, str], Awaitable[object]], ...]] = (
-    StorageConnection.get_counter,
-    StorageConnection.get_all_items_from_set,
-    StorageConnection.get_set_count,
-    lambda storage, key: storage.get_set_contains(key, "x"),
-    lambda storage, key: storage.get_set_count_limited([key], 2),
-    lambda storage, key: storage.get_range_from_set(key, 0, 1),
-    lambda storage, key: storage.get_first_by_lowest_score_from_set(key, 1, 9),
-    lambda storage, key: storage.get_lowest_scores_from_set(key, 0, 9, 2),
-    StorageConnection.get_all_items_from_list,
-    StorageConnection.get_list_count,
-    lambda storage, key: storage.get_range_from_list(key, 1, 2),
-    StorageConnection.get_all_entries_from_hash,
-    StorageConnection.get_hash_count,
-    lambda storage, key: storage.get_value_from_hash(key, "x"),
-)
-
-
-async def _collections(storage: StorageConnection, key: str, draw: Stream) -> list[object]:
-    await storage.set_range_in_hash(key, {"x": "first"})
-    async with storage.create_write_transaction() as write:
-        for _ in range(24):
-            draw.choice(_WRITES)(write, key, draw.choice(("x", "yy")))
-        await write.commit()
-    ttls = (storage.get_set_ttl, storage.get_list_ttl, storage.get_hash_ttl)
-    answers = [await read(storage, key) for read in _READS]
-    return [*answers, await draw.choice(ttls)(key) > 0]
-
-
-async def _job(storage: StorageConnection, queue: str, draw: Stream) -> list[object]:
-    """Create a job in a queue that no worker serves, fetch it, and finish it."""
-    invocation = Invocation("foreign", b"arguments", queue)
-    job_id = await storage.create_expired_job(invocation, {"culture": "en"}, HOUR_MS)
-    await storage.set_job_parameter(job_id, "user", queue)
-    async with storage.create_write_transaction() as write:
-        write.persist_job(job_id)
-        write.set_job_state(job_id, State("Enqueued"))
-        write.add_to_queue(queue, job_id)
-        await write.commit()
-    monitoring = storage.monitoring
-    answers: list[object] = [
-        await monitoring.enqueued_count(queue),
-        len(await monitoring.enqueued_jobs(queue, 0, 5)),
-    ]
-    async with await storage.fetch_next_job([queue]) as fetched:
-        answers += fetched.job_id == job_id, await fetched.renew(), await monitoring.fetched_count(queue)
-        answers += (
-            len(await monitoring.fetched_jobs(queue, 0, 5)),
-            await monitoring.job_details(job_id) is None,
-        )
-        requeues = draw.below(2)
-        answers.append(await (fetched.requeue() if requeues else fetched.remove_from_queue()))
-    # Wait for a requeued job, because this process fetches nothing while an operator has paused it.
-    fetch = storage.fetch_next_job if requeues and answers[-1] else storage.try_fetch_next_job
-    again = await fetch([queue])
-    async with again or nullcontext(), storage.create_write_transaction() as write:
-        if again is not None:
-            write.remove_from_queue(again)
-        write.set_job_parameter(job_id, "culture", None)
-        write.add_job_state(job_id, State("Noted"))
-        write.set_job_state(job_id, State("Archived", "done", {"by": queue}))
-        write.expire_job(job_id, HOUR_MS)
-        await write.commit()
-    data, state = await storage.get_job_data(job_id), await storage.get_state_data(job_id)
-    details = data and (data.invocation, data.parameters), state and (state.name, dict(state.data))
-    return [*answers, again is None, details, await storage.get_job_parameter(job_id, "user")]
-
-
-async def _locks(storage: StorageConnection, resource: str, _: Stream) -> list[object]:
-    answers: list[object] = []
-    async with await storage.acquire_distributed_lock(resource, 1):
-        answers.append(await storage.try_lock(resource, "rival", HOUR_MS) > 0)
-    answers.append(await storage.try_lock(resource, "owner", HOUR_MS) > 0)
-    with suppress(DistributedLockTimeout):
-        async with storage.create_write_transaction() as write:
-            await write.acquire_distributed_lock(resource, 0.05)
-            answers.append("acquired twice")
-    return [*answers, await storage.unlock(resource, "rival"), await storage.unlock(resource, "owner")]
-
-
-async def _server(storage: StorageConnection, name: str, _: Stream) -> list[object]:
-    await storage.announce_server(name, ServerContext(2, (name,)))
-    await storage.heartbeat(name)
-    monitoring = storage.monitoring
-    for state in ("succeeded", "processing", "scheduled", "awaiting", "failed", "deleted"):
-        await getattr(monitoring, f"{state}_jobs")(0, 3)  # Jobs of others are not compared.
-    for state in ("succeeded_list", "processing", "scheduled", "awaiting", "failed", "deleted_list"):
-        await getattr(monitoring, f"{state}_count")()
-    await monitoring.statistics()
-    await monitoring.queues()
-    await monitoring.counts_by_hour("succeeded")
-    listed = [name in str(await monitoring.servers())]
-    await storage.remove_server(name)
-    return [*listed, name in str(await storage.monitoring.servers())]
-
-
-async def _answers(connection: Connection, name: str, draw: Stream) -> list[object]:
-    storage = StorageConnection(connection)
-    parts = draw.sample((_collections, _job, _locks, _server), 3)
-    return [await part(storage, name, draw) for part in parts]
-
-
-async def use_storage_api(program: Program, name: str, number: int) -> None:
-    """Make the storage API calls that `number` seeds, and compare the answers with those of a store
-    in memory. The comparison is skipped if the session ends or a backup is restored meanwhile."""
-    connection, ledger = program.connection, program.ledger
-    before = ledger.era, connection.session_id
-    in_memory = MemoryStore().connect()
-    expected = await _answers(in_memory, name, Stream(number, "storage API"))
-    await in_memory.close()
-    # A restore cancels these calls, because a fetch would wait forever for a job that the backup
-    # lacks.
-    with trio.CancelScope() as calls, program.holder.asking(name), program.holder.fetching(name):
-        ledger.ended_by_restore.append(calls)
-        answers = await _answers(connection, name, Stream(number, "storage API"))
-        if before == (ledger.era, connection.session_id):
-            wrong = mismatch((f"answer {position}" for position in count(1)), answers, expected)
-            problem = f"{program.holder.lane} gets {wrong} from the storage API"
-            require(answers == expected, RIGHT, problem, key=name, lock=name)
 
 
 async def hold_storage_lock(program: Program, draw: Stream) -> None:
@@ -253,7 +104,7 @@ async def hold_renewed_fetch(program: Program, draw: Stream) -> None:
             on_lost(lost.reason)
         else:
             problem = f"{holder.lane} loses {what}, but its block does not raise LeaseLost"
-            require(is_settled or not lease.is_lost, AS_ASKED, problem, token=fetched.token)
+            require(is_settled or not lease.is_lost, TOLD_OF_LOSS, problem, token=fetched.token)
 
 
 async def hold_eventful_fetch(program: Program, number: int, draw: Stream) -> None:
@@ -282,15 +133,17 @@ async def _lose(event: str, program: Program, fetched: LeasedJob, lease_ms: int)
     """Take the job back. Its holder notices that by its next renewal or acknowledgement, and
     despite faults by its local deadline."""
     what, intents, lane = fetch_of(fetched.job_id), program.ledger.intents, program.holder.lane
-    with must_raise(LeaseLost, f"the block of {what}, which is lost,", token=fetched.token):
+    with must_raise(
+        LeaseLost, f"the block of {what}, which is lost,", oracle=TOLD_OF_LOSS, token=fetched.token
+    ):
         async with fetched.renewing() as lease:
             await program.connection.submit(RequeueFetched(fetched.token))
             if event == "taken back" and lease_ms <= LONGEST_FETCH_MS:
                 await trio.sleep(lease_ms / 1000 * (0.6 if intents.is_quiet and intents.is_fast else 1))
                 problem = f"{lane} has lost {what}, but does not notice that by its next renewal"
-                require(lease.is_lost, AS_ASKED, problem, token=fetched.token)
+                require(lease.is_lost, TOLD_OF_LOSS, problem, token=fetched.token)
             problem = f"{lane} has lost {what}, but is told that its acknowledgement has succeeded"
-            require(not await fetched.remove_from_queue(), AS_ASKED, problem, token=fetched.token)
+            require(not await fetched.remove_from_queue(), TOLD_OF_LOSS, problem, token=fetched.token)
 
 
 async def _settle_in_doubt(event: str, program: Program, fetched: LeasedJob, lease_ms: int) -> None:
@@ -301,7 +154,8 @@ async def _settle_in_doubt(event: str, program: Program, fetched: LeasedJob, lea
         with trio.move_on_after(0):
             await settle()
         was_lost, again = lease.is_lost, f"a new `renewing()` block of the settled job {fetched.job_id}"
-        with must_raise(LeaseLost, again, when=program.ledger.intents.is_quiet, token=fetched.token):
+        is_quiet = program.ledger.intents.is_quiet
+        with must_raise(LeaseLost, again, when=is_quiet, oracle=TOLD_OF_LOSS, token=fetched.token):
             async with fetched.renewing():
                 pass
         await trio.sleep(min(lease_ms, LONGEST_FETCH_MS) / 1000)
@@ -338,7 +192,7 @@ async def _renew_through(event: str, program: Program, fetched: LeasedJob, lease
                 holder.on_fetch_lost(f"loses {what}", lease_ms, fetched.token)
                 await trio.sleep(seconds / 2)
                 problem = f"{holder.lane} has lost {what}, but counts it as held again"
-                require(lease.is_lost, AS_ASKED, problem, token=fetched.token)
+                require(lease.is_lost, TOLD_OF_LOSS, problem, token=fetched.token)
 
 
 async def _work_on(holder: Holder, fetched: LeasedJob, work: trio.CancelScope, seconds: float) -> None:

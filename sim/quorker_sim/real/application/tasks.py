@@ -214,7 +214,7 @@ class _ReportingExecutor(Executor):
 
     async def run(self, task: RegisteredTask, job: GrantedJob, run: PrefetchRun | None) -> Done | Failure:
         holder, grant = this_program.get().holder, job.grant
-        holder.hold(grant.job_id, grant.token)
+        holder.start_job(grant)
         try:
             return await super().run(task, job, run)
         finally:

@@ -41,18 +41,20 @@ IN_BOUNDS: Final = "workers keep their bounds"
 RIGHT: Final = "readers get what was stored"
 AS_DECLARED: Final = "jobs end as declared"
 AS_ASKED: Final = "the API does what is asked"
+TOLD_OF_LOSS: Final = "lost leases are reported"
+ON_TIME: Final = "clients retry on time"
 IN_ORDER: Final = "in the order of its key [F3]"
 ROUNDING_MS: Final = 2
 
 
 @contextmanager
 def must_raise(
-    kind: type[Exception], what: str, *, when: bool = True, **about: Unpack[About]
+    kind: type[Exception], what: str, *, when: bool = True, oracle: str = AS_ASKED, **about: Unpack[About]
 ) -> Generator[None]:
     """Catch this kind of error, and check that the block does not end without an error."""
     with suppress(kind):
         yield
-        require(not when, AS_ASKED, f"{what} does not raise {kind.__name__}", **about)
+        require(not when, oracle, f"{what} does not raise {kind.__name__}", **about)
 
 
 def require(holds: object, oracle: str, problem: str, **about: Unpack[About]) -> None:

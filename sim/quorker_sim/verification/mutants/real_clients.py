@@ -3,6 +3,7 @@
 # pyright: reportPrivateUsage=false
 from __future__ import annotations
 
+from pkgutil import resolve_name
 from typing import Final
 
 from quorker_core.errors import NotApplied, Unknown
@@ -27,6 +28,7 @@ from quorker_sim.verification.mutants.real_stack import (
     SESSION,
     STALE,
     TRANSACTION,
+    real,
 )
 
 KEPT_FETCH: Final = ("renewals keep a fetch",)
@@ -53,6 +55,17 @@ def _forget_attempt(settlement: Argument, **_: object) -> None:
     settlement.open_attempts, settlement.was_refused = 0, True
 
 
+def _trust_until_the_deadline(lease: Argument) -> bool:
+    if not lease._lost and not lease._settlement.was_held:
+        lease._lost = resolve_name(RENEWAL).why_lost(lease._connection, lease._granted)
+    return bool(lease._lost)
+
+
+def _start_every_job(driver: Argument, grants: object) -> None:
+    if driver._last_worker is not None:
+        driver._last_worker.on_grants(grants)
+
+
 # fmt: off
 REAL_CLIENTS: Final = (
     bug("real-client-denies-its-doubts", "A command that was sent and not answered raises NotApplied.",
@@ -67,6 +80,11 @@ REAL_CLIENTS: Final = (
         instead(RENEWAL, "RETRY_MS", 10_000), oracles=KEPT_FETCH, case=trials.short_outage),
     bug("real-acknowledgement-counts-as-a-loss", "A fetch counts as lost while its acknowledgement has no reply.",
         after(f"{RENEWAL}.Settlement", "begin_attempt", _forget_attempt), oracles=KEPT_FETCH, case=trials.healthy_fetches),
+    bug("real-refused-acknowledgement-is-no-loss", "A fetch counts as held although the store has refused its acknowledgement.",
+        instead(f"{RENEWAL}.RenewedLease", "is_lost", property(_trust_until_the_deadline)),
+        oracles=("lost leases are reported",), case=trials.healthy_fetches),
+    bug("real-late-job-is-started", "A job that arrives after the local deadline is started instead of returned.",
+        instead(SESSION, "on_grants", _start_every_job), oracles=LATE_HOLDER, case=real),
     bug("real-lost-lock-is-not-released", "A lock that is lost by its local deadline stays with a session that survives.",
         instead("quorker.client.lock_requests", "submit_release", always(None)), oracles=LEFT_BEHIND, case=trials.lapsed_leases),
     bug("real-prefetched-jobs-wait-for-ever", "Prefetched jobs stay with their worker behind a long job.",

@@ -164,6 +164,15 @@ def test_notes_that_a_timer_cannot_send_arrive_at_the_end(monkeypatch, printed):
     pipe.send.assert_called_once_with("notes", "a line")
 
 
+def test_thread_that_outlives_its_job_sends_no_notes_to_the_next_job(monkeypatch):
+    monkeypatch.setattr(child, "_NOTES_PAUSE_SECONDS", 0)
+    notes = child.PipeJobLog(pipe := Mock())
+    notes.open().log("in time")
+    notes.close()
+    notes.open().log("too late")
+    assert [[*each.args[2]] for each in pipe.send.call_args_list] == [["in time"]]
+
+
 def test_worker_process_ends_although_it_cannot_kill_its_descendants(monkeypatch):
     monkeypatch.setattr(child, "kill_with_descendants", Mock(side_effect=Injected))
     monkeypatch.setattr(child, "os", Mock(getsid=lambda _: 7, getpid=lambda: 7, _exit=sys.exit))

@@ -9,12 +9,18 @@ from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 import trio
 
 from quorker import NO_RETRY, App, JobFailed, JobHandle, OpenConnection, Step, current_job
+from quorker.filters import Fail
 from quorker.testing import AppUnderTest
+from quorker.values.failure import Failure
+from quorker.worker.attempts import Attempts, GiveBack
+from quorker.worker.backlog import GrantedJob
+from quorker_core.jobs.commands.new_job import JobGrant
 
 pytestmark = [pytest.mark.slow, pytest.mark.trio]
 Serve = Callable[..., AbstractAsyncContextManager[OpenConnection]]
@@ -279,3 +285,14 @@ async def test_durable_job_fails_as_timed_out_when_its_timeout_interrupts_a_try_
     async with serve(app):
         with pytest.raises(JobFailed, match="JobTimeout"):
             await (await flow.aenqueue()).aresult(PATIENCE_SECONDS)
+
+
+@pytest.mark.parametrize(
+    ("message", "is_returned"), [("'ls' died with <Signals.SIGTERM: 15>.", True), ("no such user", False)]
+)
+async def test_failure_during_a_shutdown_counts_unless_the_stop_signal_has_caused_it(message, is_returned):
+    job = GrantedJob(JobGrant("J1", 1, "default", "task", b"", 1, 0, 0, 1), 0.0, threading.Event(), Mock())
+    job.shutdown.set()
+    attempts = Attempts(Mock(), App("test"), Mock(), is_alone=True)
+    outcome = await attempts.decide(job, Mock(electing=()), Failure(("Error",), message, ""))
+    assert isinstance(outcome, GiveBack if is_returned else Fail)

@@ -131,3 +131,19 @@ async def test_freeze_while_the_lease_is_read_does_not_delay_the_kill(mock_clock
 
     Watchdog(read_and_freeze).start()
     assert started.deadlines() == {LEASE: 8.0}
+
+
+@pytest.mark.trio
+async def test_watchdog_that_cannot_start_for_a_while_gets_its_orders_later(autojump_clock, started, nursery):
+    dog = Watchdog(lambda: 8.0 - trio.current_time())
+    dog.start()
+    nursery.start_soon(dog.renew)
+    dog.watch(GROUP, 3.0)
+    started[0].kill()
+    watchdog.subprocess.Popen = Mock(side_effect=OSError("no memory"))
+    await trio.sleep(1)
+    dog.watch(GROUP, 5.0)
+    watchdog.subprocess.Popen = started.start
+    await trio.sleep(1)
+    assert len(started) == 2
+    assert started.deadlines() == {LEASE: 8.0, GROUP: pytest.approx(6.1)}

@@ -226,6 +226,13 @@ def test_damaged_snapshot_is_not_removed(snapshot_case: Case) -> None:
     assert any(newest in note for note in storage.notes)
 
 
+def test_damaged_snapshot_does_not_count_as_the_second_copy_of_the_next_one(snapshot_case: Case) -> None:
+    newest = max(path for path in snapshot_case.image if path.endswith(".snap"))
+    storage = reopened(ForgetfulFileSystem(snapshot_case.with_file(newest, b"damaged")))
+    Witness(storage).save(SnapshotMeta(8, 2, MEMBERS), [b"state at eight"])
+    assert [each.meta.index for each in storage.snapshots[-2:]] == [4, 8]
+
+
 def test_truncated_files_are_detected_or_harmless(case: Case, snapshot_case: Case) -> None:
     """Every file is shortened to every possible length."""
     for whole in (case, snapshot_case):

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from quorker import App, LockLost
-from quorker.client.lock_requests import LockRequest, take_lock
+from quorker.client.lock_requests import Hold, LockRequest, hold_lock, take_lock
 from quorker.connection_context import attach
 from quorker.options import WorkerSettings
 from quorker_core.errors import NotApplied
@@ -190,3 +190,34 @@ async def test_job_continues_until_the_deadline_that_another_process_has_extende
         assert not holder.lost_ms
         await trio.sleep(1)
         assert holder.lost_ms
+
+
+@pytest.mark.parametrize("report", ["release_nowait", "fail_nowait"])
+async def test_answered_report_frees_its_slot_and_ends_the_wait_of_a_shutdown(autojump_clock, report):
+    async with holding() as holder, holder.job():
+        receiver = holder.receiver
+        await receiver.stop()
+        getattr(receiver, report)(holder.grant, *(("Error", "", "") if report == "fail_nowait" else ()))
+        assert receiver.held == 1
+        with trio.fail_after(1):
+            await receiver.wait_reported()
+        assert receiver.held == 0
+
+
+@pytest.mark.parametrize(("is_interrupted", "seconds"), [(True, 1), (False, 5)])
+async def test_release_waits_only_a_second_for_a_slow_member_after_ctrl_c(
+    autojump_clock, nursery, is_interrupted, seconds
+):
+    """Ctrl-C ends a sync block in its own thread, so no scope of the event loop is cancelled."""
+    hold = Hold(LockRequest("a", 0, 0), None)
+
+    def leave_the_block(_):
+        holder.delay_requests(nursery, 5)
+        hold.is_interrupted = is_interrupted
+        hold.release.set()
+
+    hold.granted.add_done_callback(leave_the_block)
+    async with holding() as holder:
+        began = trio.current_time()
+        await hold_lock(holder.client, hold)
+        assert trio.current_time() - began == pytest.approx(seconds, abs=0.1)

@@ -307,6 +307,15 @@ def test_worker_with_an_older_task_version_does_not_get_the_job(older):
     assert (flow.now, flow.take_grants()[-1].steps.version) == ("Processing", 2)
 
 
+def test_worker_with_the_current_task_version_can_fetch_a_job_that_has_step_records():
+    flow = Flow()
+    flow.write("a#1", value=b"first")
+    flow.deploy(2, slots=0)
+    flow.do(c.ReleaseJob(*flow.lease))
+    (grant,) = map(c.grant_from_wire, flow.do(c.FetchJobs(("default",), 1), flow.session))
+    assert (grant.job_id, grant.steps.version) == (flow.id, 2)
+
+
 def test_writing_a_step_record_resets_the_count_of_failed_attempts():
     flow = Flow(retry=c.RetryPolicy(1, (0,)))
     for place in ("a#1", "a#2"):

@@ -39,8 +39,8 @@ def found_in(report: RunReport, profile: str = "") -> Found:
 def change_of_course(scenario: Scenario, report: RunReport) -> str:
     """Return a warning if this run of a saved failure may prove nothing, or else "".
 
-    With the same version of quorker, only the user's own code can have changed the course. That is
-    what a fix does, so it is no reason to warn.
+    A fix changes the course, so it is no reason to warn. The fix of a user's simulation leaves
+    quorker's sources as they are. The fix of a bug in quorker changes them, but not their version.
     """
     found, violation = scenario.found, report.violation
     if report.case.seed != scenario.case.seed or report.digest == found.digest:
@@ -49,21 +49,32 @@ def change_of_course(scenario: Scenario, report: RunReport) -> str:
         if violation is not None or not DESCRIPTION_OF_0_4.match(scenario.description):
             return ""
         change = "was saved by quorker 0.4.0 or earlier, which did not record its course"
-    elif (found.version, found.sources) == (here := (VERSION, code_hash(report.case))):
+    elif found.version == VERSION and (
+        _is_bug_of_quorker(scenario) or found.sources == code_hash(report.case)
+    ):
         return ""
     else:
         change = (
             f"was saved by quorker {found.version} (sources {found.sources}), and takes another course "
-            f"with {here[0]} (sources {here[1]})"
+            f"with {VERSION} (sources {code_hash(report.case)})"
         )
     if violation is not None and plain_name(violation.oracle) == found.oracle:
         breaks = f"breaks {found.oracle}" if report.case.simulation else breach_label(found.oracle)
         return f"{scenario.name} {change}, but it still {breaks}"
+    if mutant := scenario.expect.mutant:
+        return (
+            f"{scenario.name} {change}. It may no longer reach its bug. Renew the file with `quorker sim shrink "
+            f"FILE --to FILE --mutant {mutant}`. If that finds no failure, find the bug again, and replace the file"
+        )
     return (
         f"{scenario.name} {change}. It may no longer reach its bug. To check, undo the fix and replay it. "
         f"If it fails then, renew the file with `quorker sim shrink FILE --to FILE`. If it passes, find the "
         f"failure again with {_search(scenario)}, and replace the file"
     )
+
+
+def _is_bug_of_quorker(scenario: Scenario) -> bool:
+    return not scenario.case.simulation and not scenario.expect.mutant
 
 
 def warn_of_another_course(scenario: Scenario, report: RunReport) -> None:

@@ -105,6 +105,21 @@ def test_each_fault_that_misses_causes_a_warning(engine):
     run(finished.case).check()  # A case may be drawn, and then many of its faults miss.
 
 
+def test_drawn_or_saved_case_gets_no_advice_for_an_author(tmp_path):
+    """No crash strikes, and no member leads when the fault for the leader begins."""
+    plan = [
+        {"kind": "isolate", "target": "leader", "at": "0s", "for": "10ms"},
+        {"kind": "power-cut", "at": "200ms", "for": "300ms"},
+        {"kind": "crash", "at": "300ms", "for": "9ms"},
+    ]
+    written = run({"plan": plan})
+    with pytest.warns(SimulationWarning) as caught:
+        written.check()
+    assert [str(each.message)[:15] for each in caught] == ["these planned f", "no member led w"]
+    run(written.case).check().save_scenario(tmp_path / "saved.toml")
+    run(tmp_path / "saved.toml").check()
+
+
 def test_number_in_quotes_is_told_apart_from_one_out_of_range():
     with pytest.raises(InvalidInput, match="times: '10' must be a whole number without quotes"):
         parse({"plan": [{**PAUSE, "every": "3s", "times": "10"}]})

@@ -1,10 +1,13 @@
 """`check_regression` finds a saved bug after a harmless edit, or says that it may not."""
 
+from contextlib import nullcontext
 from dataclasses import replace
+from unittest.mock import patch
 
 import pytest
 
 from quorker_core.errors import InvalidInput
+from quorker_core.version import VERSION
 from quorker_sim import CourseChanged, Host, Hosts, Simulation, Violation, Workload
 from quorker_sim.cases.case import Case, CustomStep, Fault, FaultKind, JobsKnobs, Point, Step, Trap
 from quorker_sim.cases.limits import check_case
@@ -18,6 +21,12 @@ CRASH = Fault(106 * MS, FaultKind.CRASH, 10 * MS)
 AT_SEND = Fault(99 * MS, FaultKind.CRASH, 10 * MS, step=Step.AFTER_SEND)
 
 
+class Reply:
+    """The fix answers with the request, which is unique, and not with the count."""
+
+    value = staticmethod(lambda request, _count: request)
+
+
 def counting(*, wait_ms=1, is_fixed=False):
     """Return the simulation of a counter that a crash resets."""
 
@@ -26,7 +35,7 @@ def counting(*, wait_ms=1, is_fixed=False):
 
         def on_request(self, request, reply):
             self.count += 1
-            self.after(wait_ms, lambda: reply(request if is_fixed else self.count))
+            self.after(wait_ms, lambda: reply(Reply.value(request, self.count) if is_fixed else self.count))
 
         def on_message(self, source, message):
             pass
@@ -90,6 +99,44 @@ def test_traps_cause_a_warning_only_if_none_strikes(save):
         counting(is_fixed=True).check_regression(file)
     file.write_text(file.read_text().replace("nth = 50", "nth = 1"))
     counting(is_fixed=True).check_regression(file)
+
+
+def the_bug():
+    return patch.object(Reply, "value", lambda _request, count: count)
+
+
+@pytest.mark.parametrize("wait_ms", [1, 10])
+def test_file_or_a_nearby_schedule_finds_the_bug_that_is_put_back(save, wait_ms):
+    file, simulation = save(CRASH), counting(wait_ms=wait_ms, is_fixed=True)
+    assert simulation.check_regression(file, with_bug=the_bug()).runs == 1 + SCHEDULES
+    assert Reply.value("request", 1) == "request"
+
+
+def test_file_that_has_lost_its_bug_fails(save):
+    file, simulation = save(CRASH), counting(wait_ms=10, is_fixed=True)
+    with pytest.raises(AssertionError, match=r"saved.toml does not find its bug: .* no run of 1 fails"):
+        simulation.check_regression(file, schedules=0, with_bug=the_bug())
+    with pytest.raises(AssertionError, match="no run of 21 fails"):
+        simulation.check_regression(file, with_bug=nullcontext())
+
+
+def test_another_failure_is_no_proof(save):
+    mistake = patch.object(Reply, "value", lambda: None)
+    with pytest.raises(AssertionError, match=r"breaks Takes, but one breaks .*TypeError"):
+        counting(is_fixed=True).check_regression(save(CRASH), schedules=1, with_bug=mistake)
+
+
+def test_proof_replaces_the_warning_of_another_course(save):
+    file, simulation = save(CRASH), counting(is_fixed=True)
+    file.write_text(file.read_text().replace(VERSION, "0.9.0").replace('digest = "', 'digest = "other'))
+    with pytest.warns(CourseChanged, match="saved by quorker 0.9.0"):
+        simulation.check_regression(file, schedules=0)
+    simulation.check_regression(file, schedules=0, with_bug=the_bug())
+
+
+def test_with_bug_must_be_a_context_manager():
+    with pytest.raises(InvalidInput, match=r"with_bug is <function the_bug.*call that function"):
+        counting().check_regression("a.toml", with_bug=the_bug)
 
 
 @pytest.mark.parametrize(

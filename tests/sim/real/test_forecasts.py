@@ -154,7 +154,6 @@ def test_moment_and_saved_file_have_the_times_of_the_story(tmp_path):
     assert run(tmp_path / "saved.toml").report.digest == result.report.digest
 
 
-@pytest.mark.filterwarnings("ignore:plan.*had no effect")
 @settings(max_examples=12, deadline=None, derandomize=True, phases=[Phase.generate])
 @given(deployments())
 def test_drawn_deployment_keeps_every_guarantee(scenario):

@@ -64,7 +64,7 @@ from quorker_sim.runs.determinism import can_run_app, check, everywhere
 from quorker_sim.runs.failure_story import retold, without_story
 from quorker_sim.verification.mutants import matrix
 from quorker_sim.verification.mutants.catalogue import MUTANTS, fast, mutant_named, with_bug
-from quorker_sim.verification.mutants.hunt import overlooked, replay, run_with
+from quorker_sim.verification.mutants.hunt import lost_mutant, overlooked, replay, run_with
 from quorker_sim.verification.mutants.matrix import Row
 from quorker_sim.verification.mutants.mutant import Mutant
 from quorker_sim.world.phrases import counted
@@ -91,7 +91,8 @@ def run(
 ) -> int:
     """Run a scenario over its seeds, and tell one run. Exit code 1 means an unexpected outcome.
 
-    With a planted bug, it succeeds if one of the seeds shows the bug.
+    With `--mutant`, it succeeds if one of the seeds shows that bug. Without it, the seeds also run
+    with the bug of `expect.mutant`, and it warns if none shows that bug.
 
     It tells the first run that goes wrong, or else the one that reaches most of `sometimes`.
 
@@ -125,11 +126,24 @@ def run(
     missed = unreached(scenario, reports) if seed is None else []
     warn_of_idle_faults(reports, scenario)
     change = note_course(scenario, reports)
+    lost = _warn_of_lost_bug(scenario) if seed is None and exit_code_of(runs) == EXIT_OK else ""
     if output != "table":
-        print_documents(runs, {"scenario": scenario.name, "unreached": missed, "course": change}, output)
+        about = {"scenario": scenario.name, "unreached": missed, "course": change, "overlooked": lost}
+        print_documents(runs, about, output)
     else:
         _print_runs(scenario, runs, missed, real=real, counts=counts or trace)
     return EXIT_REFUSED if missed else exit_code_of(runs)
+
+
+def _warn_of_lost_bug(scenario: Scenario) -> str:
+    """Warn if no seed shows the bug of `expect.mutant`, and return the reason, or else ""."""
+    lost = lost_mutant(scenario)
+    if lost:
+        warn(
+            f"{scenario.name} no longer finds its bug: {lost}. Raise `seeds.count`, or change its faults, "
+            f"until `quorker sim run {shlex.quote(scenario.source)} --mutant {scenario.expect.mutant}` succeeds"
+        )
+    return lost
 
 
 def _run_on_processes(file: str, **options: object) -> int:

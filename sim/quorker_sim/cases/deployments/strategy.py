@@ -6,6 +6,7 @@ from typing import Any, Final, TypeAlias
 
 from hypothesis import strategies as st
 
+from quorker_core.version import VERSION
 from quorker_sim.cases.deployments.vocabulary import CHANGES, FAULTS
 
 File: TypeAlias = dict[str, Any]
@@ -31,6 +32,7 @@ def deployments(draw: st.DrawFn, faults_max: int = 2) -> File:
     job: File = {"at": 0, "kind": "enqueue", "work": "8s"}  # It runs whenever a fault begins.
     work = [[job], *draw(st.lists(_work(cluster["workers"]), max_size=2))]
     return {
+        "found": {"version": VERSION},  # It is not handwritten, so a fault may miss without a warning.
         "cluster": cluster,
         "plan": [draw(_line(word, cluster)) for word in once],
         "ops": [

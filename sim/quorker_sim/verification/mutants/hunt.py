@@ -99,6 +99,18 @@ def overlooked(scenario: Scenario, mutant: Mutant, reports: Sequence[RunReport])
     return f"{mutant.name} was not found (its oracles: {', '.join(names)}; failed: {', '.join(broken) or 'none'})"
 
 
+def lost_mutant(scenario: Scenario) -> str:
+    """Plant the bug of `expect.mutant`, if there is one. Return why no seed shows it, or ""."""
+    if not scenario.expect.mutant:
+        return ""
+    mutant, reports = MUTANTS[scenario.expect.mutant], list[RunReport]()
+    for case in scenario.cases():
+        reports += run_with(mutant, [case])
+        if not overlooked(scenario, mutant, reports[-1:]):
+            return ""
+    return overlooked(scenario, mutant, reports)
+
+
 # ---------------------------------------------------------------------- replaying
 
 

@@ -4,9 +4,11 @@ import json
 import re
 import shlex
 import sys
+from contextlib import contextmanager, nullcontext
 from dataclasses import replace
 from importlib.metadata import version
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
@@ -18,6 +20,7 @@ from quorker_sim.framework.simulation import simulation_at
 from quorker_sim.verification.guarantees.fuzz import FailedSeed, write_failure
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.mutant import planted
+from tests.support.manual import ROOT, blocks_of
 
 pytestmark = pytest.mark.slow
 
@@ -133,6 +136,64 @@ def test_failure_of_a_campaign_names_the_profile_that_finds_it_again(tmp_path):
     old = replace(scenario, found=replace(scenario.found, version="0.4.9"))
     with pytest.warns(quorker_sim.CourseChanged, match="`quorker sim fuzz --profile short`"):
         quorker_sim.run(old).check()
+
+
+def shrink(*arguments):
+    assert main(["sim", "shrink", *arguments, "--to", str(FILE), "--runs", "2"]) == EXIT_REFUSED
+
+
+@contextmanager
+def before_the_fix(name="acknowledge-before-fsync"):
+    """A bug in quorker itself also gives its sources another hash."""
+    with planted(MUTANTS[name]), patch("quorker_sim.cases.course.code_hash", return_value="unfixed"):
+        yield
+
+
+@pytest.mark.parametrize("source", [["--seed", "3"], [str(FILE)]], ids=["seed", "expected violation"])
+def test_regression_file_passes_in_silence_after_a_fix_in_quorker(tmp_path, monkeypatch, capsys, source):
+    monkeypatch.chdir(tmp_path)
+    with before_the_fix():
+        shrink("--seed", "3")
+        assert "add --regression" in capsys.readouterr().out
+        shrink(*source, "--regression")
+        assert main(["sim", "run", str(FILE)]) == EXIT_REFUSED
+    capsys.readouterr()
+    assert (main(["sim", "run", str(FILE)]), capsys.readouterr().err) == (EXIT_OK, "")
+    assert quorker_sim.run(FILE).check().report.digest != load(FILE).found.digest
+
+
+@pytest.mark.parametrize("planting", [[], ["--mutant", "acknowledge-before-fsync"]], ids=["fixed", "planted"])
+def test_remedy_ends_the_warning_about_a_failure_of_quorker_itself(tmp_path, monkeypatch, planting):
+    monkeypatch.chdir(tmp_path)
+    with_bug = nullcontext if planting else before_the_fix
+    with with_bug():
+        shrink("--seed", "3", "--regression", *planting)
+    age(load(FILE))
+    with pytest.warns(quorker_sim.CourseChanged) as caught:
+        quorker_sim.run(FILE)
+    remedy = re.findall(r"`quorker (.*?)`", str(caught[0].message).replace("FILE", str(FILE)))[0]
+    with with_bug():
+        assert main([*shlex.split(remedy), "--runs", "2"]) == EXIT_REFUSED
+    quorker_sim.run(FILE).check()
+
+
+def test_path_from_hypothesis_to_a_regression_file_works_as_the_page_says(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    page, names = "internals/extend-the-simulator.md", {}
+    (block,) = blocks_of(page, "From a failure to a regression test")
+    repeatable = block.text.replace("@settings(", "@settings(derandomize=True, ")
+    exec(repeatable, names)  # noqa: S102  # the code comes from our own docs
+    (command,) = re.findall(r"`quorker (sim shrink .*?)`", (ROOT / "docs" / page).read_text())
+    (file := Path("tests/sim/regressions/NAME.toml")).parent.mkdir(parents=True)
+    with before_the_fix("real-worker-outlives-its-lease"):
+        with pytest.raises(quorker_sim.Violation, match="no overlap") as raised:
+            names["test_production_code_keeps_its_guarantees"]()
+        (token,) = re.findall(r"'(rs1:.*?)'", "\n".join(raised.value.__notes__))
+        assert main([*shlex.split(command.replace("rs1:...", token)), "--runs", "2"]) == EXIT_REFUSED
+        assert quorker_sim.run(file).violation.oracle == raised.value.oracle
+    capsys.readouterr()
+    assert (main(["sim", "run", str(file)]), capsys.readouterr().err) == (EXIT_OK, "")
+    quorker_sim.run(file).check()
 
 
 @pytest.mark.parametrize("name", ["fenced", "fenced [T4]"])

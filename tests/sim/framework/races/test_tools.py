@@ -13,6 +13,7 @@ from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 
@@ -125,6 +126,23 @@ def test_report_replays_alone_and_its_rows_stay_text(tmp_path):
         Races(races.programs, {"append": moved}).check_regression(file)
     with pytest.warns(SimulationWarning), pytest.raises(InvalidInput, match=r"tested nothing .*append alone"):
         Races(races.programs, {"append": lambda: run("SELECT 2")}).check_regression(file)
+
+
+@pytest.mark.slow
+@needs_postgres
+def test_saved_race_must_be_found_again_with_its_bug(tmp_path):
+    code = SimpleNamespace(like=like_safely)
+
+    def press():
+        code.like()
+
+    SavedRaces((("press", "press"),)).write(file := tmp_path / "saved.toml")
+    races = races_of(press)
+    assert races.check_regression(file, with_bug=patch.object(code, "like", like)).reports == []
+    with pytest.raises(AssertionError, match=r"does not find its bug: .* its calls get no report"):
+        races.check_regression(file, with_bug=nullcontext())
+    with pytest.raises(InvalidInput, match="give a context manager"):
+        races.check_regression(file, with_bug=like)
 
 
 @pytest.mark.slow

@@ -5,6 +5,8 @@
 
 from __future__ import annotations
 
+import inspect
+import textwrap
 from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
@@ -12,30 +14,52 @@ from unittest.mock import patch
 
 import pytest
 
+from quorker_core.disk import recovery, set_aside
+from quorker_core.jobs.commands.catalogue import OpenSession
+from quorker_core.jobs.kernel.sessions import end_session
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.queries import search
 from quorker_core.member.member import Member
+from quorker_core.member.replica import Replica
 from quorker_core.raft import election
+from quorker_core.raft.messages import NOBODY
+from quorker_core.session import ClientSession
 from quorker_core.wire.roster import Roster
 from quorker_sim.cases.case import Case, DiskKnobs, Fault, FaultKind, Op, OpKind, Target, at_level
 from quorker_sim.cases.expansion import JOBS, LONG_JOBS, expand_plain
-from quorker_sim.cases.scenario import load
+from quorker_sim.cases.scenario import judge, load
+from quorker_sim.cluster.disks.file_disk import FileDisk
 from quorker_sim.cluster.members.host import MemberHost
 from quorker_sim.cluster.members.member_node import MemberNode
 from quorker_sim.cluster.model import limits, storage_api, tenants
 from quorker_sim.cluster.oracles.checks import Oracles
 from quorker_sim.cluster.oracles.job_checks import JobOracles
+from quorker_sim.cluster.oracles.lease_times import LateEnds
 from quorker_sim.cluster.oracles.owed_jobs import OwedJobs
+from quorker_sim.real.deployment import Deployment
 from quorker_sim.runs.client_cluster import ClientCluster
 from quorker_sim.runs.cluster import run_case
+from quorker_sim.runs.steady import Steadiness
 from quorker_sim.verification.mutants.cases import forwarded_reads
-from quorker_sim.verification.mutants.mutant import always, around, before, bug, instead, planted
+from quorker_sim.verification.mutants.catalogue import MUTANTS
+from quorker_sim.verification.mutants.hunt import lost_mutant
+from quorker_sim.verification.mutants.mutant import (
+    COMMAND_HANDLERS,
+    always,
+    around,
+    before,
+    bug,
+    instead,
+    planted,
+)
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import MILLION
+from quorker_sim.world.violation import plain_name
 
 # Seeds drew these plans, and the files must keep their exact course.
 pytestmark = pytest.mark.filterwarnings(r"ignore:.*toml\.plan:quorker_sim.world.warning.SimulationWarning")
-FILES = sorted((Path(__file__).parent / "regressions").glob("*.toml"))
+FOLDER = Path(__file__).parent / "regressions"
+FILES = sorted(FOLDER.glob("*.toml"))
 made = JobOracles.on_made
 
 
@@ -61,6 +85,26 @@ def wait_only_in_the_first_fetch(storage, *_):
     storage.fetch_next_job = lambda queues: next(fetches)(queues)
 
 
+def end_older_sessions_at_once(open_session, kernel, command):
+    reply = open_session(kernel, command)
+    for older in [each for each in kernel.sessions.by_name.get(command.name, ()) if each < reply[1]]:
+        end_session(kernel, kernel.sessions[older], "replaced by a newer session", lost=True)
+    return reply
+
+
+def edited(owner, name, old, new):
+    """Return a change of one expression inside a function."""
+    function, names = getattr(owner, name), {}
+    source = textwrap.dedent(inspect.getsource(function))
+    assert source.count(old) == 1, f"{name} has changed: update its mistake"
+    code = f"from __future__ import annotations\n{source.replace(old, new)}"
+    exec(code, function.__globals__, names)  # noqa: S102  # the code is our own
+    return instead(owner, name, names[name])
+
+
+FORWARD_TO_A_SILENT_LEADER = instead(
+    Replica, "_has_leader_contact", lambda replica: replica.raft.leader not in (NOBODY, replica.node_id)
+)
 MISTAKES = {
     "debounced-deadline-at-level-5": [around(tenants, "debounce", debounce_with_the_last_deadline)],
     "fetch-before-a-turn": [around(storage_api, "take_entry", confuse_a_fetch_with_a_later_turn)],
@@ -103,9 +147,50 @@ MISTAKES = {
         instead(JobOracles, "on_made", always(None)),
         before(MemberHost, "_persist", lambda node, record: made(node.jobs, record, node.world.kernel.now)),
     ],
+    "fault-of-a-member-that-has-not-started": [edited(Deployment, "kill", "name in self.processes", "True")],
+    "late-opening": [
+        edited(ClientSession, "on_opened", "self.config.replaces", "False"),
+        around(COMMAND_HANDLERS, OpenSession.OP, end_older_sessions_at_once),
+    ],
+    "late-votes-elect-for-an-older-term": [
+        edited(Oracles, "scan", "self.highest_term", "[*self.leading][-1]")
+    ],
+    "learner-hears-a-removed-member": [instead(election, "_would_request_vote", always(True))],
+    "lost-sector-hides-a-term": [
+        edited(set_aside, "_is_end_of_log", "not any(data[end - wal.ALIGNMENT : end])", "False")
+    ],
+    "recovery-cut-short-twice": [edited(FileDisk, "open", "self._found_damaged is None", "True")],
+    "removed-member-forwards-1": [FORWARD_TO_A_SILENT_LEADER],
+    "removed-member-forwards-2": [FORWARD_TO_A_SILENT_LEADER],
+    "request-to-hand-over-arrives-late": [edited(Steadiness, "watch", "self._late_ns", "0")],
+    "seal-that-went-stale": [
+        edited(module, "judge_end", "bad < slot.sealed_end", "False") for module in (recovery, set_aside)
+    ],
+    "session-learned-of-late": [edited(LateEnds, "on_applied", "now_ns - made[1] >= half_ns", "False")],
+    "unknown-here-is-not-ended": MUTANTS["what-is-unknown-here-has-ended"].changes,
 }
-"""What was wrong, by the file that showed it, where a line or two bring it back. Each other file
-needs `sometimes`, so that no file can drift unnoticed."""
+"""Puts the bug of each file back, which proves that the file still finds it. A file with
+`expect.mutant` needs no entry."""
+RAISING = (
+    "disk-lost-before-the-first-election",
+    "fault-of-a-member-that-has-not-started",
+    "member-that-waits-for-its-batch",
+)
+"""These bugs raise an exception. For the others, an exception points to an outdated mistake."""
+REWRITTEN = (
+    "The twin's own code for returning clients, which had the bug, has been replaced by the core's `Member`."
+)
+DRIFTED = (
+    "The file no longer reaches the situation of its bug, and neither do the other seeds that were tried."
+)
+WITHOUT_PROOF = {
+    "candidates-that-never-hear-of-each-other": DRIFTED,
+    "change-for-a-removed-leader": DRIFTED,
+    "dead-member-answers-1": REWRITTEN,
+    "dead-member-answers-2": REWRITTEN,
+    "rewind-after-a-child-expired": DRIFTED,
+}
+"""Says why a file cannot show its bug. Such a file tests only the situations of its `sometimes`."""
 
 
 def test_first_new_member_can_join_through_a_snapshot_that_does_not_name_it() -> None:
@@ -209,19 +294,31 @@ def test_saved_regression_case_is_described_and_breaks_no_guarantee(path: Path) 
     assert len(scenario.description.split()) >= 5
     (report,) = map(run_case, scenario.cases())
     assert report.violation is None
+    assert judge(scenario, report) == ""
     assert {*scenario.sometimes} <= {*report.sometimes}, "the run has drifted: try another `seed` in the file"
-    assert scenario.sometimes or scenario.name in MISTAKES, "name the situation in `sometimes`"
+    assert scenario.sometimes or scenario.name not in WITHOUT_PROOF, "name the situation in `sometimes`"
 
 
 @pytest.mark.slow
 @pytest.mark.essential
-@pytest.mark.parametrize("name", MISTAKES)
+@pytest.mark.parametrize("name", [path.stem for path in FILES if path.stem not in WITHOUT_PROOF])
 def test_saved_regression_case_still_fails_with_its_planted_bug(name: str) -> None:
     """If this fails, members behave differently now: try another `seed` in the file."""
-    (path,) = [path for path in FILES if path.stem == name]
+    scenario = load(FOLDER / f"{name}.toml")
+    if scenario.expect.mutant:
+        assert lost_mutant(scenario) == ""
+        return
+    assert name in MISTAKES, "add the bug to MISTAKES, or say in WITHOUT_PROOF why that is impossible"
     with planted(bug(name, "It is made again.", *MISTAKES[name])):
-        assert [run_case(case).violation for case in load(path).cases()] != [None]
+        violation = run_case(scenario.case).violation
+    assert violation is not None
+    if scenario.found.oracle:
+        assert plain_name(violation.oracle) == scenario.found.oracle
+    else:
+        assert (violation.oracle == "exception") == (name in RAISING), violation
 
 
-def test_at_least_eight_regression_cases_are_saved() -> None:
+def test_every_mistake_and_reason_belongs_to_one_file() -> None:
     assert len(FILES) >= 8
+    assert MISTAKES.keys() | WITHOUT_PROOF.keys() <= {path.stem for path in FILES}
+    assert not MISTAKES.keys() & WITHOUT_PROOF.keys()

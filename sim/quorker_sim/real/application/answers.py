@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final, NamedTuple
 
-from quorker.client.step_records import NOTE_PREFIX, stored_record
+from quorker.client.step_records import NOTE_PREFIX
 from quorker.errors import (
     BatchNotFound,
     BatchPending,
@@ -26,6 +26,7 @@ from quorker_core.jobs.queries.form import PAGE_ROWS_MAX
 from quorker_core.jobs.queries.jobs import summary
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import AWAITING, DELETED, ENDED, QUARANTINED, SUCCEEDED, WAITING
+from quorker_core.jobs.steps.commands import step_from_wire
 from quorker_sim.real.application.calls import states_of
 from quorker_sim.real.application.uses import UNKNOWN_ID, Use
 
@@ -209,7 +210,7 @@ def _log(use: Use) -> object:
 def _steps(use: Use) -> list[Having]:
     page = _in_memory(use, "job_steps")
     _sure(len(page["rows"]) == page["total"])
-    records = [each for each in map(stored_record, page["rows"]) if not each.place.startswith(NOTE_PREFIX)]
+    records = [each for each in map(step_from_wire, page["rows"]) if not each.place.startswith(NOTE_PREFIX)]
     fields = "place kind state tries started=started_wt ended=ended_wt due=due_wt"
     return [_having(each._asdict(), fields, jobs=[*each.jobs]) for each in records]
 

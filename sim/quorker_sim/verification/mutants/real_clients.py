@@ -28,7 +28,6 @@ from quorker_sim.verification.mutants.real_stack import (
     SESSION,
     STALE,
     TRANSACTION,
-    real,
 )
 
 KEPT_FETCH: Final = ("renewals keep a fetch",)
@@ -61,11 +60,6 @@ def _trust_until_the_deadline(lease: Argument) -> bool:
     return bool(lease._lost)
 
 
-def _start_every_job(driver: Argument, grants: object) -> None:
-    if driver._last_worker is not None:
-        driver._last_worker.on_grants(grants)
-
-
 # fmt: off
 REAL_CLIENTS: Final = (
     bug("real-client-denies-its-doubts", "A command that was sent and not answered raises NotApplied.",
@@ -83,8 +77,6 @@ REAL_CLIENTS: Final = (
     bug("real-refused-acknowledgement-is-no-loss", "A fetch counts as held although the store has refused its acknowledgement.",
         instead(f"{RENEWAL}.RenewedLease", "is_lost", property(_trust_until_the_deadline)),
         oracles=("lost leases are reported",), case=trials.healthy_fetches),
-    bug("real-late-job-is-started", "A job that arrives after the local deadline is started instead of returned.",
-        instead(SESSION, "on_grants", _start_every_job), oracles=LATE_HOLDER, case=real),
     bug("real-lost-lock-is-not-released", "A lock that is lost by its local deadline stays with a session that survives.",
         instead("quorker.client.lock_requests", "submit_release", always(None)), oracles=LEFT_BEHIND, case=trials.lapsed_leases),
     bug("real-prefetched-jobs-wait-for-ever", "Prefetched jobs stay with their worker behind a long job.",

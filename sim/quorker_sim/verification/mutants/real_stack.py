@@ -156,6 +156,11 @@ def _overlook_locks(keep_alive: Original, kernel: Argument, command: object) -> 
         return keep_alive(kernel, command)
 
 
+def _start_every_job(driver: Argument, grants: object) -> None:
+    if driver._last_worker is not None:
+        driver._last_worker.on_grants(grants)
+
+
 def _drop_arrived(receiver: Argument, *_: object) -> None:
     receiver._arrived.clear()
 
@@ -272,6 +277,8 @@ REAL_STACK: Final = (
     bug("real-cancelled-caller-keeps-its-lock", "A lock stays taken if its reply meets the cancellation of its caller.",
         instead("quorker_transport.grants._Request", "_abandon", lambda call: setattr(call, "_is_abandoned", True)),
         oracles=("calls leave nothing behind",), budget=60, case=trial, known="quorker 0.5.0"),
+    bug("real-late-job-is-started", "A job that arrives after the local deadline is started instead of returned.",
+        instead(SESSION, "on_grants", _start_every_job), oracles=LATE_HOLDER, case=real),
     bug("real-fetch-outlives-its-limit", "The holder of a fetch trusts it for twice the store's limit.",
         instead(RENEWAL, "local_deadline_ms", lambda sent_ms, ttl_ms: sent_ms + 2 * ttl_ms), oracles=LATE_HOLDER, case=fetch_trial),
     bug("real-fetch-outlives-its-session", "The holder of a fetch forgets that the fetch ends with its session.",

@@ -23,7 +23,7 @@ from quorker_sim.stories.calls import (
     longest_outage,
     longest_wait_ns,
 )
-from quorker_sim.world.phrases import time_words
+from quorker_sim.world.phrases import format_duration
 
 WITH_TIMING: Final = (
     "Both runs begin with the same leader. But another worker may get a job, or renew at another moment.",
@@ -98,8 +98,8 @@ def _of_calls(calls: Sequence[CallRecord], stretch: float) -> dict[str, str]:
 def _duration(ns: float, stretch: float, endless: str) -> str:
     if ns == math.inf:
         return endless
-    scaled = "" if stretch == 1 else f" ({time_words(int(ns / stretch))} in the scenario's time)"
-    return time_words(int(ns)) + scaled
+    scaled = "" if stretch == 1 else f" ({format_duration(int(ns / stretch))} in the scenario's time)"
+    return format_duration(int(ns)) + scaled
 
 
 def timing_words(case: Case, pace: TimeScale) -> str:

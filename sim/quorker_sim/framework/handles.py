@@ -22,7 +22,7 @@ from quorker_sim.framework.injection import Duration, Injection
 from quorker_sim.stories.events import NO_TRAIT, NOTHING, RUN, Detail, EventKind, Note, Trait
 from quorker_sim.stories.foreign_text import recognized
 from quorker_sim.stories.story import Story
-from quorker_sim.stories.words import value_words
+from quorker_sim.stories.words import format_value
 from quorker_sim.world.kernel import MS, SimKernel
 from quorker_sim.world.text import Tag, fill, tagged
 from quorker_sim.world.warning import warn
@@ -86,16 +86,16 @@ class ClientCall:
 
 def _request_words(call: ClientCall) -> str:
     if call.verb != "call":
-        return value_words(call.request) + (f" of n{call.host}" if call.host else "")
+        return format_value(call.request) + (f" of n{call.host}" if call.host else "")
     function, *arguments = call.request
     owner = getattr(getattr(function, "__self__", None), "name", None)  # the task of `enqueue`
     name = getattr(function, "__name__", type(function).__name__)
-    return f"{f'{owner}.' if owner else ''}{name}({', '.join(map(value_words, arguments))})"
+    return f"{f'{owner}.' if owner else ''}{name}({', '.join(map(format_value, arguments))})"
 
 
 def _outcome_words(call: ClientCall) -> str:
     if call.ok:
-        return value_words(call.value)
+        return format_value(call.value)
     if call.unknown:
         return "Unknown"
     return (

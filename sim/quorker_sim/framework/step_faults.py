@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from quorker_sim.cases.case import Case, Fault, FaultKind, Step, Target
 from quorker_sim.cases.fault_rules import steps_of
-from quorker_sim.cases.fault_words import FaultStart, step_words
+from quorker_sim.cases.fault_words import FaultStart, describe_step_fault
 
 OF_LINKS: Final = (FaultKind.HOLD, FaultKind.CONNECTION_RESET)
 
@@ -78,7 +78,7 @@ class StepFaults:
         self.struck.append((due.fault, due.position))
         self._counted_ns[due.position] = due.counted_ns
         self._on_due(due.fault, now_ns)
-        return Due(due.fault, step, step_words(due.fault, who, step))
+        return Due(due.fault, step, describe_step_fault(due.fault, who, step))
 
     def recounted(self, case: Case, origin_ns: int) -> Iterator[Fault]:
         """Yield the plan without the faults that waited in vain. The others count from the last

@@ -27,7 +27,7 @@ from quorker_core.wire.handshake import cluster_id_of
 from quorker_sim.real.deployment import DATA_DIR, Deployment, address_of
 from quorker_sim.real.devices import Process
 from quorker_sim.real.workload import BackupContents, TakenBackup
-from quorker_sim.stories.words import record_words
+from quorker_sim.stories.words import format_record
 from quorker_sim.world.phrases import listed
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.violation import Violation
@@ -107,7 +107,7 @@ def _check_founder(backup: JobStore, founder: JobStore, *, is_paused: bool) -> N
         if found:
             raise Violation(
                 LOST,
-                f"a restored store {problem} {record_words(found)}",
+                f"a restored store {problem} {format_record(found)}",
                 job=lost,
                 entry=backup.applied_index,
             )

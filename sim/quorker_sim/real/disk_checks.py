@@ -25,7 +25,7 @@ from quorker_sim.cluster.oracles.checks import has_a_say
 from quorker_sim.real.loop import JumpingClock
 from quorker_sim.real.member_process import MemberProcess
 from quorker_sim.real.small_limits import CLAIM_ENTRIES
-from quorker_sim.stories.words import message_words
+from quorker_sim.stories.words import format_message
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.violation import About, Violation
 from quorker_transport.directory import snapshot_sender
@@ -179,7 +179,9 @@ class MemberWatch:
     def _check_promise(self, message: Message) -> None:
         disk, harm = self.node.disk, self.process.computer.harm
         if harm.must_rejoin or (disk.hard_state.forgotten and has_a_say(message)):
-            detail = f"{self._name} has lost data, but sends {message_words(message)} before it has caught up"
+            detail = (
+                f"{self._name} has lost data, but sends {format_message(message)} before it has caught up"
+            )
             raise Violation("no say", detail, file=self._name, term=message.term)
         match message:
             case AppendResponse(rejected=False):
@@ -190,7 +192,7 @@ class MemberWatch:
             case _:
                 return
         if not is_durable:
-            problem = f"{self._name} sends {message_words(message)} before that is durable on its disk"
+            problem = f"{self._name} sends {format_message(message)} before that is durable on its disk"
             about = (
                 About(entry=message.index)
                 if isinstance(message, AppendResponse)

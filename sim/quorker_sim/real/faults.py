@@ -16,7 +16,7 @@ from quorker_sim.cases.case import Fault, FaultKind, Target
 from quorker_sim.cases.deployments.faults import Link
 from quorker_sim.cases.fault_rules import HARMFUL, PAUSE_ENDED, struck_client
 from quorker_sim.cases.fault_table import OF_CLIENTS, OF_NO_MEMBER, OF_PAIRS, UNNOTICED
-from quorker_sim.cases.fault_words import MEMBERS, NO_HOLDER, FaultStart, fault_words
+from quorker_sim.cases.fault_words import MEMBERS, NO_HOLDER, FaultStart, describe_fault
 from quorker_sim.cluster.disks.crash_states import UNLIMITED
 from quorker_sim.cluster.faults.damage import DAMAGE
 from quorker_sim.cluster.faults.network import draws_of, links_across, peer_of, unseen
@@ -129,7 +129,7 @@ class Strike:
     def _words(self, name: str) -> tuple[FaultStart, dict[str, Any]]:
         """Return the data and the details of the event with which the fault begins."""
         fault, nodes = replace(self._fault, for_ns=self._length_ns), self._site.case.nodes
-        start = fault_words(fault, name, peer_of(fault, len(nodes)), nodes, self._node_words)
+        start = describe_fault(fault, name, peer_of(fault, len(nodes)), nodes, self._node_words)
         is_member = fault.kind not in OF_NO_MEMBER and name in self._deployment.members
         return start, {"node": int(name[1:]) if is_member else 0, **start.details(fault.for_ns)}
 

@@ -22,7 +22,7 @@ from quorker_sim.real.devices import Site
 from quorker_sim.real.phrase import Phrase
 from quorker_sim.stories.ledger import fetch_of
 from quorker_sim.world.kernel import SECOND
-from quorker_sim.world.phrases import instant_words
+from quorker_sim.world.phrases import format_instant
 from quorker_sim.world.randomness import MILLION
 from quorker_sim.world.violation import Violation
 from quorker_transport.member.driver import BUSY_PUMPS
@@ -104,7 +104,7 @@ class LocalDeadlines:
                 deadline = self._deadline_of(token)
                 if deadline < until and not holder.paused and not holder.process.is_dead:
                     at_ns = self._site.told_ns(round(deadline * SECOND))
-                    late = f"keeps using {what} beyond its local deadline of {instant_words(at_ns)}, when it must stop"
+                    late = f"keeps using {what} beyond its local deadline of {format_instant(at_ns)}, when it must stop"
                     return Violation("no overlap [T3]", f"{holder.lane} {late}", at_ns=at_ns, token=token)
         return None
 

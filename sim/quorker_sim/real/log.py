@@ -17,7 +17,7 @@ from quorker_sim.cluster.oracles.store_invariants import require_applied, requir
 from quorker_sim.real.devices import Site
 from quorker_sim.stories.events import EventKind, Note, Trait
 from quorker_sim.stories.facts import IN_SNAPSHOT
-from quorker_sim.stories.words import conf_words, entry_words
+from quorker_sim.stories.words import format_configuration, format_entry
 from quorker_sim.world.text import fill
 from quorker_sim.world.violation import Violation
 
@@ -101,7 +101,7 @@ class CommittedLog:
         elif change and change.dropped:
             site.tell(lane, EventKind.PERSIST, f"cuts its log from {change.kept + 1}", cut=change.kept + 1)
         if raft.conf_state != conf_state:
-            site.tell(lane, EventKind.CONFIG, fill("has {}", conf_words(raft.conf_state)))
+            site.tell(lane, EventKind.CONFIG, fill("has {}", format_configuration(raft.conf_state)))
 
     def _check(self, replica: Replica, has_diverged: bool) -> None:
         node, raft, store = replica.node_id, replica.raft, replica.store
@@ -129,7 +129,7 @@ class CommittedLog:
     def _on_committed(self, node: int, entry: Entry) -> None:
         self.entries.append(entry)
         if self._site.trace.story is not None:
-            words = fill("commits {}", entry_words(entry) or entry.index)
+            words = fill("commits {}", format_entry(entry) or entry.index)
             self._site.tell(f"n{node}", EventKind.NOTE, Note(words, Trait.ENTRY))
         outcome = None
         if level := level_in(entry):

@@ -7,7 +7,7 @@ from typing import Final
 
 from quorker_core.member.changes import Action, MemberChange, table_in
 from quorker_sim.real.deployment import Deployment, address_of
-from quorker_sim.stories.words import record_words
+from quorker_sim.stories.words import format_record
 from quorker_sim.world.text import fill, member
 from quorker_sim.world.violation import Violation
 
@@ -76,6 +76,6 @@ def check_refusal(deployment: Deployment, change: MemberChange, reason: str) -> 
     }.get(reason, reason in DEPEND_ON_FAULTS)
     if not is_true:
         problem = (
-            f"{change_words(change)} is refused as `{reason}`, but the members are {record_words(members)}"
+            f"{change_words(change)} is refused as `{reason}`, but the members are {format_record(members)}"
         )
         raise Violation(AS_ASKED, problem, who=f"n{node}")

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import Self, Unpack
 
 from quorker_core.history.ranges import Ranges
-from quorker_sim.stories.words import record_words
+from quorker_sim.stories.words import format_record
 from quorker_sim.world.phrases import listed
 from quorker_sim.world.violation import About
 
@@ -26,7 +26,7 @@ def mismatch(names: Iterable[str], got: Iterable[object], expected: Iterable[obj
     """Describe the first of the named values that is not as expected."""
     for name, value, right in zip(names, got, expected, strict=False):
         if value != right:
-            return f"{record_words(value):.300} instead of {record_words(right):.300} as its {name}"
+            return f"{format_record(value):.300} instead of {format_record(right):.300} as its {name}"
     return "too many or too few values"
 
 

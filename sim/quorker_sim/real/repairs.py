@@ -19,7 +19,7 @@ from quorker_sim.cluster.disks.file_disk import REDUNDANT
 from quorker_sim.cluster.faults.damage import FilesAtRest
 from quorker_sim.real.devices import Computer, Directory, Harm, Process, Site
 from quorker_sim.stories.events import ENDS, EventKind
-from quorker_sim.stories.words import damaged_disk, record_words
+from quorker_sim.stories.words import damaged_disk, format_record
 from quorker_sim.world.violation import Violation
 from quorker_transport.history.sqlite import FILE
 
@@ -88,7 +88,7 @@ def restart_refused(process: Process, error: QuorkerError) -> None:
     harm.stops += 1
     if harm.stops > PLAIN_RESTARTS:
         if is_corrupt and IDENT not in harm.damage:
-            problem = f"{process.name} does not start after damage to {record_words(harm.damage)}: {error}"
+            problem = f"{process.name} does not start after damage to {format_record(harm.damage)}: {error}"
             raise Violation(REDUNDANT, problem, file=process.name)
         computer.rejoins = True
     process.site.note("recovery refused" if is_corrupt else "directory refused")

@@ -25,7 +25,7 @@ from quorker_sim.real.member_changes import (
     voters_asked_for,
 )
 from quorker_sim.real.operator import PATIENCE_SECONDS, POLL_SECONDS, Operator
-from quorker_sim.world.phrases import members_words
+from quorker_sim.world.phrases import format_members
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.violation import Violation
 
@@ -80,7 +80,7 @@ class TrialOperator(Operator):
         voters = voters_asked_for(self._deployment)
         await self._change(MemberChange(Action.UPDATE, node, f"127.0.0.2:{node}"))
         if voters != voters_asked_for(self._deployment):
-            problem = f"a new address of n{node} changes the voters, which were {members_words(voters)}"
+            problem = f"a new address of n{node} changes the voters, which were {format_members(voters)}"
             raise Violation(AS_ASKED, problem, who=f"n{node}")
 
     async def _ask_the_impossible(self, draw: Stream) -> None:

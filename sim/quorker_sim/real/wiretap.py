@@ -16,11 +16,11 @@ from quorker_sim.stories.events import Message
 from quorker_sim.stories.foreign_text import recognized
 from quorker_sim.stories.words import (
     Forwarded,
+    format_read,
+    format_value,
     line_message,
     message_details,
     message_to,
-    read_words,
-    value_words,
 )
 from quorker_sim.world.text import fill
 
@@ -86,13 +86,13 @@ class Wiretap:
             case requests.ProposeRefused():
                 return [self._on_line("on_refused", record)]
             case requests.Query():
-                asked = fill("{} {}", record.name, recognized(value_words(unpack(record.args))))
-                words = fill("query: {}", read_words(asked, record.request, record.linearizable))
+                asked = fill("{} {}", record.name, recognized(format_value(unpack(record.args))))
+                words = fill("query: {}", format_read(asked, record.request, record.linearizable))
                 return [self._plain(words, message="query")]
             case requests.Answer():
                 return [self._on_line("on_answer", record.request, None, unpack(record.value, finite=False))]
             case _:
-                return [self._plain(recognized(value_words(record)), message=type(record).__name__)]
+                return [self._plain(recognized(format_value(record)), message=type(record).__name__)]
 
     def _reply(self, session: int, seq: int, reply: list[Any]) -> Description:
         if not session and not reply[0]:

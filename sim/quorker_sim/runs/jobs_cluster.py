@@ -36,7 +36,7 @@ from quorker_sim.runs.phases import Recovery
 from quorker_sim.runs.upgrades import Builds, UpgradableNode, has_upgrades, install_version, owed_raise
 from quorker_sim.world.clock import EPOCH_MS, NodeClock
 from quorker_sim.world.kernel import MS
-from quorker_sim.world.phrases import listed, members_words
+from quorker_sim.world.phrases import format_members, listed
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.violation import About, Violation
 
@@ -254,7 +254,7 @@ class JobsRecovery:
     def _blame(self, nodes: list[NodeId]) -> str:
         """Note that the recovery waits for these members, and return their names."""
         self._stuck = About(who=[f"n{node}" for node in nodes])
-        return members_words(nodes)
+        return format_members(nodes)
 
     def _wall_ms(self) -> int:
         return max(node.clock.wall_ms(self._world.kernel.now) for node in self._nodes.values())

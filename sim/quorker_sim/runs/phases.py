@@ -33,7 +33,7 @@ from quorker_sim.stories.events import NEMESIS, RUN, EventKind
 from quorker_sim.stories.trace import Trace, What
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.kernel import US, Callback, SimKernel
-from quorker_sim.world.phrases import instant_words
+from quorker_sim.world.phrases import format_instant
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.text import fill, member
 from quorker_sim.world.violation import Violation, budget_spent
@@ -194,7 +194,9 @@ class Phases(ABC, Generic[HostT]):
             phase = kernel.process(goal.watch())
             kernel.process(self._limit(phase, length_ns + extra_ns, goal))
         if not kernel.finish(phase, budget):
-            raise budget_spent(f"the {name} phase uses up its {budget} events by {instant_words(kernel.now)}")
+            raise budget_spent(
+                f"the {name} phase uses up its {budget} events by {format_instant(kernel.now)}"
+            )
 
     def _last_for(self, length_ns: int) -> ProcessGenerator:
         yield self.world.kernel.timeout(length_ns)

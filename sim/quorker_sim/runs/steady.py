@@ -22,7 +22,7 @@ from quorker_sim.cluster.members.host import MemberHost, leader_of
 from quorker_sim.cluster.members.world import SimWorld
 from quorker_sim.stories.events import NEMESIS, EventKind
 from quorker_sim.world.kernel import MS
-from quorker_sim.world.phrases import counted, time_words
+from quorker_sim.world.phrases import counted, format_duration
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.text import fill, member
 from quorker_sim.world.violation import Violation
@@ -82,7 +82,7 @@ class Steadiness:
     def verdict(self) -> Violation:
         return Violation(
             "liveness",
-            f"the cluster does not finish its leadership changes within {time_words(self.longest_ns)}",
+            f"the cluster does not finish its leadership changes within {format_duration(self.longest_ns)}",
             term=self._leadership.term,
         )
 

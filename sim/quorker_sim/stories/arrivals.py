@@ -13,7 +13,7 @@ from typing import Final
 from quorker_sim.stories.events import EventKind, StoryEvent
 from quorker_sim.stories.story import Story
 from quorker_sim.world.kernel import MS
-from quorker_sim.world.phrases import time_words
+from quorker_sim.world.phrases import format_duration
 from quorker_sim.world.text import fill
 
 LATE_NS: Final = 50 * MS
@@ -44,7 +44,7 @@ def with_delay(story: Story, event: StoryEvent) -> StoryEvent:
     if (sent := sending_of(event)) and "words" in story[sent].details:
         text = f"<- {story[sent].lane} {story[sent].details['words']}"
     if is_late(story, event):
-        text = fill("{}, sent {} ago", text, time_words(event.at_ns - story[sent].at_ns))
+        text = fill("{}, sent {} ago", text, format_duration(event.at_ns - story[sent].at_ns))
     return event if text == event.text else replace(event, text=text)
 
 

@@ -12,7 +12,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from quorker_sim.world.phrases import LONG_RUN_NS, counted, listed, time_words
+from quorker_sim.world.phrases import LONG_RUN_NS, counted, format_duration, listed
 
 OK, FAILED, UNKNOWN, SKIPPED = "ok", "failed", "unknown", "skipped"
 OUTCOME_WORDS: Final = {OK: "acknowledged", FAILED: "failed", UNKNOWN: "with an unknown outcome"}
@@ -81,11 +81,11 @@ def _totals(calls: Sequence[CallRecord], name: str) -> Iterator[str]:
     wait_ns, (from_ns, outage_ns) = longest_wait_ns(calls), longest_outage(calls)
     if wait_ns == math.inf:
         return
-    line = f"  The longest wait for an answer was {time_words(int(wait_ns))}."
+    line = f"  The longest wait for an answer was {format_duration(int(wait_ns))}."
     start = f"{from_ns / 1e9:.3f} s" if from_ns >= LONG_RUN_NS else f"{from_ns / 1e6:.0f} ms"
     if outage_ns == math.inf:
         last = sum(call.called_ns >= from_ns for call in calls)
         line += f" The last {f'{last} calls' if last > 1 else 'call'}, from {start} on, did not succeed."
     elif outage_ns > wait_ns:
-        line += f" From {start} on, no call succeeded for {time_words(int(outage_ns))}."
+        line += f" From {start} on, no call succeeded for {format_duration(int(outage_ns))}."
     yield line

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 from quorker_sim.cases.fault_words import FaultStart
 from quorker_sim.world.text import Tag, Text, Value, lane, tagged_parts, values_in
-from quorker_sim.world.violation import About, Subject
+from quorker_sim.world.violation import About, Reference
 
 Detail: TypeAlias = int | str | list[str]
 
@@ -175,7 +175,7 @@ class StoryEvent:
         return self.data.body if isinstance(self.data, Message) else None
 
     @cached_property
-    def about(self) -> frozenset[Subject]:
+    def about(self) -> frozenset[Reference]:
         """Return the jobs, tokens, processes and other things that the event concerns."""
         return things_in(self.text)
 
@@ -201,6 +201,6 @@ _THINGS: Final[Mapping[Tag | None, str]] = {
 }
 
 
-def things_in(text: str) -> frozenset[Subject]:
+def things_in(text: str) -> frozenset[Reference]:
     """Return the things that a text names, in the form of a violation's subjects."""
     return frozenset((_THINGS[part.tag], part.value) for part in tagged_parts(text) if part.tag in _THINGS)

@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from quorker_sim.world.text import Tag, Text, aside, tagged, without
-from quorker_sim.world.violation import Subject, Violation
+from quorker_sim.world.violation import Reference, Violation
 
 JOB: Final = re.compile(r"\b\w000[0-9A-Z]{9}\b")
 _VALUES: Final = {
@@ -35,7 +35,7 @@ _IDENTIFIER: Final = re.compile(r"(?<![\w.])(?=\w*\d)\w{5,}\b(?![.]\d| [mn]s\b)"
 _QUOTED: Final = re.compile(r"(?<!\w)'([\w-]+)'")
 
 
-def recognized(text: str, subjects: Iterable[Subject] = ()) -> str:
+def recognized(text: str, subjects: Iterable[Reference] = ()) -> str:
     """Return the same text, with tags on the ids and lanes in it. The keys, locks and jobs among
     the `subjects` are names that a user has chosen, so nothing inside them is taken for an id."""
     if isinstance(text, Text):
@@ -53,7 +53,7 @@ def recognized(text: str, subjects: Iterable[Subject] = ()) -> str:
     return Text(*parts, text[end:])
 
 
-def _part_for(found: re.Match[str], names: list[Subject]) -> Text:
+def _part_for(found: re.Match[str], names: list[Reference]) -> Text:
     group = found.lastgroup or ""
     if group == "own":
         return Text("its session", aside(tagged(Tag.SESSION, int(found[group]), " ")))

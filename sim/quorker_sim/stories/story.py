@@ -29,7 +29,7 @@ from quorker_sim.stories.facts import Facts
 from quorker_sim.stories.ledger import Ledger
 from quorker_sim.stories.names import Names
 from quorker_sim.world.text import Tag, fill, tagged
-from quorker_sim.world.violation import Subject, plain_name
+from quorker_sim.world.violation import Reference, plain_name
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -71,7 +71,7 @@ class Story:
         self.client_lane = ""  # of the client of a deployment, which is no worker
         self.start_events = 0  # how many events a deployment has before its time zero
         self.sentences: list[tuple[int, str]] = []  # a scenario's story: event numbers and sentences
-        self.subjects: frozenset[Subject] | None = None  # of the violation; None if only its text has them
+        self.subjects: frozenset[Reference] | None = None  # of the violation; None if only its text has them
         self.breach = ""  # the violation's detail, in the names of the sentences
         self.key_events: list[int] = []  # those at which the sentences follow the subjects
         self.cause = NOTHING

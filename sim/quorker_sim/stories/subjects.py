@@ -18,14 +18,14 @@ from quorker_sim.stories.foreign_text import pattern_for
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.words import Replied
 from quorker_sim.world.text import Tag, tagged_parts
-from quorker_sim.world.violation import Subject
+from quorker_sim.world.violation import Reference
 
 HOST: Final = re.compile(r"n\d+")  # matches lanes
 OF_STORE: Final = frozenset({"job", "token", "lock", "session", "call", "key"})  # kinds of subjects
 REPEATS_MAX: Final = 3  # a message that a process sends or receives more often is like a heartbeat
 
 
-def only(subjects: Iterable[Subject], *kinds: str) -> set[Subject]:
+def only(subjects: Iterable[Reference], *kinds: str) -> set[Reference]:
     return {each for each in subjects if each[0] in kinds}
 
 
@@ -38,7 +38,7 @@ def events_about(story: Story, number: int) -> list[int]:
     return sorted(found) or _life_of_cause(story, number)
 
 
-def _events_of_store(story: Story, number: int, subjects: frozenset[Subject]) -> list[int]:
+def _events_of_store(story: Story, number: int, subjects: frozenset[Reference]) -> list[int]:
     """Return the events before event `number` that concern these things of the job store. A session
     counts only if there is nothing else, because its other commands would hide the rest."""
     things = only(subjects, *(OF_STORE - {"session"})) or only(subjects, "session")
@@ -46,7 +46,7 @@ def _events_of_store(story: Story, number: int, subjects: frozenset[Subject]) ->
     return [each.number for each in story.events[: number - 1] if things & each.about] if things else []
 
 
-def events_of_members(story: Story, number: int, subjects: frozenset[Subject]) -> list[int]:
+def events_of_members(story: Story, number: int, subjects: frozenset[Reference]) -> list[int]:
     """Return the events before event `number` that concern these entries, terms, files and reads.
     How an entry was replicated does not matter if the job store is concerned."""
     earlier, lane, found = story.events[: number - 1], story[number].lane, set[int]()

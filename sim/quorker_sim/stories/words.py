@@ -41,7 +41,7 @@ from quorker_sim.world.text import (
     token,
     values_in,
 )
-from quorker_sim.world.violation import Subject, call_of
+from quorker_sim.world.violation import Reference, call_of
 
 COMMANDS_SHOWN: Final = 4
 ENTRIES_SHOWN: Final = 3
@@ -97,7 +97,7 @@ class Call(NamedTuple):
 
     seq: int
     name: str
-    about: frozenset[Subject]
+    about: frozenset[Reference]
 
 
 class Submitted(NamedTuple):
@@ -121,7 +121,7 @@ class Refused(NamedTuple):
     seqs: Sequence[int]
 
 
-def record_words(value: object) -> str:
+def format_record(value: object) -> str:
     """Describe one of quorker's own records or sequences, without Python's notation. Fields that
     are empty or have their default value are left out."""
     if isinstance(value, Enum):
@@ -129,14 +129,14 @@ def record_words(value: object) -> str:
     if _is_record(value):
         if "__str__" in vars(value.__class__):  # It has words of its own.
             return recognized(str(value))
-        return fill("{} with {}", value.__class__.__name__, fields_words(value))
+        return fill("{} with {}", value.__class__.__name__, format_fields(value))
     if isinstance(value, dict):
         pairs = cast("dict[object, object]", value).items()
-        return listed([fill("{} {}", _item_words(key), _item_words(each)) for key, each in pairs])
+        return listed([fill("{} {}", _format_item(key), _format_item(each)) for key, each in pairs])
     if isinstance(value, set | frozenset):
-        return listed(sorted(map(_item_words, cast("set[object]", value)))) if value else "nothing"
+        return listed(sorted(map(_format_item, cast("set[object]", value)))) if value else "nothing"
     if isinstance(value, tuple | list):
-        items = [_item_words(each) for each in cast("Sequence[object]", value)]
+        items = [_format_item(each) for each in cast("Sequence[object]", value)]
         return listed(items) if items else "an empty list"
     if isinstance(value, bytes):
         text = value[:VALUE_CHARS_MAX].decode("latin-1")
@@ -150,13 +150,13 @@ def record_words(value: object) -> str:
     return "nothing" if value is None or value == "" else part_for(value)
 
 
-def _item_words(item: object) -> str:
+def _format_item(item: object) -> str:
     """Describe a part of a value, in brackets if it has parts itself."""
-    words = record_words(item)
+    words = format_record(item)
     return fill("[{}]", words) if isinstance(item, tuple | list | dict) or is_dataclass(item) else words
 
 
-def fields_words(record: Any) -> str:
+def format_fields(record: Any) -> str:
     """Describe the fields of a record, and in parentheses those of the records in it."""
     if is_dataclass(record):
         defaults = {each.name: each.default for each in fields(record)}
@@ -167,15 +167,15 @@ def fields_words(record: Any) -> str:
         for name, usual in defaults.items()
         if (value := getattr(record, name)) not in (usual, ())
     ]
-    return joined(", ", (_field_words(name, value) for name, value in given)) or NO_OPTIONS
+    return joined(", ", (_format_field(name, value) for name, value in given)) or NO_OPTIONS
 
 
-def _field_words(name: str, value: Any) -> str:
+def _format_field(name: str, value: Any) -> str:
     """Describe a field. Its name says what its value stands for."""
     if _is_record(value):
-        return fill("{} ({})", name, fields_words(value))
+        return fill("{} ({})", name, format_fields(value))
     if name == "parent_id":  # It may also name a batch, or a part of one.
-        return fill("{} {}", name, recognized(record_words(value)))
+        return fill("{} {}", name, recognized(format_record(value)))
     if name in ("token", "batch_id") and value:
         return tagged(Tag.TOKEN if name == "token" else Tag.BATCH, value, f"{name} ")
     tag = {**_IDS, "key": Tag.KEY, "resource": Tag.LOCK}.get(
@@ -184,31 +184,31 @@ def _field_words(name: str, value: Any) -> str:
     values = cast("Sequence[object]", value) if isinstance(value, tuple | list) else [value]
     named = [tagged(tag, each) for each in values if tag and each and isinstance(each, int | str)]
     if not named or len(named) < len(values):
-        return fill("{} {}", name, record_words(value))
+        return fill("{} {}", name, format_record(cast("object", value)))
     return Text(aside(f"{name} ") if name in _IDS else f"{name} ", listed(named))
 
 
 def jobs_in(value: object) -> list[str]:
     """Return the ids of the jobs in one of quorker's own records or sequences."""
-    return [*map(str, values_in(record_words(value), Tag.JOB, Tag.BATCH))]
+    return [*map(str, values_in(format_record(value), Tag.JOB, Tag.BATCH))]
 
 
 def keys_in(record: object) -> list[str]:
     """Return the keys, queues, tenants and names in a command or a new job."""
-    return [*map(str, values_in(fields_words(record), Tag.KEY, Tag.NAME))]
+    return [*map(str, values_in(format_fields(record), Tag.KEY, Tag.NAME))]
 
 
 def _is_record(value: object) -> bool:
     return is_dataclass(value) or hasattr(value, "_fields")
 
 
-def value_words(value: object) -> str:
+def format_value(value: object) -> str:
     """Return a user's value as a short text that is the same in every process."""
     text = _ADDRESS.sub("", repr(value))
     return text if len(text) <= VALUE_CHARS_MAX else f"{text[: VALUE_CHARS_MAX - 1]}…"
 
 
-def conf_words(conf_state: m.ConfState) -> str:
+def format_configuration(conf_state: m.ConfState) -> str:
     parts = (
         ("voters", conf_state.voters),
         ("learners", conf_state.learners),
@@ -221,7 +221,7 @@ def conf_words(conf_state: m.ConfState) -> str:
     )
 
 
-def change_words(change: ConfigChange) -> str:
+def format_change(change: ConfigChange) -> str:
     steps = [fill(_CHANGES[step.kind], member(step.node_id)) for step in change.changes]
     return listed(steps) if steps else "leave the joint configuration"
 
@@ -232,16 +232,16 @@ def asked_to(op: Op) -> Note:
     return Note(f"is asked to {op.kind}", Trait.PLANNED | Trait.READ if is_read else Trait.PLANNED)
 
 
-def entries_words(entries: Sequence[m.Entry]) -> str:
+def format_entries(entries: Sequence[m.Entry]) -> str:
     if not entries:
         return "no entries"
-    held = [words for entry in entries if (words := entry_words(entry))]
+    held = [words for entry in entries if (words := format_entry(entry))]
     first, last = entries[0].index, entries[-1].index
     named = Text(fill("entries {}" if first == last else "entries {}..{}", first, last), tag=Tag.ENTRIES)
     return Text(named, aside(fill(" ({})", shortened(held, ENTRIES_SHOWN)))) if held else named
 
 
-def entry_words(entry: m.Entry) -> str:
+def format_entry(entry: m.Entry) -> str:
     """Describe the commands, format level or membership change in a log entry. Return "" if the
     entry is unreadable."""
     if entry.kind is m.LEVEL:
@@ -250,14 +250,14 @@ def entry_words(entry: m.Entry) -> str:
         return f"{entry.index}: members"
     try:
         _, _, groups = unpackb(entry.data)
-        return fill("{}: {}", entry.index, joined("; ", map(group_words, groups)))
+        return fill("{}: {}", entry.index, joined("; ", map(format_group, groups)))
     except packing.ERRORS:
         return ""  # the entry has no commands, like the first one of a term
 
 
 def _append(message: m.AppendEntries) -> str:
     after, commit = f" after {message.previous_index}", aside(f", commit {message.commit_index}")
-    return Text(entries_words(message.entries), after, _of_term(message.previous_term), commit)
+    return Text(format_entries(message.entries), after, _of_term(message.previous_term), commit)
 
 
 def _of_term(term: int) -> str:
@@ -305,19 +305,19 @@ _DESCRIPTIONS: Final[dict[type, Callable[[Any], str]]] = {
 }
 
 
-def message_words(message: Any) -> str:
+def format_message(message: Any) -> str:
     """Describe a message between members."""
     kind = message.__class__
     describe = _DESCRIPTIONS.get(kind)
     if describe is not None:
         return Text(kind.__name__, _of_term(message.term), ": ", describe(message))
     if isinstance(message, Foreign):
-        return _foreign_words(message.said)
+        return _format_foreign(message.said)
     group = getattr(message, "group", None)
-    return fill("{}: {}", kind.__name__, group_words(group)) if isinstance(group, bytes) else kind.__name__
+    return fill("{}: {}", kind.__name__, format_group(group)) if isinstance(group, bytes) else kind.__name__
 
 
-def _foreign_words(said: object) -> str:
+def _format_foreign(said: object) -> str:
     if isinstance(said, Request):
         return f"request {said.number}: {said.value!r}"
     if isinstance(said, Reply):
@@ -327,7 +327,7 @@ def _foreign_words(said: object) -> str:
 
 def message_to(peer: str, message: object) -> Message:
     """Return the data of the event in which a member or a host sends a message."""
-    return Message(peer, message_words(message), message)
+    return Message(peer, format_message(message), message)
 
 
 def message_details(message: object) -> dict[str, Any]:
@@ -348,11 +348,11 @@ def message_details(message: object) -> dict[str, Any]:
 
 
 @lru_cache(maxsize=GROUPS_CACHED)
-def group_words(group: bytes) -> str:
+def format_group(group: bytes) -> str:
     """Describe a group by its session and commands."""
     try:
         owner, _, commands = unpackb(group, strict_map_key=False)
-        named = [Text(command_words(seq, wire), _call(owner, seq)) for seq, wire in commands]
+        named = [Text(format_command(seq, wire), _call(owner, seq)) for seq, wire in commands]
     except (*packing.ERRORS, IndexError):
         return f"{len(group)} bytes"  # a malformed group
     if not owner:
@@ -364,13 +364,13 @@ def _call(owner: int, seq: int) -> str:
     return hidden(Tag.CALL, call_of(owner, seq))
 
 
-def command_words(seq: int, wire: Sequence[Decoded]) -> str:
+def format_command(seq: int, wire: Sequence[Decoded]) -> str:
     if wire[0] == MachineCommand.OP:
-        return f"command {seq} {value_words(unpack_value(wire[1]))}"
-    return fill("{} {}{}", _COMMANDS.get(wire[0], "command"), seq, _object_words(wire))
+        return f"command {seq} {format_value(unpack_value(wire[1]))}"
+    return fill("{} {}{}", _COMMANDS.get(wire[0], "command"), seq, _format_object(wire))
 
 
-def _object_words(wire: Decoded) -> str:
+def _format_object(wire: Decoded) -> str:
     """Return words such as " for job J with token T", or "" if the command names neither."""
     try:
         command = decode(wire)
@@ -388,7 +388,7 @@ def _submitted(group: bytes) -> Submitted | None:
         owner, _, commands = unpackb(group, strict_map_key=False)
         known = ((seq, wire) for seq, wire in commands if wire[0] in _COMMANDS)
         return Submitted(
-            owner, [Call(seq, _COMMANDS[wire[0]], things_in(_object_words(wire))) for seq, wire in known]
+            owner, [Call(seq, _COMMANDS[wire[0]], things_in(_format_object(wire))) for seq, wire in known]
         )
     except (*packing.ERRORS, IndexError):
         return None
@@ -424,7 +424,7 @@ def shortened(names: Sequence[str], shown: int = COMMANDS_SHOWN) -> str:
     return Text(joined(", ", names[:shown]), fill(" and {} more", more) if more > 0 else "")
 
 
-def persist_words(record: Persist) -> Note:
+def describe_write(record: Persist) -> Note:
     """Describe what a write makes durable."""
     parts: list[str] = []
     if record.truncate_from is not None:
@@ -432,7 +432,7 @@ def persist_words(record: Persist) -> Note:
     if record.snapshot is not None:
         parts.append(f"snapshot to {record.snapshot.index}")
     if record.entries:
-        parts.append(entries_words(record.entries))
+        parts.append(format_entries(record.entries))
     if record.hard_state is not None:
         state = record.hard_state
         vote = fill(", vote for {}", member(state.voted_for)) if state.voted_for else ""
@@ -447,60 +447,60 @@ def damaged_disk(how: str) -> Note:
     return Note(Text("has a damaged disk: ", recognized(how)), Trait.DAMAGE)
 
 
-def reply_words(reply: Decoded) -> str:
+def format_reply(reply: Decoded) -> str:
     return "done" if not reply[0] else f"refused, {reply[1]}"
 
 
-def result_words(reply: Decoded) -> str:
+def format_result(reply: Decoded) -> str:
     """Describe a reply of the job store with its value."""
     if reply[0]:
         return f"the refusal {reply[1]}"
-    return "a success" if reply[1] is None else fill("a success with the result {}", record_words(reply[1]))
+    return "a success" if reply[1] is None else fill("a success with the result {}", format_record(reply[1]))
 
 
-def machine_reply_words(reply: Decoded) -> str:
+def format_machine_reply(reply: Decoded) -> str:
     """Describe what a user's state machine has answered."""
-    return reply_words(reply) if reply[0] else value_words(unpack_value(reply[1]))
+    return format_reply(reply) if reply[0] else format_value(unpack_value(reply[1]))
 
 
-def _query_words(query: Any) -> str:
+def _format_query(query: Any) -> str:
     packed = getattr(query, "query", None)
     if packed is None:
         asked: str = fill("{} {}", query.name, asked_about(query.name, query.about))
     else:
-        asked = value_words(unpack_value(packed))
-    return read_words(asked, query.number, query.linearizable)
+        asked = format_value(unpack_value(packed))
+    return format_read(asked, query.number, query.linearizable)
 
 
 def asked_about(name: str, about: str) -> str:
     return job_id(about) if name in OF_JOBS else tagged(Tag.KEY, about)
 
 
-def read_words(asked: str, number: int, linearizable: bool) -> str:
+def format_read(asked: str, number: int, linearizable: bool) -> str:
     return fill("{} as read {}{}", asked, number, "" if linearizable else ", locally")
 
 
-def answer_words(name: str, about: str, value: Decoded) -> str:
+def format_answer(name: str, about: str, value: Decoded) -> str:
     """Describe what a client of a scenario has read with the query `name`."""
     if name not in OF_JOBS:
-        shown = Text(value_words(value), tag=Tag.VALUE)
+        shown = Text(format_value(value), tag=Tag.VALUE)
         return fill("reads {} from the {} `{}`", shown, name, tagged(Tag.KEY, about))
     state = value and value["name" if name == "state" else "state"]
     return fill("reads that {} is {}" if state else "reads no state for {}", job(about), state)
 
 
-def _packed_reply_words(reply: Decoded, otherwise: Callable[[Decoded], str]) -> str:
+def _format_packed_reply(reply: Decoded, otherwise: Callable[[Decoded], str]) -> str:
     """Describe a state machine's packed result, or any other reply as `otherwise` does."""
     match reply:
         case [0, bytes()]:
             with suppress(*packing.ERRORS):
-                return machine_reply_words(reply)
+                return format_machine_reply(reply)
         case _:
             pass
     return otherwise(reply)
 
 
-def notice_words(notice: Notice) -> str:
+def format_notice(notice: Notice) -> str:
     """Describe a notice that a member pushes to a client."""
     match notice.payload:
         case JobGrant() as grant:
@@ -514,23 +514,23 @@ def notice_words(notice: Notice) -> str:
 
 
 def _reply(owner: int, seq: int, reply: Decoded) -> tuple[str, object]:
-    outcome = _packed_reply_words(reply, reply_words)
+    outcome = _format_packed_reply(reply, format_reply)
     words = fill("{} to {} of {}{}", outcome, seq, session(owner), _call(owner, seq))
     return words, Replied(owner, seq, outcome)
 
 
 def _answer(number: int, reply: Decoded) -> tuple[str, object]:
-    return fill("{} to read {}", recognized(_packed_reply_words(reply, value_words)), number), None
+    return fill("{} to read {}", recognized(_format_packed_reply(reply, format_value)), number), None
 
 
 _ON_A_LINE: Final[Mapping[str, tuple[str, Callable[[Arguments], tuple[str, object]]]]] = {
-    "on_submit": ("request", lambda given: (group_words(given[1]), _submitted(given[1]))),
+    "on_submit": ("request", lambda given: (format_group(given[1]), _submitted(given[1]))),
     "on_attach": ("attach", lambda given: (session(given[1]), None)),
     "on_opened": ("opened", lambda given: (session(given[1]), None)),
     "on_reply": ("reply", lambda given: _reply(*given[:3])),
-    "on_query": ("query", lambda given: (_query_words(given[1]), None)),
+    "on_query": ("query", lambda given: (_format_query(given[1]), None)),
     "on_answer": ("answer", lambda given: _answer(given[0], given[2])),
-    "on_notice": ("notice", lambda given: (notice_words(given[0]), given[0].payload)),
+    "on_notice": ("notice", lambda given: (format_notice(given[0]), given[0].payload)),
     "on_refused": (
         "refused",
         lambda given: (

@@ -23,16 +23,16 @@ def counted(count: int, one: str, many: str = "") -> str:
     return Text(words, tag=Tag.NUMBER, value=count)
 
 
-def members_words(nodes: Sequence[int]) -> str:
+def format_members(nodes: Sequence[int]) -> str:
     return listed([*map(member, nodes)])
 
 
-def time_words(ns: int) -> str:
+def format_duration(ns: int) -> str:
     """Return a duration with three significant digits."""
     size, unit = next((each for each in _UNITS if ns >= each[0]), _UNITS[-1])
     return Text(f"{ns / size:.{3 if ns < 999 * size else 6}g} {unit}", tag=Tag.TIME, value=ns)
 
 
-def instant_words(ns: int) -> str:
+def format_instant(ns: int) -> str:
     """Return a true time since the start of the run, as the lines of a story show it."""
     return Text(f"{ns / 1e9:.3f} s" if ns >= LONG_RUN_NS else f"{ns / 1e6:.0f} ms", tag=Tag.TIME, value=ns)

@@ -9,7 +9,7 @@ from pathlib import Path
 from traceback import walk_tb
 from typing import Final, Self, TypeAlias, TypedDict, Unpack, cast
 
-Subject: TypeAlias = tuple[str, int | str]  # a key of `About` and one value
+Reference: TypeAlias = tuple[str, int | str]  # a key of `About` and one value
 
 _CODE: Final = re.compile(r" \[[A-Z]\d+\]$")
 
@@ -67,7 +67,7 @@ def session_in(call: str) -> int:
     return int(call.rpartition(" ")[2])
 
 
-def subjects_of(**about: Unpack[About]) -> frozenset[Subject]:
+def subjects_of(**about: Unpack[About]) -> frozenset[Reference]:
     """Return a pair for each value, except for 0 and the empty string."""
     return frozenset(
         (kind, value)
@@ -88,7 +88,7 @@ class Violation(Exception):
 
     # The constructor sets these only on request, because a user's subclass may use the names.
     at_ns = 0  # of a breach that the oracle foresees, because nothing runs until then
-    subjects: frozenset[Subject] = frozenset()
+    subjects: frozenset[Reference] = frozenset()
 
     def __init__(
         self, oracle: str, detail: str, *, blames: str = "", at_ns: int = 0, **about: Unpack[About]

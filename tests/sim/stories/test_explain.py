@@ -24,7 +24,7 @@ from quorker_sim.stories.explain import (
 from quorker_sim.stories.foreign_text import JOB, recognized
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.subjects import events_about
-from quorker_sim.stories.words import group_words, line_message
+from quorker_sim.stories.words import format_group, line_message
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.hunt import hunt
 from quorker_sim.verification.mutants.mutant import planted
@@ -261,7 +261,7 @@ def reply(seq):
 
 
 def request(*seqs):
-    return group_words(packb([1048577, 0, [[seq, [KeepAlive.OP]] for seq in seqs]]))
+    return format_group(packb([1048577, 0, [[seq, [KeepAlive.OP]] for seq in seqs]]))
 
 
 @pytest.mark.parametrize(

@@ -26,15 +26,15 @@ from quorker_core.raft.messages import (
 from quorker_sim.stories.foreign_text import recognized
 from quorker_sim.stories.words import (
     asks,
-    conf_words,
-    entries_words,
-    group_words,
+    describe_write,
+    format_configuration,
+    format_entries,
+    format_group,
+    format_message,
+    format_notice,
+    format_record,
     line_message,
     message_details,
-    message_words,
-    notice_words,
-    persist_words,
-    record_words,
 )
 from quorker_sim.world.text import Tag, values_in
 
@@ -55,10 +55,10 @@ def batch(*groups: bytes) -> bytes:
 
 
 def test_description_of_a_command_group_names_its_session_and_commands() -> None:
-    assert group_words(REPORT) == "session 7: CompleteJob 4 for job j1 with token 5, KeepAlive 5"
-    assert group_words(group(0, (99, encode(KeepAlive())))) == "a new session: KeepAlive 99"
-    assert group_words(group(0, (0, encode(KeepAlive())))) == "the leader: KeepAlive 0"
-    assert group_words(group(1, *[(n, encode(KeepAlive())) for n in range(6)])).endswith(" and 2 more")
+    assert format_group(REPORT) == "session 7: CompleteJob 4 for job j1 with token 5, KeepAlive 5"
+    assert format_group(group(0, (99, encode(KeepAlive())))) == "a new session: KeepAlive 99"
+    assert format_group(group(0, (0, encode(KeepAlive())))) == "the leader: KeepAlive 0"
+    assert format_group(group(1, *[(n, encode(KeepAlive())) for n in range(6)])).endswith(" and 2 more")
 
 
 @pytest.mark.parametrize(
@@ -66,26 +66,26 @@ def test_description_of_a_command_group_names_its_session_and_commands() -> None
     [b"", b"\xff", b"\xc1", b"\x93", _codec.packb(3), _codec.packb([1, 2]), _codec.packb([1, 2, [[3, []]]])],
 )
 def test_describing_malformed_entries_raises_no_error(data: bytes) -> None:
-    assert group_words(data).endswith(f"{len(data)} bytes")
-    assert isinstance(entries_words([Entry(1, 1, data), Entry(1, 2, batch(data))]), str)
+    assert format_group(data).endswith(f"{len(data)} bytes")
+    assert isinstance(format_entries([Entry(1, 1, data), Entry(1, 2, batch(data))]), str)
     assert asks("on_submit", (None, data)) in ([], [(1, 3)])
 
 
 def test_description_of_a_log_entry_names_its_commands() -> None:
     entries = [Entry(2, 5), Entry(2, 6, batch(REPORT)), Entry(2, 7, b"", EntryKind.CONFIG)]
     assert (
-        entries_words(entries)
+        format_entries(entries)
         == "entries 5..7 (6: session 7: CompleteJob 4 for job j1 with token 5, KeepAlive 5, 7: members)"
     )
-    assert entries_words([]) == "no entries"
+    assert format_entries([]) == "no entries"
 
 
 def test_messages_are_described_in_sentences() -> None:
     append = AppendEntries(1, 2, 3, 4, 3, (Entry(3, 5),), 4)
-    assert message_words(append) == "AppendEntries of term 3: entries 5 after 4 of term 3, commit 4"
-    assert message_words(AppendResponse(2, 1, 3, 5)) == "AppendResponse of term 3: has it to 5"
-    assert message_words(AppendResponse(2, 1, 3, 5, True, 2, 1)).endswith("no match at 5, try 2 of term 1")
-    assert "would you vote for me" in message_words(RequestVote(1, 2, 3, 4, 2, pre_vote=True))
+    assert format_message(append) == "AppendEntries of term 3: entries 5 after 4 of term 3, commit 4"
+    assert format_message(AppendResponse(2, 1, 3, 5)) == "AppendResponse of term 3: has it to 5"
+    assert format_message(AppendResponse(2, 1, 3, 5, True, 2, 1)).endswith("no match at 5, try 2 of term 1")
+    assert "would you vote for me" in format_message(RequestVote(1, 2, 3, 4, 2, pre_vote=True))
     assert message_details(append) == {"message": "AppendEntries", "term": 3}
     assert message_details(AppendEntries(1, 2, 3, 4, 3, (), 4))["message"] == "AppendEntries (empty)"
 
@@ -93,21 +93,21 @@ def test_messages_are_described_in_sentences() -> None:
 def test_description_of_a_write_counts_the_messages_that_wait_for_it() -> None:
     beat = Send(2, Heartbeat(1, 2, 3, 4))
     record = Persist(9, HardState(3, 1, 4), 5, (Entry(3, 5),), SnapshotMeta(4, 2), then=(beat,))
-    assert persist_words(record).text == (
+    assert describe_write(record).text == (
         "write 9: cut from 5, snapshot to 4, entries 5, term 3, vote for n1, commit 4; it holds back 1 message"
     )
-    assert persist_words(Persist(9)).text == "write 9: nothing"
+    assert describe_write(Persist(9)).text == "write 9: nothing"
 
 
 def test_notices_to_clients_have_descriptions() -> None:
     grant = JobGrant("j1", 5, "default", "task", b"", 1, 0, 0, 1)
-    assert notice_words(Notice(1, "job", grant)) == "job j1 is yours with token 5"
-    assert notice_words(Notice(1, "lock", LockGrant("a", 6, 1))) == "lock a is yours with token 6"
+    assert format_notice(Notice(1, "job", grant)) == "job j1 is yours with token 5"
+    assert format_notice(Notice(1, "lock", LockGrant("a", 6, 1))) == "lock a is yours with token 6"
     assert (
-        notice_words(Notice(1, "cancel", Cancellation(5, "j1", "deleted")))
+        format_notice(Notice(1, "cancel", Cancellation(5, "j1", "deleted")))
         == "job j1 with token 5 is cancelled: deleted"
     )
-    assert notice_words(Notice(1, "session_closed", "expired")) == "the session ends: expired"
+    assert format_notice(Notice(1, "session_closed", "expired")) == "the session ends: expired"
     message, details = line_message("c1", "on_reply", (1, 2, (1, "stale_token", "")))
     assert (message.words, details) == (
         "reply: refused, stale_token to 2 of session 1",
@@ -117,14 +117,14 @@ def test_notices_to_clients_have_descriptions() -> None:
 
 
 def test_records_and_sequences_are_described_without_pythons_notation() -> None:
-    assert record_words(HardState(3, 1)) == "HardState with term 3, voted_for 1"
-    assert record_words((b"job 1", b"\x00\xbb")) == "'job 1' and 0x00bb"
-    assert record_words(Contradicted(9, ())).startswith("members differ in their state at index 9")
-    assert record_words([(1, "a"), (), None]) == "[1 and a], [an empty list] and nothing"
-    assert record_words(SnapshotMeta(4, 2, ConfState((1, 2)))).endswith("conf_state (voters 1 and 2)")
+    assert format_record(HardState(3, 1)) == "HardState with term 3, voted_for 1"
+    assert format_record((b"job 1", b"\x00\xbb")) == "'job 1' and 0x00bb"
+    assert format_record(Contradicted(9, ())).startswith("members differ in their state at index 9")
+    assert format_record([(1, "a"), (), None]) == "[1 and a], [an empty list] and nothing"
+    assert format_record(SnapshotMeta(4, 2, ConfState((1, 2)))).endswith("conf_state (voters 1 and 2)")
 
 
 def test_names_of_members_and_clients_are_extracted_from_a_text() -> None:
     named = recognized("n3 sends to n1, c2 and n3; on2 and n are none")
     assert values_in(named, Tag.LANE) == ["n3", "n1", "c2"]
-    assert conf_words(ConfState((1, 2), (3,), (1,))) == "voters 1 2, learners 3, old voters 1"
+    assert format_configuration(ConfState((1, 2), (3,), (1,))) == "voters 1 2, learners 3, old voters 1"

@@ -17,7 +17,7 @@ from quorker_sim.cluster.oracles.job_checks import Order
 from quorker_sim.stories.calls import FAILED, OK, UNKNOWN
 from quorker_sim.stories.events import EventKind
 from quorker_sim.stories.story import Story
-from quorker_sim.stories.words import answer_words, value_words
+from quorker_sim.stories.words import format_answer, format_value
 
 OnRead: TypeAlias = Callable[[Decoded, QuorkerError | None, int], None]
 """Takes the value or the error of a query, and the log index that the value reflects."""
@@ -68,7 +68,7 @@ class CallRecorder:
             if self._is_dead() or call.returned_ns is not None:
                 return
             if error is None:
-                call.end(story.now(), OK, value_words(value))
+                call.end(story.now(), OK, format_value(value))
             else:
                 call.end(
                     story.now(), FAILED if isinstance(error, NotApplied | Rejected) else UNKNOWN, str(error)
@@ -86,7 +86,7 @@ class CallRecorder:
         def on_answer(value: Decoded, error: QuorkerError | None, index: int) -> None:
             record(value, error)
             if error is None and not self._is_dead():
-                text = answer_words(name, about, value)
+                text = format_answer(name, about, value)
                 story.add(self._lane, EventKind.READ, text, about=about, index=index, asked_ns=asked_ns)
 
         return on_answer

@@ -21,7 +21,7 @@ from quorker_sim.cluster.members.node import SimNode
 from quorker_sim.cluster.members.world import SimWorld
 from quorker_sim.stories.events import NO_TRAIT, EventKind, Note, Trait
 from quorker_sim.stories.trace import What
-from quorker_sim.stories.words import change_words
+from quorker_sim.stories.words import format_change
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.text import fill
 
@@ -97,7 +97,7 @@ class RaftWorkload:
         self._note(op.kind, op.node, op.replaces)
         self._narrate(
             node.id,
-            fill("is asked to {}", change_words(change)),
+            fill("is asked to {}", format_change(change)),
             Trait.MEMBERSHIP if change.changes else NO_TRAIT,
         )
         node.propose_config(change, self._contexts)

@@ -39,7 +39,7 @@ from quorker_sim.cluster.disks.crash_states import UNLIMITED, ForgetfulFileSyste
 from quorker_sim.cluster.disks.disk import DurableLog, SimDisk, SnapshotState
 from quorker_sim.cluster.disks.storage_ledger import NO_SNAPSHOT, StorageLedger, StoredData, held_by
 from quorker_sim.stories.facts import Facts
-from quorker_sim.stories.words import record_words
+from quorker_sim.stories.words import format_record
 from quorker_sim.world.kernel import MS, Callback, SimKernel, ignore
 from quorker_sim.world.phrases import listed
 from quorker_sim.world.randomness import key, mix
@@ -621,13 +621,13 @@ class FileDisk(SimDisk):
         if missing and not self.damaged:
             raise Violation(
                 REDUNDANT,
-                f"{self.name} has removed {record_words(missing)}, but should keep its last two snapshots",
+                f"{self.name} has removed {format_record(missing)}, but should keep its last two snapshots",
                 file=self.lane,
             )
         if len(self.fs.open_paths) > OPEN_FILES_MAX and not self.damaged:
             raise Violation(
                 "bounded memory [L6]",
-                f"{self.name} keeps more than {OPEN_FILES_MAX} files open: {record_words(self.fs.open_paths)}",
+                f"{self.name} keeps more than {OPEN_FILES_MAX} files open: {format_record(self.fs.open_paths)}",
                 file=self.lane,
             )
 

@@ -33,7 +33,7 @@ from quorker_sim.cluster.members.world import SimWorld
 from quorker_sim.cluster.oracles.checks import FIRST, majorities_of
 from quorker_sim.stories.events import EventKind
 from quorker_sim.stories.words import damaged_disk
-from quorker_sim.world.phrases import members_words
+from quorker_sim.world.phrases import format_members
 from quorker_sim.world.randomness import Stream, mix
 from quorker_sim.world.violation import Violation
 
@@ -179,7 +179,7 @@ class FileFaults(Faults):
         if not any(oracles.disks[node_id].holds(last.index, last.term) for node_id in whole):
             raise Violation(
                 "durability",
-                f"the committed entry {last.index} is on none of the undamaged disks, which are those of {members_words(whole)}",
+                f"the committed entry {last.index} is on none of the undamaged disks, which are those of {format_members(whole)}",
                 entry=last.index,
             )
 

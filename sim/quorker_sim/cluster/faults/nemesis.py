@@ -13,7 +13,7 @@ from quorker_core.raft.roles import Leader
 from quorker_sim.cases.case import Fault, FaultKind, Target
 from quorker_sim.cases.fault_rules import length_of
 from quorker_sim.cases.fault_table import OF_NO_MEMBER
-from quorker_sim.cases.fault_words import MEMBERS, NO_HOLDER, fault_words
+from quorker_sim.cases.fault_words import MEMBERS, NO_HOLDER, describe_fault
 from quorker_sim.cluster.faults.damage import FileFaults, LogDamage
 from quorker_sim.cluster.faults.network import End, Faults, NetworkFaults, Strike, missed, peer_of
 from quorker_sim.cluster.faults.overlaps import Overlaps
@@ -115,7 +115,7 @@ class Nemesis:
             return NOTHING
         target, nodes = 0 if fault.kind in OF_NO_MEMBER else node.id, list(self._nodes)
         told, who = replace(fault, for_ns=length_ns), self._name_of(fault, node)
-        start = fault_words(told, who, peer_of(fault, len(nodes)), nodes, self.node_words)
+        start = describe_fault(told, who, peer_of(fault, len(nodes)), nodes, self.node_words)
         return trace.story.enter(NEMESIS, EventKind.FAULT, start, node=target, **start.details(length_ns))
 
     def _strike(self, fault: Fault, node: MemberHost, position: int | None) -> End | None:

@@ -27,7 +27,7 @@ from quorker_sim.cluster.members.world import SimWorld
 from quorker_sim.cluster.network.connection import SimConnection, SimQuery
 from quorker_sim.cluster.oracles.machine_journal import Journal, MachineCall
 from quorker_sim.cluster.oracles.machines import CheckedMachine, call_words
-from quorker_sim.stories.words import machine_reply_words, value_words
+from quorker_sim.stories.words import format_machine_reply, format_value
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.text import Tag, fill, tagged
 
@@ -100,8 +100,8 @@ class MachineNode(MemberNode):
         if story is None or not story.is_first_to_apply(process, store.applied_index):
             return
         if wire[0] == MachineCommand.OP:
-            request = tagged(Tag.REQUEST, value_words(unpack_value(wire[1])))
-            story.decide(fill("applies {} -> {}", request, machine_reply_words(reply)))
+            request = tagged(Tag.REQUEST, format_value(unpack_value(wire[1])))
+            story.decide(fill("applies {} -> {}", request, format_machine_reply(reply)))
         else:
             story.decide(f"applies {call_words(store.hosted.name, wire)}")
 

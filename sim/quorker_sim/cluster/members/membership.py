@@ -20,7 +20,7 @@ from quorker_core.member.replica import Replica
 from quorker_core.raft.confchange import ChangeKind, ChangeStep, ConfigChange, Transition
 from quorker_core.raft.messages import EntryKind, NodeId
 from quorker_sim.cases.case import Op, OpKind
-from quorker_sim.world.phrases import members_words
+from quorker_sim.world.phrases import format_members
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.violation import Violation
 
@@ -93,10 +93,10 @@ def check_addresses(replica: Replica) -> None:
     members, table = {*replica.raft.configuration.members()}, table_in(replica.store)
     wrong = members & table.removed | {*table.places} - members
     if wrong and not replica.is_changing_members:
-        found = f"the members are {members_words(sorted(members))}, it has addresses of {members_words(sorted(table.places))}, "
-        found += f"and it lists {members_words(sorted(table.removed))} as removed"
+        found = f"the members are {format_members(sorted(members))}, it has addresses of {format_members(sorted(table.places))}, "
+        found += f"and it lists {format_members(sorted(table.removed))} as removed"
         raise Violation(
             "a member and its address are one",
-            f"n{replica.node_id} has a wrong address record of {members_words(sorted(wrong))}: {found}",
+            f"n{replica.node_id} has a wrong address record of {format_members(sorted(wrong))}: {found}",
             who=[f"n{node}" for node in wrong],
         )

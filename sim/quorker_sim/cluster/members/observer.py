@@ -19,7 +19,7 @@ from quorker_sim.cluster.oracles.bookkeeping import check_windows
 from quorker_sim.stories.events import EventKind, Note, Trait
 from quorker_sim.stories.foreign_text import recognized
 from quorker_sim.stories.trace import What
-from quorker_sim.stories.words import conf_words, message_details, persist_words
+from quorker_sim.stories.words import describe_write, format_configuration, message_details
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.text import Tag, Text, entry, fill, member
 from quorker_sim.world.violation import Violation
@@ -164,12 +164,12 @@ class Observer:
         if raft.role is e.Role.LEADER and self._id not in raft.configuration.voters:
             raise Violation(
                 "leader is a voter",
-                f"n{self._id} still leads, but is no longer a voter: the cluster has {conf_words(raft.conf_state)}",
+                f"n{self._id} still leads, but is no longer a voter: the cluster has {format_configuration(raft.conf_state)}",
                 term=raft.term,
             )
         self._world.elections.on_config(self._id, effect.conf_state)
         since = Text(" since ", entry(effect.index), tag=Tag.SINCE)
-        self.tell(EventKind.CONFIG, fill("has {}{}", conf_words(effect.conf_state), since))
+        self.tell(EventKind.CONFIG, fill("has {}{}", format_configuration(effect.conf_state), since))
 
     def on_disk_went_back(self, effect: e.DiskWentBack) -> None:
         if effect.node == self._id and not self._disk.may_have_lost:
@@ -230,7 +230,7 @@ class Observer:
             self._story.persist(
                 self._id,
                 record.seq,
-                persist_words(record),
+                describe_write(record),
                 cut=record.truncate_from or 0,
                 first=record.entries[0].index if record.entries else 0,
                 last=record.entries[-1].index if record.entries else 0,

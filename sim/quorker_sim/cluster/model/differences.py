@@ -9,9 +9,9 @@ from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.bounds import BadCommand
 from quorker_core.packing import Decoded
 from quorker_sim.cluster.model.state import ModelState
-from quorker_sim.stories.words import record_words, result_words
+from quorker_sim.stories.words import format_record, format_result
 from quorker_sim.world.kernel import MS
-from quorker_sim.world.phrases import counted, listed, time_words
+from quorker_sim.world.phrases import counted, format_duration, listed
 from quorker_sim.world.violation import About, call_of
 
 MAINTAINED: Final = (
@@ -72,7 +72,7 @@ def wrong_reply(
         case _:
             about["session"] = 0 if job or lock or token else session
     if found == right:
-        found, right = map(result_words, replies)
+        found, right = map(format_result, replies)
     return call, found, right, about
 
 
@@ -118,7 +118,7 @@ def reply_meaning(command: object, reply: Decoded) -> str:
         case c.ExpireRecords():
             return f"{counted(value, 'expired record')} removed"
         case _:
-            return result_words(reply)
+            return format_result(reply)
 
 
 def sessions_words(sessions: Sequence[int]) -> str:
@@ -135,7 +135,7 @@ def pairs_words(template: str, pairs: Sequence[tuple[int, str]], otherwise: str)
 
 def deadline_words(at_ms: int, now_ms: int) -> str:
     """Describe a log time or a wall time by its distance from the present. 0 means never."""
-    distance = time_words(abs(at_ms - now_ms) * MS)
+    distance = format_duration(abs(at_ms - now_ms) * MS)
     return "never" if not at_ms else f"in {distance}" if at_ms >= now_ms else f"{distance} ago"
 
 
@@ -149,5 +149,5 @@ def lock_words(lock: tuple[int, int, str, int, list[int]], lt: int) -> str:
 
 
 def session_words(tasks: Sequence[str], slots: int, tokens: Sequence[int]) -> str:
-    only = f" for the tasks {record_words(tasks)}" if tasks else ""
+    only = f" for the tasks {format_record(tasks)}" if tasks else ""
     return f"{counted(slots, 'slot')}{only} and {f'leases with {tokens_words(tokens)}' if tokens else 'no lease'}"

@@ -43,7 +43,7 @@ from quorker_sim.cluster.model.eviction import begin_evicting, check_no_more_evi
 from quorker_sim.cluster.model.limits import holders_of, open_keys
 from quorker_sim.cluster.model.recurring import actual_rows
 from quorker_sim.cluster.model.state import CLOCK_ERROR_MS, DAY_MS, LOST_MAX, PENDING
-from quorker_sim.stories.words import record_words
+from quorker_sim.stories.words import format_record
 from quorker_sim.world.kernel import ignore
 from quorker_sim.world.violation import About, Violation
 
@@ -246,9 +246,9 @@ class ReferenceModel(ModelCommands):
             value = "" if value is None else value["name"]
         if value != expected:
             what = f"the counter {about}" if name == "counter" else f"job {about}"
-            does = f"answers a read of {what} as of entry {index} with {record_words(value)}"
+            does = f"answers a read of {what} as of entry {index} with {format_record(value)}"
             subject = About(key=about) if name == "counter" else About(job=about)
-            raise self.wrong(does, f"answer with {record_words(expected)}", **subject)
+            raise self.wrong(does, f"answer with {format_record(expected)}", **subject)
 
     def _data_at(self, job_id: str, index: int) -> JobData:
         past = [data for at, data in self._past.get(job_id, []) if at <= index]

@@ -24,7 +24,7 @@ from quorker_core.wire.requests import (
     SnapshotEnd,
     decode,
 )
-from quorker_sim.stories.words import Forwarded, record_words
+from quorker_sim.stories.words import Forwarded, format_record
 from quorker_sim.world.violation import Violation
 
 LIMITS: Final = WireLimits()
@@ -86,13 +86,13 @@ class Wire:
         except ProtocolError as error:
             raise Violation(
                 ORACLE,
-                f"the receiver refuses the valid message {record_words(expected)}: {error}",
+                f"the receiver refuses the valid message {format_record(expected)}: {error}",
                 who=self._lanes,
             ) from error
         if received != expected:
             raise Violation(
                 ORACLE,
-                f"the receiver decodes {record_words(received)}, but the sender sent {record_words(expected)}",
+                f"the receiver decodes {format_record(received)}, but the sender sent {format_record(expected)}",
                 who=self._lanes,
             )
         if word % FLIPPED_EVERY == 0:

@@ -11,7 +11,7 @@ from typing import Final, Protocol
 
 from quorker_sim.stories.events import EventKind
 from quorker_sim.stories.trace import Trace
-from quorker_sim.world.phrases import instant_words
+from quorker_sim.world.phrases import format_instant
 from quorker_sim.world.text import Tag, Text, fill, job_id, tagged, values_in
 from quorker_sim.world.violation import Violation
 
@@ -104,7 +104,7 @@ class Beliefs:
                 raise Violation(
                     "no overlap [T3]",
                     f"c{holder.id} gets {what} with token {token}, "
-                    f"but c{other.holder.id} has held it with token {other.token} since {instant_words(other.since_ns)} and has not stopped",
+                    f"but c{other.holder.id} has held it with token {other.token} since {format_instant(other.since_ns)} and has not stopped",
                     token=(token, other.token),
                 )
         others[token] = Belief(holder, token, self._world.run_ns(), may_overlap)

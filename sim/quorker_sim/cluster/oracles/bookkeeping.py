@@ -18,7 +18,7 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.raft.core import Raft
 from quorker_core.raft.progress import REPLICATE
 from quorker_sim.stories.events import LOG
-from quorker_sim.stories.words import record_words
+from quorker_sim.stories.words import format_record
 from quorker_sim.world.violation import Violation
 
 LOOK_AHEAD_EVERY: Final = 8  # `check_deadline` checks future deadlines once in this many log entries
@@ -108,6 +108,6 @@ def check_windows(raft: Raft) -> None:
         if any(counted != sent for counted, sent in counts):
             raise Violation(
                 "invariant",
-                f"n{raft.node_id} miscounts the bytes in flight to n{follower} (counted and sent: {record_words(counts)})",
+                f"n{raft.node_id} miscounts the bytes in flight to n{follower} (counted and sent: {format_record(counts)})",
                 entry=raft.last_index,
             )

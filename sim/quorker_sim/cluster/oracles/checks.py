@@ -33,8 +33,8 @@ from quorker_core.raft.messages import (
     VoteResponse,
 )
 from quorker_sim.cluster.disks.disk import DurableLog
-from quorker_sim.stories.words import conf_words, message_words
-from quorker_sim.world.phrases import members_words
+from quorker_sim.stories.words import format_configuration, format_message
+from quorker_sim.world.phrases import format_members
 from quorker_sim.world.violation import (
     About,
     Violation,
@@ -138,7 +138,7 @@ class Oracles:
         if not any(node_id in voters for voters in majorities_of(raft.conf_state)):
             raise Violation(
                 "leader is a voter",
-                f"n{node_id} leads term {term}, but is not a voter: the cluster has {conf_words(raft.conf_state)}",
+                f"n{node_id} leads term {term}, but is not a voter: the cluster has {format_configuration(raft.conf_state)}",
                 term=term,
             )
         self._must_be_elected(node_id, term, raft.conf_state)
@@ -157,8 +157,8 @@ class Oracles:
             if 2 * len(by) <= len(voters):
                 raise Violation(
                     "elected by majorities [R10]",
-                    f"n{node_id} leads term {term} with the votes of {members_words(by)}, "
-                    f"but needs a majority of {members_words(voters)}",
+                    f"n{node_id} leads term {term} with the votes of {format_members(by)}, "
+                    f"but needs a majority of {format_members(voters)}",
                     term=term,
                 )
 
@@ -232,7 +232,7 @@ class Oracles:
             raise Violation(
                 "own-term commit",
                 f"n{node_id} leads term {raft.term} and commits entry {commit_index}, which is of the older "
-                f"term {term}: it counts the copies on {members_words(self._holders(commit_index, term or 0))}, "
+                f"term {term}: it counts the copies on {format_members(self._holders(commit_index, term or 0))}, "
                 f"although the first entry of its own term is not committed",
                 entry=commit_index,
                 term=raft.term,
@@ -244,8 +244,8 @@ class Oracles:
         ):
             raise Violation(
                 "commit on durable majority",
-                f"n{node_id} commits entry {commit_index}, which is durable only on {members_words(self._holders(commit_index, raft.term))}, "
-                f"but needs a majority of {conf_words(raft.conf_state)}",
+                f"n{node_id} commits entry {commit_index}, which is durable only on {format_members(self._holders(commit_index, raft.term))}, "
+                f"but needs a majority of {format_configuration(raft.conf_state)}",
                 entry=commit_index,
             )
         if raft.log.term_at(self.commit_index + 1) != raft.term:
@@ -325,7 +325,7 @@ class Oracles:
             raise Violation(
                 "no say",
                 f"n{node_id} may have lost data and must not vote or acknowledge until it has rejoined, "
-                f"but sends {message_words(message)}",
+                f"but sends {format_message(message)}",
                 file=f"n{node_id}",
             )
         promise = PROMISES.get(type(message))
@@ -433,7 +433,7 @@ class Oracles:
         if not self._is_on_majorities(conf_state, lambda disk: disk.holds(index, term)):
             raise Violation(
                 "durability",
-                f"the committed entry {index} is not on a majority of {conf_words(conf_state)}",
+                f"the committed entry {index} is not on a majority of {format_configuration(conf_state)}",
                 entry=index,
             )
         for node_id, disk in self.disks.items():

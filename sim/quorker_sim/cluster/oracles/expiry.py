@@ -15,7 +15,7 @@ from quorker_core.jobs.store import JobStore
 from quorker_sim.cluster.model.eviction import all_held
 from quorker_sim.cluster.model.reference_model import ReferenceModel
 from quorker_sim.stories.events import LOG
-from quorker_sim.stories.words import record_words
+from quorker_sim.stories.words import format_record
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.violation import About, Violation
 
@@ -83,7 +83,7 @@ def _maintain(store: JobStore, model: ReferenceModel, after_ms: int) -> None:
     if outcome.faults:
         raise Violation(
             "entries make sense",
-            f"the store cannot apply its own maintenance: {record_words(outcome.faults)}",
+            f"the store cannot apply its own maintenance: {format_record(outcome.faults)}",
             blames=LOG,
             entry=index,
         )

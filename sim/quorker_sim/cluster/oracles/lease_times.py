@@ -46,7 +46,7 @@ from quorker_core.raft.roles import Leader
 from quorker_sim.cases.case import Case
 from quorker_sim.stories.events import LOG
 from quorker_sim.world.kernel import MS, ignore
-from quorker_sim.world.phrases import instant_words, time_words
+from quorker_sim.world.phrases import format_duration, format_instant
 from quorker_sim.world.violation import Violation
 
 PPM: Final = 1_000_000
@@ -190,7 +190,9 @@ class LateEnds:
         if self._is_blocked(leadership):
             leadership.free_ns = now_ns
         elif now_ns - leadership.free_ns > self._patience_ns:
-            self._reject(late, f"nothing has blocked its end for {time_words(now_ns - leadership.free_ns)}")
+            self._reject(
+                late, f"nothing has blocked its end for {format_duration(now_ns - leadership.free_ns)}"
+            )
 
     # ------------------------------------------------------------------ how
 
@@ -310,8 +312,8 @@ class LeaseGaps:
         if (ended_ns - renewed_ns) * (PPM + self._rate_ppm) < (ttl_ms - GAP_ROUNDING_MS) * MS * PPM:
             raise Violation(
                 "leases last [T2]",
-                f"session {session} is ended by the leader only {time_words(ended_ns - renewed_ns)} after its last renewal was sent at {instant_words(renewed_ns)}, "
-                f"but should last {time_words(ttl_ms * MS)}",
+                f"session {session} is ended by the leader only {format_duration(ended_ns - renewed_ns)} after its last renewal was sent at {format_instant(renewed_ns)}, "
+                f"but should last {format_duration(ttl_ms * MS)}",
                 session=session,
             )
 

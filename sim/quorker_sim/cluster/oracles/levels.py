@@ -10,7 +10,7 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.member.restore import clock_position
 from quorker_core.raft.messages import NodeId
 from quorker_sim.world.clock import EPOCH_MS
-from quorker_sim.world.phrases import members_words
+from quorker_sim.world.phrases import format_members
 from quorker_sim.world.violation import Violation
 
 
@@ -43,7 +43,7 @@ class Levels:
         if older:
             raise Violation(
                 "raised when all support it",
-                f"the leader raises the format level to {level}, but does not know that {members_words(older)} can read it",
+                f"the leader raises the format level to {level}, but does not know that {format_members(older)} can read it",
                 who=[f"n{node}" for node in older],
             )
 

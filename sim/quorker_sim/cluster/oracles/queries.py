@@ -28,7 +28,7 @@ from quorker_sim.cluster.model.reference_model import ReferenceModel
 from quorker_sim.cluster.model.state import ENDED, ModelState
 from quorker_sim.stories.events import LOG
 from quorker_sim.stories.foreign_text import JOB
-from quorker_sim.stories.words import record_words
+from quorker_sim.stories.words import format_record
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.violation import Violation
 
@@ -59,7 +59,7 @@ def difference(actual: Decoded, expected: Decoded) -> str:
         return (
             ""
             if actual == expected
-            else f" is {record_words(actual):.300}, but should be {record_words(expected):.300}"
+            else f" is {format_record(actual):.300}, but should be {format_record(expected):.300}"
         )
     return next((f"[{name!r}]{found}" for name, *pair in parts if (found := difference(*pair))), "")
 

@@ -28,7 +28,7 @@ from quorker_core.jobs.tenants.counts import Tenant, TenantCounts
 from quorker_core.jobs.tenants.limiters import FairQueue, Limiter, Limiters, LimitQueue
 from quorker_core.jobs.tenants.turns import TurnLane, Turns
 from quorker_sim.stories.events import LOG
-from quorker_sim.stories.words import record_words
+from quorker_sim.stories.words import format_record
 from quorker_sim.world.violation import Violation, error_words
 
 WALL_FOLLOWS: Final = 4  # the first format level at which the wall time of a store may go back
@@ -197,7 +197,7 @@ def _differences(path: tuple[str, ...], kept: Any, made: Any) -> Iterator[str]:
         return
     if kept.__class__ is made.__class__ is dict:
         for key in kept | made:
-            yield from _differences((*path, record_words(key)), kept.get(key), made.get(key))
+            yield from _differences((*path, format_record(key)), kept.get(key), made.get(key))
     else:
         yield _difference_words(path, kept, made)
 
@@ -209,7 +209,7 @@ def _difference_words(path: tuple[str, ...], kept: Any, made: Any) -> str:
         for name in ours | theirs:
             if ours.get(name) != theirs.get(name):
                 return _difference_words((*path, name), ours.get(name), theirs.get(name))
-    change = f"from {record_words(kept):.200} to {record_words(made):.200}"
+    change = f"from {format_record(kept):.200} to {format_record(made):.200}"
     return f'a restore changes "{path[-1]}" {change} (in {" > ".join(path[:-1]) or "the store"})'
 
 
@@ -233,7 +233,7 @@ def _jobs(store: Tables) -> Iterator[str]:
         # A restored cluster begins a new log, so the order of indexes is checked only before a
         # restore.
         if not store.epoch and job.states and entries != sorted(entries):
-            yield f"{job.id} came to its states at the entries {record_words(entries[1:-1])} of {store.applied_index}"
+            yield f"{job.id} came to its states at the entries {format_record(entries[1:-1])} of {store.applied_index}"
         parent_id = job.spec.parent_id
         parent_state = store.state_of_parent(parent_id) if parent_id else None
         if parent_state is not None and _overdue(store, job, parent_state):
@@ -291,6 +291,6 @@ def _limits(store: Tables) -> Iterator[str]:
         )
         if (line.key, *entry) != expected:
             yield (
-                f"the line of {line.key} in {line.queue.name} has {record_words(entry)}, "
-                f"but the job has {record_words(rules)}"
+                f"the line of {line.key} in {line.queue.name} has {format_record(entry)}, "
+                f"but the job has {format_record(rules)}"
             )

@@ -14,7 +14,7 @@ from quorker_sim.cases.store_moves import COMMANDS
 from quorker_sim.cases.units import is_list
 from quorker_sim.cluster.store_fuzzer.commands import DrawnCommands
 from quorker_sim.stories.events import LOG
-from quorker_sim.stories.words import record_words
+from quorker_sim.stories.words import format_record
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.violation import Violation
 
@@ -79,7 +79,7 @@ def _apply(store: JobStore, entry: bytes) -> None:
     if any(fault.startswith("bug") for fault in faults):
         raise Violation(
             "entries make sense",
-            f"the store should refuse the malformed entry {record_words(entry)}, but fails with {record_words(faults)}",
+            f"the store should refuse the malformed entry {format_record(entry)}, but fails with {format_record(faults)}",
             entry=store.applied_index,
         )
 

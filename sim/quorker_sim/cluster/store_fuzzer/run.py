@@ -36,7 +36,7 @@ from quorker_sim.cluster.store_fuzzer.traffic import LogItem, Raise, Traffic
 from quorker_sim.stories.events import LOG, EventKind
 from quorker_sim.stories.facts import CommittedEntry
 from quorker_sim.stories.trace import Trace, What
-from quorker_sim.stories.words import record_words, result_words
+from quorker_sim.stories.words import format_record, format_result
 from quorker_sim.world import text
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
@@ -194,7 +194,7 @@ class StoreRun:
             call = text.hidden(Tag.CALL, call_of(session, seq))
             sender = fill("{} of {}{}", seq, text.session(session), call) if session else "a member"
             reply = replies.get((session, seq), "deferred") if seq else "done"
-            answer = reply if isinstance(reply, str) else result_words(reply)
+            answer = reply if isinstance(reply, str) else format_result(reply)
             self._tell(
                 CLIENTS, EventKind.OPERATION, fill("{}, {}: {} -> {}", index, sender, _words(wire), answer)
             )
@@ -202,7 +202,7 @@ class StoreRun:
             self._tell(
                 LOG,
                 EventKind.DECISION,
-                fill("{} gets {}", text.session(notice.session), record_words(notice.payload)),
+                fill("{} gets {}", text.session(notice.session), format_record(notice.payload)),
             )
         for job_id in outcome.finished:
             self._tell(
@@ -228,6 +228,6 @@ def _commands_in(batch: CommandBatch) -> Iterator[tuple[int, int, Decoded]]:
 
 def _words(wire: Decoded) -> str:
     try:
-        return record_words(c.decode(wire))
+        return format_record(c.decode(wire))
     except BadCommand:
-        return f"{record_words(wire):.200}"
+        return f"{format_record(wire):.200}"

@@ -18,7 +18,7 @@ from quorker_sim.real.application.timeline import AS_SENT, RIGHT, require
 from quorker_sim.real.deployment import address_of
 from quorker_sim.real.devices import SECRET
 from quorker_sim.real.phrase import mismatch
-from quorker_sim.stories.words import record_words
+from quorker_sim.stories.words import format_record
 from quorker_sim.world.randomness import Stream
 from quorker_transport.client.client import open_client
 from quorker_transport.network.endpoint import parse_endpoint
@@ -54,7 +54,7 @@ async def broadcast(program: Program, name: str, draw: Stream) -> None:
             await sender.broadcast(f"{name}/{topic}", topic.encode())
         await trio.sleep(0.2)
     wanted = (f"{name}/wanted", b"wanted")
-    problem = f"the listener of {name} hears {record_words(heard)}, but listens only to {wanted[0]}"
+    problem = f"the listener of {name} hears {format_record(heard)}, but listens only to {wanted[0]}"
     require({*heard} <= {wanted}, AS_SENT, problem, who=program.process.name)
     problem = f"the listener of {name} does not hear the broadcast to its topic"
     require(heard or not program.ledger.intents.is_quiet, AS_SENT, problem, who=program.process.name)

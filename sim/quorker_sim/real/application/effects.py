@@ -27,7 +27,7 @@ from quorker_sim.real.application.answers import Having, disagreement, stored_jo
 from quorker_sim.real.application.calls import ms_of, states_of, with_handles, wt_of
 from quorker_sim.real.application.timeline import AS_ASKED, KEPT, RIGHT, difference, require
 from quorker_sim.real.application.uses import Sent, Use
-from quorker_sim.stories.words import record_words
+from quorker_sim.stories.words import format_record
 from quorker_sim.world.phrases import listed
 
 NOT_FOUND: Final[Mapping[str, type]] = {
@@ -131,7 +131,7 @@ def _check_command(use: Use) -> None:
     commands = [each.command for each in sent]
     is_right = bool(sent) and commands == [COMMANDS[use.operation.name](use)]
     require(
-        is_right, AS_ASKED, f"{use} sends the wrong commands: {record_words(commands):.400}", who=use.caller
+        is_right, AS_ASKED, f"{use} sends the wrong commands: {format_record(commands):.400}", who=use.caller
     )
     command, reply = sent[0]
     if isinstance(command, schedules.TriggerRecurring):

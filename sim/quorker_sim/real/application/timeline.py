@@ -28,7 +28,7 @@ from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import DELETED, FAILED, PROCESSING, QUARANTINED, SUCCEEDED
 from quorker_sim.real.application.calls import SHARED, TaskCall, ms_of
 from quorker_sim.real.application.workflows import UNDONE, Workflow
-from quorker_sim.stories.words import record_words
+from quorker_sim.stories.words import format_record
 from quorker_sim.world.phrases import listed
 from quorker_sim.world.violation import About, Violation
 
@@ -124,7 +124,7 @@ class JobTimeline:
     def call_of(self, job: Job) -> TaskCall:
         call = self._intents.calls.get(name_of(job))
         if call is None:
-            problem = f"the store has {job.id}, which no client has enqueued: {record_words(job.spec)}"
+            problem = f"the store has {job.id}, which no client has enqueued: {format_record(job.spec)}"
             raise Violation("no job from nowhere [J2]", problem, job=job.id)
         return call
 

@@ -4,7 +4,7 @@ and the lines that they log again and again. Each sort gets one sentence."""
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Hashable, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 from quorker_core.raft.messages import InstallSnapshot
@@ -14,7 +14,7 @@ from quorker_sim.stories.narration.process_steps import step_of
 from quorker_sim.stories.narration.sentences import Sentence
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.subjects import REPEATS_MAX
-from quorker_sim.world.phrases import instant_words
+from quorker_sim.world.phrases import format_instant
 from quorker_sim.world.text import Tag, Text, fill, lane, without
 
 UNTOLD: Final = (None, "SnapshotChunk", "SnapshotEnd")  # These are only parts of a message.
@@ -29,7 +29,7 @@ def attempts(story: Story, lanes: set[str]) -> list[Sentence]:
     """Return the attempts since the last fault that concern these lanes, the most telling last."""
     lanes = lanes | {story.facts.hosts.get(each, each) for each in lanes}
     calm = max((each.number for each in story.events if each.lane == NEMESIS), default=1)
-    alike = defaultdict[Hashable, list[StoryEvent]](list)
+    alike = defaultdict[tuple[str, ...], list[StoryEvent]](list)
     for event in filter(is_news, story.events[calm:]):
         if (sort := _sort_of(event)) and not lanes.isdisjoint([event.lane, *event.values(Tag.LANE)]):
             alike[sort].append(event)
@@ -38,12 +38,14 @@ def attempts(story: Story, lanes: set[str]) -> list[Sentence]:
     return [_sentence(story, events) for events in sorted(lasting, key=_rank)]
 
 
-def _sort_of(event: StoryEvent) -> Hashable:
+def _sort_of(event: StoryEvent) -> tuple[str, ...] | None:
     """Return what an event has in common with its repetitions, or None if it is no attempt."""
     if Trait.LOGGED in event.traits:
         return event.lane, without(event.text, Tag.NUMBER, Tag.TIME, Tag.ENTRY, Tag.TERM)
     name = event.details.get("message")
-    return (event.lane, event.peer, name) if event.kind is EventKind.SEND and name not in UNTOLD else None
+    return (
+        (event.lane, event.peer, str(name)) if event.kind is EventKind.SEND and name not in UNTOLD else None
+    )
 
 
 def _rank(events: Sequence[StoryEvent]) -> tuple[bool, bool, int]:
@@ -58,5 +60,5 @@ def _sentence(story: Story, events: Sequence[StoryEvent]) -> Sentence:
     if isinstance(last.body, InstallSnapshot) and all(each.lane != last.peer for each in installs):
         words = "{} sends a snapshot to {} again, which has installed none of them."
         sentence = sentence._replace(text=fill(words, lane(last.lane), lane(last.peer)))
-    count = Text(f" ({len(events)} times since {instant_words(first.at_ns)})", tag=Tag.COUNT)
+    count = Text(f" ({len(events)} times since {format_instant(first.at_ns)})", tag=Tag.COUNT)
     return sentence._replace(text=Text(sentence.text, count))

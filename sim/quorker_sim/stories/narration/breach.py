@@ -24,7 +24,7 @@ from quorker_sim.stories.narration.store_steps import FailureNarration
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.subjects import OF_STORE, events_of_members, only
 from quorker_sim.world.text import Tag, Text, values_in, without
-from quorker_sim.world.violation import Subject, Violation, subjects_of
+from quorker_sim.world.violation import Reference, Violation, subjects_of
 
 K = EventKind
 LINES_MAX: Final = 20
@@ -104,7 +104,7 @@ class Breach:
         steps = (each for each in self._steps if each.about & wanted and not each.is_minor)
         return _without_repeats([each for each in steps if _sort_of(each) not in told])
 
-    def _related_things(self, own: Sequence[Sentence]) -> set[Subject]:
+    def _related_things(self, own: Sequence[Sentence]) -> set[Reference]:
         """Return the jobs, locks and sessions in the last steps of the subjects, the leases of a
         session, and the running jobs that share a key."""
         things = self._subjects.union(*(each.about for each in own[-LINES_FEW:]))

@@ -18,7 +18,7 @@ from quorker_sim.stories.events import StoryEvent
 from quorker_sim.stories.ledger import Answered, Changes, Ledger
 from quorker_sim.stories.narration.jobs import JobBoard, Say
 from quorker_sim.stories.words import shortened
-from quorker_sim.world.phrases import time_words
+from quorker_sim.world.phrases import format_duration
 from quorker_sim.world.text import Tag, Text, client, fill, lane, tagged
 
 MAJOR_MAX: Final = 3  # Further moves, repeats and reads are minor sentences.
@@ -66,7 +66,9 @@ class ClientNews:
         missed = bisect_right(writes, index, key=itemgetter(0))
         if missed < len(writes) and writes[missed][1] < asked_ns:
             self.stale_ns.append(age_ns := event.at_ns - writes[missed][1])
-            self._say_first_few("read", fill("{}, which has been stale for {}.", text, time_words(age_ns)))
+            self._say_first_few(
+                "read", fill("{}, which has been stale for {}.", text, format_duration(age_ns))
+            )
         elif str(event.details["about"]) in self._counters:
             self._say_first_few("fresh read", Text(text, "."), tone="")
         elif writes:
@@ -87,7 +89,7 @@ class ClientNews:
                 text = fill("{} adds {} to the counter `{}`.", worker, command.delta, key)
                 self._say(text, is_minor=True, is_write=True)
         for repeat in changes.repeats:
-            if what := self._command_words(repeat):
+            if what := self._format_command(repeat):
                 words = "{} has sent {} again, and the store applies it only once."
                 self._say_first_few("repeat", fill(words, client(self._ledger.worker(repeat.session)), what))
 
@@ -98,7 +100,7 @@ class ClientNews:
         if before in self._ledger.expired and f"c{worker}" in self._lanes:
             self._say(fill("{} learns that its session has ended, and opens a new one.", client(worker)))
 
-    def _command_words(self, answered: Answered) -> str:
+    def _format_command(self, answered: Answered) -> str:
         """Name a command that would do harm if it were applied twice, or return ""."""
         match command := answered.command:
             case c.EnqueueJobs():

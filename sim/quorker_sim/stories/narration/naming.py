@@ -21,7 +21,7 @@ def client_name(case: Case, lane: str) -> str:
     return "the client" if is_last else f"worker {lane[1:]}"
 
 
-def entries_in_words(first: int, last: int = 0) -> str:
+def format_entry_range(first: int, last: int = 0) -> str:
     return Text(fill("entries {} to {}", first, last) if last > first else entry(first), tag=Tag.LIST)
 
 
@@ -30,7 +30,7 @@ def as_in_sentence(text: str) -> str:
 
     def name(part: Text) -> str | None:
         if part.tag is Tag.ENTRIES:
-            return entries_in_words(*map(int, values_in(part, Tag.NUMBER)))
+            return format_entry_range(*map(int, values_in(part, Tag.NUMBER)))
         return "" if part.tag is Tag.ASIDE else None
 
     return rewritten(text, name)

@@ -21,13 +21,13 @@ from quorker_sim.stories.story import Story
 from quorker_sim.stories.subjects import only
 from quorker_sim.stories.words import Refused, Replied, Submitted
 from quorker_sim.world.text import Tag, Text, clipped, entry, fill, lane, part_for, tagged, token, values_in
-from quorker_sim.world.violation import Subject, call_of, subjects_of
+from quorker_sim.world.violation import Reference, call_of, subjects_of
 
 K = EventKind
 UNAPPLIED: Final = ", and the store has not applied it by the end."
 
 
-def step_of(story: Story, event: StoryEvent, about: frozenset[Subject] = frozenset()) -> Sentence:
+def step_of(story: Story, event: StoryEvent, about: frozenset[Reference] = frozenset()) -> Sentence:
     """Return a sentence for any event of a process."""
     words = clipped(as_in_sentence(_words(story, event)), 180)
     return Sentence(event.at_ns, Text(words, "."), "", event=event.number, about=about)
@@ -37,14 +37,14 @@ def _words(story: Story, event: StoryEvent) -> str:
     who = _actor(story, event)
     match event.kind:
         case K.SEND | K.DELIVER:
-            return fill("{} {}", who, _message_words(event))
+            return fill("{} {}", who, _format_message(event))
         case K.PERSIST if "seq" in event.details:
             return fill("{} begins to write: {}", who, event.words)
         case K.DURABLE if event.causes and story[event.causes[0]].kind is K.PERSIST:
             return fill("{} takes this write to be durable: {}", who, story[event.causes[0]].words)
         case K.HOLD | K.LET_GO:
             verb, what = "starts" if event.kind is K.HOLD else "stops", part_for(event.details["what"])
-            return fill("{} {} {} with {}", who, verb, _held_words(what), token(event.number_in("token")))
+            return fill("{} {} {} with {}", who, verb, _format_held(what), token(event.number_in("token")))
         case K.OPERATION if Trait.ANSWER in event.traits:
             return fill("{} sees that {}", who, event.text)
         case K.COMMIT:
@@ -62,13 +62,13 @@ def _actor(story: Story, event: StoryEvent) -> str:
     return lane(_client_in(story, process) if is_of_program else process)
 
 
-def _held_words(what: str) -> str:
+def _format_held(what: str) -> str:
     if locks := values_in(what, Tag.LOCK):
         return fill("using the lock on {}", tagged(Tag.LOCK, locks[0]))
     return what if isinstance(what, Text) and what.tag is Tag.JOB else fill("using {}", what)
 
 
-def _message_words(event: StoryEvent) -> str:
+def _format_message(event: StoryEvent) -> str:
     peer, details = lane(event.peer), event.details
     if event.kind is K.DELIVER:
         return fill("hears from {}: “{}”", peer, event.words)

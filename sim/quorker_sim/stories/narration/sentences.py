@@ -22,14 +22,14 @@ from quorker_sim.stories.narration.naming import (
     as_in_sentence,
     capitalized,
     client_name,
-    entries_in_words,
+    format_entry_range,
     with_process_names,
 )
 from quorker_sim.stories.story import Story
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.phrases import counted, listed
 from quorker_sim.world.text import Tag, Text, entry, fill, lane, part_for, rewritten, without
-from quorker_sim.world.violation import Subject, Violation
+from quorker_sim.world.violation import Reference, Violation
 
 ROLES: Final = {
     "pre-candidate": ("{} hears no leader, and asks who would vote for it.", ""),
@@ -64,7 +64,7 @@ class Sentence(NamedTuple):
     is_minor: bool = False
     event: int = 0  # the number of the event at which it is told, if there is one
     subject: str = ""  # such as "job A" or "lock resource 0", if it is a step of their leases
-    about: frozenset[Subject] = frozenset()
+    about: frozenset[Reference] = frozenset()
     is_trouble: bool = False  # Its subject has lost a lease, or has suffered in another way.
     is_write: bool = False  # Several equal writes may commit at one instant.
 
@@ -180,7 +180,9 @@ class Narration:
         if older := [entry for entry in new if entry.term < new[-1].term]:
             words = "{} commits an entry of its term {}, and with it the older {}."
             self._say(
-                fill(words, lane(event.lane), new[-1].term, entries_in_words(older[0].index, older[-1].index))
+                fill(
+                    words, lane(event.lane), new[-1].term, format_entry_range(older[0].index, older[-1].index)
+                )
             )
         self._follow_log(len(new))
 

@@ -17,11 +17,11 @@ from quorker_sim.stories.ledger import Answered, Changes, Ending, commands_in
 from quorker_sim.stories.narration.sentences import Narration, Sentence
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.subjects import only
-from quorker_sim.stories.words import NO_OPTIONS, fields_words, keys_in, record_words
+from quorker_sim.stories.words import NO_OPTIONS, format_fields, format_record, keys_in
 from quorker_sim.world.kernel import MS
-from quorker_sim.world.phrases import instant_words, listed, time_words
+from quorker_sim.world.phrases import format_duration, format_instant, listed
 from quorker_sim.world.text import Tag, Text, client, clipped, fill, lane, tagged, tagged_parts, token
-from quorker_sim.world.violation import Subject, call_of, session_in, subjects_of
+from quorker_sim.world.violation import Reference, call_of, session_in, subjects_of
 
 SMALLEST_TOKEN: Final = 10_000  # A malformed command may have any number as its token.
 LONG_DIGITS: Final = 15  # as in the name of a file, or the random number that opens a session
@@ -34,7 +34,7 @@ class FailureNarration(Narration):
     def __init__(self, case: Case, story: Story) -> None:
         super().__init__(case, story)
         self.board.tells_all = True
-        self.calls: dict[str, tuple[str, frozenset[Subject]]] = {}
+        self.calls: dict[str, tuple[str, frozenset[Reference]]] = {}
         self._ends_lt: dict[int, int] = {}  # of fetches and locks that have a time of their own
         self._sessions: set[int] = set()  # the open ones
         self._renewals: dict[int, Sentence] = {}  # until when each session lasts, as of its last renewal
@@ -46,7 +46,7 @@ class FailureNarration(Narration):
         name = self.ledger.holder(session)
         return lane(name.replace("node-", "n")) if name.startswith("node-") else "a client"
 
-    def leases_among(self, things: Iterable[Subject]) -> frozenset[Subject]:
+    def leases_among(self, things: Iterable[Reference]) -> frozenset[Reference]:
         """Return the jobs, and the numbers that are tokens."""
         numbers, ledger = {value for kind, value in things if kind in (Tag.TOKEN, Tag.NUMBER)}, self.ledger
         tokens = (each for each in (*ledger.leases, *ledger.tickets) if each in numbers)
@@ -71,10 +71,10 @@ class FailureNarration(Narration):
         if isinstance(value, str):
             if part.tag in (Tag.JOB, Tag.BATCH) and JOB.fullmatch(value):
                 self.board.name(value)
-            return self._call_words(value) if part.tag is Tag.CALL and part else super()._name_for(part)
+            return self._format_call(value) if part.tag is Tag.CALL and part else super()._name_for(part)
         is_number = part.tag is Tag.NUMBER and value >= SMALLEST_TOKEN
         if part.tag is Tag.SESSION or (is_number and value in ledger.sessions and value not in ledger.leases):
-            return self._session_words(value)
+            return self._format_session(value)
         is_lease = is_number and (value in ledger.leases or value in ledger.tickets)
         if is_lease or (part.tag is Tag.TOKEN and value >= SMALLEST_TOKEN):
             return f"token {self.board.token(value)}"
@@ -84,11 +84,11 @@ class FailureNarration(Narration):
             else None
         )
 
-    def _call_words(self, call: str) -> str:
+    def _format_call(self, call: str) -> str:
         name = f"the `{self.calls[call][0]}`" if call in self.calls else "a"
         return fill("{} call of {}", name, self.who(session_in(call)))
 
-    def _session_words(self, session: int) -> str:
+    def _format_session(self, session: int) -> str:
         who = self.who(session)
         own = [each for each in self.ledger.sessions if self.who(each) == who]
         if session not in own:
@@ -139,7 +139,7 @@ class FailureNarration(Narration):
         calls = Counter(
             job
             for each in enqueues
-            for job in (part.value for part in tagged_parts(record_words(each.value), Tag.JOB))
+            for job in (part.value for part in tagged_parts(format_record(each.value), Tag.JOB))
         )
         told = subjects_of(  # The creation of a job does not tell that several calls were merged into it.
             job=(job.id for job in changes.jobs if job.id not in self.board.by_id and calls[job.id] <= 1),
@@ -167,7 +167,7 @@ class FailureNarration(Narration):
         self.clients.follow(changes)
         self._add_ends(first)
 
-    def _things_of(self, answered: Answered) -> frozenset[Subject]:
+    def _things_of(self, answered: Answered) -> frozenset[Reference]:
         command = answered.command
         tokens = (
             [command.base + each for each in command.tokens] if isinstance(command, c.CompleteJobs) else []
@@ -175,7 +175,7 @@ class FailureNarration(Narration):
         named = subjects_of(
             job=getattr(command, "job_id", ""), lock=getattr(command, "resource", ""), token=tokens
         )
-        shown = things_in(Text(fields_words(command), record_words(answered.value)))
+        shown = things_in(Text(format_fields(command), format_record(answered.value)))
         return named | subjects_of(key=keys_in(command)) | self.leases_among(shown)
 
     def _on_command(self, answered: Answered, verb: str, *, is_minor: bool) -> None:
@@ -185,13 +185,13 @@ class FailureNarration(Narration):
         self.calls.setdefault(call, (name, things))
         whose = self._sender(session, seq)
         if isinstance(command, c.OpenSession) and value:
-            lease = time_words(command.ttl_ms * MS)
+            lease = format_duration(command.ttl_ms * MS)
             text = fill("{} opens a session, which ends {} after its last renewal.", self.who(value), lease)
             self._say(text, is_minor=True, about=subjects_of(session=value, call=call))
             return
-        options = NO_OPTIONS if isinstance(command, c.CompleteJobs) else fields_words(command)
+        options = NO_OPTIONS if isinstance(command, c.CompleteJobs) else format_fields(command)
         given = "" if options is NO_OPTIONS else fill(" ({})", clipped(options))
-        answer = "" if value is None else fill(", and answers {}", clipped(record_words(value)))
+        answer = "" if value is None else fill(", and answers {}", clipped(format_record(value)))
         if isinstance(command, c.AcquireLock) and value and value[0] == "waiting":
             answer = fill(", and lets it wait with {}", token(value[1]))
         if isinstance(command, c.TryLock) or (isinstance(command, c.AcquireLock) and command.ttl_ms):
@@ -246,11 +246,11 @@ class FailureNarration(Narration):
     def _lasts(self, lease: int, end_lt: int) -> str:
         """Tell the end of a lease in true time, from which the clocks of a run differ a little."""
         left_ns = (end_lt - self.ledger.store.lt) * MS
-        end = instant_words(self._at_ns + left_ns)
+        end = format_instant(self._at_ns + left_ns)
         if checked_ns := self._story.facts.deadlines.get((lease, self.ledger.store.applied_index)):
-            stop = fill("by {}", instant_words(checked_ns))
+            stop = fill("by {}", format_instant(checked_ns))
         else:
-            stop = fill("within {} on the holder's clock", time_words(int(left_ns * LEASE_SHARE)))
+            stop = fill("within {} on the holder's clock", format_duration(int(left_ns * LEASE_SHARE)))
         return fill(
             "It lasts until about {}{}.",
             end,

@@ -13,7 +13,7 @@ from quorker_sim.stories.pictures import canvas as c
 from quorker_sim.stories.spans import spans_of
 from quorker_sim.stories.story import Story
 from quorker_sim.world.kernel import MS
-from quorker_sim.world.phrases import time_words
+from quorker_sim.world.phrases import format_duration
 
 ROWS_MAX: Final = 40
 NAME_CHARS_MAX: Final = 48
@@ -85,7 +85,7 @@ def _calls(story: Story, last_ns: int, kind: str) -> list[_Row]:
 
 def _operation(call: CallRecord, last_ns: int) -> _Row:
     to_ns = last_ns if call.returned_ns is None else call.returned_ns
-    result = time_words(to_ns - call.called_ns) if call.outcome == OK else call.result
+    result = format_duration(to_ns - call.called_ns) if call.outcome == OK else call.result
     return _Row(call.called_ns, 0, to_ns, call.outcome, f"{call.lane} {call.kind}", result)
 
 

@@ -20,11 +20,11 @@ from quorker_sim.stories.recordings.replay import Difference, replay
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.words import (
     Forwarded,
-    conf_words,
-    group_words,
+    describe_write,
+    format_configuration,
+    format_group,
     message_details,
     message_to,
-    persist_words,
 )
 
 Key: TypeAlias = tuple[int, int, bytes]
@@ -104,7 +104,7 @@ class _EventRecorder:
 
     def _submitted(self, group: bytes, origin: int) -> None:
         if origin == self.told.node_id:
-            asked = Note(group_words(group), Trait.PLANNED, "is asked by its clients: ")
+            asked = Note(format_group(group), Trait.PLANNED, "is asked by its clients: ")
             self._story.begin(self._lane, EventKind.OPERATION, asked)
         else:
             self._received(origin, group, Forwarded(origin, group))
@@ -137,7 +137,7 @@ class _EventRecorder:
             case Forward(to, group):
                 self._sent(to, group, Forwarded(self.told.node_id, group))
             case Persist():
-                self._story.persist(self.told.node_id, effect.seq, persist_words(effect))
+                self._story.persist(self.told.node_id, effect.seq, describe_write(effect))
                 self._waiting[effect.seq] = effect.then
             case RoleChanged(role, term):
                 text = f"becomes {role.value} in term {term}"
@@ -145,7 +145,9 @@ class _EventRecorder:
             case EntryApplied(index, _):
                 self._story.add(self._lane, EventKind.APPLY, f"has applied {index}", index=index)
             case ConfigChanged(conf_state, index):
-                self._story.add(self._lane, EventKind.CONFIG, f"has {conf_words(conf_state)} since {index}")
+                self._story.add(
+                    self._lane, EventKind.CONFIG, f"has {format_configuration(conf_state)} since {index}"
+                )
             case SaveSnapshot(meta, _):
                 self._story.add(self._lane, EventKind.SNAPSHOT, f"saves the snapshot to {meta.index}")
             case LoadSnapshot(meta):

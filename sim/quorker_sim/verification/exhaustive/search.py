@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from quorker_core.raft.messages import Entry, NodeId
-from quorker_sim.stories.words import message_words
+from quorker_sim.stories.words import format_message
 from quorker_sim.verification.exhaustive.members import Action, ExploredMember, MemberStates, Summary
 
 STATES_MAX: Final = 2_000_000
@@ -163,4 +163,4 @@ def _describe(known: MemberStates, action: Action) -> str:
             return "proposes an entry"
         case int():
             message = known.messages[action]
-            return f"receives from n{message.sender}: {message_words(message)}"
+            return f"receives from n{message.sender}: {format_message(message)}"

@@ -25,7 +25,7 @@ from quorker_core.jobs.records.jobs import number_of
 from quorker_core.jobs.records.lifecycle import DELETED, ENDED, FAILURES, QUARANTINED
 from quorker_core.jobs.store import JobStore
 from quorker_core.packing import Decoded
-from quorker_sim.stories.words import record_words
+from quorker_sim.stories.words import format_record
 from quorker_sim.world.violation import Violation, call_of
 
 ACCOUNTED: Final = "acknowledged calls are accounted for"
@@ -259,8 +259,8 @@ class Calls:
         if job.args not in (None, grant.args):
             raise Violation(
                 ACCOUNTED,
-                f"job {grant.job_id} runs with the arguments {record_words(grant.args)}, "
-                f"but its caller gave {record_words(job.args)}",
+                f"job {grant.job_id} runs with the arguments {format_record(grant.args)}, "
+                f"but its caller gave {format_record(job.args)}",
                 job=grant.job_id,
             )
         spec = job.spec
@@ -269,8 +269,8 @@ class Calls:
         if given != asked:
             raise Violation(
                 ACCOUNTED,
-                f"job {grant.job_id} is granted with the task, timeout, batch, tenant and headers {record_words(given)}, "
-                f"but its caller gave {record_words(asked)}",
+                f"job {grant.job_id} is granted with the task, timeout, batch, tenant and headers {format_record(given)}, "
+                f"but its caller gave {format_record(asked)}",
                 job=grant.job_id,
             )
         job.is_owed = False
@@ -284,7 +284,7 @@ class Calls:
         if job.is_owed and state in ENDED and not is_excused:
             raise Violation(
                 ACCOUNTED,
-                f"job {job_id} is {state}, but has never run with its acknowledged arguments {record_words(job.args)}",
+                f"job {job_id} is {state}, but has never run with its acknowledged arguments {format_record(job.args)}",
                 job=job_id,
             )
         job.is_owed, job.ended_index = False, self._store.applied_index

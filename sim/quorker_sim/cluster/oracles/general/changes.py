@@ -14,7 +14,7 @@ from quorker_sim.cases.units import is_list
 from quorker_sim.cluster.oracles.bounds import MeteredStore
 from quorker_sim.cluster.oracles.general.copies import first_difference
 from quorker_sim.stories.events import LOG
-from quorker_sim.stories.words import record_words
+from quorker_sim.stories.words import format_record
 from quorker_sim.world.violation import Violation
 
 WATCHED_EVERY: Final = 3  # Refusals are checked for one of this many commands, because snapshots are slow.
@@ -50,7 +50,7 @@ class WatchedStore(MeteredStore):
         if before and reply[0] and (change := first_difference(self.snapshot().rows(), before.rows())):
             self._wrong = Violation(
                 "honest refusal [C3]",
-                f"the store refuses the command {record_words(wire)} ({reply[1]}), but changes its records: it has {change}",
+                f"the store refuses the command {format_record(wire)} ({reply[1]}), but changes its records: it has {change}",
                 blames=LOG,
                 entry=self.applied_index,
             )

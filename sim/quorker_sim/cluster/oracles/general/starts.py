@@ -21,7 +21,7 @@ from quorker_core.jobs.records.jobs import WOKEN, Job, number_of
 from quorker_core.jobs.records.lifecycle import ENDED, ENQUEUED, PROCESSING
 from quorker_core.jobs.store import JobStore
 from quorker_sim.cluster.oracles.general.calls import Accepted, enqueued_by
-from quorker_sim.world.phrases import time_words
+from quorker_sim.world.phrases import format_duration
 from quorker_sim.world.violation import Violation
 
 LIMITED: Final = "within its limit [J21]"
@@ -177,7 +177,7 @@ class Starts:
             if (early_us := spent_us - (rules.burst - 1) * rules.interval_us - now_us) > 0:
                 raise Violation(
                     PACED,
-                    f"job {job.id} starts {time_words(early_us * 1000)} earlier than its rate of {rules.rate} per {rules.rate_ms} ms with a burst of {rules.burst} allows",
+                    f"job {job.id} starts {format_duration(early_us * 1000)} earlier than its rate of {rules.rate} per {rules.rate_ms} ms with a burst of {rules.burst} allows",
                     job=job.id,
                     key=rules.key,
                 )

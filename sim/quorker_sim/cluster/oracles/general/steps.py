@@ -21,7 +21,7 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.packing import Decoded, unpackb
 from quorker_core.replay import UNDO
 from quorker_sim.cluster.oracles.general.calls import Accepted
-from quorker_sim.stories.words import record_words
+from quorker_sim.stories.words import format_record
 from quorker_sim.world.violation import Violation
 
 RECORDED: Final = "recorded steps stay [W1]"
@@ -226,7 +226,7 @@ class StepRecords:
             ledger.require(
                 not left,
                 RECORDED,
-                f"keeps {record_words(left)} after {record_words(command)}, in the state {ledger.state}",
+                f"keeps {format_record(left)} after {format_record(command)}, in the state {ledger.state}",
             )
         else:
             kept = {place: record for place, record in before.items() if ledger.records.get(place) == record}
@@ -254,7 +254,7 @@ class StepRecords:
     def _on_changed(self, ledger: JobLedger, old: StepRecord | None, new: StepRecord) -> None:
         if old is not None:
             ledger.require(
-                old.state not in _DECIDED, RECORDED, f"changes {record_words(old)} to {record_words(new)}"
+                old.state not in _DECIDED, RECORDED, f"changes {format_record(old)} to {format_record(new)}"
             )
             is_same_wait = old.state == new.state == "waiting"
             # A step can become due and fail its next try within one entry.
@@ -295,7 +295,7 @@ class StepRecords:
         ledger.require(
             {*states} <= {None, *_FINISHED},
             WOKEN,
-            f"ends {record.place} while it waits for {record_words(states)}",
+            f"ends {record.place} while it waits for {format_record(states)}",
         )
         if record.kind == "job":
             told = unpackb(record.value)[0]
@@ -307,7 +307,7 @@ class StepRecords:
             ledger.require(
                 is_true,
                 WOKEN,
-                f"is told at step {record.place} that {job_ids[0]} is {record_words(told)}, not {states[0]}",
+                f"is told at step {record.place} that {job_ids[0]} is {format_record(told)}, not {states[0]}",
             )
 
     def _check_signals(self, ledger: JobLedger) -> None:
@@ -323,7 +323,7 @@ class StepRecords:
             ledger.require(
                 is_in_order,
                 RECEIVED,
-                f"was sent {record_words(sent)}, has received {record_words(taken)}, and lists {record_words(left)}",
+                f"was sent {format_record(sent)}, has received {format_record(taken)}, and lists {format_record(left)}",
             )
 
     def _check_state(self, ledger: JobLedger, job: Job) -> None:

@@ -33,7 +33,7 @@ from quorker_core.raft.log import ENTRY_OVERHEAD_BYTES
 from quorker_core.raft.messages import CONFIG_KINDS, NOBODY, NORMAL, ConfState, EntryKind, Message, NodeId
 from quorker_core.raft.roles import Candidate, Follower, Leader, PreCandidate
 from quorker_sim.cluster.oracles.checks import has_quorum
-from quorker_sim.stories.words import change_words, conf_words, record_words
+from quorker_sim.stories.words import format_change, format_configuration, format_record
 from quorker_sim.world.violation import Violation
 
 M = TypeVar("M")
@@ -351,7 +351,7 @@ class WatchedRequests(Watched):
                 if entry.kind is NORMAL or decode_change(entry.data, entry.kind) != change:
                     raise Violation(
                         REQUESTS,
-                        f"{self} appends entry {index}, which does not hold the request to {change_words(change)}",
+                        f"{self} appends entry {index}, which does not hold the request to {format_change(change)}",
                         entry=index,
                     )
             case outcome:
@@ -376,8 +376,8 @@ class WatchedRequests(Watched):
             case _:
                 raise Violation(
                     REQUESTS,
-                    f"{self} answers a proposal with {record_words(outcome or None)}, "
-                    f"but should {f'refuse it ({record_words(obstacles)})' if obstacles else 'accept or forward it'}",
+                    f"{self} answers a proposal with {format_record(outcome or None)}, "
+                    f"but should {f'refuse it ({format_record(obstacles)})' if obstacles else 'accept or forward it'}",
                     term=self.term,
                 )
 
@@ -391,7 +391,7 @@ class WatchedRequests(Watched):
         if members is not self.conf_state and members != self.conf_state:
             raise Violation(
                 REQUESTS,
-                f"{self} has {conf_words(self.conf_state)} after entry {index}, but the request was for {conf_words(members)}",
+                f"{self} has {format_configuration(self.conf_state)} after entry {index}, but the request was for {format_configuration(members)}",
                 entry=index,
             )
         if self.log.last_index != last_index and not members.auto_leave:

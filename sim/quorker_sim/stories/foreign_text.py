@@ -1,7 +1,7 @@
 """Finds values in the texts that reach a story as plain strings. No other module does so.
 
 Such texts are the `detail` of a violation, which users' oracles write too, the logs and errors of
-production code, and the `repr` of an answer. Each is read once, when it enters the story. Whatever
+production code, and the strings in an answer. Each is read once, when it enters the story. Whatever
 the simulator says itself is built with `fill` instead.
 """
 
@@ -25,7 +25,7 @@ _VALUES: Final = {
     Tag.TERM: r"\bterm (?P<term>\d+)\b",
     Tag.LANE: r"(?<!`)\b(?P<who>[nc]\d+)\b",
     Tag.TIME: r"(?<![\w.])(?P<time>[\d.]+ m?s)\b",
-    Tag.NUMBER: r"(?<![\w.])(?P<number>\d{5,})\b(?![.]\d| bytes\b)",
+    Tag.NUMBER: r"(?<![\w.])(?P<number>\d{15,}\b|\d{5,}\b(?![.]\d| bytes\b))",
 }
 _OF_NUMBERS: Final = (Tag.SESSION, Tag.TOKEN, Tag.ENTRY, Tag.TERM, Tag.NUMBER)
 _ANY_VALUE: Final = "|".join([r"\bits session (?P<own>\d+)", *_VALUES.values()])

@@ -22,7 +22,7 @@ from quorker_core.raft.confchange import ChangeKind, ConfigChange
 from quorker_core.raft.effects import Persist
 from quorker_sim.cases.case import Op, OpKind
 from quorker_sim.stories.events import NO_TRAIT, Message, Note, Trait, things_in
-from quorker_sim.stories.foreign_text import JOB, recognized
+from quorker_sim.stories.foreign_text import recognized
 from quorker_sim.world.phrases import counted, listed
 from quorker_sim.world.text import (
     Tag,
@@ -145,9 +145,9 @@ def format_record(value: object) -> str:
             if text.isascii() and text.isprintable()
             else f"0x{value[: VALUE_CHARS_MAX // 2].hex()}"
         )
-    if isinstance(value, str) and JOB.fullmatch(value):
-        return job_id(value)
-    return "nothing" if value is None or value == "" else part_for(value)
+    if value is None or value == "":
+        return "nothing"
+    return recognized(str(value)) if isinstance(value, str) else part_for(value)  # as in "batch#ID"
 
 
 def _format_item(item: object) -> str:
@@ -174,8 +174,6 @@ def _format_field(name: str, value: Any) -> str:
     """Describe a field. Its name says what its value stands for."""
     if _is_record(value):
         return fill("{} ({})", name, format_fields(value))
-    if name == "parent_id":  # It may also name a batch, or a part of one.
-        return fill("{} {}", name, recognized(format_record(value)))
     if name in ("token", "batch_id") and value:
         return tagged(Tag.TOKEN if name == "token" else Tag.BATCH, value, f"{name} ")
     tag = {**_IDS, "key": Tag.KEY, "resource": Tag.LOCK}.get(

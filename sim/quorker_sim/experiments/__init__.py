@@ -1,5 +1,6 @@
 """Provides runs to explore in a notebook or at a prompt, and the playground in the browser.
 
 `experiment` is `quorker_sim.run`, which can show the cluster at any instant, and `widgets` adds
-sliders. `lease_skew` measures many runs, and `figures` plots such measurements.
+sliders. `sweeps` measures many runs of a scenario. `lease_skew` measures the effect of wrong
+clocks, and `figures` plots such measurements.
 """

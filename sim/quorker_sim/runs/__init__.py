@@ -5,6 +5,7 @@
 recovery and a final check of the disks. `watchdog` ends a run that hangs. `narrated` and
 `failure_story` run a case for its story.
 
-`processes` is the pool of processes that all searches use. `shrink` makes a failing case smaller,
-`failures` saves it, and `determinism` compares its runs in several interpreters.
+`processes` is the pool of processes that all searches use, and `remote` takes its place on a Dask
+cluster. `shrink` makes a failing case smaller, `failures` saves it, and `determinism` compares its
+runs in several interpreters.
 """

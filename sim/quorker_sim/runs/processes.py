@@ -132,14 +132,16 @@ class Pool(Generic[TaskT, AnswerT]):
                 return problem
         return None
 
-    def start(self, jobs: int, is_abandoned: Callable[[], bool] = lambda: False) -> None:
-        """Start the processes of a command whose work needs no preparation."""
+    def start(
+        self, jobs: int, is_abandoned: Callable[[], bool] = lambda: False, remedy: str = "use --jobs 1"
+    ) -> None:
+        """Start the processes of a pool whose work needs no preparation."""
         problem = self.prepare(
             jobs, Preparation(_do_nothing, _do_nothing, is_abandoned, starts_together=True)
         )
         if isinstance(problem, Died):
             raise QuorkerError(
-                f"another process ended at its start, with exit code {problem.exit_code}: use --jobs 1"
+                f"another process ended at its start, with exit code {problem.exit_code}: {remedy}"
             )
 
     def _let_prepare(self, pipe: Connection, preparation: Preparation) -> str | Died | None:

@@ -19,6 +19,7 @@ from quorker.cli.sim.runs import (
     Bug,
     Jobs,
     Output,
+    Scheduler,
     Time,
     check_budget,
     check_writable,
@@ -46,6 +47,7 @@ from quorker_sim.framework.stalls import watching_runs
 from quorker_sim.framework.tracebacks import traceback_lines
 from quorker_sim.runs.failures import CaseFailure, shrink_and_save
 from quorker_sim.runs.processes import interrupts_wait
+from quorker_sim.runs.remote import remote_of
 from quorker_sim.runs.shrink import describe
 from quorker_sim.verification.exhaustive.search import STATES_MAX, Scope, search
 from quorker_sim.verification.mutants.catalogue import with_bug
@@ -73,6 +75,11 @@ def run_tests(
     time: Time = None,
     first: Annotated[int, option("The first seed.")] = 0,
     jobs: Jobs = 1,
+    scheduler: Scheduler = None,
+    env: Annotated[
+        tuple[str, ...],
+        option("Send the environment variable of this name to the Dask workers. Repeatable.", negative=""),
+    ] = (),
     runs: Annotated[
         int | None, option(f"Maximum number of runs for shrinking. Default: {SHRINK_RUNS}.")
     ] = None,
@@ -101,8 +108,13 @@ def run_tests(
     check_budget(seeds, time, jobs)
     checked_seed(first, "--first")
     check_writable(to or SHRUNK_FILE)
+    remote = remote_of(scheduler, env, None if jobs == 1 else jobs)
     with printed_warnings() as warnings, closing(_Results(output)) as results, watching_runs():
         tested, races = searches_at(simulation)
+        if remote is not None and races is not None:
+            raise InvalidInput(
+                "Races cannot run on a Dask cluster: leave out --scheduler, or name a simulation as FILE.py:NAME"
+            )
         if others := left_out(simulation, tested, races):
             command = shlex.join(["quorker", "sim", "test", f"{simulation}:{others[0]}"])
             warn(f"this command leaves out {', '.join(others)}: name each one, as in `{command}`")
@@ -114,9 +126,8 @@ def run_tests(
         else:
             wanted = seed_range(first, seeds, seconds, SEEDS if tested.case(first).real else CHEAP_SEEDS)
             shrinking = _Shrinking(to or SHRUNK_FILE, runs, shrink_time)
-            code = _search(
-                tested, Budget(wanted, seconds, jobs, is_of_command=True), shrinking, warnings, results.show
-            )
+            budget = Budget(wanted, seconds, jobs, is_of_command=True, remote=remote)
+            code = _search(tested, budget, shrinking, warnings, results.show)
             to = to.with_stem(f"{to.stem}-races") if to and to.suffix else None
         if races is not None:
             code = search_races(races, seconds, jobs, to or RACES_FILE, results.show) or code

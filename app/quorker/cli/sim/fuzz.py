@@ -14,7 +14,7 @@ from cyclopts import Parameter
 
 from quorker.cli.output import print_fields, print_json, print_note
 from quorker.cli.sim.failures import print_failure
-from quorker.cli.sim.runs import Jobs, Output, Time, check_budget, process_count, writing
+from quorker.cli.sim.runs import Jobs, Output, Scheduler, Time, check_budget, process_count, writing
 from quorker.cli.values import DurationOption, option
 from quorker_core.errors import EXIT_INTERRUPTED, EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_sim.cases.blame import breach_label
@@ -28,6 +28,7 @@ from quorker_sim.cases.units import duration_text
 from quorker_sim.framework.seed_runs import stop_after
 from quorker_sim.runs.failure_story import retold
 from quorker_sim.runs.failures import shrink_and_save
+from quorker_sim.runs.remote import remote_of
 from quorker_sim.runs.shrink import RUNS_MAX, describe
 from quorker_sim.verification.guarantees.fuzz import (
     DEFAULT_PERCENT,
@@ -75,6 +76,7 @@ class FuzzOptions:
     ] = None
     start: Annotated[int, option("First seed.")] = 0
     jobs: Jobs = 0
+    scheduler: Scheduler = None
     keep_going: Annotated[bool, option("Continue after the first failing seed.", negative="")] = False
     state: Annotated[Path | None, option("File that remembers finished seeds, to continue later.")] = None
     failures: Annotated[Path, option("Directory for the cases that fail.")] = Path("failures")
@@ -104,6 +106,7 @@ class FuzzOptions:
             keep_going=self.keep_going,
             watches_functions=self.require_functions,
             has_shares=self.profile is None,
+            remote=remote_of(self.scheduler, jobs=self.jobs or None),
         )
 
     def begin(self) -> Totals:

@@ -11,10 +11,11 @@ from typing import Annotated, Final
 
 from quorker.cli.output import print_json, print_table
 from quorker.cli.sim.fuzz import FuzzOptions, ShrinkTime, failure_document, run_campaign, shrink_and_tell
-from quorker.cli.sim.runs import Bug, Jobs, Output, check_budget, process_count
+from quorker.cli.sim.runs import Bug, Jobs, Output, Scheduler, check_budget, process_count
 from quorker.cli.values import DurationOption, check_range, option
 from quorker_core.errors import EXIT_INTERRUPTED, EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_sim.cases.arguments import require_kind
+from quorker_sim.runs.remote import remote_of
 from quorker_sim.verification.guarantees.fuzz import FuzzPlan, Totals
 from quorker_sim.verification.guarantees.schedule import Schedule
 from quorker_sim.verification.guarantees.sources import SourceKind
@@ -34,6 +35,7 @@ def verify(
         option("Run for this time: 30s, 10m, 2h. Default: until everything has run, in a few CPU minutes."),
     ] = None,
     jobs: Jobs = 0,
+    scheduler: Scheduler = None,
     first: Annotated[int, option("First seed. Each scenario keeps its own seeds.")] = 0,
     failures: Annotated[Path, option("Directory for the cases that fail.")] = Path("failures"),
     shrink_time: ShrinkTime = None,
@@ -58,7 +60,9 @@ def verify(
     if mutant:
         mutant_named(mutant, "--mutant")
     options, schedule = FuzzOptions(failures=failures), Schedule(wanted, first)
-    totals, plan = options.begin(), FuzzPlan((), None, seconds=time, jobs=process_count(jobs), mutant=mutant)
+    remote = remote_of(scheduler, jobs=jobs or None)
+    plan = FuzzPlan((), None, seconds=time, jobs=process_count(jobs), mutant=mutant, remote=remote)
+    totals = options.begin()
     keeper = run_campaign(
         options, plan, totals, schedule.chunks(totals.at_stake, is_endless=time is not None)
     )

@@ -11,17 +11,17 @@ import os
 import sys
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import closing, nullcontext, suppress
 from dataclasses import asdict, dataclass, field, replace
-from functools import cache
+from functools import cache, partial
 from hashlib import blake2b
 from itertools import count, takewhile
 from pathlib import Path
 from tempfile import TemporaryFile
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from quorker_core.errors import InvalidInput
+from quorker_core.errors import InvalidInput, QuorkerError
 from quorker_sim.cases.arguments import ArgumentKind, require_kind
 from quorker_sim.cases.blame import breach_words
 from quorker_sim.cases.case import Case, RunReport
@@ -39,6 +39,7 @@ from quorker_sim.runs.processes import (
     interrupts_wait,
     start_for,
 )
+from quorker_sim.runs.remote import Remote, Work
 from quorker_sim.runs.reports import traceback_of
 from quorker_sim.verification.guarantees.sources import source_named
 from quorker_sim.verification.mutants.catalogue import with_bug
@@ -48,6 +49,7 @@ from quorker_sim.world.violation import Violation
 
 CHUNKS: Final = {"short": 50, "churn": 50, "long": 2, "real": 3, "leases": 15}
 CHUNK_OF_OTHERS: Final = 10
+SLICE_CHUNKS_MAX: Final = 30  # Chunks differ in cost, so a slice of cheap ones says little about the next.
 DEFAULT_PERCENT: Final = {"short": 100, "leases": 30, "real": 6}
 """The profiles of a plain campaign, with their share of its seeds. Their chunks are in the same
 proportion, so the shares also hold for a campaign with a time limit."""
@@ -64,6 +66,10 @@ class Chunk:
     profile: str
     first: int
     count: int
+
+    @property
+    def title(self) -> str:
+        return f"{self.profile} seeds {self.first} to {self.first + self.count - 1}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,6 +147,7 @@ class FuzzPlan:
     watches_functions: bool = False
     has_shares: bool = False
     mutant: str = ""  # a bug to plant in every run
+    remote: Remote | None = None  # the cluster that runs the chunks, instead of `jobs` processes
 
     def seeds_of(self, profile: str) -> int | None:
         return self.seeds * DEFAULT_PERCENT[profile] // 100 if self.seeds and self.has_shares else self.seeds
@@ -170,9 +177,11 @@ class FuzzCampaign:
         The first Ctrl-C finishes the current runs and keeps their results. A second one gives up
         unfinished chunks. A dead process is a failure of its seed, and always ends the campaign.
         """
-        if self._is_over():
+        if self._plan.remote is not None:
+            self._run_remotely(self._plan.remote)
+        elif self._is_over():
             return
-        if (start := start_for(self._plan.jobs)) is None:
+        elif (start := start_for(self._plan.jobs)) is None:
             self._run_here()
         else:
             self._run_in_processes(start)
@@ -190,19 +199,27 @@ class FuzzCampaign:
 
     def _run_in_processes(self, start: Start) -> None:
         """Count the chunks in order, so that any number of processes finds the same failure."""
-        work = _SharedWork(self._plan, self._deadline)
-        with interrupts_wait(once=True, on_first=work.stop):
-            tasks = map(work.task, count(), takewhile(lambda _: not work.is_over(), self._chunks))
-            with closing(Pool(work.run, tasks, start)) as pool:
-                pool.start(self._plan.jobs, work.is_over)
-                self._collect(pool, work)
-                work.stop()
+        work = _SharedWork(self._plan, partial(_has_passed, self._deadline))
+        with (
+            interrupts_wait(once=True, on_first=work.stop),
+            closing(work.parts(self._chunks, start)) as parts,
+        ):
+            for part in parts:
+                self._take(part.totals)
 
-    def _collect(self, pool: Pool[_Task, Totals], work: _SharedWork) -> None:
-        for task, part in pool.answers(work.tell_of_slow_run):
-            self._take(work.totals_of_dead(task, part) if isinstance(part, Died) else part)
-            if isinstance(part, Died) or (part.failures and not self._plan.keep_going):
-                return
+    def _run_remotely(self, remote: Remote) -> None:
+        run = partial(_run_slice, replace(self._plan, jobs=1, remote=None))
+        work = Work(run, _slow_words, has_project=False, slice_max=SLICE_CHUNKS_MAX)
+        with (
+            interrupts_wait(once=True) as came,
+            closing(remote.answers(work, self._chunks, lambda: bool(came) or self._is_over())) as answers,
+        ):
+            for chunk, part in answers:
+                if isinstance(part, Died):
+                    raise QuorkerError(f"the process that ran {chunk.title} {part.words}: search again")
+                self._take(part.totals)
+                if part.is_last:
+                    return
 
     def _take(self, part: Totals) -> None:
         """Add the results of a chunk to the totals. Ctrl-C cannot interrupt this halfway."""
@@ -304,12 +321,25 @@ class _Task(NamedTuple):
     slot: int  # where its process notes the current seed
 
 
+class _Part(NamedTuple):
+    totals: Totals
+    is_last: bool  # whether the campaign ends with it
+
+
+def _run_slice(plan: FuzzPlan, chunks: Iterator[Chunk], is_stopped: Callable[[], bool]) -> Iterator[_Part]:
+    return _SharedWork(plan, is_stopped).parts(chunks, start_for(1) or Start.SPAWN)
+
+
+def _slow_words(chunk: Chunk) -> str:
+    return f"one of {chunk.title} is still running"
+
+
 class _SharedWork:
     """Runs chunks in the processes of a pool. Through shared memory, the campaign stops them, and
     learns the seed of a process that does not answer."""
 
-    def __init__(self, plan: FuzzPlan, deadline: float | None) -> None:
-        self._plan, self._deadline = plan, deadline
+    def __init__(self, plan: FuzzPlan, is_late: Callable[[], bool]) -> None:
+        self._plan, self._is_late = plan, is_late
         self._is_stopped: Any = SPAWN.RawValue("b", 0)
         self._seeds: Any = SPAWN.RawArray("Q", ANSWERS_AHEAD * plan.jobs)
 
@@ -317,7 +347,19 @@ class _SharedWork:
         self._is_stopped.value = 1
 
     def is_over(self) -> bool:
-        return bool(self._is_stopped.value) or _has_passed(self._deadline)
+        return bool(self._is_stopped.value) or self._is_late()
+
+    def parts(self, chunks: Iterator[Chunk], start: Start) -> Generator[_Part]:
+        tasks = map(self.task, count(), takewhile(lambda _: not self.is_over(), chunks))
+        with closing(Pool(self.run, tasks, start)) as pool:
+            pool.start(self._plan.jobs, self.is_over)
+            for task, answer in pool.answers(self.tell_of_slow_run):
+                totals = self.totals_of_dead(task, answer) if isinstance(answer, Died) else answer
+                is_last = isinstance(answer, Died) or bool(totals.failures and not self._plan.keep_going)
+                yield _Part(totals, is_last)
+                if is_last:
+                    break
+            self.stop()
 
     def task(self, number: int, chunk: Chunk) -> _Task:
         slot = number % len(self._seeds)

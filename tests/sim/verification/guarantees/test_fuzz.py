@@ -300,7 +300,7 @@ def test_interruption_waits_until_results_are_counted() -> None:
 
 @pytest.mark.parametrize(("exit_code", "kept"), [(-9, 0), (1, 1)])
 def test_continued_campaign_repeats_only_a_seed_that_was_killed_from_outside(tmp_path, exit_code, kept):
-    work = fuzz._SharedWork(plan := FuzzPlan(("short",), 5), None)
+    work = fuzz._SharedWork(plan := FuzzPlan(("short",), 5), lambda: False)
     totals = work.totals_of_dead(work.task(0, Chunk("short", 0, 5)), Died(exit_code))
     save_state(tmp_path / "state", totals)
     saved = load_state(tmp_path / "state")

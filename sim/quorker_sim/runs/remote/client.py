@@ -1,0 +1,194 @@
+"""Submits the slices of a search to a Dask scheduler, and yields their answers in order.
+
+A slice pays about a second for its process. So the first slices have one task, and the later ones
+as many as fit into `SLICE_SECONDS`. They are submitted in waves, with one slice for each thread of
+the cluster, so that the threads also share the last tasks evenly.
+"""
+
+from __future__ import annotations
+
+import math
+import sys
+import time
+from collections import deque
+from collections.abc import Callable, Generator, Iterator
+from concurrent.futures import CancelledError
+from contextlib import contextmanager, suppress
+from importlib import import_module
+from itertools import islice
+from typing import Any, Final, Generic
+from uuid import uuid4
+
+from quorker_core.errors import ConfigurationError, QuorkerError
+from quorker_core.version import VERSION
+from quorker_sim.runs.processes import POLL_SECONDS, SLOW_SECONDS, Died
+from quorker_sim.runs.remote import AnswerT, Remote, TaskT, Work, versions
+from quorker_sim.runs.remote.launcher import SLOW_TOPIC, Launch, Outcome, run_slice
+from quorker_sim.runs.remote.project import Project, pack
+from quorker_sim.runs.remote.slices import Setting, order_of, read_records
+from quorker_sim.world.warning import warn
+
+_dask, _config, _utils = map(import_module, ("distributed", "dask.config", "dask.utils"))
+SLICE_SECONDS: Final = 30
+COUNT_SECONDS: Final = 1  # between two counts of the workers
+STOP_SECONDS: Final = 60  # for all slices to end after a stop; a launcher needs at most half of it
+NAMES_SHOWN: Final = 5
+
+
+def answers_on_cluster(
+    remote: Remote, work: Work[TaskT, AnswerT], tasks: Iterator[TaskT], is_over: Callable[[], bool]
+) -> Generator[tuple[TaskT, AnswerT | Died]]:
+    project = pack([*sys.modules.values()]) if work.has_project else Project(b"", {})
+    with _connected(remote.scheduler) as client:
+        yield from _Search(client, remote, work, project, is_over).answers(tasks)
+
+
+@contextmanager
+def _connected(address: str) -> Generator[Any]:
+    """Closing the client cancels its slices. So does the end of this process."""
+    try:
+        client = _dask.Client(address, set_as_default=False)
+    except (OSError, ValueError, TypeError) as error:  # Dask raises TypeError for TLS without settings.
+        raise QuorkerError(
+            f"cannot reach the Dask scheduler at {address} ({error}): check the address, and Dask's TLS settings"
+        ) from error
+    try:
+        yield client
+    except (OSError, CancelledError) as error:
+        raise QuorkerError(f"lost the Dask scheduler at {address} ({error!r}): search again") from error
+    finally:
+        with suppress(OSError):
+            client.close()
+
+
+class _Search(Generic[TaskT, AnswerT]):
+    def __init__(
+        self,
+        client: Any,
+        remote: Remote,
+        work: Work[TaskT, AnswerT],
+        project: Project,
+        is_over: Callable[[], bool],
+    ) -> None:
+        self._client, self._address, self._work, self._is_over = client, remote.scheduler, work, is_over
+        self._archive, self._setting = project.archive, Setting(versions.installed(), project.homes)
+        self._launch = Launch(f"quorker-stop-{uuid4().hex}", remote.variables, SLOW_SECONDS)
+        self._timeout = _utils.parse_timedelta(_config.get("distributed.comm.timeouts.connect"))
+        self._running: deque[tuple[list[TaskT], Any]] = deque()
+        self._slow: dict[str, int] = {}  # the number of records, by the key of a slice with a slow run
+        self._stopped_at = math.inf
+
+    def answers(self, tasks: Iterator[TaskT]) -> Iterator[tuple[TaskT, AnswerT | Died]]:
+        self._count_threads()
+        self._check_workers()
+        self._client.subscribe_topic(SLOW_TOPIC, lambda event: self._slow.update([event[1]]))
+        # Unlike scattered data, the result of a task survives the loss of its worker.
+        with _config.set({"distributed.admin.large-graph-warning-threshold": "1GB"}):
+            archive = self._client.submit(bytes, self._archive, pure=False)
+        self._submit_wave(tasks, 1, archive)
+        while self._running:
+            some, future = self._running.popleft()
+            outcome = self._outcome_of(some, future)
+            if outcome.record_count > 1:
+                size = int((outcome.record_count - 1) * SLICE_SECONDS / outcome.seconds)
+                self._submit_wave(tasks, max(1, min(size, self._work.slice_max)), archive)
+            yield from self._answers_in(some, outcome)
+
+    def _count_threads(self) -> int:
+        """Wait for a worker as long as Dask waits for a connection, because one may be starting."""
+        deadline = time.monotonic() + self._timeout
+        while not (threads := sum(self._client.nthreads(callback_timeout=self._timeout).values())):
+            if time.monotonic() > deadline:
+                raise QuorkerError(
+                    f"the Dask scheduler at {self._address} has no workers: "
+                    f"start one with `dask worker {self._address}`"
+                )
+            time.sleep(POLL_SECONDS)
+        return int(threads)
+
+    def _check_workers(self) -> None:
+        """Refuse workers before any run. Each slice checks again, because workers come and go."""
+        ours, problems = self._setting.versions, list[str]()
+        workers = self._client.scheduler_info(n_workers=-1)["workers"]
+        for address, theirs in self._client.run(versions.installed, on_error="return").items():
+            name = workers.get(address, {}).get("name", address)
+            if isinstance(theirs, OSError):  # The worker has just left.
+                continue
+            if isinstance(theirs, Exception):
+                problems.append(f"worker {name} cannot load quorker {VERSION} ({theirs!r})")
+            elif different := versions.differences(ours, theirs):
+                problems.append(f"worker {name} has {different}")
+            elif self._work.has_project and (missing := sorted(ours.keys() - theirs.keys())):
+                shown = ", ".join(missing[:NAMES_SHOWN]) + (", ..." if missing[NAMES_SHOWN:] else "")
+                warn(f"a worker lacks {len(missing)} packages ({shown}): install those that your runs import")
+        if problems:
+            raise ConfigurationError(f"{'; '.join(sorted(problems))}: {versions.REMEDY}")
+
+    def _submit_wave(self, tasks: Iterator[TaskT], size: int, archive: Any) -> None:
+        threads, work = self._count_threads(), self._work
+        if len(self._running) > threads or self._is_over():
+            return
+        wave = [*islice(tasks, size * threads)]
+        size = max(1, math.ceil(len(wave) / threads))
+        for some in (wave[at : at + size] for at in range(0, len(wave), size)):
+            order = order_of(self._setting, work.prepare, work.run, some)
+            future = self._client.submit(run_slice, self._launch, archive, order, pure=False)
+            self._running.append((some, future))
+
+    def _outcome_of(self, some: list[TaskT], future: Any) -> Outcome:
+        while not self._is_done(future):
+            self._count_threads()
+            if (count := self._slow.pop(future.key, None)) is not None:
+                sys.stderr.write(f"{self._slow_words(some, count)}\n")
+        try:
+            outcome: Outcome = future.result()
+        except (OSError, CancelledError):
+            raise
+        except Exception as error:  # For example, the slice has lost too many workers.
+            raise QuorkerError(
+                f"the Dask cluster cannot run this search ({error!r}): see the logs of its workers, and "
+                "check that its scheduler has the same quorker"
+            ) from error
+        return outcome
+
+    def _is_done(self, future: Any) -> bool:
+        """Wait a while for a slice. Tell the launchers if the search is over."""
+        if (now := time.monotonic()) < self._stopped_at and self._is_over():
+            self._stopped_at = now
+            _dask.Event(self._launch.stop_event, self._client).set()
+        with suppress(TimeoutError):
+            future.exception(COUNT_SECONDS)
+            return True
+        if now - self._stopped_at > STOP_SECONDS:
+            raise QuorkerError(
+                f"the search has no verdict, because a worker has not answered for {STOP_SECONDS} seconds "
+                "after its end: look for a worker that is frozen, or busy with other tasks"
+            )
+        return False
+
+    def _slow_words(self, some: list[TaskT], count: int) -> str:
+        if 0 < count <= len(some):
+            return self._work.slow_words(some[count - 1])
+        return "a worker is still importing your code"
+
+    def _answers_in(self, some: list[TaskT], outcome: Outcome) -> Iterator[tuple[TaskT, AnswerT | Died]]:
+        problem, *answers = read_records(outcome.records, outcome.record_count) or [None]
+        if problem:
+            raise QuorkerError(f"worker {outcome.worker} {problem}")
+        for task, answer in zip(some, answers, strict=False):
+            if isinstance(answer, QuorkerError):
+                raise answer
+            yield task, answer
+        if len(answers) == len(some) or (outcome.has_ended and self._is_over()):
+            return
+        if outcome.exit_code is None:
+            raise QuorkerError(
+                f"the search has no verdict, because {self._slow_words(some, outcome.record_count)}"
+            )
+        if outcome.output:
+            sys.stderr.write(f"worker {outcome.worker} printed:\n{outcome.output}\n")
+        if not outcome.record_count:
+            raise QuorkerError(
+                f"a process of worker {outcome.worker} ended at its start, with exit code {outcome.exit_code}"
+            )
+        yield some[len(answers)], Died(outcome.exit_code)

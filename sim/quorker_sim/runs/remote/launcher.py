@@ -1,0 +1,119 @@
+"""Starts and watches the process of a slice. This is the task that a Dask worker runs.
+
+Dask cannot interrupt a task, so the launcher looks itself whether its search has stopped or gone.
+"""
+
+from __future__ import annotations
+
+import io
+import math
+import os
+import subprocess
+import sys
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+from importlib import import_module
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any, Final, NamedTuple
+from zipfile import ZipFile
+
+from quorker_sim.runs.processes import EXIT_SECONDS
+from quorker_sim.runs.remote import slices
+
+_dask = import_module("distributed")  # Much of Dask has no type annotations.
+SLOW_TOPIC: Final = "quorker-slow-runs"  # Its events have the key of a slice, and its number of records.
+LOOK_SECONDS: Final = 0.5
+OUTPUT_BYTES: Final = 2_000
+CLOSING: Final = ("closing", "closed")  # These are states of a worker.
+# This shell kills its process group when its input closes, so also when the worker is killed.
+GUARD: Final = ("sh", "-c", "read line; kill -9 0")
+SERVE: Final = (sys.executable, "-P", "-c", f"from {slices.__name__} import serve; serve()")
+
+
+class Launch(NamedTuple):
+    """Holds what all slices of a search share."""
+
+    stop_event: str  # the name of a Dask event
+    variables: Mapping[str, str]
+    slow_seconds: float
+
+
+class Outcome(NamedTuple):
+    worker: str
+    records: bytes = b""
+    record_count: int = 0
+    has_ended: bool = True  # whether all records are there
+    exit_code: int | None = 0  # None if the launcher has given up the process
+    seconds: float = 0.0
+    output: str = ""  # the end of what the process has printed
+
+
+def run_slice(launch: Launch, archive: bytes, order: bytes) -> Outcome:
+    worker, begun = _dask.get_worker(), time.monotonic()
+    if _dask.Event(launch.stop_event).is_set():
+        return Outcome(str(worker.name))
+    with TemporaryDirectory(dir=worker.local_directory, ignore_cleanup_errors=True) as name:
+        folder = Path(name).resolve()
+        (folder / "project").mkdir()
+        if archive:
+            ZipFile(io.BytesIO(archive)).extractall(folder / "project")
+        for file, data in ((slices.ORDER, order), (slices.RECORDS, b""), (slices.TALLY, b"")):
+            (folder / file).write_bytes(data)
+        exit_code, output = _run_process(launch, folder, worker)
+        return Outcome(
+            str(worker.name),
+            (folder / slices.RECORDS).read_bytes(),
+            (folder / slices.TALLY).stat().st_size,
+            (folder / slices.END).exists(),
+            exit_code,
+            time.monotonic() - begun,
+            output,
+        )
+
+
+def _run_process(launch: Launch, folder: Path, worker: Any) -> tuple[int | None, str]:
+    # Dask fixes the hash seed of its workers, but each local process has another.
+    inherited = {name: value for name, value in os.environ.items() if name != "PYTHONHASHSEED"}
+    with (folder / "output").open("a+b") as output:
+        with subprocess.Popen(GUARD, stdin=subprocess.PIPE, process_group=0) as guard:
+            process = subprocess.Popen(
+                [*SERVE, folder],
+                cwd=folder / "project",
+                env={**inherited, **launch.variables},
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=output,
+                process_group=guard.pid,
+            )
+            exit_code = _watch(process, launch, folder, worker)
+        process.kill()  # Its code may have left the group.
+        process.wait()
+        output.seek(max(0, output.seek(0, os.SEEK_END) - OUTPUT_BYTES))
+        return exit_code, output.read().decode(errors="replace").strip()
+
+
+def _watch(process: subprocess.Popen[bytes], launch: Launch, folder: Path, worker: Any) -> int | None:
+    """Return the exit code, or None if the process must be killed. After a stop, that is the fate
+    of a slow run. If nobody waits for further records, it is the fate of any run."""
+    task, stop = worker.state.tasks[worker.get_current_task()], _dask.Event(launch.stop_event)
+    count, stopped_at = 0, math.inf
+    progress_at = told_at = time.monotonic()
+    while True:
+        with suppress(subprocess.TimeoutExpired):
+            return process.wait(LOOK_SECONDS)
+        now = time.monotonic()
+        if count != (count := (folder / slices.TALLY).stat().st_size):
+            progress_at = told_at = now
+        is_useless = (
+            task.state == "cancelled" or worker.status.name in CLOSING or (folder / slices.END).exists()
+        )
+        if now < stopped_at and (is_useless or stop.is_set()):
+            stopped_at = now
+            (folder / slices.STOP).touch()
+        if now - stopped_at > EXIT_SECONDS and (is_useless or now - progress_at > launch.slow_seconds):
+            return None
+        if now - told_at > launch.slow_seconds:
+            told_at = now
+            worker.log_event(SLOW_TOPIC, [task.key, count])

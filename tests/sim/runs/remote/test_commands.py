@@ -1,0 +1,356 @@
+"""A search on a real Dask cluster gives the verdict of a local search, or a clear error."""
+
+import json
+import os
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+import trustme
+
+from tests.support.dask_cluster import HOST, ONLY_LOOPBACK, WAIT_SECONDS, DaskCluster, is_running, wait_for
+
+pytestmark = [pytest.mark.slow, pytest.mark.linux]
+
+EXAMPLES = Path(__file__).parents[4] / "examples"
+SIMULATION = """
+import os, pathlib, time
+from quorker_sim import Host, Hosts, Simulation, Workload
+import rule
+
+class Echo(Host):
+    def on_request(self, request, reply):
+        reply(request)
+
+    def on_message(self, source, message):
+        pass
+
+class Asking(Workload):
+    requests = 4
+
+    def request(self, client, draw):
+        call = yield client.ask(1, rule.WORD)
+        assert not call.ok or call.value != "wrong", "a wrong word"
+
+class BySeed(Simulation):
+    def judge(self, case, **more):
+        rule.before(case.seed)
+        return super().judge(case, **more)
+
+    def _run(self, case, trace):
+        rule.WORD = rule.word(case.seed)
+        return super()._run(case, trace)
+
+simulation = BySeed(Hosts(Echo), Asking, faults=[])
+"""
+RULE = """
+import os, pathlib, time
+
+def word(seed):
+    return {word}
+
+def before(seed):
+    {before}
+"""
+FAILS_AT_60 = "'wrong' if seed >= 60 else 'right'"
+IMPATIENT = {"DASK_DISTRIBUTED__COMM__TIMEOUTS__CONNECT": "2s"}
+SOON_SLOW = "import quorker_sim.runs.processes as p; p.SLOW_SECONDS = 1"
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with DaskCluster(tmp_path_factory.mktemp("cluster")) as cluster:
+        cluster.add_workers("one", "two", variables={"PYTHONHASHSEED": "7"})
+        yield cluster
+
+
+@pytest.fixture
+def bare_cluster(tmp_path_factory):
+    with DaskCluster(tmp_path_factory.mktemp("cluster")) as cluster:
+        yield cluster
+
+
+@pytest.fixture(autouse=True)
+def project(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.delenv("PYTHONHASHSEED", raising=False)
+    monkeypatch.setenv("PYTHONDONTWRITEBYTECODE", "1")  # Python can miss an edit within a second.
+    Path("echo_sim.py").write_text(SIMULATION)
+    set_rule()
+
+
+def set_rule(word="'right'", before="pass"):
+    Path("rule.py").write_text(RULE.format(word=word, before=before))
+
+
+def start(line, cluster=None, *, setup="", variables=None):
+    code = f"{ONLY_LOOPBACK}\n{setup}\nfrom quorker.cli import main; sys.exit(main())"
+    words = ["sim", *line.split(), *(["--scheduler", cluster.address] if cluster else [])]
+    return subprocess.Popen(
+        [sys.executable, "-P", "-c", code, *words],
+        env=os.environ | (variables or {}),
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        text=True,
+    )
+
+
+def finish(process):
+    with process:
+        try:
+            out, err = process.communicate(timeout=WAIT_SECONDS)
+        finally:
+            process.kill()
+    return subprocess.CompletedProcess(process.args, process.returncode, out, err)
+
+
+def sim(*args, **more):
+    return finish(start(*args, **more))
+
+
+def assert_same_as_local(line, cluster, code):
+    local, remote = sim(line), sim(line, cluster)
+    assert (remote.returncode, remote.stdout, remote.stderr) == (code, local.stdout, local.stderr)
+    return remote.stdout
+
+
+def test_counts_seed_and_story_equal_those_of_a_local_search_also_after_an_edit(cluster):
+    line = "test echo_sim.py --seeds 90 -o json"
+    assert json.loads(assert_same_as_local(line, cluster, 0))["runs"] == 90
+    set_rule(FAILS_AT_60)
+    found = json.loads(assert_same_as_local(line, cluster, 1))
+    assert (found["seed"], found["runs"]) == (60, 61)
+    assert found["story"]
+
+
+def test_example_with_programs_fails_as_it_does_locally(cluster):
+    shutil.copytree(EXAMPLES / "double_charge", ".", dirs_exist_ok=True)
+    found = json.loads(
+        assert_same_as_local("test checkout_sim.py --seeds 1000 --runs 20 -o json", cluster, 1)
+    )
+    assert found["runs"] > 1, "the first seed runs locally"
+
+
+def test_slice_of_a_killed_worker_is_repeated_and_its_processes_end(bare_cluster, tmp_path_factory):
+    bare_cluster.add_workers("one", "two")
+    line, waiter = "test echo_sim.py --seeds 90 -o json", tmp_path_factory.mktemp("notes") / "waiter"
+    set_rule(FAILS_AT_60)
+    local = sim(line)
+    note = f"os.symlink(str(os.getpid()), {str(waiter)!r})"
+    set_rule(FAILS_AT_60, f"if seed == 30 and not os.path.islink({str(waiter)!r}): {note}; time.sleep(600)")
+    search = start(line, bare_cluster)
+    wait_for(waiter.is_symlink)
+    started = {name: bare_cluster.descendants(name) for name in bare_cluster.workers}
+    (name,) = (name for name in started if int(os.readlink(waiter)) in [each.pid for each in started[name]])
+    bare_cluster.workers[name].kill()
+    assert finish(search).stdout == local.stdout
+    wait_for(lambda: not any(map(is_running, started[name])))
+
+
+def test_fuzz_and_verify_find_what_they_find_locally(cluster):
+    def documents(line):
+        found = [json.loads(each.stdout) for each in (sim(f"{line} --jobs 1"), sim(line, cluster))]
+        return [{**each, "cpu_s": 0, "next_first": 0} for each in found]
+
+    local, remote = documents("fuzz --profile short,jobs --seeds 12 -o json")
+    assert (remote, remote["runs"]) == (local, 24)
+    local, remote = documents("verify D1 --mutant acknowledge-before-fsync --shrink-time 0s -o json")
+    assert remote["failures"] == local["failures"] != []
+
+
+def test_time_limit_of_a_campaign_counts_the_runs_of_unfinished_slices(cluster):
+    """A chunk of `short` has 50 seeds, so only the stop can end one earlier."""
+    stop = "import quorker_sim.verification.guarantees.fuzz as f; f.CHUNKS['short'] = 10**9"
+    stop += "; f._has_passed = lambda _: __import__('os').path.exists('stop')"
+    search = start("fuzz --profile short --time 1h -o json", cluster, setup=stop)
+    wait_for(lambda: any(each.cpu_times().user > 1 for each in forks_of_slices(cluster)))
+    Path("stop").touch()
+    done = finish(search)
+    assert (done.returncode, json.loads(done.stdout)["runs"] > 0) == (0, True)
+    wait_for(lambda: not cluster.descendants())
+
+
+def forks_of_slices(cluster):
+    started = cluster.descendants()
+    return [each for each in started if each.ppid() in [parent.pid for parent in started]]
+
+
+def test_killed_process_of_a_campaign_is_named_with_its_seed(cluster):
+    endless = "import quorker_sim.verification.guarantees.fuzz as f; f.CHUNKS['short'] = 10**9"
+    search = start("fuzz --profile short --time 1h -o json", cluster, setup=endless)
+    wait_for(lambda: sum(each.cpu_times().user > 1 for each in forks_of_slices(cluster)) == 2)
+    for each in forks_of_slices(cluster):
+        each.kill()
+    done = finish(search)
+    (failure,) = json.loads(done.stdout)["failures"]
+    assert (done.returncode, failure["was_killed"]) == (1, True)
+    assert 0 < failure["seed"] < 10**9
+    wait_for(lambda: not cluster.descendants())
+
+
+def test_run_that_ends_its_process_is_named_and_saved(cluster):
+    set_rule(before="if seed == 40: os._exit(0)")
+    done = sim("test echo_sim.py", cluster)
+    assert done.returncode == 1
+    assert "the process that ran seed 40 ended with exit code 0" in done.stderr
+    assert "seed = 40" in Path("shrunk.toml").read_text()
+
+
+def test_run_that_hangs_is_named_and_is_no_pass_when_the_search_stops(cluster):
+    set_rule(before="if seed == 1: time.sleep(600)")
+    search = start("test echo_sim.py --seeds 2", cluster, setup=SOON_SLOW)
+    assert any("seed 1 is still running; to see why, run" in line for line in search.stderr)
+    search.send_signal(signal.SIGINT)
+    done = finish(search)
+    assert (done.returncode, done.stdout) == (1, "")
+    assert "no verdict, because seed 1 is still running" in done.stderr
+    wait_for(lambda: not cluster.descendants())
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL])
+def test_end_of_the_command_ends_the_remote_work(cluster, tmp_path_factory, number):
+    reached = tmp_path_factory.mktemp("notes") / "reached"
+    set_rule(before=f"if seed == 20: pathlib.Path({str(reached)!r}).touch()")
+    search = start("test echo_sim.py --time 1h -o json", cluster)
+    wait_for(reached.exists)
+    search.send_signal(number)
+    done = finish(search)
+    wait_for(lambda: not cluster.descendants())
+    assert not [*cluster.folder.rglob("echo_sim.py")]
+    if number == signal.SIGINT:
+        found = json.loads(done.stdout)
+        assert (done.returncode, found["interrupted"]) == (130, True)
+        assert sim(f"test echo_sim.py --seeds {found['runs']} -o json").stdout.count(
+            f'"ok": {found["calls"]["ok"]}'
+        ), "the counted seeds have no gap"
+
+
+def test_time_that_ends_before_any_remote_run_is_no_pass(cluster):
+    done = sim("test echo_sim.py --time 1ms", cluster)
+    assert (done.returncode, done.stdout) == (1, "")
+    assert "before a worker had finished a run" in done.stderr
+
+
+def test_only_named_variables_and_no_hidden_files_travel(cluster, tmp_path_factory):
+    seen = tmp_path_factory.mktemp("notes") / "seen"
+    facts = "[sorted(os.listdir()), *map(os.environ.get, ['NAMED', 'SECRET', 'PYTHONHASHSEED'])]"
+    set_rule(before=f"if seed == 1: pathlib.Path({str(seen)!r}).write_text(repr({facts}))")
+    Path(".env").write_text("SECRET=1")
+    sim("test echo_sim.py --seeds 2 --env NAMED", cluster, variables={"NAMED": "a", "SECRET": "b"})
+    assert seen.read_text() == repr([["echo_sim.py", "rule.py"], "a", None, None])
+
+
+def test_first_seed_reveals_a_variable_that_was_not_named(cluster):
+    set_rule("os.environ.get('WORD', 'right')")
+    line, variables = "test echo_sim.py --seeds 3", {"WORD": "another word"}
+    assert "seed 0 takes another course on a worker" in sim(line, cluster, variables=variables).stderr
+    assert "another course" not in sim(f"{line} --env WORD", cluster, variables=variables).stderr
+
+
+def test_import_that_fails_on_a_worker_is_an_error(cluster):
+    Path(".env").touch()
+    Path("rule.py").write_text(f"open('.env').close()\n{Path('rule.py').read_text()}")
+    done = sim("test echo_sim.py", cluster)
+    assert (done.returncode, done.stdout) == (1, "")
+    assert "cannot import echo_sim.py (FileNotFoundError" in done.stderr
+
+
+def test_sent_files_win_over_a_copy_that_a_worker_has_installed(bare_cluster):
+    (installed := bare_cluster.folder / "installed").mkdir()
+    shutil.move("rule.py", installed)
+    bare_cluster.add_workers("one", variables={"PYTHONPATH": str(installed)})
+    set_rule(FAILS_AT_60)
+    Path("src").mkdir()
+    shutil.move("rule.py", "src")
+    assert json.loads(sim("test echo_sim.py --runs 1 -o json", bare_cluster).stdout)["seed"] == 60
+
+
+def other_trio(folder):
+    (folder / "trio-0.1.dist-info").mkdir(parents=True)
+    (folder / "trio-0.1.dist-info/METADATA").write_text("Name: trio\nVersion: 0.1\n")
+    return str(folder)
+
+
+def test_worker_with_other_versions_is_refused_by_name(bare_cluster):
+    bare_cluster.add_workers("good")
+    bare_cluster.add_workers("python", setup="import platform; platform.python_version = lambda: '3.99.0'")
+    bare_cluster.add_workers("bare", setup="import sys; sys.modules['quorker_sim'] = None")
+    bare_cluster.add_workers("library", variables={"PYTHONPATH": other_trio(bare_cluster.folder / "other")})
+    done = sim("fuzz --seeds 1", bare_cluster)
+    assert (done.returncode, done.stdout) == (2, "")
+    assert "worker python has Python 3.99.0 instead of 3." in done.stderr
+    assert "worker bare cannot load quorker" in done.stderr
+    assert "worker library has trio 0.1 instead of 0." in done.stderr
+    assert "good" not in done.stderr
+
+
+def test_each_slice_checks_the_versions_again(bare_cluster):
+    """Only the slices of this worker differ, like those of a worker that joins later."""
+    other = other_trio(bare_cluster.folder / "other")
+    bare_cluster.add_workers("late", setup=f"import os; os.environ['PYTHONPATH'] = {other!r}")
+    done = sim("fuzz --seeds 1", bare_cluster)
+    assert (done.returncode, done.stdout) == (1, "")
+    assert "worker late has trio 0.1 instead of 0." in done.stderr
+
+
+@pytest.mark.parametrize("line", ["test echo_sim.py --seeds 1", "fuzz --time 1s", "verify"])
+def test_scheduler_without_workers_is_an_error(bare_cluster, line):
+    done = sim(line, bare_cluster, variables=IMPATIENT)
+    assert (done.returncode, done.stdout) == (1, "")
+    assert f"has no workers: start one with `dask worker {bare_cluster.address}`" in done.stderr
+
+
+def test_unreachable_scheduler_is_an_error():
+    with socket.socket() as closed:
+        closed.bind((HOST, 0))
+        address = f"tcp://{HOST}:{closed.getsockname()[1]}"
+        done = sim(f"test echo_sim.py --scheduler {address}", variables=IMPATIENT)
+    assert (done.returncode, done.stdout) == (1, "")
+    assert f"cannot reach the Dask scheduler at {address}" in done.stderr
+
+
+@pytest.mark.parametrize("lost", ["scheduler", "worker"])
+def test_cluster_that_is_lost_during_a_search_is_an_error(bare_cluster, lost):
+    bare_cluster.add_workers("one")
+    search = start("test echo_sim.py --time 1h", bare_cluster, variables=IMPATIENT)
+    started = wait_for(bare_cluster.descendants)
+    (bare_cluster.scheduler if lost == "scheduler" else bare_cluster.workers["one"]).kill()
+    done = finish(search)
+    assert (done.returncode, done.stdout) == (1, "")
+    assert f"Dask scheduler at {bare_cluster.address}" in done.stderr.splitlines()[-1]
+    wait_for(lambda: not any(map(is_running, started)))
+
+
+def test_cluster_with_tls_serves_only_a_client_with_a_certificate(tmp_path_factory):
+    folder, authority = tmp_path_factory.mktemp("tls"), trustme.CA()
+    authority.cert_pem.write_to_path(ca := str(folder / "ca.pem"))
+    authority.issue_cert(HOST).private_key_and_cert_chain_pem.write_to_path(own := str(folder / "own.pem"))
+    trusting = {"DASK_DISTRIBUTED__COMM__TLS__CA_FILE": ca}
+    with DaskCluster(folder, "--protocol", "tls", "--tls-ca-file", ca, "--tls-cert", own) as cluster:
+        cluster.add_workers("one")
+        line = "test echo_sim.py --seeds 20"
+        known = sim(line, cluster, variables=trusting | {"DASK_DISTRIBUTED__COMM__TLS__CLIENT__CERT": own})
+        unknown = sim(line, cluster, variables=trusting | IMPATIENT)
+    assert known.stdout.startswith("every guarantee held: 20 runs")
+    assert (unknown.returncode, unknown.stdout) == (1, "")
+    assert f"cannot reach the Dask scheduler at tls://{HOST}" in unknown.stderr
+
+
+def test_sweep_gives_the_rows_of_a_local_sweep(cluster):
+    script = f"""{ONLY_LOOPBACK}
+import rule
+from quorker_sim import sweep
+
+def measure(run):
+    return {{"digest": run.report.digest, "word": rule.word(0)}}
+
+local = sweep(lambda name: name, {{"name": ["bit-rot", "figure-8"]}}, measure, seeds=4, jobs=1)
+remote = sweep(lambda name: name, {{"name": ["bit-rot", "figure-8"]}}, measure, seeds=4, scheduler=sys.argv[1])
+assert remote == local
+print(len(remote))
+"""
+    assert subprocess.check_output([sys.executable, "-c", script, cluster.address], text=True) == "8\n"

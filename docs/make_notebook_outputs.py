@@ -68,6 +68,18 @@ def plot_of_widget(client: NotebookClient, model: str) -> str:
     return client.widget_buffers[picture]["value",]["data"]
 
 
+def without_progress_bars(client: NotebookClient, outputs: list[nbformat.NotebookNode]) -> list:
+    """A sweep removes its bar when it ends, but the bar's output stays in the cell."""
+
+    def is_bar(output: nbformat.NotebookNode) -> bool:
+        widget = output.get("data", {}).get(WIDGET)
+        children = client.widget_state[widget["model_id"]].get("children", []) if widget else []
+        states = (client.widget_state[each.removeprefix("IPY_MODEL_")] for each in children)
+        return any("bar_style" in state for state in states)
+
+    return [output for output in outputs if not is_bar(output)]
+
+
 def reduce_output(client: NotebookClient, output: nbformat.NotebookNode) -> None:
     data = output.get("data", {})
     if WIDGET in data:
@@ -86,8 +98,9 @@ def store_outputs(path: Path) -> None:
     client.execute(cwd=NOTEBOOKS)
     notebook.metadata.pop("widgets", None)
     notebook.metadata.language_info = {"name": "python"}
-    for cell in notebook.cells:
-        for output in cell.get("outputs", []):
+    for cell in (each for each in notebook.cells if each.cell_type == "code"):
+        cell.outputs = without_progress_bars(client, cell.outputs)
+        for output in cell.outputs:
             reduce_output(client, output)
     nbformat.write(notebook, path)
 

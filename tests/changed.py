@@ -35,6 +35,14 @@ SIMULATED_CLUSTER = [
 ]
 REAL_CLUSTER = ["e2e/cluster/*", "e2e/upgrades/*", "jepsen_like/*", "limits/*"]
 FAULT_MATRIX = "sim/cluster/faults/test_matrix.py"
+REMOTE_SEARCHES = ("sim/runs/remote/*",)
+USERS_OF_DASK = (
+    "app/quorker/cli/sim/*.py",
+    f"{SIM}/experiments/sweeps.py",
+    f"{SIM}/framework/seed_runs.py",
+    f"{SIM}/runs/processes.py",
+    f"{SIM}/verification/guarantees/fuzz.py",
+)
 ALSO = {
     "*.py": ["project/test_tidy.py", "project/test_names.py", "project/test_private_apis.py"],
     "*.md": ["project/test_names.py", "project/test_docs.py", "project/test_code_in_docs.py"],
@@ -70,6 +78,7 @@ ALSO = {
         for each in ("world", "cases", "cluster", "real", "runs")
     },
     f"{SIM}/experiments/*": PRINTED_RUNS,
+    **dict.fromkeys(USERS_OF_DASK, REMOTE_SEARCHES),
     f"{SIM}/framework/*": [*PRINTED_RUNS, FAULT_MATRIX, "e2e/examples/*"],
     f"{SIM}/stories/*": [*PRINTED_RUNS, "sim/stories/*", "sim/scenarios/*"],
     f"{SIM}/verification/*": ["app/cli/sim/*"],

@@ -50,7 +50,7 @@ NAMES = [
     "10_two_transactions",
     "11_what_can_go_wrong",
 ]
-HAVE_CODE = NAMES[5:]  # these define hosts, tasks, state machines and sweeps that the reader changes
+HAVE_CODE = [NAMES[2], *NAMES[5:]]  # these define hosts, tasks, state machines and sweeps to change
 MARKS = {"10_two_transactions": [needs_postgres]}
 SHADES = 64  # how far a color of a stored picture may be from the one that is drawn now
 STALE = "a stored output is stale: run `make notebook-outputs`, and check the text beside it"
@@ -170,11 +170,21 @@ def test_notebook_runs_and_gives_its_stored_outputs(path: Path, client: Notebook
         failed = [output.ename for output in cell.outputs if output.output_type == "error"]
         assert failed == (["AssertionError"] if FAILS in cell.metadata.get("tags", []) else [])
         assert not [output.text for output in cell.outputs if output.get("name") == "stderr"]
+        cell.outputs = MAKER["without_progress_bars"](client, cell.outputs)
         assert len(cell.outputs) == len(old.outputs), f"{STALE}: {cell.source}"
         for before, output in zip(old.outputs, cell.outputs, strict=True):
             if "text/html" not in output.get("data", {}):  # A screenshot would need Chromium.
                 MAKER["reduce_output"](client, output)
                 assert not differ(before, output), f"{STALE}: {cell.source}"
+
+
+def test_sweep_shows_a_progress_bar_in_a_notebook(client: NotebookClient) -> None:
+    source = "import quorker_sim\nrows = quorker_sim.sweep('figure-8', {}, lambda _: {}, seeds=2, jobs=1)"
+    client.nb = nbformat.v4.new_notebook(cells=[cell := nbformat.v4.new_code_cell(source)])
+    client.execute_cell(cell, 0)
+    (bar,) = cell.outputs
+    assert "0/2" in bar.data["text/plain"]
+    assert MAKER["without_progress_bars"](client, cell.outputs) == []
 
 
 def test_one_changed_digit_makes_an_output_stale() -> None:

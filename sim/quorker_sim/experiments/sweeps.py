@@ -15,7 +15,6 @@ from contextlib import closing
 from functools import partial
 from importlib import import_module
 from itertools import product
-from operator import index
 from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeAlias
 
@@ -119,7 +118,7 @@ def _seeds_of(seeds: Any) -> list[int]:
         return []
     if type(seeds) is int and seeds > 0:
         return [*range(seeds)]
-    return [checked_seed(index(seed), "a seed") for seed in _list_of(seeds, "seeds")]
+    return [checked_seed(seed, "a seed") for seed in _list_of(seeds, "seeds")]
 
 
 def _list_of(given: Any, name: str) -> list[Any]:

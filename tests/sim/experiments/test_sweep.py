@@ -13,6 +13,7 @@ import pytest
 from quorker_core.errors import InvalidInput, QuorkerError
 from quorker_sim import SimulationWarning, run, sweep
 from tests.support.dask_cluster import is_running, wait_for
+from tests.support.manual import blocks_of
 
 
 def proposing(count, **more):
@@ -70,6 +71,7 @@ def test_expected_violation_is_measured():
         ({"values": {"count": [1, 0]}}, "count=0, scenario.ops"),
         ({"seeds": 0}, "seeds is 0"),
         ({"seeds": [-1]}, "-1"),
+        ({"seeds": [1.5]}, "1.5"),
         ({"jobs": -1}, "jobs is -1"),
         ({"measure": None}, "measure is None"),
         ({"measure": lambda _: 5}, "measure returned 5"),
@@ -115,6 +117,13 @@ def test_processes_give_the_same_rows_and_warnings_with_a_local_function():
 def test_error_in_another_process_names_its_run(measure, message):
     with pytest.raises(QuorkerError, match=message):
         sweep(proposing, {"count": [1]}, measure, seeds=4, jobs=2)
+
+
+@pytest.mark.slow
+def test_example_of_the_guide_runs_as_a_script(tmp_path):
+    (block,) = blocks_of("simulate/measure.md", "Sweep settings and seeds")
+    (script := tmp_path / "failover.py").write_text(f"{block.text}    print(len(rows))\n")
+    assert subprocess.check_output([sys.executable, script], text=True) == "4\n"
 
 
 ENDLESS = """

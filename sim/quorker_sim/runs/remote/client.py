@@ -28,10 +28,11 @@ from quorker_sim.runs.remote.project import Project, pack
 from quorker_sim.runs.remote.slices import Setting, order_of, read_records
 from quorker_sim.world.warning import warn
 
-_dask, _config, _utils = map(import_module, ("distributed", "dask.config", "dask.utils"))
+_dask, _config = map(import_module, ("distributed", "dask.config"))
 SLICE_SECONDS: Final = 30
 COUNT_SECONDS: Final = 1  # between two counts of the workers
-STOP_SECONDS: Final = 60  # for all slices to end after a stop; a launcher needs at most half of it
+WORKERS_SECONDS: Final = 30  # for a cluster without workers to get one, which may be starting
+ANSWER_SECONDS: Final = 60  # for an answer of Dask, and for all slices to end after a stop
 NAMES_SHOWN: Final = 5
 
 
@@ -55,7 +56,9 @@ def _connected(address: str) -> Generator[Any]:
     try:
         yield client
     except (OSError, CancelledError) as error:
-        raise QuorkerError(f"lost the Dask scheduler at {address} ({error!r}): search again") from error
+        raise QuorkerError(
+            f"the Dask scheduler at {address} or one of its workers does not answer ({error!r}): see their logs"
+        ) from error
     finally:
         with suppress(OSError):
             client.close()
@@ -73,7 +76,6 @@ class _Search(Generic[TaskT, AnswerT]):
         self._client, self._address, self._work, self._is_over = client, remote.scheduler, work, is_over
         self._archive, self._setting = project.archive, Setting(versions.installed(), project.homes)
         self._launch = Launch(f"quorker-stop-{uuid4().hex}", remote.variables, SLOW_SECONDS)
-        self._timeout = _utils.parse_timedelta(_config.get("distributed.comm.timeouts.connect"))
         self._running: deque[tuple[list[TaskT], Any]] = deque()
         self._slow: dict[str, int] = {}  # the number of records, by the key of a slice with a slow run
         self._stopped_at = math.inf
@@ -81,7 +83,7 @@ class _Search(Generic[TaskT, AnswerT]):
     def answers(self, tasks: Iterator[TaskT]) -> Iterator[tuple[TaskT, AnswerT | Died]]:
         self._count_threads()
         self._check_workers()
-        self._client.subscribe_topic(SLOW_TOPIC, lambda event: self._slow.update([event[1]]))
+        self._client.subscribe_topic(SLOW_TOPIC, self._note_slow_run)
         # Unlike scattered data, the result of a task survives the loss of its worker.
         with _config.set({"distributed.admin.large-graph-warning-threshold": "1GB"}):
             archive = self._client.submit(bytes, self._archive, pure=False)
@@ -94,10 +96,13 @@ class _Search(Generic[TaskT, AnswerT]):
                 self._submit_wave(tasks, max(1, min(size, self._work.slice_max)), archive)
             yield from self._answers_in(some, outcome)
 
+    def _note_slow_run(self, event: tuple[float, tuple[str, int]]) -> None:
+        _, (key, count) = event
+        self._slow[key] = count
+
     def _count_threads(self) -> int:
-        """Wait for a worker as long as Dask waits for a connection, because one may be starting."""
-        deadline = time.monotonic() + self._timeout
-        while not (threads := sum(self._client.nthreads(callback_timeout=self._timeout).values())):
+        deadline = time.monotonic() + WORKERS_SECONDS
+        while not (threads := sum(self._client.nthreads(callback_timeout=ANSWER_SECONDS).values())):
             if time.monotonic() > deadline:
                 raise QuorkerError(
                     f"the Dask scheduler at {self._address} has no workers: "
@@ -110,7 +115,8 @@ class _Search(Generic[TaskT, AnswerT]):
         """Refuse workers before any run. Each slice checks again, because workers come and go."""
         ours, problems = self._setting.versions, list[str]()
         workers = self._client.scheduler_info(n_workers=-1)["workers"]
-        for address, theirs in self._client.run(versions.installed, on_error="return").items():
+        replies = self._client.run(versions.installed, on_error="return", callback_timeout=ANSWER_SECONDS)
+        for address, theirs in replies.items():
             name = workers.get(address, {}).get("name", address)
             if isinstance(theirs, OSError):  # The worker has just left.
                 continue
@@ -159,9 +165,9 @@ class _Search(Generic[TaskT, AnswerT]):
         with suppress(TimeoutError):
             future.exception(COUNT_SECONDS)
             return True
-        if now - self._stopped_at > STOP_SECONDS:
+        if now - self._stopped_at > ANSWER_SECONDS:
             raise QuorkerError(
-                f"the search has no verdict, because a worker has not answered for {STOP_SECONDS} seconds "
+                f"the search has no verdict, because a worker has not answered for {ANSWER_SECONDS} seconds "
                 "after its end: look for a worker that is frozen, or busy with other tasks"
             )
         return False

@@ -6,17 +6,16 @@ Dask cannot interrupt a task, so the launcher looks itself whether its search ha
 from __future__ import annotations
 
 import io
-import math
 import os
 import subprocess
 import sys
 import time
-from collections.abc import Mapping
-from contextlib import suppress
+from collections.abc import Generator, Mapping
+from contextlib import contextmanager, suppress
 from importlib import import_module
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any, Final, NamedTuple
+from typing import IO, Any, Final, NamedTuple
 from zipfile import ZipFile
 
 from quorker_sim.runs.processes import EXIT_SECONDS
@@ -24,6 +23,7 @@ from quorker_sim.runs.remote import slices
 
 _dask = import_module("distributed")  # Much of Dask has no type annotations.
 SLOW_TOPIC: Final = "quorker-slow-runs"  # Its events have the key of a slice, and its number of records.
+PROJECT: Final = "project"
 LOOK_SECONDS: Final = 0.5
 OUTPUT_BYTES: Final = 2_000
 CLOSING: Final = ("closing", "closed")  # These are states of a worker.
@@ -56,12 +56,16 @@ def run_slice(launch: Launch, archive: bytes, order: bytes) -> Outcome:
         return Outcome(str(worker.name))
     with TemporaryDirectory(dir=worker.local_directory, ignore_cleanup_errors=True) as name:
         folder = Path(name).resolve()
-        (folder / "project").mkdir()
+        (folder / PROJECT).mkdir()
         if archive:
-            ZipFile(io.BytesIO(archive)).extractall(folder / "project")
+            ZipFile(io.BytesIO(archive)).extractall(folder / PROJECT)
         for file, data in ((slices.ORDER, order), (slices.RECORDS, b""), (slices.TALLY, b"")):
             (folder / file).write_bytes(data)
-        exit_code, output = _run_process(launch, folder, worker)
+        with (folder / "output").open("a+b") as output:
+            with _started(folder, launch.variables, output) as process:
+                exit_code = _watch(process, launch, folder, worker)
+            output.seek(max(0, output.seek(0, os.SEEK_END) - OUTPUT_BYTES))
+            printed = output.read().decode(errors="replace").strip()
         return Outcome(
             str(worker.name),
             (folder / slices.RECORDS).read_bytes(),
@@ -69,51 +73,57 @@ def run_slice(launch: Launch, archive: bytes, order: bytes) -> Outcome:
             (folder / slices.END).exists(),
             exit_code,
             time.monotonic() - begun,
-            output,
+            printed,
         )
 
 
-def _run_process(launch: Launch, folder: Path, worker: Any) -> tuple[int | None, str]:
+@contextmanager
+def _started(
+    folder: Path, variables: Mapping[str, str], output: IO[bytes]
+) -> Generator[subprocess.Popen[bytes]]:
     # Dask fixes the hash seed of its workers, but each local process has another.
     inherited = {name: value for name, value in os.environ.items() if name != "PYTHONHASHSEED"}
-    with (folder / "output").open("a+b") as output:
-        with subprocess.Popen(GUARD, stdin=subprocess.PIPE, process_group=0) as guard:
-            process = subprocess.Popen(
-                [*SERVE, folder],
-                cwd=folder / "project",
-                env={**inherited, **launch.variables},
-                stdin=subprocess.DEVNULL,
-                stdout=output,
-                stderr=output,
-                process_group=guard.pid,
-            )
-            exit_code = _watch(process, launch, folder, worker)
-        process.kill()  # Its code may have left the group.
-        process.wait()
-        output.seek(max(0, output.seek(0, os.SEEK_END) - OUTPUT_BYTES))
-        return exit_code, output.read().decode(errors="replace").strip()
+    with subprocess.Popen(GUARD, stdin=subprocess.PIPE, process_group=0) as guard:
+        process = subprocess.Popen(
+            [*SERVE, folder],
+            cwd=folder / PROJECT,
+            env={**inherited, **variables},
+            stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=output,
+            process_group=guard.pid,
+        )
+        try:
+            yield process
+        finally:
+            (folder / slices.STOP).touch()
+            _exit_code_within(process, EXIT_SECONDS)
+            process.kill()
+            process.wait()
+
+
+def _exit_code_within(process: subprocess.Popen[bytes], seconds: float) -> int | None:
+    with suppress(subprocess.TimeoutExpired):
+        process.wait(seconds)
+    return process.returncode
 
 
 def _watch(process: subprocess.Popen[bytes], launch: Launch, folder: Path, worker: Any) -> int | None:
-    """Return the exit code, or None if the process must be killed. After a stop, that is the fate
-    of a slow run. If nobody waits for further records, it is the fate of any run."""
+    """Return the exit code. Return None instead if the process has written all its records, or if
+    the search has stopped during a slow run."""
     task, stop = worker.state.tasks[worker.get_current_task()], _dask.Event(launch.stop_event)
-    count, stopped_at = 0, math.inf
-    progress_at = told_at = time.monotonic()
-    while True:
-        with suppress(subprocess.TimeoutExpired):
-            return process.wait(LOOK_SECONDS)
+    count, progress_at, told_at = 0, time.monotonic(), time.monotonic()
+    while _exit_code_within(process, LOOK_SECONDS) is None and not (folder / slices.END).exists():
+        if task.state == "cancelled" or worker.status.name in CLOSING:
+            raise _dask.Reschedule  # If the slice is wanted after all, a part of it must not count.
         now = time.monotonic()
         if count != (count := (folder / slices.TALLY).stat().st_size):
             progress_at = told_at = now
-        is_useless = (
-            task.state == "cancelled" or worker.status.name in CLOSING or (folder / slices.END).exists()
-        )
-        if now < stopped_at and (is_useless or stop.is_set()):
-            stopped_at = now
+        if stop.is_set():
             (folder / slices.STOP).touch()
-        if now - stopped_at > EXIT_SECONDS and (is_useless or now - progress_at > launch.slow_seconds):
-            return None
+            if now - progress_at > launch.slow_seconds:
+                break
         if now - told_at > launch.slow_seconds:
             told_at = now
             worker.log_event(SLOW_TOPIC, [task.key, count])
+    return process.returncode

@@ -91,7 +91,10 @@ def _place_of(name: str) -> Path | None:
         spec = find_spec(name)
     except ValueError:  # A module such as `__main__` may have no spec.
         return None
-    place = spec and next(iter(spec.submodule_search_locations or ()), spec.has_location and spec.origin)
+    if spec is None:
+        return None
+    place = spec.origin if spec.has_location else None
+    place = next(iter(spec.submodule_search_locations or ()), place)
     return Path(place).resolve() if place else None
 
 

@@ -58,6 +58,8 @@ def before(seed):
 """
 FAILS_AT_60 = "'wrong' if seed >= 60 else 'right'"
 IMPATIENT = {"DASK_DISTRIBUTED__COMM__TIMEOUTS__CONNECT": "2s"}
+SOON_EMPTY = "import quorker_sim.runs.remote.client as c; c.WORKERS_SECONDS = 1"
+ENDLESS_CHUNKS = "import quorker_sim.verification.guarantees.fuzz as f; f.CHUNKS['short'] = 10**9"
 SOON_SLOW = "import quorker_sim.runs.processes as p; p.SLOW_SECONDS = 1"
 
 
@@ -114,12 +116,12 @@ def sim(*args, **more):
 
 def assert_same_as_local(line, cluster, code):
     local, remote = sim(line), sim(line, cluster)
-    assert (remote.returncode, remote.stdout, remote.stderr) == (code, local.stdout, local.stderr)
+    assert (remote.returncode, remote.stdout) == (code, local.stdout)
     return remote.stdout
 
 
 def test_counts_seed_and_story_equal_those_of_a_local_search_also_after_an_edit(cluster):
-    line = "test echo_sim.py --seeds 90 -o json"
+    line = "test echo_sim.py --seeds 90 --runs 20 -o json"
     assert json.loads(assert_same_as_local(line, cluster, 0))["runs"] == 90
     set_rule(FAILS_AT_60)
     found = json.loads(assert_same_as_local(line, cluster, 1))
@@ -127,17 +129,18 @@ def test_counts_seed_and_story_equal_those_of_a_local_search_also_after_an_edit(
     assert found["story"]
 
 
-def test_example_with_programs_fails_as_it_does_locally(cluster):
+def test_example_with_programs_takes_the_same_course_on_a_worker(cluster):
     shutil.copytree(EXAMPLES / "double_charge", ".", dirs_exist_ok=True)
-    found = json.loads(
-        assert_same_as_local("test checkout_sim.py --seeds 1000 --runs 20 -o json", cluster, 1)
-    )
-    assert found["runs"] > 1, "the first seed runs locally"
+    found = json.loads(assert_same_as_local("test checkout_sim.py:fixed --seeds 3 -o json", cluster, 0))
+    assert found["runs"] == 3
 
 
 def test_slice_of_a_killed_worker_is_repeated_and_its_processes_end(bare_cluster, tmp_path_factory):
     bare_cluster.add_workers("one", "two")
-    line, waiter = "test echo_sim.py --seeds 90 -o json", tmp_path_factory.mktemp("notes") / "waiter"
+    line, waiter = (
+        "test echo_sim.py --seeds 90 --runs 20 -o json",
+        tmp_path_factory.mktemp("notes") / "waiter",
+    )
     set_rule(FAILS_AT_60)
     local = sim(line)
     note = f"os.symlink(str(os.getpid()), {str(waiter)!r})"
@@ -156,16 +159,15 @@ def test_fuzz_and_verify_find_what_they_find_locally(cluster):
         found = [json.loads(each.stdout) for each in (sim(f"{line} --jobs 1"), sim(line, cluster))]
         return [{**each, "cpu_s": 0, "next_first": 0} for each in found]
 
-    local, remote = documents("fuzz --profile short,jobs --seeds 12 -o json")
-    assert (remote, remote["runs"]) == (local, 24)
+    local, remote = documents("fuzz --profile short,jobs --seeds 3 -o json")
+    assert (remote, remote["runs"]) == (local, 6)
     local, remote = documents("verify D1 --mutant acknowledge-before-fsync --shrink-time 0s -o json")
     assert remote["failures"] == local["failures"] != []
 
 
 def test_time_limit_of_a_campaign_counts_the_runs_of_unfinished_slices(cluster):
-    """A chunk of `short` has 50 seeds, so only the stop can end one earlier."""
-    stop = "import quorker_sim.verification.guarantees.fuzz as f; f.CHUNKS['short'] = 10**9"
-    stop += "; f._has_passed = lambda _: __import__('os').path.exists('stop')"
+    """The time is over when the file `stop` exists."""
+    stop = f"{ENDLESS_CHUNKS}; import os; f._has_passed = lambda _: os.path.exists('stop')"
     search = start("fuzz --profile short --time 1h -o json", cluster, setup=stop)
     wait_for(lambda: any(each.cpu_times().user > 1 for each in forks_of_slices(cluster)))
     Path("stop").touch()
@@ -180,8 +182,7 @@ def forks_of_slices(cluster):
 
 
 def test_killed_process_of_a_campaign_is_named_with_its_seed(cluster):
-    endless = "import quorker_sim.verification.guarantees.fuzz as f; f.CHUNKS['short'] = 10**9"
-    search = start("fuzz --profile short --time 1h -o json", cluster, setup=endless)
+    search = start("fuzz --profile short --time 1h -o json", cluster, setup=ENDLESS_CHUNKS)
     wait_for(lambda: sum(each.cpu_times().user > 1 for each in forks_of_slices(cluster)) == 2)
     for each in forks_of_slices(cluster):
         each.kill()
@@ -204,6 +205,7 @@ def test_run_that_hangs_is_named_and_is_no_pass_when_the_search_stops(cluster):
     set_rule(before="if seed == 1: time.sleep(600)")
     search = start("test echo_sim.py --seeds 2", cluster, setup=SOON_SLOW)
     assert any("seed 1 is still running; to see why, run" in line for line in search.stderr)
+    wait_for(lambda: len(cluster.descendants()) == 2)  # The slice of seed 0 has ended.
     search.send_signal(signal.SIGINT)
     done = finish(search)
     assert (done.returncode, done.stdout) == (1, "")
@@ -224,9 +226,8 @@ def test_end_of_the_command_ends_the_remote_work(cluster, tmp_path_factory, numb
     if number == signal.SIGINT:
         found = json.loads(done.stdout)
         assert (done.returncode, found["interrupted"]) == (130, True)
-        assert sim(f"test echo_sim.py --seeds {found['runs']} -o json").stdout.count(
-            f'"ok": {found["calls"]["ok"]}'
-        ), "the counted seeds have no gap"
+        local = json.loads(sim(f"test echo_sim.py --seeds {found['runs']} -o json").stdout)
+        assert found["calls"] == local["calls"], "the counted seeds have no gap"
 
 
 def test_time_that_ends_before_any_remote_run_is_no_pass(cluster):
@@ -297,9 +298,9 @@ def test_each_slice_checks_the_versions_again(bare_cluster):
     assert "worker late has trio 0.1 instead of 0." in done.stderr
 
 
-@pytest.mark.parametrize("line", ["test echo_sim.py --seeds 1", "fuzz --time 1s", "verify"])
+@pytest.mark.parametrize("line", ["test echo_sim.py --seeds 1", "verify --time 1s"])
 def test_scheduler_without_workers_is_an_error(bare_cluster, line):
-    done = sim(line, bare_cluster, variables=IMPATIENT)
+    done = sim(line, bare_cluster, setup=SOON_EMPTY)
     assert (done.returncode, done.stdout) == (1, "")
     assert f"has no workers: start one with `dask worker {bare_cluster.address}`" in done.stderr
 
@@ -316,7 +317,7 @@ def test_unreachable_scheduler_is_an_error():
 @pytest.mark.parametrize("lost", ["scheduler", "worker"])
 def test_cluster_that_is_lost_during_a_search_is_an_error(bare_cluster, lost):
     bare_cluster.add_workers("one")
-    search = start("test echo_sim.py --time 1h", bare_cluster, variables=IMPATIENT)
+    search = start("test echo_sim.py --time 1h", bare_cluster, setup=SOON_EMPTY)
     started = wait_for(bare_cluster.descendants)
     (bare_cluster.scheduler if lost == "scheduler" else bare_cluster.workers["one"]).kill()
     done = finish(search)

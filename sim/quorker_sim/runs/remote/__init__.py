@@ -34,7 +34,7 @@ class Work(Generic[TaskT, AnswerT]):
     the tasks end then. It may end early only after an answer that ends the search."""
     slow_words: Callable[[TaskT], str]  # says that a task is still running
     prepare: Callable[[], str | None] | None = None  # returns what went wrong
-    has_project: bool = True  # whether it needs the user's files
+    has_users_code: bool = True  # That needs the user's files, and no watchdog ends it if it hangs.
     slice_max: int = 10_000  # tasks
 
 

@@ -39,7 +39,7 @@ NAMES_SHOWN: Final = 5
 def answers_on_cluster(
     remote: Remote, work: Work[TaskT, AnswerT], tasks: Iterator[TaskT], is_over: Callable[[], bool]
 ) -> Generator[tuple[TaskT, AnswerT | Died]]:
-    project = pack([*sys.modules.values()]) if work.has_project else Project(b"", {})
+    project = pack([*sys.modules.values()]) if work.has_users_code else Project(b"", {})
     with _connected(remote.scheduler) as client:
         yield from _Search(client, remote, work, project, is_over).answers(tasks)
 
@@ -75,7 +75,9 @@ class _Search(Generic[TaskT, AnswerT]):
     ) -> None:
         self._client, self._address, self._work, self._is_over = client, remote.scheduler, work, is_over
         self._archive, self._setting = project.archive, Setting(versions.installed(), project.homes)
-        self._launch = Launch(f"quorker-stop-{uuid4().hex}", remote.variables, SLOW_SECONDS)
+        self._launch = Launch(
+            f"quorker-stop-{uuid4().hex}", remote.variables, SLOW_SECONDS, work.has_users_code
+        )
         self._running: deque[tuple[list[TaskT], Any]] = deque()
         self._slow: dict[str, int] = {}  # the number of records, by the key of a slice with a slow run
         self._stopped_at = math.inf
@@ -124,7 +126,7 @@ class _Search(Generic[TaskT, AnswerT]):
                 problems.append(f"worker {name} cannot load quorker {VERSION} ({theirs!r})")
             elif different := versions.differences(ours, theirs):
                 problems.append(f"worker {name} has {different}")
-            elif self._work.has_project and (missing := sorted(ours.keys() - theirs.keys())):
+            elif self._work.has_users_code and (missing := sorted(ours.keys() - theirs.keys())):
                 shown = ", ".join(missing[:NAMES_SHOWN]) + (", ..." if missing[NAMES_SHOWN:] else "")
                 warn(f"a worker lacks {len(missing)} packages ({shown}): install those that your runs import")
         if problems:

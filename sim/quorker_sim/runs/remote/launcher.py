@@ -38,6 +38,7 @@ class Launch(NamedTuple):
     stop_event: str  # the name of a Dask event
     variables: Mapping[str, str]
     slow_seconds: float
+    may_hang: bool  # If so, a search that has stopped does not wait for a slow run.
 
 
 class Outcome(NamedTuple):
@@ -121,7 +122,7 @@ def _watch(process: subprocess.Popen[bytes], launch: Launch, folder: Path, worke
             progress_at = told_at = now
         if stop.is_set():
             (folder / slices.STOP).touch()
-            if now - progress_at > launch.slow_seconds:
+            if launch.may_hang and now - progress_at > launch.slow_seconds:
                 break
         if now - told_at > launch.slow_seconds:
             told_at = now

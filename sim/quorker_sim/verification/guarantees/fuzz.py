@@ -209,7 +209,9 @@ class FuzzCampaign:
 
     def _run_remotely(self, remote: Remote) -> None:
         run = partial(_run_slice, replace(self._plan, jobs=1, remote=None))
-        work = Work[Chunk, _Part | Died](run, _slow_words, has_project=False, slice_max=SLICE_CHUNKS_MAX)
+        work: Work[Chunk, _Part | Died] = Work(
+            run, _slow_words, has_users_code=False, slice_max=SLICE_CHUNKS_MAX
+        )
         with (
             interrupts_wait(once=True) as came,
             closing(remote.answers(work, self._chunks, lambda: bool(came) or self._is_over())) as answers,

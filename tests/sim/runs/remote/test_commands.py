@@ -60,6 +60,7 @@ FAILS_AT_60 = "'wrong' if seed >= 60 else 'right'"
 IMPATIENT = {"DASK_DISTRIBUTED__COMM__TIMEOUTS__CONNECT": "2s"}
 SOON_EMPTY = "import quorker_sim.runs.remote.client as c; c.WORKERS_SECONDS = 1"
 ENDLESS_CHUNKS = "import quorker_sim.verification.guarantees.fuzz as f; f.CHUNKS['short'] = 10**9"
+STARTED = []
 SOON_SLOW = "import quorker_sim.runs.processes as p; p.SLOW_SECONDS = 1"
 
 
@@ -83,6 +84,10 @@ def project(tmp_path, monkeypatch):
     monkeypatch.setenv("PYTHONDONTWRITEBYTECODE", "1")  # Python can miss an edit within a second.
     Path("echo_sim.py").write_text(SIMULATION)
     set_rule()
+    yield
+    while STARTED:
+        with STARTED.pop() as process:
+            process.kill()
 
 
 def set_rule(word="'right'", before="pass"):
@@ -92,21 +97,20 @@ def set_rule(word="'right'", before="pass"):
 def start(line, cluster=None, *, setup="", variables=None):
     code = f"{ONLY_LOOPBACK}\n{setup}\nfrom quorker.cli import main; sys.exit(main())"
     words = ["sim", *line.split(), *(["--scheduler", cluster.address] if cluster else [])]
-    return subprocess.Popen(
+    process = subprocess.Popen(
         [sys.executable, "-P", "-c", code, *words],
         env=os.environ | (variables or {}),
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
         text=True,
     )
+    STARTED.append(process)
+    return process
 
 
 def finish(process):
-    with process:
-        try:
-            out, err = process.communicate(timeout=WAIT_SECONDS)
-        finally:
-            process.kill()
+    out, err = process.communicate(timeout=WAIT_SECONDS)
+    print(err)  # pytest shows it if the test fails.
     return subprocess.CompletedProcess(process.args, process.returncode, out, err)
 
 
@@ -117,7 +121,12 @@ def sim(*args, **more):
 def assert_same_as_local(line, cluster, code):
     local, remote = sim(line), sim(line, cluster)
     assert (remote.returncode, remote.stdout) == (code, local.stdout)
+    assert warnings_in(remote.stderr) == warnings_in(local.stderr)
     return remote.stdout
+
+
+def warnings_in(text):
+    return [line for line in text.splitlines() if line.startswith("warning")]
 
 
 def test_counts_seed_and_story_equal_those_of_a_local_search_also_after_an_edit(cluster):

@@ -1,8 +1,8 @@
 """Submits the slices of a search to a Dask scheduler, and yields their answers in order.
 
-A slice pays about a second for its process. So the first slices have one task, and the later ones
-as many as fit into `SLICE_SECONDS`. They are submitted in waves, with one slice for each thread of
-the cluster, so that the threads also share the last tasks evenly.
+Each slice pays for a process, imports and a first setup. So only the first slices are short, and
+the later ones have as many tasks as fit into `SLICE_SECONDS`. They are submitted in waves, with one
+slice for each thread of the cluster, so that the threads also share the last tasks evenly.
 """
 
 from __future__ import annotations
@@ -30,6 +30,7 @@ from quorker_sim.world.warning import warn
 
 _dask, _config = map(import_module, ("distributed", "dask.config"))
 SLICE_SECONDS: Final = 30
+SLICE_MIN: Final = 2  # tasks; the first includes the setup, so only the second shows the speed
 COUNT_SECONDS: Final = 1  # between two counts of the workers
 WORKERS_SECONDS: Final = 30  # for a cluster without workers to get one, which may be starting
 ANSWER_SECONDS: Final = 60  # for an answer of Dask, and for all slices to end after a stop
@@ -89,14 +90,13 @@ class _Search(Generic[TaskT, AnswerT]):
         # Unlike scattered data, the result of a task survives the loss of its worker.
         with _config.set({"distributed.admin.large-graph-warning-threshold": "1GB"}):
             archive = self._client.submit(bytes, self._archive, pure=False)
-        self._submit_wave(tasks, 1, archive)
+        self._submit_wave(tasks, SLICE_MIN, archive)
         while self._running:
             some, future = self._running.popleft()
             outcome = self._outcome_of(some, future)
-            if outcome.record_count > 1:
-                size = int((outcome.record_count - 1) * SLICE_SECONDS / outcome.seconds)
-                self._submit_wave(tasks, max(1, min(size, self._work.slice_max)), archive)
             yield from self._answers_in(some, outcome)
+            size = int((len(some) - 1) * SLICE_SECONDS / max(outcome.seconds, 1))
+            self._submit_wave(tasks, max(SLICE_MIN, min(size, self._work.slice_max)), archive)
 
     def _note_slow_run(self, event: tuple[float, tuple[str, int]]) -> None:
         _, (key, count) = event

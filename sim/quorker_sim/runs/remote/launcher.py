@@ -47,12 +47,12 @@ class Outcome(NamedTuple):
     record_count: int = 0
     has_ended: bool = True  # whether all records are there
     exit_code: int | None = 0  # None if the launcher has given up the process
-    seconds: float = 0.0
+    seconds: float = 0.0  # of all tasks but the first
     output: str = ""  # the end of what the process has printed
 
 
 def run_slice(launch: Launch, archive: bytes, order: bytes) -> Outcome:
-    worker, begun = _dask.get_worker(), time.monotonic()
+    worker = _dask.get_worker()
     if _dask.Event(launch.stop_event).is_set():
         return Outcome(str(worker.name))
     with TemporaryDirectory(dir=worker.local_directory, ignore_cleanup_errors=True) as name:
@@ -67,13 +67,14 @@ def run_slice(launch: Launch, archive: bytes, order: bytes) -> Outcome:
                 exit_code = _watch(process, launch, folder, worker)
             output.seek(max(0, output.seek(0, os.SEEK_END) - OUTPUT_BYTES))
             printed = output.read().decode(errors="replace").strip()
+        has_ended = (folder / slices.END).exists()
         return Outcome(
             str(worker.name),
             (folder / slices.RECORDS).read_bytes(),
             (folder / slices.TALLY).stat().st_size,
-            (folder / slices.END).exists(),
+            has_ended,
             exit_code,
-            time.monotonic() - begun,
+            float((folder / slices.END).read_text() or 0) if has_ended else 0.0,
             printed,
         )
 

@@ -12,6 +12,7 @@ import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import takewhile
 from pathlib import Path
+from time import monotonic
 from typing import Any, Final, NamedTuple
 
 from quorker_core.errors import QuorkerError
@@ -23,7 +24,7 @@ ORDER: Final = "order"
 RECORDS: Final = "records"  # the problem that prevents the slice or None, and then the answers
 TALLY: Final = "tally"  # has one byte for each complete record
 STOP: Final = "stop"  # exists if no further run shall begin
-END: Final = "end"  # exists if the process has written all its records
+END: Final = "end"  # follows the last record, and has the seconds since the first answer
 
 
 class Setting(NamedTuple):
@@ -49,13 +50,14 @@ def read_records(data: bytes, count: int) -> list[Any]:
 
 def serve() -> None:
     OWN_PROCESS.set()
-    folder = Path(sys.argv.pop())
+    folder, times = Path(sys.argv.pop()), list[float]()
     with (folder / RECORDS).open("wb") as records, (folder / TALLY).open("wb", buffering=0) as tally:
         for record in _records(folder):
             pickle.dump(record, records)
             records.flush()
             tally.write(b".")
-    (folder / END).touch()
+            times.append(monotonic())
+    (folder / END).write_text(str(times[-1] - times[:2][-1]))
 
 
 def _records(folder: Path) -> Iterator[object]:

@@ -333,7 +333,7 @@ def _run_slice(plan: FuzzPlan, chunks: Iterator[Chunk], is_stopped: Callable[[],
 
 
 def _slow_words(chunk: Chunk) -> str:
-    return f"one of {chunk.title} is still running"
+    return f"{chunk.title} are still running"
 
 
 class _SharedWork:

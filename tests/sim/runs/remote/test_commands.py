@@ -138,6 +138,15 @@ def test_counts_seed_and_story_equal_those_of_a_local_search_also_after_an_edit(
     assert found["story"]
 
 
+def test_slices_grow_and_use_both_workers(cluster, tmp_path_factory):
+    notes = tmp_path_factory.mktemp("notes")
+    set_rule(before=f"pathlib.Path({str(notes)!r}, f'{{seed}} {{os.getpid()}} {{os.getppid()}}').touch()")
+    assert sim("test echo_sim.py --seeds 40", cluster).returncode == 0
+    _, processes, parents = zip(*(map(int, each.name.split()) for each in notes.iterdir()), strict=True)
+    assert max(map(processes.count, processes)) > 2
+    assert {each.pid for each in cluster.workers.values()} <= {*parents}
+
+
 def test_example_with_programs_takes_the_same_course_on_a_worker(cluster):
     shutil.copytree(EXAMPLES / "double_charge", ".", dirs_exist_ok=True)
     found = json.loads(assert_same_as_local("test checkout_sim.py:fixed --seeds 3 -o json", cluster, 0))

@@ -47,6 +47,7 @@ OF_OTHERS = {
     "--clear-groups": "setpriv",
     "--collect-only": "pytest",
     "--create": "pg_dump",
+    "--editable": "pip",
     "--help": "all commands",
     "--keep": "the beginning of --keep-failed and others",
     "--locale": "initdb",

@@ -24,7 +24,7 @@ distributed.comm.inproc.global_manager._ip = {HOST!r}
 dask.__main__.main()
 """
 LISTENING = ["--host", HOST, "--no-dashboard", "--dashboard-address", f"{HOST}:0"]
-WAIT_SECONDS = 120
+WAIT_SECONDS = 500  # This only ends a test that hangs.
 
 
 def wait_for(condition):

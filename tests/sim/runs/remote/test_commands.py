@@ -35,6 +35,8 @@ class Asking(Workload):
     def request(self, client, draw):
         call = yield client.ask(1, rule.WORD)
         assert not call.ok or call.value != "wrong", "a wrong word"
+        if rule.WORD == "again":
+            yield client.ask(2, rule.WORD)
 
 class BySeed(Simulation):
     def judge(self, case, **more):
@@ -256,7 +258,7 @@ def test_time_that_ends_before_any_remote_run_is_no_pass(cluster):
 
 def test_only_named_variables_and_no_hidden_files_travel(cluster, tmp_path_factory):
     seen = tmp_path_factory.mktemp("notes") / "seen"
-    facts = "[sorted(os.listdir()), *map(os.environ.get, ['NAMED', 'SECRET', 'PYTHONHASHSEED'])]"
+    facts = "[sorted({*os.listdir()} - {'__pycache__'}), *map(os.environ.get, ['NAMED', 'SECRET', 'PYTHONHASHSEED'])]"
     set_rule(before=f"if seed == 1: pathlib.Path({str(seen)!r}).write_text(repr({facts}))")
     Path(".env").write_text("SECRET=1")
     sim("test echo_sim.py --seeds 2 --env NAMED", cluster, variables={"NAMED": "a", "SECRET": "b"})
@@ -265,7 +267,7 @@ def test_only_named_variables_and_no_hidden_files_travel(cluster, tmp_path_facto
 
 def test_first_seed_reveals_a_variable_that_was_not_named(cluster):
     set_rule("os.environ.get('WORD', 'right')")
-    line, variables = "test echo_sim.py --seeds 3", {"WORD": "another word"}
+    line, variables = "test echo_sim.py --seeds 3", {"WORD": "again"}
     assert "seed 0 takes another course on a worker" in sim(line, cluster, variables=variables).stderr
     assert "another course" not in sim(f"{line} --env WORD", cluster, variables=variables).stderr
 

@@ -27,5 +27,6 @@ def lost_bug(file: str | Path, outcome: str) -> AssertionError:
     """Return the error of a file that does not find its bug. `outcome` says how its runs ended."""
     return AssertionError(
         f"{file} does not find its bug: with `with_bug`, {outcome}. Check that `with_bug` undoes the fix "
-        f"in the code that runs. If it does, search again with the bug, and replace the file"
+        f"in the code that runs: a program that is named by its file or module imports its own copy, "
+        f"which `patch` does not reach, so replace that file instead. If the fix is undone, search again with the bug, and replace the file"
     )

@@ -81,7 +81,8 @@ def traceback_of(violation: Violation | None) -> str:
 
 def end_story(story: Story, violation: Violation, case: Case | None = None) -> None:
     """Record a violation, with its guarantee and with what a user would have lost."""
-    oracle, detail = violation.oracle, recognized(violation.detail, violation.subjects)
+    names = violation.subjects | story.chosen_names()
+    oracle, detail = violation.oracle, recognized(violation.detail, names)
     lanes = [*map(str, values_in(detail, Tag.LANE))]
     # The process that acts when a check fails is often not the one at fault. It is only if its own
     # code has raised.
@@ -98,7 +99,7 @@ def end_story(story: Story, violation: Violation, case: Case | None = None) -> N
             lanes,
             blames,
             breach_label(oracle),
-            verdict=recognized(verdict, violation.subjects),
+            verdict=recognized(verdict, names),
             consequences="\n".join(more),
         )
         if oracle == "exception":

@@ -31,6 +31,7 @@ from quorker_sim.cases.case import (
     Trap,
 )
 from quorker_sim.cases.fault_table import OF_NO_MEMBER
+from quorker_sim.cases.fault_words import network_troubles
 from quorker_sim.cases.limits import is_meaningful
 from quorker_sim.cases.real_stack import OF_MEMBERSHIP
 from quorker_sim.world.kernel import MS
@@ -559,17 +560,12 @@ def describe(case: Case) -> str:
         moves = "move" if len(case.moves) == 1 else "moves"
         return f"{len(case.moves)} {moves} of a store at level {case.store.level}"
     steps = [f"{count} of {name}" for name, count in Counter(step.name for step in case.custom).items()]
-    network = _troubles(case.network) if case.simulation else []
+    network = network_troubles(case.network) if case.simulation else []
     noun = "operation" if len(case.ops) == 1 else "operations"
     operations = [f"{len(case.ops)} {noun}"] if case.ops or not steps else []
     return ", ".join(
         [*map(_description, case.plan), *map(_description, case.traps), *network, *operations, *steps]
     )
-
-
-def _troubles(network: NetworkKnobs) -> list[str]:
-    shares = {"lost": network.loss_ppm, "duplicated": network.duplicate_ppm, "late": network.late_ppm}
-    return [f"{ppm / 10_000:g}% {what} messages" for what, ppm in shares.items() if ppm]
 
 
 def _description(what: Fault | Trap) -> str:

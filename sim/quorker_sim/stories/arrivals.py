@@ -7,7 +7,6 @@ line only where that is misleading: the message was late, or it changed places w
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import replace
 from typing import Final
 
 from quorker_sim.stories.events import EventKind, StoryEvent
@@ -33,7 +32,7 @@ def words_of(event: StoryEvent) -> str:
     """Return the text of an event, with a whole HTTP message instead of its first bytes."""
     details = event.details
     if "words" not in details:
-        return event.text
+        return event.tagged_text
     peer = f"{details['https']} (TLS)" if "https" in details else details["to"]
     return f"-> {peer} {details['words']}"
 
@@ -45,7 +44,7 @@ def with_delay(story: Story, event: StoryEvent) -> StoryEvent:
         text = f"<- {story[sent].lane} {story[sent].details['words']}"
     if is_late(story, event):
         text = fill("{}, sent {} ago", text, format_duration(event.at_ns - story[sent].at_ns))
-    return event if text == event.text else replace(event, text=text)
+    return event if text == event.text else event.changed(text=text)
 
 
 def surprising_arrivals(story: Story) -> set[int]:

@@ -63,7 +63,7 @@ def content_of(story: Story) -> dict[str, Any]:
         "renamed": {
             each.number: text
             for each in story.events
-            if (text := story.names.renamed(each.text)) != each.text
+            if (text := story.names.renamed(each.tagged_text)) != each.text
         },
         "subject": _about_violation(story),
         "probes": [position for position, lane in enumerate(lanes) if _is_of_simulator(story, lane)],

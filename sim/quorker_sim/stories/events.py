@@ -1,16 +1,16 @@
 """Defines the events of a story, and the typed data from which their texts are made.
 
 Code that chooses or follows events reads their fields: `lane`, `kind`, `details`, `data`, `traits`
-and `about`. Only code that prints reads `text`, so rewording an event changes nothing else.
+and `about`. Only code that prints reads the words, so rewording an event changes nothing else.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import Flag, StrEnum, auto
 from functools import cached_property
-from typing import Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from quorker_sim.cases.fault_words import FaultStart
 from quorker_sim.world.text import Tag, Text, Value, lane, tagged_parts, values_in
@@ -144,7 +144,11 @@ EventData: TypeAlias = Note | Message | FileChange | FaultStart
 @dataclass
 class StoryEvent:
     """Describes one event of a story. Its `lane` is a row of the diagram: n1 is a member, d1 its
-    disk and c1 a client. `causes` has event numbers. Tables show all fields but `data`."""
+    disk and c1 a client. `causes` has event numbers.
+
+    The fields have only Python's own types, so that users can serialize them. The typed `data` and
+    the `tagged_text` are further attributes.
+    """
 
     number: int
     at_ns: int
@@ -153,7 +157,18 @@ class StoryEvent:
     text: str
     causes: tuple[int, ...] = ()
     details: dict[str, Detail] = field(default_factory=dict[str, Detail])
-    data: EventData | None = field(default=None, repr=False, compare=False)
+
+    def __post_init__(self) -> None:
+        self.data: EventData | None = None
+        self.tagged_text, self.text = self.text, str(self.text)
+        self.tagged_details = {name: each for name, each in self.details.items() if isinstance(each, Text)}
+        self.details.update((name, str(each)) for name, each in self.tagged_details.items())
+
+    def changed(self, **fields: Any) -> StoryEvent:
+        """Like `dataclasses.replace`, but keep the data and the tags."""
+        copy = replace(self, **{"text": self.tagged_text, **fields})
+        copy.data, copy.tagged_details = self.data, self.tagged_details
+        return copy
 
     @property
     def traits(self) -> Trait:
@@ -162,7 +177,7 @@ class StoryEvent:
     @property
     def words(self) -> str:
         """Return the text without a prefix, such as a message's peer or a fault's kind."""
-        return self.text if self.data is None else self.data.words
+        return self.tagged_text if self.data is None else self.data.words
 
     @property
     def peer(self) -> str:
@@ -177,20 +192,25 @@ class StoryEvent:
     @cached_property
     def about(self) -> frozenset[Reference]:
         """Return the jobs, tokens, processes and other things that the event concerns."""
-        return things_in(self.text)
+        return things_in(self.tagged_text)
 
     def number_in(self, name: str) -> int:
         """Return a detail that is a number, or 0."""
         value = self.details.get(name)
         return value if isinstance(value, int) else 0
 
+    def text_in(self, name: str) -> str:
+        """Return a detail that is a text, with its tags, or ""."""
+        return self.tagged_details.get(name) or str(self.details.get(name, ""))
+
     def values(self, *tags: Tag) -> list[Value]:
         """Return the values with these tags that the event names, in their order."""
-        return values_in(self.text, *tags)
+        return values_in(self.tagged_text, *tags)
 
     def describe(self, data: EventData) -> None:
         """Replace the data, when more has become known about the event."""
-        self.data, self.text = data, data.text
+        self.data, self.tagged_text = data, data.text
+        self.text = str(self.tagged_text)
 
 
 _THINGS: Final[Mapping[Tag | None, str]] = {

@@ -8,7 +8,6 @@ so a crash between a write and its sync keeps them apart. The story itself keeps
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from dataclasses import replace
 from itertools import groupby
 from typing import Final, TypeAlias
 
@@ -65,8 +64,8 @@ def folded(steps: Sequence[Step]) -> list[StoryEvent]:
 
     def fold(step: Step) -> StoryEvent:
         causes = dict.fromkeys(firsts.get(cause, cause) for cause in step[0].causes)
-        text = joined("; ", _phrases(step)) if len(step) > 1 else step[0].text
-        return replace(step[0], text=text, causes=tuple(causes))
+        text = joined("; ", _phrases(step)) if len(step) > 1 else step[0].tagged_text
+        return step[0].changed(text=text, causes=tuple(causes))
 
     return [*map(fold, steps)]
 
@@ -85,7 +84,7 @@ def _words(part: Step) -> str:
     first = part[0]
     if len(part) > 1 and isinstance(first.data, FileChange):
         return first.data.synced
-    return first.words if first.kind is K.SEND else first.text
+    return first.words if first.kind is K.SEND else first.tagged_text
 
 
 def _receiver(send: StoryEvent) -> str:

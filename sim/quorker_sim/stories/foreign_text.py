@@ -29,22 +29,27 @@ _VALUES: Final = {
 }
 _OF_NUMBERS: Final = (Tag.SESSION, Tag.TOKEN, Tag.ENTRY, Tag.TERM, Tag.NUMBER)
 _ANY_VALUE: Final = "|".join([r"\bits session (?P<own>\d+)", *_VALUES.values()])
-_LABELS: Final = {"key": r"(?<=key )|(?<=counter )|(?<=queue )|(?<=[`'])", "lock": r"\b", "job": r"\bjob "}
+_LABELS: Final = {
+    "key": r"(?<=key )|(?<=counter )|(?<=queue )|(?<=[`'])",
+    "lock": r"(?<=lock )|(?<=lock on )|(?<=[`'])",
+    "job": r"\bjob ",
+}
 _ACTOR: Final = re.compile(r"(?:the \w+ of )?([nc]\d+)\b")
 _IDENTIFIER: Final = re.compile(r"(?<![\w.])(?=\w*\d)\w{5,}\b(?![.]\d| [mn]s\b)")
 _QUOTED: Final = re.compile(r"(?<!\w)'([\w-]+)'")
 
 
-def recognized(text: str, subjects: Iterable[Reference] = ()) -> str:
+def recognized(text: str, things: Iterable[Reference] = ()) -> str:
     """Return the same text, with tags on the ids and lanes in it. The keys, locks and jobs among
-    the `subjects` are names that a user has chosen, so nothing inside them is taken for an id."""
+    `things` may have names that a user has chosen, so nothing inside them is taken for an id."""
     if isinstance(text, Text):
         return text
-    names = sorted((each for each in subjects if each[0] in _LABELS), key=lambda each: -len(str(each[1])))
+    names = [each for each in things if each[0] in _LABELS and str(each[1]) in text]
+    names.sort(key=lambda each: (-len(str(each[1])), str(each)))
     chosen = [
         rf"(?P<name{at}>(?:{_LABELS[kind]}){re.escape(str(name))})(?!\w)"
         for at, (kind, name) in enumerate(names)
-        if not JOB.fullmatch(str(name))
+        if kind != "job" or not JOB.fullmatch(str(name))
     ]
     parts, end = list[str](), 0
     for found in re.finditer("|".join([*chosen, _ANY_VALUE]), text):
@@ -64,9 +69,9 @@ def _part_for(found: re.Match[str], names: list[Reference]) -> Text:
     return Text(found[0], tag=tag, value=int(found[group]) if tag in _OF_NUMBERS else found[group])
 
 
-def clause_of(violation: Violation) -> str:
-    """Return the `detail` of a violation without its full stop."""
-    return recognized(violation.detail.removesuffix("."), violation.subjects)
+def clause_of(violation: Violation, names: Iterable[Reference]) -> str:
+    """Return the `detail` of a violation without its full stop. `names` are those of the run."""
+    return recognized(violation.detail.removesuffix("."), violation.subjects.union(names))
 
 
 def actor_in(detail: str) -> str:

@@ -13,7 +13,6 @@ from __future__ import annotations
 import re
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import replace
 from itertools import groupby, pairwise
 from typing import Final
 
@@ -130,7 +129,7 @@ def _with_count(poll: StoryEvent, others: Sequence[StoryEvent]) -> StoryEvent:
     until = f"until {max(each.at_ns for each in others) / 1e6:.1f} ms"
     remark = ", with other timestamps" if len(stamps) > 1 else ""
     again = f"  (and {counted(len(others), 'more time')} {until}{remark})"
-    return replace(poll, details={**poll.details, "again": again})
+    return poll.changed(details={**poll.details, "again": again})
 
 
 def _is_statement(event: StoryEvent) -> bool:

@@ -132,7 +132,8 @@ class Story:
         known = NOTHING if kind in ARRIVES else self._written.pop(lane, NOTHING)
         named = tuple(dict.fromkeys(cause for cause in (self.cause, *self.also, *causes, known) if cause))
         text, data = (what, None) if isinstance(what, str) else (what.text, what)
-        self.events.append(StoryEvent(number, self.now(), lane, kind, text, named, details, data))
+        self.events.append(StoryEvent(number, self.now(), lane, kind, text, named, details))
+        self.events[-1].data = data
         if "call" in details:
             self._follow_call(self.events[-1])
         elif isinstance(data, FaultStart) and "for_ns" in details:
@@ -153,7 +154,7 @@ class Story:
             call = self._open_calls.pop(details["began"])
             call.end(event.at_ns, str(details["outcome"]), str(details["result"]))
         else:
-            self._open_calls[event.number] = self.call(event.lane, str(details["call"]), event.words)
+            self._open_calls[event.number] = self.call(event.lane, str(details["call"]), str(event.words))
 
     def _shorten_faults(self, end: StoryEvent) -> None:
         """Give each fault that this event ends early its true duration. The sink has already got
@@ -345,6 +346,10 @@ class Story:
             lane = f"n{lane[1:]}"  # the member acts on the finished write
         text = fill("{}: {}", label or fill("breaks {}", tagged(Tag.ORACLE, plain_name(oracle))), detail)
         return self.begin(lane, EventKind.VIOLATION, text, last, oracle=plain_name(oracle), **details)
+
+    def chosen_names(self) -> set[Reference]:
+        """Return the locks and keys that the events name. Users may have chosen their names."""
+        return {thing for each in self.events for thing in each.about if thing[0] in ("lock", "key")}
 
     def is_member_acting(self) -> bool:
         """Return whether a member is handling a message or a timer."""

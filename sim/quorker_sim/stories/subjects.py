@@ -22,6 +22,7 @@ from quorker_sim.world.violation import Reference
 
 HOST: Final = re.compile(r"n\d+")  # matches lanes
 OF_STORE: Final = frozenset({"job", "token", "lock", "session", "call", "key"})  # kinds of subjects
+READING: Final = ("query", "answer", "ForwardRead", "ReadResponse")  # messages
 REPEATS_MAX: Final = 3  # a message that a process sends or receives more often is like a heartbeat
 
 
@@ -61,7 +62,7 @@ def events_of_members(story: Story, number: int, subjects: frozenset[Reference])
         elif kind == "file":
             found.update(_life_of_files(earlier, str(value)))
         elif kind == "read":
-            found.update([each.number for each in earlier if each.lane == value and _reads(each)][-3:])
+            found.update([each.number for each in earlier if each.lane == value and _reads(each)][-4:])
     if any(kind in ("entry", "term") for kind, _ in subjects) and not is_of_store:
         changes = [each for each in earlier if (each.kind, each.lane) == (EventKind.CONFIG, lane)]
         found.update([later.number for each, later in pairwise(changes) if each.text != later.text][-2:])
@@ -70,7 +71,7 @@ def events_of_members(story: Story, number: int, subjects: frozenset[Reference])
 
 def _reads(event: StoryEvent) -> bool:
     is_read = event.kind is EventKind.READ or Trait.READ in event.traits
-    return is_read or event.details.get("message") in ("query", "answer")
+    return is_read or event.details.get("message") in READING
 
 
 def _life_of_files(events: Sequence[StoryEvent], member: str) -> list[int]:
@@ -86,7 +87,7 @@ def _life_of_files(events: Sequence[StoryEvent], member: str) -> list[int]:
 def _named_by(story: Story, number: int) -> list[int]:
     event, earlier = story[number], story.events[: number - 1]
     found = {*_events_of_store(story, number, event.about)}
-    if quoted := pattern_for(event.text):
+    if quoted := pattern_for(event.tagged_text):
         found.update(each.number for each in earlier if quoted.search(each.text))
     return sorted(found) or events_of_members(story, number, event.about) or _life_of_cause(story, number)
 
@@ -114,7 +115,7 @@ def events_around(story: Story, numbers: Sequence[int]) -> list[int]:
 
 def _first_thing(decision: StoryEvent) -> tuple[Tag | None, int | str] | None:
     """Return the job, lock or session about which the store decides."""
-    return next(((part.tag, part.value) for part in tagged_parts(decision.text)), None)
+    return next(((part.tag, part.value) for part in tagged_parts(decision.tagged_text)), None)
 
 
 def _life_of_cause(story: Story, number: int) -> list[int]:

@@ -2,9 +2,12 @@
 
 import ast
 import codecs
+import json
+from dataclasses import asdict
 from functools import partial
 from pathlib import Path
 
+import msgspec
 import pytest
 
 import quorker_sim
@@ -48,7 +51,7 @@ READERS = {
 
 
 def is_text(node):
-    return isinstance(node, ast.Attribute) and node.attr in ("text", "words")
+    return isinstance(node, ast.Attribute) and node.attr in ("text", "tagged_text", "words")
 
 
 def searches_a_text(node):
@@ -82,7 +85,8 @@ def choices(case, *, is_reworded):
     report = run_case(case, story=story)
     for event in story.events if is_reworded else ():
         if event.kind is not EventKind.VIOLATION:
-            event.text = converted(event.text, partial(codecs.encode, encoding="rot13"))
+            event.tagged_text = converted(event.tagged_text, partial(codecs.encode, encoding="rot13"))
+            event.text = str(event.tagged_text)
     narration = narrate(case, story, report)
     page = content_of(story)
     sentences = [(each.event, each.tone, each.is_minor) for each in narration.sentences]
@@ -110,7 +114,7 @@ def test_rewording_the_events_of_a_failure_changes_no_choice(bug):
 @pytest.mark.parametrize("name", ["frozen-worker", "acknowledgement-is-lost", "lock-holder-cut-off"])
 def test_each_job_and_token_in_the_text_of_an_event_is_also_data(name):
     for event in run(name).events:
-        named = values_in(recognized(str(event.text)), Tag.JOB, Tag.TOKEN)
+        named = values_in(recognized(event.text), Tag.JOB, Tag.TOKEN)
         assert {*named} <= {*event.values()}, event
 
 
@@ -129,6 +133,23 @@ def test_tables_have_only_the_released_fields_and_plain_types():
     ]
     values = [each for row in rows for each in (*row.values(), *row["details"].values())]
     assert {*map(type, values)} <= {int, float, str, tuple, dict}
+
+
+def test_events_can_be_serialized():
+    events = run({"chaos": "300ms", "plan": [{"at": "100ms", "kind": "pause", "for": "50ms"}]}).events
+    assert json.loads(msgspec.json.encode(events)) == json.loads(json.dumps([*map(asdict, events)]))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["n1", "c2 token 123456 {x}"])
+def test_lock_keeps_its_name_in_a_violation_that_names_only_its_token(name):
+    scenario = {
+        "cluster": {"members": 1, "workers": 2, "lease": "5s"},
+        "plan": [{"at": "1.5s", "kind": "isolate", "worker": 1, "for": "7s"}],
+        "ops": [{"kind": "lock", "worker": 1, "at": "1s", "name": name, "work": "8s"}],
+    }
+    with planted(MUTANTS["holders-do-not-stop"]):
+        assert f"keeps using lock {name} " in run(scenario).tell().splitlines()[0]
 
 
 def test_names_of_users_in_a_violation_are_not_taken_for_ids():

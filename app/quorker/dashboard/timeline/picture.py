@@ -15,8 +15,10 @@ from quorker.admin.text import duration_text
 from quorker.values.checks import shortened
 from quorker_sim.stories.events import NEMESIS, RUN, EventKind, StoryEvent
 from quorker_sim.stories.explain import RARE, chosen
+from quorker_sim.stories.foreign_text import recognized
 from quorker_sim.stories.spans import StorySpan, spans_of
 from quorker_sim.stories.story import Story
+from quorker_sim.world.text import Tag, Text, rewritten
 
 CHARS_PER_PERCENT: Final = 1.6  # This many characters fit into one percent of a wide screen.
 EVENTS_SHOWN: Final = 60
@@ -140,8 +142,12 @@ class _Scale:
 
 
 def named(text: str) -> str:
-    """Replace the simulator's short names: `n1` becomes "member 1", and `c1` "client 1"."""
-    return _MEMBER.sub(lambda found: f"{'member' if found[1] == 'n' else 'client'} {found[2]}", text)
+    """Write the lanes in a text in full: `n1` becomes "member 1", and `c1` "client 1"."""
+
+    def name(part: Text) -> str | None:
+        return f"{'member' if part[0] == 'n' else 'client'} {part[1:]}" if part.tag is Tag.LANE else None
+
+    return str(rewritten(recognized(text), name))
 
 
 def _order(lane: str) -> tuple[bool, int, str]:

@@ -20,6 +20,7 @@ from quorker_sim.real.application.storage_api import HOUR_MS
 from quorker_sim.real.application.timeline import RIGHT, require
 from quorker_sim.real.phrase import mismatch
 from quorker_sim.world.randomness import Stream
+from quorker_sim.world.violation import About
 from quorker_transport.hangfire_api.records import DistributedLockTimeout, Invocation, ServerContext, State
 from quorker_transport.hangfire_api.storage import StorageConnection
 
@@ -186,9 +187,12 @@ async def use_storage_api(program: Program, name: str, number: int) -> None:
     # lacks.
     with trio.CancelScope() as calls, program.holder.asking(name), program.holder.fetching(name):
         ledger.ended_by_restore.append(calls)
-        parts = draw.sample((_collections, _job, _locks, _server), 3)
-        answers = [answer for part in parts for answer in await part(storage, name, draw)]
-        if before == (ledger.era, connection.session_id):
-            names, values, expected = zip(*answers, strict=True)
-            problem = f"{program.holder.lane} gets {mismatch(names, values, expected)} from the storage API"
-            require(values == expected, RIGHT, problem, key=name, lock=name)
+        for part in draw.sample((_collections, _job, _locks, _server), 3):
+            # Each part is checked at once, so that its commands are the last steps of the story.
+            names, values, expected = zip(*await part(storage, name, draw), strict=True)
+            if before == (ledger.era, connection.session_id):
+                problem = (
+                    f"{program.holder.lane} gets {mismatch(names, values, expected)} from the storage API"
+                )
+                about = About(lock=name) if part is _locks else About(key=name)
+                require(values == expected, RIGHT, problem, **about)

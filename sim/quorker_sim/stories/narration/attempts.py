@@ -1,5 +1,6 @@
 """Tells what a stuck cluster keeps trying: the messages that its processes repeat until the end,
-and the lines that they log again and again. Each sort gets one sentence."""
+and the lines that they log again and again. Each sort gets one sentence. If the leader has stopped
+trying, the last entries or snapshot that it has sent to a member are told instead."""
 
 from __future__ import annotations
 
@@ -17,6 +18,7 @@ from quorker_sim.stories.subjects import REPEATS_MAX
 from quorker_sim.world.phrases import format_instant
 from quorker_sim.world.text import Tag, Text, fill, lane, without
 
+REPLICATION: Final = ("AppendEntries", "InstallSnapshot")
 UNTOLD: Final = (None, "SnapshotChunk", "SnapshotEnd")  # These are only parts of a message.
 
 
@@ -35,13 +37,30 @@ def attempts(story: Story, lanes: set[str]) -> list[Sentence]:
             alike[sort].append(event)
     halfway_ns = (story[calm].at_ns + story.events[-1].at_ns) // 2
     lasting = [each for each in alike.values() if len(each) > REPEATS_MAX and each[-1].at_ns >= halfway_ns]
-    return [_sentence(story, events) for events in sorted(lasting, key=_rank)]
+    sentences = [_sentence(story, events) for events in sorted(lasting, key=_rank)]
+    if (last := _last_replication(story)) and last.at_ns < halfway_ns:
+        sentence = step_of(story, last)
+        sentences.append(
+            sentence._replace(
+                text=fill(
+                    "{} After that, nobody sends {} entries or a snapshot.", sentence.text, lane(last.peer)
+                )
+            )
+        )
+    return sentences
+
+
+def _last_replication(story: Story) -> StoryEvent | None:
+    """Return the last message with entries or a snapshot, if one member is behind."""
+    behind = {name for kind, name in story.subjects or () if kind == "who"}
+    sent = (each for each in reversed(story.events) if each.kind is EventKind.SEND and {each.peer} == behind)
+    return next((each for each in sent if each.details.get("message") in REPLICATION), None)
 
 
 def _sort_of(event: StoryEvent) -> tuple[str, ...] | None:
     """Return what an event has in common with its repetitions, or None if it is no attempt."""
     if Trait.LOGGED in event.traits:
-        return event.lane, without(event.text, Tag.NUMBER, Tag.TIME, Tag.ENTRY, Tag.TERM)
+        return event.lane, without(event.tagged_text, Tag.NUMBER, Tag.TIME, Tag.ENTRY, Tag.TERM)
     name = event.details.get("message")
     return (
         (event.lane, event.peer, str(name)) if event.kind is EventKind.SEND and name not in UNTOLD else None

@@ -40,7 +40,9 @@ class Breach:
     def __init__(self, story: Story, narration: FailureNarration, violation: Violation) -> None:
         self._story, self._narration, self._end = story, narration, violation_of(story)
         self._is_stuck = violation.oracle == "liveness"
-        self._subjects, detail = violation.subjects, clause_of(violation)
+        self._subjects, detail = violation.subjects, clause_of(violation, story.chosen_names())
+        if not only(self._subjects, *OF_STORE):  # The detail may still show a lease.
+            self._subjects |= narration.leases_among(things_in(detail))
         self._usual = {each.event: each for each in narration.sentences if not each.about}
         of_store = [each for each in narration.sentences if each.about]
         self._steps = _in_order([*of_store, *steps_of_clients(story, narration), *narration.last_renewals()])
@@ -124,7 +126,7 @@ class Breach:
         """Return the processes that have a part in these steps or in the violation."""
         named = [value for _, value in only(self._subjects, "who", "file", "read")]
         for event, text in (
-            (self._end, self._end.text),
+            (self._end, self._end.tagged_text),
             *((self._story[each.event], each.text) for each in steps),
         ):
             named += [event.lane, *values_in(text, Tag.LANE)]

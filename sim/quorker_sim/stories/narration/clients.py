@@ -62,7 +62,7 @@ class ClientNews:
     def on_read(self, event: StoryEvent) -> None:
         index, asked_ns = (event.number_in(name) for name in ("index", "asked_ns"))
         writes = self._writes[str(event.details["about"])]
-        text = fill("{} {}", lane(event.lane), event.text)
+        text = fill("{} {}", lane(event.lane), event.tagged_text)
         missed = bisect_right(writes, index, key=itemgetter(0))
         if missed < len(writes) and writes[missed][1] < asked_ns:
             self.stale_ns.append(age_ns := event.at_ns - writes[missed][1])

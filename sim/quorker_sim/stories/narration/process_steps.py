@@ -20,7 +20,7 @@ from quorker_sim.stories.narration.store_steps import FailureNarration
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.subjects import only
 from quorker_sim.stories.words import Refused, Replied, Submitted
-from quorker_sim.world.text import Tag, Text, clipped, entry, fill, lane, part_for, tagged, token, values_in
+from quorker_sim.world.text import Tag, Text, clipped, entry, fill, lane, tagged, token, values_in
 from quorker_sim.world.violation import Reference, call_of, subjects_of
 
 K = EventKind
@@ -43,14 +43,14 @@ def _words(story: Story, event: StoryEvent) -> str:
         case K.DURABLE if event.causes and story[event.causes[0]].kind is K.PERSIST:
             return fill("{} takes this write to be durable: {}", who, story[event.causes[0]].words)
         case K.HOLD | K.LET_GO:
-            verb, what = "starts" if event.kind is K.HOLD else "stops", part_for(event.details["what"])
+            verb, what = "starts" if event.kind is K.HOLD else "stops", event.text_in("what")
             return fill("{} {} {} with {}", who, verb, _format_held(what), token(event.number_in("token")))
         case K.OPERATION if Trait.ANSWER in event.traits:
-            return fill("{} sees that {}", who, event.text)
+            return fill("{} sees that {}", who, event.tagged_text)
         case K.COMMIT:
             return fill("{} commits its log up to {}", who, entry(event.number_in("last")))
         case _:
-            return fill("{} {}", who, event.text)
+            return fill("{} {}", who, event.tagged_text)
 
 
 def _actor(story: Story, event: StoryEvent) -> str:

@@ -28,7 +28,7 @@ from quorker_sim.stories.narration.naming import (
 from quorker_sim.stories.story import Story
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.phrases import counted, listed
-from quorker_sim.world.text import Tag, Text, entry, fill, lane, part_for, rewritten, without
+from quorker_sim.world.text import Tag, Text, entry, fill, lane, rewritten, without
 from quorker_sim.world.violation import Reference, Violation
 
 ROLES: Final = {
@@ -217,7 +217,7 @@ class Narration:
 
     def _words_of_member(self, event: StoryEvent) -> str:
         """Return what a member does about its log, its disk or the configuration, or ""."""
-        who, text = lane(f"n{event.lane[1:]}"), event.text
+        who, text = lane(f"n{event.lane[1:]}"), event.tagged_text
         match event.kind:
             case EventKind.PERSIST if event.details.get("cut") and Trait.SNAPSHOT not in event.traits:
                 words = "{} drops its log from {} on, which was never committed"
@@ -230,7 +230,7 @@ class Narration:
                 self._configurations.add(text)
                 return fill("the cluster now {}", without(text, Tag.SINCE))
             case EventKind.OPERATION if "news" in event.details and self._case.timing:
-                return part_for(event.details["news"])
+                return event.text_in("news")
             case EventKind.OPERATION if Trait.MEMBERSHIP in event.traits:
                 return fill("{} {}", who, text)
             case EventKind.NOTE if event.lane == who and not event.traits & UNTOLD:
@@ -249,14 +249,18 @@ class Narration:
             ):
                 self._kills.update(dict.fromkeys(map(str, event.values(Tag.LANE) or self._roles), event))
             self._say(Text(event.words, "."), "action")
-        elif event.kind is EventKind.FAULT_END and (ending := self._start_of(event).details.get("ends")):
+        elif event.kind is EventKind.FAULT_END and self._start_of(event).details.get("ends"):
             began = self._start_of(event)
             count = self.ledger.position - self._committed_at.get(began.number, self.ledger.position)
             is_long = event.at_ns - began.at_ns >= self.election_ms * MS
             meanwhile = fill(" Meanwhile, the cluster committed {}.", counted(count, "entry", "entries"))
-            self._say(fill("{}.{}", ending, meanwhile if is_long else ""), "action", is_minor=not is_long)
+            self._say(
+                fill("{}.{}", began.text_in("ends"), meanwhile if is_long else ""),
+                "action",
+                is_minor=not is_long,
+            )
         elif event.kind is EventKind.PHASE:
-            self._say(Text(event.text, "."), "action")
+            self._say(Text(event.tagged_text, "."), "action")
 
     def _start_of(self, end: StoryEvent) -> StoryEvent:
         return self._story[end.number_in("began")]

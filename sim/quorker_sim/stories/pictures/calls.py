@@ -64,7 +64,7 @@ def draw_calls(
             axes,
             1,
             len(rows) + 0.6,
-            story.names.renamed(violation.text),
+            story.names.renamed(violation.tagged_text),
             (0, 0),
             color=c.RED,
             weight="bold",

@@ -6,7 +6,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from dataclasses import replace
 from itertools import cycle
 from typing import Final
 
@@ -48,7 +47,7 @@ def draw_explanation(figure: c.Drawing, story: Story, title: str, limit: int) ->
     if type(limit) is not int or not 1 <= limit <= LIMIT_MAX:
         raise InvalidInput(f"limit is {limit!r}: it must be from 1 to {LIMIT_MAX}")
     steps = chosen_steps(story, _rows(story, violation.number, limit))
-    events = [replace(each, text=story.names.renamed(each.text)) for each in folded(steps)]
+    events = [each.changed(text=story.names.renamed(each.tagged_text)) for each in folded(steps)]
     sends = {each.number for each in events if each.kind is K.SEND} | {*filter(None, map(sending_of, events))}
     arrivals = {sending_of(each): each for each in (*reversed(story.events), *events)}
     drawn = (*events, *(story[each] for each in sends))
@@ -73,7 +72,7 @@ def draw_explanation(figure: c.Drawing, story: Story, title: str, limit: int) ->
             left = columns[_lane(event)] - apart / 4
             c.box(axes, left, width, row + 1.5, 0.9, color=c.tint(color, 0.2), zorder=0)
         is_key = any(each.number in keys for each in steps[row])
-        _draw_event(axes, replace(event, kind=_marked_as(steps[row])), row + 1.5, columns, is_key=is_key)
+        _draw_event(axes, event.changed(kind=_marked_as(steps[row])), row + 1.5, columns, is_key=is_key)
     rows = {each.number: row for row, step in enumerate(steps) for each in step}
     for sent in sorted(sends):
         _draw_message(axes, story[sent], arrivals.get(sent), rows, columns)

@@ -7,7 +7,7 @@ both directions align the members' clocks, so recordings from several machines f
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import Final, TypeAlias
 
 from quorker_core.member.effects import EntryApplied, Forward, LoadSnapshot, ReplicaEffect, SaveSnapshot
@@ -208,7 +208,7 @@ def merged(parts: Sequence[MemberStory]) -> Story:
             details["sent"] = numbers[sending]
             causes.insert(0, numbers[sending])
         story.events.append(
-            replace(event, number=number, at_ns=latest_ns, causes=tuple(causes), details=details)
+            event.changed(number=number, at_ns=latest_ns, causes=tuple(causes), details=details)
         )
     return story
 

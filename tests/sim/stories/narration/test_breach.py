@@ -316,3 +316,12 @@ def test_story_of_a_member_that_stays_behind_tells_the_failed_transfers(monkeypa
     assert re.search(
         r"sends a snapshot to (member \d) again, .* times since(?s:.*)\1 does not catch up", story
     )
+
+
+@pytest.mark.slow
+def test_story_of_a_forgotten_member_has_the_lossy_network_and_the_last_message_to_it():
+    case = failed_run(name := "lost-appends-stop-the-flow", "").case
+    with planted(MUTANTS[name]):
+        story = run(case).tell()
+    assert re.search(r"the network has [\d.]+% lost messages", story), story
+    assert re.search(r"tells (member \d).* After that, nobody sends \1 entries or a snapshot", story), story

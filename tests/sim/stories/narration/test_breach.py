@@ -119,19 +119,6 @@ def names_of(violation, story):
     return names
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(("oracle", "name"), one_bug_for_each_oracle())
-def test_story_names_its_subject_and_ends_with_the_breach(oracle, name):
-    violation, story, lines = failure_of(name, oracle)
-    text = "\n".join(lines)
-    assert 1 < len(lines) <= LINES_MAX, text
-    assert lines[-1].endswith(f"{story.breach[1:].removesuffix('.')}.   <- {breach_label(violation.oracle)}")
-    assert text.count("   <- ") == 1
-    assert RAW.findall(text) == []
-    is_named = any(each.lower() in text.lower() for each in names_of(violation, story))
-    assert is_named or violation.oracle == "event budget", text
-
-
 def with_few_faults(case):
     """Shrink a case only until a story must have all of its faults, which saves most runs."""
     counts = [len(case.plan) + len(case.traps)]
@@ -142,15 +129,27 @@ def with_few_faults(case):
     ).case
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(("oracle", "name"), one_bug_for_each_oracle())
-def test_story_of_a_shrunk_case_has_each_of_its_faults(oracle, name):
+def assert_shrunk_story_has_each_fault(name, oracle):
     case, story = failed_run(name, oracle).case, Story()
     with planted(MUTANTS[name]):
         report, narration = narrated(with_few_faults(case), story)
     text = "\n".join(failure_lines(story, report, narration))
     faults = [narration.written(each.words) for each in story.events if has_struck(each)]
     assert [each for each in faults if text.count(each) < faults.count(each)] == [], text
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("oracle", "name"), one_bug_for_each_oracle())
+def test_story_has_its_subject_and_its_faults_and_ends_with_the_breach(oracle, name):
+    violation, story, lines = failure_of(name, oracle)
+    text = "\n".join(lines)
+    assert 1 < len(lines) <= LINES_MAX, text
+    assert lines[-1].endswith(f"{story.breach[1:].removesuffix('.')}.   <- {breach_label(violation.oracle)}")
+    assert text.count("   <- ") == 1
+    assert RAW.findall(text) == []
+    is_named = any(each.lower() in text.lower() for each in names_of(violation, story))
+    assert is_named or violation.oracle == "event budget", text
+    assert_shrunk_story_has_each_fault(name, oracle)
 
 
 @pytest.mark.slow

@@ -12,6 +12,7 @@ import traceback
 import warnings
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from contextlib import closing
+from dataclasses import replace
 from functools import partial
 from importlib import import_module
 from itertools import product
@@ -23,6 +24,7 @@ from quorker_core.errors import InvalidInput, QuorkerError
 from quorker_sim.cases.limits import checked_seed
 from quorker_sim.cases.scenario import Scenario, judge
 from quorker_sim.experiments.experiment import Run, run, scenario_of
+from quorker_sim.framework.simulation import simulation_at
 from quorker_sim.runs.processes import JOBS_MAX, Died, Pool
 from quorker_sim.runs.remote import Work, remote_of
 from quorker_sim.world.warning import SimulationWarning, warn
@@ -88,6 +90,7 @@ def sweep(
     rows, tasks = _planned(scenario, _combinations(values), _seeds_of(seeds))
     answers: Generator[tuple[_Task, _Measured | bytes | Died]]
     if remote is not None:
+        tasks = [*map(_for_workers, tasks)]
         answers = remote.answers(Work(partial(_run_slice, _packed(measure)), _slow_words), iter(tasks))
     elif jobs == 1:
         answers = ((task, _measured(measure, task)) for task in tasks)
@@ -180,6 +183,15 @@ def _warn_of(tasks: list[_Task], results: list[_Measured]) -> None:
 
 
 # ---------------------------------------------------------------------- in other processes
+
+
+def _for_workers(task: _Task) -> _Task:
+    """Name a user's simulation by its path in the current folder, of which workers get a copy. The
+    import lets the search refuse a file that is not sent."""
+    if not (case := task.scenario.case).simulation:
+        return task
+    case = replace(case, simulation=simulation_at(case.simulation).reference)
+    return task._replace(scenario=replace(task.scenario, case=case))
 
 
 def _packed(measure: Measure) -> bytes:

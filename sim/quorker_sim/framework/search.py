@@ -17,6 +17,7 @@ from quorker_sim.framework.evidence import Demands, Evidence
 from quorker_sim.framework.other_process import packed_journal, repeat_elsewhere, rerun_elsewhere
 from quorker_sim.framework.simulation_run import DETERMINISTIC, UNNAMED, SimulationRun, unreliable_words
 from quorker_sim.framework.summary import count_lines, harmless
+from quorker_sim.runs.remote import differs_on_a_worker
 from quorker_sim.world.violation import Violation
 from quorker_sim.world.warning import warn
 
@@ -211,11 +212,14 @@ class Search:
         for problem in self._unreached():
             raise Violation("sometimes", problem)
 
-    def repeat_in_other_processes(self) -> None:
+    def repeat_in_other_processes(self, *, was_remote: bool = False) -> None:
         """Repeat the commands of a state machine, or some runs, in processes with other hash seeds.
-        Raises a `Violation` if the commands differ. If a run differs, it warns by default."""
+        Raises a `Violation` if the commands differ. If a run differs, it warns by default, and
+        raises `QuorkerError` after a search on a Dask cluster."""
         repeat_elsewhere(self._journals)
         if not self._unreliable and (seed := rerun_elsewhere(self._reports)) is not None:
+            if was_remote:
+                raise differs_on_a_worker(seed)
             advice = "do not let hash() or the order of a set decide, or set PYTHONHASHSEED"
             difference = f"takes another course in another process: {advice}"
             if self._requires_determinism:

@@ -180,7 +180,7 @@ def _search(
             next_first = next(iter(budget.seeds)) + found.runs
             lines = f"interrupted: {found.evidence()}\nto continue, pass --first {next_first}"
             show({**document, "interrupted": True}, *lines.splitlines())
-    return _judge_pass(found, document, show)
+    return _judge_pass(found, document, show, was_remote=budget.remote is not None)
 
 
 def _search_or_save_death(tested: Simulation, budget: Budget, to: Path) -> Search:
@@ -241,10 +241,10 @@ def _document(found: Search, warnings: list[str]) -> dict[str, object]:
     }
 
 
-def _judge_pass(found: Search, document: dict[str, object], show: Show) -> int:
+def _judge_pass(found: Search, document: dict[str, object], show: Show, *, was_remote: bool) -> int:
     found.require_success()
     try:
-        found.repeat_in_other_processes()
+        found.repeat_in_other_processes(was_remote=was_remote)
     except Violation as violation:
         show({**document, "wrong": str(violation)}, f"another process breaks {violation}")
         return EXIT_REFUSED

@@ -17,10 +17,11 @@ from dataclasses import dataclass, field
 from importlib.util import find_spec
 from typing import Any, Final, Generic, TypeVar
 
-from quorker_core.errors import ConfigurationError, InvalidInput
+from quorker_core.errors import ConfigurationError, InvalidInput, QuorkerError
 from quorker_sim.runs.processes import Died
 
 ADDRESS: Final = re.compile(r"(\w+://)?[^\s/]+:\d{1,5}")
+SEND_MORE: Final = "workers get no hidden files, and only the variables that you name with --env"
 TaskT = TypeVar("TaskT")
 AnswerT = TypeVar("AnswerT")
 
@@ -54,6 +55,14 @@ class Remote:
         from quorker_sim.runs.remote.client import answers_on_cluster
 
         return answers_on_cluster(self, work, tasks, is_over)
+
+
+def differs_on_a_worker(seed: int) -> QuorkerError:
+    """Return the error of a search whose workers may have tested something else."""
+    return QuorkerError(
+        f"the search has no verdict, because seed {seed} takes another course on a worker: {SEND_MORE}. "
+        "If the order of a set decides, set PYTHONHASHSEED, and name that variable too"
+    )
 
 
 def remote_of(scheduler: Any, names: Iterable[str] = (), jobs: int | None = None) -> Remote | None:

@@ -23,7 +23,7 @@ from quorker_core.errors import ConfigurationError, QuorkerError
 from quorker_core.version import VERSION
 from quorker_sim.runs.processes import POLL_SECONDS, SLOW_SECONDS, Died
 from quorker_sim.runs.remote import AnswerT, Remote, TaskT, Work, versions
-from quorker_sim.runs.remote.launcher import SLOW_TOPIC, Launch, Outcome, run_slice
+from quorker_sim.runs.remote.launcher import SLOW_TOPIC, START_TOPIC, Launch, Outcome, run_slice
 from quorker_sim.runs.remote.project import Project, pack
 from quorker_sim.runs.remote.slices import Setting, order_of, read_records
 from quorker_sim.world.warning import warn
@@ -81,12 +81,14 @@ class _Search(Generic[TaskT, AnswerT]):
         )
         self._running: deque[tuple[list[TaskT], Any]] = deque()
         self._slow: dict[str, int] = {}  # the number of records, by the key of a slice with a slow run
+        self._started: set[str] = set()  # the keys of the slices that have got a thread
         self._stopped_at = math.inf
 
     def answers(self, tasks: Iterator[TaskT]) -> Iterator[tuple[TaskT, AnswerT | Died]]:
         self._count_threads()
         self._check_workers()
         self._client.subscribe_topic(SLOW_TOPIC, self._note_slow_run)
+        self._client.subscribe_topic(START_TOPIC, self._note_start)
         # Unlike scattered data, the result of a task survives the loss of its worker.
         with _config.set({"distributed.admin.large-graph-warning-threshold": "1GB"}):
             archive = self._client.submit(bytes, self._archive, pure=False)
@@ -101,6 +103,9 @@ class _Search(Generic[TaskT, AnswerT]):
     def _note_slow_run(self, event: tuple[float, tuple[str, int]]) -> None:
         _, (key, count) = event
         self._slow[key] = count
+
+    def _note_start(self, event: tuple[float, str]) -> None:
+        self._started.add(event[1])
 
     def _count_threads(self) -> int:
         deadline = time.monotonic() + WORKERS_SECONDS
@@ -145,6 +150,9 @@ class _Search(Generic[TaskT, AnswerT]):
 
     def _outcome_of(self, some: list[TaskT], future: Any) -> Outcome:
         while not self._is_done(future):
+            if self._stopped_at < time.monotonic() - COUNT_SECONDS and future.key not in self._started:
+                future.cancel()  # It would wait for the slices of other searches, and then do nothing.
+                return Outcome("")
             self._count_threads()
             if (count := self._slow.pop(future.key, None)) is not None:
                 sys.stderr.write(f"{self._slow_words(some, count)}\n")

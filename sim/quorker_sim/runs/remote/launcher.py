@@ -23,6 +23,9 @@ from quorker_sim.runs.remote import slices
 
 _dask = import_module("distributed")  # Much of Dask has no type annotations.
 SLOW_TOPIC: Final = "quorker-slow-runs"  # Its events have the key of a slice, and its number of records.
+START_TOPIC: Final = "quorker-started-slices"  # Its events have the key of a slice.
+# Dask fixes the hash seed, but each local process has another. Optimizing drops asserts.
+NOT_INHERITED: Final = ("PYTHONHASHSEED", "PYTHONOPTIMIZE")
 PROJECT: Final = "project"
 LOOK_SECONDS: Final = 0.5
 OUTPUT_BYTES: Final = 2_000
@@ -53,6 +56,7 @@ class Outcome(NamedTuple):
 
 def run_slice(launch: Launch, archive: bytes, order: bytes) -> Outcome:
     worker = _dask.get_worker()
+    worker.log_event(START_TOPIC, worker.get_current_task())
     if _dask.Event(launch.stop_event).is_set():
         return Outcome(str(worker.name))
     with TemporaryDirectory(dir=worker.local_directory, ignore_cleanup_errors=True) as name:
@@ -83,8 +87,7 @@ def run_slice(launch: Launch, archive: bytes, order: bytes) -> Outcome:
 def _started(
     folder: Path, variables: Mapping[str, str], output: IO[bytes]
 ) -> Generator[subprocess.Popen[bytes]]:
-    # Dask fixes the hash seed of its workers, but each local process has another.
-    inherited = {name: value for name, value in os.environ.items() if name != "PYTHONHASHSEED"}
+    inherited = {name: value for name, value in os.environ.items() if name not in NOT_INHERITED}
     with subprocess.Popen(GUARD, stdin=subprocess.PIPE, process_group=0) as guard:
         process = subprocess.Popen(
             [*SERVE, folder],

@@ -33,6 +33,10 @@ def pack(modules: Iterable[object]) -> Project:
     paths = sorted(_visible_paths())
     if links := [path.as_posix() for path in paths if path.is_symlink()]:
         warn(f"symbolic links are not sent to the workers: {', '.join(links)}; copy what your runs need")
+    if settings := sorted(path.name for path in Path().glob(".env*") if path.is_file()):
+        warn(
+            f"{', '.join(settings)} is not sent to the workers: name the variables that your runs need with --env"
+        )
     paths = [path for path in paths if not path.is_symlink() and (path.is_file() or path.is_dir())]
     sizes = {path: path.stat().st_size for path in paths if path.is_file()}
     if (total := sum(sizes.values())) > BYTES_MAX:
@@ -98,10 +102,18 @@ def _place_of(name: str) -> Path | None:
     return Path(place).resolve() if place else None
 
 
-def import_from_copy(homes: Mapping[str, str]) -> None:
-    """Find the project's modules in the current folder, even if the worker has installed them."""
+def import_from_copy(homes: Mapping[str, str]) -> str | None:
+    """Find the project's modules in the current folder, even if the worker has installed them.
+    Return the problem if one still comes from another folder than on the client."""
     folders = {name: Path(home).resolve() for name, home in homes.items()}
     sys.path.extend(dict.fromkeys(map(str, folders.values())))
-    for name, folder in folders.items():
-        if (place := _place_of(name)) is None or place.parent != folder:
-            sys.path.insert(0, str(folder))
+
+    def is_misplaced(name: str) -> bool:
+        return (place := _place_of(name)) is None or place.parent != folders[name]
+
+    for name in filter(is_misplaced, folders):
+        sys.path.insert(0, str(folders[name]))
+    problems = (
+        f"finds another module {name} than the one in {homes[name]}" for name in filter(is_misplaced, folders)
+    )
+    return next((f"{each}: give each module a name of its own" for each in problems), None)

@@ -66,7 +66,9 @@ def _records(folder: Path) -> Iterator[object]:
     if different := versions.differences(setting.versions, versions.installed()):
         yield f"has {different}: {versions.REMEDY}"
         return
-    import_from_copy(setting.homes)
+    if problem := import_from_copy(setting.homes):
+        yield problem
+        return
     prepare, run, tasks = pickle.load(order)
     yield (problem := prepare and prepare())
     try:

@@ -9,7 +9,8 @@ import platform
 import re
 import sys
 from collections.abc import Mapping
-from importlib.metadata import distributions
+from hashlib import blake2b
+from importlib.metadata import Distribution, distributions
 from pathlib import Path
 from typing import Final
 
@@ -32,12 +33,23 @@ def installed() -> dict[str, str]:
     found: dict[str, str] = {}
     for package in distributions(path=[*map(str, library_folders())]):
         metadata = package.metadata
-        if "Name" in metadata and not EDITABLE.search(package.read_text("direct_url.json") or ""):
-            found.setdefault(re.sub(r"[-_.]+", "-", metadata["Name"]).lower(), metadata["Version"])
+        origin = package.read_text("direct_url.json") or ""
+        if "Name" in metadata and not EDITABLE.search(origin):
+            name = re.sub(r"[-_.]+", "-", metadata["Name"]).lower()
+            found.setdefault(name, metadata["Version"])
+            if origin and name != "quorker":  # It comes from a folder or git, where edits keep the version.
+                found.setdefault(f"{name} sources", _sources_hash(package))
     return {name: version for name, version in found.items() if name not in INSTALLERS} | {
         "Python": platform.python_version(),
         "quorker": f"{VERSION} (sources {packages_hash(REAL_PACKAGES)})",
     }
+
+
+def _sources_hash(package: Distribution) -> str:
+    """Combine the hashes that the installer has recorded for the modules of a package."""
+    modules = (each for each in package.files or () if each.suffix == ".py" and ".." not in each.parts)
+    lines = sorted(f"{each} {each.hash and each.hash.value}" for each in modules)
+    return blake2b("\n".join(lines).encode(), digest_size=4).hexdigest()
 
 
 def differences(ours: Mapping[str, str], theirs: Mapping[str, str]) -> str:

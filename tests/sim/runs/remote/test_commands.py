@@ -36,7 +36,7 @@ class Asking(Workload):
         call = yield client.ask(1, rule.WORD)
         assert not call.ok or call.value != "wrong", "a wrong word"
         if rule.WORD == "again":
-            yield client.ask(2, rule.WORD)
+            yield client.ask(1, rule.WORD)
 
 class BySeed(Simulation):
     def judge(self, case, **more):
@@ -69,7 +69,7 @@ SOON_SLOW = "import quorker_sim.runs.processes as p; p.SLOW_SECONDS = 1"
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
     with DaskCluster(tmp_path_factory.mktemp("cluster")) as cluster:
-        cluster.add_workers("one", "two", variables={"PYTHONHASHSEED": "7"})
+        cluster.add_workers("one", "two", variables={"PYTHONHASHSEED": "7", "PYTHONOPTIMIZE": "1"})
         yield cluster
 
 
@@ -268,8 +268,19 @@ def test_only_named_variables_and_no_hidden_files_travel(cluster, tmp_path_facto
 def test_first_seed_reveals_a_variable_that_was_not_named(cluster):
     set_rule("os.environ.get('WORD', 'right')")
     line, variables = "test echo_sim.py --seeds 3", {"WORD": "again"}
-    assert "seed 0 takes another course on a worker" in sim(line, cluster, variables=variables).stderr
+    done = sim(line, cluster, variables=variables)
+    assert (done.returncode, done.stdout) == (1, "")
+    assert "seed 0 takes another course on a worker" in done.stderr
     assert "another course" not in sim(f"{line} --env WORD", cluster, variables=variables).stderr
+
+
+def test_search_that_has_stopped_does_not_wait_for_the_slices_of_another(bare_cluster):
+    bare_cluster.add_workers("one")
+    set_rule(before="seed and time.sleep(10_000)")
+    start("test echo_sim.py", bare_cluster)
+    wait_for(bare_cluster.descendants)
+    done = sim("fuzz --time 5s", bare_cluster)
+    assert "before the first run" in done.stderr
 
 
 def test_import_that_fails_on_a_worker_is_an_error(cluster):
@@ -375,3 +386,16 @@ assert remote == local
 print(len(remote))
 """
     assert subprocess.check_output([sys.executable, "-c", script, cluster.address], text=True) == "8\n"
+
+
+def test_sweep_runs_the_sent_copy_of_a_simulation_that_has_an_absolute_path(cluster):
+    script = f"""{ONLY_LOOPBACK}
+import os
+from quorker_sim import sweep
+
+scenario = {{"simulation": os.path.abspath("echo_sim.py"), "voters": 1}}
+[row] = sweep(scenario, {{}}, lambda _: {{"file": sys.modules["rule"].__file__}}, seeds=1, scheduler=sys.argv[1])
+print(row["file"])
+"""
+    file = subprocess.check_output([sys.executable, "-c", script, cluster.address], text=True)
+    assert Path(file).resolve().is_relative_to(cluster.folder.resolve())

@@ -37,12 +37,13 @@ def sent_files(*modules):
 def test_hidden_files_environments_and_caches_stay_here():
     write("a.py", "shop/page.html", ".env", "shop/.env", ".git/config", "__pycache__/a.pyc")
     write("venv/pyvenv.cfg", "venv/lib/b.py", "node_modules/c.js")
-    assert sent_files() == ["a.py", "shop/page.html"]
+    with pytest.warns(SimulationWarning, match=".env is not sent"):
+        assert sent_files() == ["a.py", "shop/page.html"]
 
 
 def test_link_cannot_carry_a_hidden_file():
-    write(".env", ".secrets/key")
-    Path("settings").symlink_to(".env")
+    write(".token", ".secrets/key")
+    Path("settings").symlink_to(".token")
     Path("keys").symlink_to(".secrets")
     with pytest.warns(SimulationWarning, match="symbolic links are not sent to the workers: keys, settings"):
         assert sent_files() == []
@@ -95,3 +96,23 @@ def test_missing_extra_is_named(capsys, monkeypatch):
     monkeypatch.setitem(sys.modules, "distributed", None)
     assert main(["sim", "fuzz", "--scheduler", ADDRESS]) == 2
     assert 'pip install "quorker[dask]"' in capsys.readouterr().err
+
+
+def test_package_from_a_folder_is_compared_by_its_sources(folder):
+    def versions_with(digest):
+        write("site/shop-1.dist-info/METADATA", text="Name: shop\nVersion: 1\n")
+        write("site/shop-1.dist-info/direct_url.json", text='{"dir_info": {}}')
+        write("site/shop-1.dist-info/RECORD", text=f"shop.py,sha256={digest},0\n")
+        return versions.installed()
+
+    write("site/shop.py")
+    sys.path[:] = [str(folder / "site")]
+    assert versions.differences(versions_with("old"), versions_with("old")) == ""
+    assert versions.differences(versions_with("new"), versions_with("old")).startswith("shop sources ")
+
+
+def test_module_that_another_folder_hides_is_refused(folder):
+    write("tests/sent_conf.py", "src/sent_conf.py", "src/sent_app.py", "site/sent_app.py")
+    sys.path.append(str(folder / "site"))
+    problem = project.import_from_copy({"sent_conf": "tests", "sent_app": "src"})
+    assert problem.startswith("finds another module sent_conf than the one in tests")

@@ -188,6 +188,8 @@ class Pool(Generic[TaskT, AnswerT]):
             if is_fork
             else SPAWN.Process(target=_end_with_parent, args=(_serve, args), daemon=True)
         )
+        # Spawning reads this attribute, which IPython's `%run` and `%reset` delete.
+        vars(sys.modules["__main__"]).setdefault("__spec__", None)
         # The new process then ignores Ctrl-C from its start.
         with theirs, interrupts_wait() if is_fork else on_interrupt(signal.SIG_IGN):
             process.start()

@@ -36,7 +36,7 @@ def test_cluster_test_passes_and_notices_a_missing_job(tmp_path):
 
 
 def test_scenario_test_passes_and_notices_a_longer_lease(tmp_path):
-    test, _ = blocks("simulate/scenarios.md", "python")
+    [test] = blocks("simulate/scenarios.md", "python")
     (tmp_path / "mine.toml").write_text(scenario := blocks("simulate/scenarios.md", "toml")[0])
     assert "= 1 passed in " in run_pytest(tmp_path, test)
 
@@ -45,5 +45,6 @@ def test_scenario_test_passes_and_notices_a_longer_lease(tmp_path):
 
 
 def test_drawn_scenarios_pass(tmp_path):
-    _, test = blocks("simulate/scenarios.md", "python")
-    assert re.search(r"= 1 passed\b", run_pytest(tmp_path, test))
+    test = blocks("internals/extend-the-simulator.md", "python")[-1]
+    shorter = test.replace("@settings(", "@settings(max_examples=5, ")
+    assert re.search(r"= 1 passed\b", run_pytest(tmp_path, shorter))

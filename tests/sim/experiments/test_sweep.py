@@ -42,6 +42,13 @@ def test_scenario_without_values_runs_its_own_seeds_by_default(seeds, expected):
     assert [row["seed"] for row in rows] == expected
 
 
+@pytest.mark.slow
+def test_sweep_starts_its_processes_after_ipython_has_reset_the_main_module(monkeypatch):
+    monkeypatch.setitem(sys.modules, "__main__", main := ModuleType("__main__"))
+    del main.__spec__
+    assert len(sweep(proposing(1), {}, lambda _: {}, seeds=2, jobs=2)) == 2
+
+
 def test_broken_guarantee_is_a_row_without_figures_and_a_warning():
     with pytest.warns(SimulationWarning, match="1 of 2 runs failed.*events_max=20, seed 3"):
         broken, passed = sweep(
@@ -129,6 +136,7 @@ def test_example_of_the_guide_runs_as_a_script(tmp_path):
 ENDLESS = """
 import os, time
 from quorker_sim import sweep
+from types import ModuleType
 
 def measure(run):
     print(os.getpid(), flush=True)

@@ -46,5 +46,5 @@ def test_scenario_test_passes_and_notices_a_longer_lease(tmp_path):
 
 def test_drawn_scenarios_pass(tmp_path):
     test = blocks("internals/extend-the-simulator.md", "python")[-1]
-    shorter = test.replace("@settings(", "@settings(max_examples=5, ")
+    shorter = "# test_drawn.py\n" + test.replace("@settings(", "@settings(max_examples=5, ")
     assert re.search(r"= 1 passed\b", run_pytest(tmp_path, shorter))

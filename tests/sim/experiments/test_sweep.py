@@ -6,6 +6,7 @@ import subprocess
 import sys
 import termios
 import warnings
+from types import ModuleType
 
 import psutil
 import pytest
@@ -136,7 +137,6 @@ def test_example_of_the_guide_runs_as_a_script(tmp_path):
 ENDLESS = """
 import os, time
 from quorker_sim import sweep
-from types import ModuleType
 
 def measure(run):
     print(os.getpid(), flush=True)

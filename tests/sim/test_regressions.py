@@ -56,7 +56,7 @@ from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import MILLION
 from quorker_sim.world.violation import plain_name
 
-# Seeds drew these plans, and the files must keep their exact course.
+# Seeds drew these plans, and the files must keep their exact execution.
 pytestmark = pytest.mark.filterwarnings(r"ignore:.*toml\.plan:quorker_sim.world.warning.SimulationWarning")
 FOLDER = Path(__file__).parent / "regressions"
 FILES = sorted(FOLDER.glob("*.toml"))
@@ -113,6 +113,9 @@ MISTAKES = {
         before("quorker_sim.real.application.storage_answers", "_job", wait_only_in_the_first_fetch)
     ],
     "calm-waits-for-a-wrong-clock": [instead(Oracles, "uncommitted", always([]))],
+    "cancel-while-the-worker-reconnects": [
+        instead("quorker_transport.client.client.Client", "_check_leases", always(None))
+    ],
     "child-of-one-that-waits-for-good": [
         around(OwedJobs, "_waits_for_good", lambda look, owed, job: not owed._path and look(owed, job))
     ],
@@ -177,9 +180,7 @@ RAISING = (
     "member-that-waits-for-its-batch",
 )
 """These bugs raise an exception. For the others, an exception points to an outdated mistake."""
-REWRITTEN = (
-    "The twin's own code for returning clients, which had the bug, has been replaced by the core's `Member`."
-)
+REWRITTEN = "The stand-in's own code for returning clients, which had the bug, has been replaced by the core's `Member`."
 DRIFTED = (
     "The file no longer reaches the situation of its bug, and neither do the other seeds that were tried."
 )

@@ -1,8 +1,8 @@
 """Stops the jobs that the store took back while their worker had no connection.
 
-The store tells a worker to stop a job with one notice, and does not remember that. After a reconnect,
-a member can therefore repeat the grants of a session, but not its cancellations. So the worker
-reads the lease of each job that it still has.
+The store tells a worker to stop a job with one notice, and does not remember that. After a
+reconnect, a member can therefore repeat the grants of a session, but not its cancellations. So the
+worker reads the lease of each job that it still has.
 
 A local read is enough. It sees the job's grant, because a client never reads an older state than it
 has seen. And the member sends a notice for each lease that ends after the client has attached.

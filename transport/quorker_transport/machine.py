@@ -87,6 +87,7 @@ class Machine:
     instance: bytes  # distinguishes this process from one that runs on a copy of its data directory
     devices: Devices | None = None  # None means the real disk, network and threads
     job_clock: JobClock = time
+    author: str = ""  # the name in the audit log; empty means the real user and host
 
 
 _CLOCK: Final = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))  # None on Windows

@@ -17,6 +17,7 @@ from quorker_core.jobs.commands.bounds import BadCommand
 from quorker_core.jobs.records.lifecycle import STATES
 from quorker_core.packing import UserValue
 from quorker_core.timing import LEASE_SECONDS
+from quorker_transport.machine import this_machine
 
 T = TypeVar("T")
 Duration: TypeAlias = float | timedelta | str
@@ -176,6 +177,8 @@ def author_or_default(author: str | None) -> str:
     """Return the given name, or USER@HOST of this process."""
     if author is not None:
         return checked_option("author", author, _AUTHOR)
+    if simulated := this_machine().author:
+        return simulated
     try:
         user = getpass.getuser()
     except (OSError, KeyError):  # In some containers, the user has no name.

@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from quorker_sim.cases.expansion import FILES, LONG, expand
+from quorker_sim.cases.expansion import FILES, LONG, PROFILES, expand
 from quorker_sim.runs.cluster import run_case
 
 SEEDS = range(40, 52)
@@ -56,3 +56,13 @@ def test_run_is_the_same_in_a_process_with_another_hash_seed(digests: list[str],
     )
     on_files = [run_case(expand(seed, FILES)).digest for seed in range(40, 44)]
     assert child.stdout.split() == digests + on_files
+
+
+@pytest.mark.slow
+def test_run_of_an_app_does_not_depend_on_the_real_user_and_host(monkeypatch) -> None:
+    def digests_of(user: str, host: str) -> list[str]:
+        monkeypatch.setattr("getpass.getuser", lambda: user)
+        monkeypatch.setattr("platform.node", lambda: host)
+        return [run_case(expand(seed, PROFILES["api"])).digest for seed in range(2)]
+
+    assert digests_of("ann", "laptop") == digests_of("a-build-agent", "runner-17")

@@ -93,4 +93,6 @@ spec:
     - metadata: {name: data}
       spec:
         accessModes: [ReadWriteOnce]
+        # Enough for snapshots of 1 GiB. Kubernetes refuses to change this size in an existing StatefulSet.
+        # See docs/operate/plan.md#how-much-disk-space-a-member-needs.
         resources: {requests: {storage: 10Gi}}

@@ -37,7 +37,7 @@ class Limit:
     """At most `n` jobs with the same key run at a time, in the whole cluster.
 
     Use the same limit for a key in all queues, or the jobs with the higher limit can starve the
-    others. After each job, its slot and its place in the limit are idle for one commit.
+    others. After each job, its slot and its permit under the limit are idle for one commit.
 
     Args:
         n: How many jobs may run at a time.
@@ -93,7 +93,7 @@ class Rate:
 @dataclass(frozen=True, slots=True)
 class Ordered:
     """Jobs with the same key run one at a time, in the order in which they were enqueued. A job
-    keeps its place while it is delayed or waits for a retry.
+    keeps its position while it is delayed or waits for a retry.
 
     `ordered="{account}"` is short for `ordered=Ordered("{account}")`.
 
@@ -104,8 +104,8 @@ class Ordered:
 
     Args:
         key: Which jobs keep their order, as for `Limit`. Without a key, all jobs of the task do.
-        on_failure: What happens when a job fails for good or is quarantined. With "hold", the later
-            jobs wait until it is requeued or deleted. With "continue", they run.
+        on_failure: What happens when a job fails permanently or is quarantined. With "hold", the
+            later jobs wait until it is requeued or deleted. With "continue", they run.
         group: Tasks that name the same group share their keys.
     """
 

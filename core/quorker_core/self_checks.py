@@ -9,7 +9,7 @@ That form is for checks that take time, and for those that would fail on all mem
 entry. A wrong check of that kind would stop a whole cluster, or change what a released level does.
 
 Checks of a whole state are too slow for every step. They are in `raft/invariants.py` and in the
-method `problems` of each table, and the oracles call them. A planted bug of the catalogue turns
+method `problems` of each table, and the oracles call them. A mutant of the catalogue turns
 these assertions off, because it is there to test an oracle.
 """
 

@@ -1,4 +1,4 @@
-"""Planted bugs for the store: each is a mistake that real databases have made.
+"""Mutants of the store: each has a deliberate bug that real databases have had.
 
 quorker sim test bugs.py:missing_fsync
 """

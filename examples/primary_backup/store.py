@@ -1,6 +1,6 @@
 """A store with a primary and a backup. A write is acknowledged once both have it on disk.
 
-`quorker sim test store.py` tests it under faults. `bugs.py` has versions with planted bugs.
+`quorker sim test store.py` tests it under faults. `bugs.py` has versions with deliberate bugs.
 """
 
 from __future__ import annotations

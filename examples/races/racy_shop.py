@@ -1,4 +1,4 @@
-"""A small shop with ten bugs. With FIXED=1 in its environment, it is its corrected twin.
+"""A small shop with ten bugs. With FIXED=1 in its environment, all ten are fixed.
 
 Ids, tokens and times are everywhere, as in real tables. `login` and `edit` have no bug.
 """

@@ -1,4 +1,4 @@
-"""The docs list every simulated twin of the transport, and their files exist."""
+"""The docs list the simulator's stand-ins for the transport, and their files exist."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def test_every_simulated_counterpart_is_in_the_table() -> None:
     twins = {
         str(path.relative_to(sources))
         for path in sources.rglob("*.py")
-        if re.search(r"twin\s+of\s+`quorker_transport", path.read_text(), re.IGNORECASE)
+        if re.search(r"stands\s+in\s+for\s+`quorker_transport", path.read_text(), re.IGNORECASE)
     }
     assert len(twins) >= 8
     assert twins <= named

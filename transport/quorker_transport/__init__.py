@@ -1,1 +1,1 @@
-"""Connects the core to trio, TCP, files and clocks. `quorker_sim` has their simulated twins."""
+"""Connects the core to trio, TCP, files and clocks. `quorker_sim` has their stand-ins."""

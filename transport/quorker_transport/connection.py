@@ -151,7 +151,7 @@ class Connection(Protocol):
 
     @property
     def end_reason(self) -> str:
-        """Return why this connection has ended for good, or "" while it is in use."""
+        """Return why this connection has ended permanently, or "" while it is in use."""
         ...
 
     def submit(self, command: Command, *, timeout: float | None = None) -> Coroutine[Any, Any, Decoded]:

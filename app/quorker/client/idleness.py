@@ -70,7 +70,7 @@ def waits_only_for(task: Any, others: Collection[object]) -> bool:
     return is_known and _waits_only_for(task, others)
 
 
-_LENDS_LESS: Final = "a job that waits in a subtask does not lend its place under a limit"
+_LENDS_LESS: Final = "a job that waits in a subtask does not lend its permit under a limit"
 
 
 @assumption("what a trio task waits for", otherwise=_LENDS_LESS)

@@ -331,7 +331,7 @@ class Body:
         counts: dict[str, Decoded] = {"pending": 0, **dict(end.data)}
         return {**counts, "total": sum(counts.values()), "state": end.state}
 
-    # ---------------------------------------- the course of the job
+    # ---------------------------------------- the execution of the job
 
     async def gather(self, branches: Sequence[UserValue]) -> list[UserValue]:
         try:

@@ -82,7 +82,7 @@ NO_LEADER: Final = FindingKind(
     "no_leader",
     "error",
     "start the missing members on their own data, or repair the network; `quorker doctor --address {}` "
-    "asks all members and prints a plan, also for a majority that is lost for good",
+    "asks all members and prints a plan, also for a majority that is lost permanently",
     log_after_seconds=4,
 )
 SECOND_CLUSTER: Final = FindingKind(
@@ -118,7 +118,7 @@ MEMBER_REJOINING: Final = FindingKind(
 MEMBER_UNREACHABLE: Final = FindingKind(
     "member_unreachable",
     "warning",
-    "start it or repair the network, or run `quorker member remove {}` if it is gone for good, "
+    "start it or repair the network, or run `quorker member remove {}` if it is gone permanently, "
     "after which its id cannot be used again",
     log_after_seconds=10,
 )
@@ -164,7 +164,7 @@ FAILED_JOBS_EVICTED: Final = FindingKind(
 HISTORY_GAP: Final = FindingKind(
     "history_gap",
     "warning",
-    "remove no member while it copies them from the others; if none has them, give them up for good "
+    "remove no member while it copies them from the others; if none has them, give them up permanently "
     "with `quorker history forget-gaps`",
     log_after_seconds=10,
 )

@@ -19,7 +19,7 @@ class SessionOwner(Protocol):
     session: ClientSession
 
     def close(self) -> None:
-        """Close the session for good."""
+        """Close the session permanently."""
         ...
 
 

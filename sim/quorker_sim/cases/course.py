@@ -1,4 +1,4 @@
-"""Notices when a saved failure no longer takes the course that showed its bug.
+"""Notices when a saved failure no longer repeats the execution that showed its bug.
 
 A scenario fixes the faults and requests, but a later core may send other messages at other times.
 The run may then pass without ever reaching the bug, and a regression test would test nothing. So a
@@ -39,7 +39,7 @@ def found_in(report: RunReport, profile: str = "") -> Found:
 def change_of_course(scenario: Scenario, report: RunReport) -> str:
     """Return a warning if this run of a saved failure may prove nothing, or else "".
 
-    A fix changes the course, so it is no reason to warn. The fix of a user's simulation leaves
+    A fix changes the execution, so it is no reason to warn. The fix of a user's simulation leaves
     quorker's sources as they are. The fix of a bug in quorker changes them, but not their version.
     """
     found, violation = scenario.found, report.violation
@@ -48,14 +48,14 @@ def change_of_course(scenario: Scenario, report: RunReport) -> str:
     if not found.digest:
         if violation is not None or not DESCRIPTION_OF_0_4.match(scenario.description):
             return ""
-        change = "was saved by quorker 0.4.0 or earlier, which did not record its course"
+        change = "was saved by quorker 0.4.0 or earlier, which did not record its execution"
     elif found.version == VERSION and (
         _is_bug_of_quorker(scenario) or found.sources == code_hash(report.case)
     ):
         return ""
     else:
         change = (
-            f"was saved by quorker {found.version} (sources {found.sources}), and takes another course "
+            f"was saved by quorker {found.version} (sources {found.sources}), and runs differently "
             f"with {VERSION} (sources {code_hash(report.case)})"
         )
     if violation is not None and plain_name(violation.oracle) == found.oracle:

@@ -276,7 +276,7 @@ def _focused(seed: int, profile: Profile) -> Case:
 
 def expand_plain(seed: int, profile: Profile = SHORT) -> Case:
     """Return the case of this seed before random job options, commands, membership changes, low
-    disks, settings and a focus are added. Planted bugs and tests that need one particular run
+    disks, settings and a focus are added. Mutants and tests that need one particular run
     start from here, so that a new option does not change the run."""
     draw = Stream(seed, "case", profile.drawn_as or profile.name)
     voters = draw.choice(profile.sizes)

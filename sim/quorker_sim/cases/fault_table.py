@@ -239,7 +239,7 @@ RULES: Final[Mapping[FaultKind, FaultRule]] = {
         lasts=False,
     ),
     K.WALL_JUMP: FaultRule(
-        "the wall clock jumps by `amount`, for good",
+        "the wall clock jumps by `amount`, and keeps that offset",
         "the wall clock of {who} jumps {way} by {ms}",
         on=On.FAST | On.MACHINE | On.APP | On.PROGRAMS | On.PROCESSES,
         lasts=False,
@@ -249,7 +249,7 @@ RULES: Final[Mapping[FaultKind, FaultRule]] = {
         needs_amount=True,
     ),
     K.CLOCK_RATE: FaultRule(
-        "the monotonic clock is `amount` too fast, for good",
+        "the monotonic clock runs `amount` too fast from then on",
         "the monotonic clock of {who} runs {rate} from now on",
         on=EVERYWHERE,
         lasts=False,
@@ -267,7 +267,7 @@ RULES: Final[Mapping[FaultKind, FaultRule]] = {
         needs_amount=True,
     ),
     K.CLOCK_WRONG_FOR_GOOD: FaultRule(
-        "the wall clock is off by `amount` until the fault ends",
+        "the wall clock is off by `amount` until the fault ends; despite its name, it is temporary",
         "the wall clock of {who} is set {way} by {ms} for {time}",
         "the clock is set right",
         on=On.FAST | On.MACHINE | On.APP,
@@ -362,7 +362,7 @@ RULES: Final[Mapping[FaultKind, FaultRule]] = {
         of="clients",
     ),
     K.CLIENT_WALL_JUMP: FaultRule(
-        "a client's wall clock jumps by `amount`, for good",
+        "a client's wall clock jumps by `amount`, and keeps that offset",
         "the wall clock of {who} jumps {way} by {ms}",
         on=On.FAST | On.MACHINE | On.APP | On.PROGRAMS | On.PROCESSES,
         strikes=Strikes.CLIENT,
@@ -506,7 +506,7 @@ RULES: Final[Mapping[FaultKind, FaultRule]] = {
         members=3,
     ),
     K.LINE_DROP: FaultRule(
-        "the target's connections to clients stay open but deliver nothing, for good; new ones work",
+        "the target's connections to clients stay open but never deliver anything again; new ones work",
         "a firewall forgets the connections between {who} and its clients",
         on=On.APP,
         lasts=False,

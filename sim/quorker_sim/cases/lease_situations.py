@@ -1,4 +1,4 @@
-"""Names the situations that put a lease at risk, and the guarantees that they put at stake.
+"""Names the situations that put a lease at risk, and the guarantees that they exercise.
 
 `lease_trials.py` plans these situations, and `real/situations.py` notes those that really happen.
 """
@@ -90,5 +90,5 @@ OF_LEASES: Final = {
         for held in Held
         for trouble in Trouble
     },
-    **{stake.value: f"guarantee {stake.name} is at stake" for stake in Stake},
+    **{stake.value: f"guarantee {stake.name} is exercised" for stake in Stake},
 }

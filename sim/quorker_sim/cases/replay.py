@@ -64,7 +64,7 @@ def case_of(token: str) -> tuple[Case, str]:
 def _warning(code: object, here: str) -> str:
     if code == here:
         return ""
-    return f"this token was made by other sources ({code}, here {here}): the run may take another course"
+    return f"this token was made by other sources ({code}, here {here}): the execution may differ"
 
 
 def code_hash(case: Case) -> str:
@@ -83,7 +83,7 @@ def packages_hash(names: Iterable[str]) -> str:
 
 
 def replay_line(case: Case, mutant: str = "") -> str:
-    """Return the command that repeats this case, with its planted bug."""
+    """Return the command that repeats this case, with its mutant."""
     return f"quorker sim replay '{token_of(case)}'{_options(simulation=case.simulation, mutant=mutant)}"
 
 

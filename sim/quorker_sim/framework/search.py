@@ -221,7 +221,7 @@ class Search:
             if was_remote:
                 raise differs_on_a_worker(seed)
             advice = "do not let hash() or the order of a set decide, or set PYTHONHASHSEED"
-            difference = f"takes another course in another process: {advice}"
+            difference = f"runs differently in another process: {advice}"
             if self._requires_determinism:
                 raise Violation(DETERMINISTIC, f"seed {seed} {difference}")
             warn(unreliable_words(seed, f"it {difference}"))

@@ -239,6 +239,7 @@ class SimulationRun(Pictures):
 
     def save_scenario(self, path: str | Path, *, name: str = "") -> None:
         """Write the case as a scenario file that expects the run to pass. The file of a failure
-        records its version and its course. The scenario's `name` is that of the file by default."""
+        records its version and the digest of its execution. The scenario's `name` is that of the
+        file by default."""
         case = replace(self.case, simulation=self._simulation.reference)  # The directory may have changed.
         save(CaseFailure(replace(self.report, case=case)).scenario(name or Path(path).stem), Path(path))

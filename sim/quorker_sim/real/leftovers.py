@@ -101,7 +101,7 @@ class Leftovers:
         locks |= session.waits
         for number in holder.asking.unexplained(locks):
             if number in session.waits:
-                yield Phrase(f"token {number} in the line of the lock {locks[number]}", lock=locks[number])
+                yield Phrase(f"token {number} in the queue of the lock {locks[number]}", lock=locks[number])
             else:
                 yield Phrase(f"token {number} of the lock {locks[number]}", token=number)
         queues = {each: store.leases[each].queue for each in session.leases if each in store.leases.fetched}

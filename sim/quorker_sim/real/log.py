@@ -79,7 +79,7 @@ class CommittedLog:
 
     def tell(self, raft: Raft) -> None:
         """Record a member's log in the story, if there is one. A scenario also gets the events that
-        a twin has for its terms, commits, dropped entries, snapshots and configurations."""
+        a stand-in has for its terms, commits, dropped entries, snapshots and configurations."""
         site, story, lane = self._site, self._site.trace.story, f"n{raft.node_id}"
         if story is None or site.is_over:
             return

@@ -3,7 +3,7 @@ the run.
 
 All members run the same code, so a build differs only in the highest level that it supports. An
 oracle checks that no member gets anything above its level. Members connect by the real rule,
-`PeerIdentity.can_share_log`. Twin of `quorker_transport.member.start`.
+`PeerIdentity.can_share_log`. This module stands in for `quorker_transport.member.start`.
 """
 
 from __future__ import annotations

@@ -30,6 +30,11 @@ def lane_of(session_name: str) -> str:
     return session_name.partition("#")[0]
 
 
+def process_lane(holder: str) -> str:
+    """Return the lane of a session's holder. The session `node-2` of a member has the lane `n2`."""
+    return holder.replace("node-", "n")
+
+
 @dataclass(slots=True)
 class Names:
     """Maps job ids to letters, and tokens to small numbers. What the story does not name keeps its

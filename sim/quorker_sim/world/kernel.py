@@ -1,7 +1,7 @@
 """Provides the simpy environment of a simulated world. Time is true time, in whole nanoseconds.
 
-Whatever has a course of its own is an ordinary simpy process: each phase of a run, each fault and
-each operation. Add yours with `kernel.process(generator)`.
+Whatever proceeds in steps of its own is an ordinary simpy process: each phase of a run, each fault
+and each operation. Add yours with `kernel.process(generator)`.
 
 Messages, timers and disk writes are nearly all events of a run, and each is a single call. They use
 `SimKernel.after`, which puts a slotted `Callback` directly into simpy's queue. That needs simpy's

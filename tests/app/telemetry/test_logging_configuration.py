@@ -115,7 +115,7 @@ async def test_failure_of_a_sync_task_is_logged_once_with_djangos_logging(tmp_pa
     def pay(): ...
 
     async def is_logged():
-        return "for good" in members.log_path(1).read_text() or None
+        return "permanently" in members.log_path(1).read_text() or None
 
     await members.start_all()
     try:
@@ -126,7 +126,7 @@ async def test_failure_of_a_sync_task_is_logged_once_with_djangos_logging(tmp_pa
         await members.stop_all()
     log = members.log_path(1).read_text()
     assert log.count("own paying\n") == log.count("Traceback") == 1
-    assert f"own job {job.id} (pay) failed in attempt 1 for good" in log
+    assert f"own job {job.id} (pay) failed in attempt 1 permanently" in log
     assert 'in charge\n    raise ValueError("the card is blocked")\nValueError: the card is blocked\n' in log
 
 

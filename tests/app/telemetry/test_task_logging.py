@@ -24,7 +24,7 @@ def test_retried_failure_is_logged_as_a_warning_and_a_final_failure_as_an_error(
     about, why = f"job {job.id} (ask) failed in attempt", "ConnectionError: no route to host"
     assert caplog.record_tuples == [
         ("quorker.worker", logging.WARNING, f"{about} 1 and is tried again: {why}"),
-        ("quorker.worker", logging.ERROR, f"{about} 2 for good: {why}"),
+        ("quorker.worker", logging.ERROR, f"{about} 2 permanently: {why}"),
     ]
 
 

@@ -688,7 +688,7 @@ async def test_history_gap_that_no_member_can_fill_is_reported_and_can_be_forgot
             await browser.post(action, headers={"Sec-Fetch-Site": "same-origin"})
     else:
         await operator.carries_out(
-            finding, "for good with `quorker history forget-gaps`", {"history": "changed"}
+            finding, "permanently with `quorker history forget-gaps`", {"history": "changed"}
         )
     await operator.sees_end("history_gap")
 

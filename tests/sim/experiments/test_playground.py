@@ -245,7 +245,7 @@ def link_of(data):
         (["open_link", "nonsense"], "This link is damaged"),
         (["open_link", link_of([[1, 3, "", ""], [[0, "explode", 1, 0]], 5])], "This link is damaged"),
         (["open_link", link_of([[1, "3", "", ""], [], 5])], "This link is damaged"),
-        (["open_link", link_of([[1, 3, "moth", ""], [], 5])], "no planted bug 'moth'"),
+        (["open_link", link_of([[1, 3, "moth", ""], [], 5])], "no mutant 'moth'"),
         (["start", -1, 3], "seed: -1 must be from 0"),
         (["start_lesson", "latin"], "no lesson 'latin'"),
         (["start_scenario", ""], "is empty"),
@@ -268,7 +268,7 @@ def test_bad_input_is_explained_and_keeps_the_session(request_, complaint):
 def test_file_for_the_real_stack_keeps_its_timing_and_shows_its_warnings():
     page, text = PlaygroundPage(), 'timing = "default"\nchaos = "6m"\njobs = { ttl = "7s" }'
     twins, length = ask(page, "start_scenario", f"real = true\n{text}")["notes"]
-    assert "twins" in twins
+    assert "stand-ins" in twins
     assert "first 300 s" in length
     assert page.playground.case == parse(text).case
     assert ask(page, "start")["notes"] == []

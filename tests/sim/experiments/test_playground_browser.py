@@ -176,7 +176,7 @@ async def test_scenario_of_the_manual_plays_and_every_error_of_a_file_shows(addr
         await choose_file(page, example)
         await page.press("p")
         await page.wait_for("verdict.textContent.startsWith('All guarantees held')")
-        assert "twins" in await text(page, "#notes")
+        assert "stand-ins" in await text(page, "#notes")
         assert await accessibility_faults(page) == []
         await choose_file(page, 'timing = "<b>"')
         assert "'<b>' is not allowed" in await text(page, "#error")

@@ -262,7 +262,7 @@ upgrades_to = 7
 
 
 def test_failure_that_an_earlier_release_has_saved_still_reaches_its_bug(tmp_path):
-    """The file keeps the meaning of its times, but not its exact course."""
+    """The file keeps the meaning of its times, but not its exact execution."""
     simulation = simulation_at(str(Path(__file__).parents[3] / "examples/tickets/tickets.py"))
     case = parse(SAVED_BY_0_5_0).case
     (saved := tmp_path / "saved.toml").write_text(SAVED_BY_0_5_0)

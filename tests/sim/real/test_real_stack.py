@@ -206,7 +206,7 @@ def test_job_that_times_out_sends_no_path_of_this_installation(monkeypatch):
 @pytest.mark.parametrize("after_ms", [*range(51, 67, 3), 100])  # The change commits after about 55 ms.
 @pytest.mark.parametrize("removed", [1, 2])
 def test_last_voter_recovers_from_a_power_cut_during_the_removal_of_the_other(removed, after_ms):
-    """It must not wake up as one of two voters, of which the other has stopped for good."""
+    """It must not wake up as one of two voters, of which the other has stopped permanently."""
     crash = Fault((1_500 + after_ms) * MS, FaultKind.CRASH, 100 * MS, node=3 - removed)
     case = Case(
         voters=2,

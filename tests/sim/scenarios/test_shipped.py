@@ -103,7 +103,7 @@ def test_scenario_that_does_not_reveal_its_planted_bug_is_reported() -> None:
     assert overlooked(named, mutant, []).startswith(
         "read-without-a-round was not found (its oracles: one vote;"
     )
-    with pytest.raises(InvalidInput, match="here: there is no planted bug 'moth'"):
+    with pytest.raises(InvalidInput, match="here: there is no mutant 'moth'"):
         mutant_named("moth", "here")
 
 

@@ -303,7 +303,7 @@ def _print_coverage(plan: FuzzPlan, totals: Totals, missing: dict[str, str]) -> 
         print(f"never came up: {'; '.join(of_leases)}")
     for name, guarantee in GUARANTEES.items():
         if {*guarantee.profiles} & {*plan.profiles}:
-            print(f"guarantee {name} was at stake in {totals.at_stake[name]} runs: {guarantee.condition}")
+            print(f"guarantee {name} was exercised in {totals.at_stake[name]} runs: {guarantee.condition}")
 
 
 def _print_functions(totals: Totals, unused: Sequence[str]) -> None:

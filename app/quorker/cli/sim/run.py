@@ -1,4 +1,4 @@
-"""`quorker sim run|ls|keys|mutants|check-determinism` run and list scenarios and planted bugs."""
+"""`quorker sim run|ls|keys|mutants|check-determinism` run and list scenarios and mutants."""
 
 from __future__ import annotations
 
@@ -226,7 +226,7 @@ def _run_with(
     elif failed := [*filter(is_own_failure, reports)]:
         report = min(failed, key=lambda each: bool(overlooked(scenario, mutant, [each])))
         with with_bug(mutant.name):
-            print_failure(retold(report), title_of(scenario, report.case), f"The planted bug: {mutant.wrong}")
+            print_failure(retold(report), title_of(scenario, report.case), f"The mutant: {mutant.wrong}")
         print(_replay_hint(scenario, report.case.seed, mutant.name, real=real))
     else:
         print(f"{scenario.name} with {mutant.name}: {mutant.wrong}")
@@ -238,10 +238,10 @@ def _run_with(
 
 
 def ls(*, output: Output = "table") -> int:
-    """List scenarios, oracles, profiles, faults, operations, crash points and planted bugs.
+    """List scenarios, oracles, profiles, faults, operations, crash points and mutants.
 
     The scenarios of deployments come first. It also says which scenarios run on real processes, and
-    why the others cannot.
+    why the others cannot. A mutant is a bug that `--mutant` plants on purpose.
     """
     loaded = {path.stem: load(path) for path in shipped()}
     scenarios = dict(sorted(loaded.items(), key=lambda each: each[1].case.deployment is None))
@@ -282,7 +282,7 @@ def ls(*, output: Output = "table") -> int:
     print(f"operations: {', '.join(OpKind)}")
     print(f"points:     {', '.join(Point)}")
     print()
-    print_table(("PLANTED BUG", "WHAT IS WRONG"), [(name, mutant.wrong) for name, mutant in MUTANTS.items()])
+    print_table(("MUTANT", "WHAT IS WRONG"), [(name, mutant.wrong) for name, mutant in MUTANTS.items()])
     return EXIT_OK
 
 
@@ -327,24 +327,26 @@ def _print_sections(sections: Sequence[Section]) -> None:
 
 def mutants(
     *,
-    only: Annotated[tuple[str, ...], option("Name of a planted bug. Repeatable.")] = (),
-    fast_only: Annotated[bool, option("Only bugs that show within a few runs.", "--fast")] = False,
-    runs: Annotated[int, option("Maximum runs for each bug. 0: the bug's own budget.")] = 0,
+    only: Annotated[tuple[str, ...], option("Name of a mutant. Repeatable.")] = (),
+    fast_only: Annotated[bool, option("Only mutants that show within a few runs.", "--fast")] = False,
+    runs: Annotated[int, option("Maximum runs for each mutant. 0: the mutant's own budget.")] = 0,
     jobs: Annotated[int, option("Number of processes.")] = 1,
-    shrink: Annotated[bool, option("Shrink the run that shows each bug.")] = False,
+    shrink: Annotated[bool, option("Shrink the run that shows each mutant.")] = False,
     replay_seed: Annotated[
-        int | None, option("Print the run of this seed with the one bug planted.", "--replay")
+        int | None, option("Print the run of this seed with the one mutant planted.", "--replay")
     ] = None,
     replays: Annotated[
         bool,
-        option("Repeat the run that shows each bug with every interpreter and hash seed.", "--everywhere"),
+        option("Repeat the run that shows each mutant with every interpreter and hash seed.", "--everywhere"),
     ] = False,
     output: Output = "table",
 ) -> int:
-    """Plant bugs and check that the simulator finds them.
+    """Plant mutants and check that the simulator finds them.
 
-    Exit code 1 means that more than a tenth is missed, that the wrong oracle finds one, or that a
-    run does not repeat exactly.
+    A mutant is a bug that is planted in quorker on purpose.
+
+    Exit code 1 means that more than a tenth of them are missed, that the wrong oracle finds one, or
+    that a run does not repeat exactly.
     """
     named = [mutant_named(name, "--only").name for name in only]
     names = named or [mutant.name for mutant in (fast() if fast_only else MUTANTS.values())]
@@ -366,7 +368,7 @@ def mutants(
 
 
 def _replay(names: list[str], seed: int, output: Format) -> int:
-    """Replay one seed with a planted bug. The events go to stderr if stdout is JSON."""
+    """Replay one seed with a mutant. The events go to stderr if stdout is JSON."""
     if len(names) != 1:
         raise InvalidInput(f"--replay {seed} needs exactly one bug: name it with --only")
     stream = sys.stdout if output == "table" else sys.stderr
@@ -383,7 +385,7 @@ def _replayed(rows: list[Row], jobs: int) -> list[str]:
     environments = everywhere()
     differences = matrix.replayed(rows, environments, jobs)
     shown = [MUTANTS[row.name].case(row.seed) for row in rows if row.seed is not None]
-    counts = f"{len(shown)} runs in each of {len(environments)} places, {len(differences)} differences"
+    counts = f"{len(shown)} runs in each of {len(environments)} environments, {len(differences)} differences"
     with_app = sum(case.application for case in shown)
     if with_app and (unable := [each.python for each in environments if not can_run_app(each)]):
         counts += (
@@ -394,7 +396,7 @@ def _replayed(rows: list[Row], jobs: int) -> list[str]:
 
 
 def _measured(names: list[str], runs: int, jobs: int, shrinks: bool, output: Format) -> list[Row]:
-    """Measure how soon each planted bug is found, and print each row as soon as it is known."""
+    """Measure how soon each mutant is found, and print each row as soon as it is known."""
     rows: list[Row] = []
     if output == "table":
         print(matrix.HEADER)
@@ -426,7 +428,7 @@ def check_determinism(
     differences = check(cases, environments)
     names = [each.name for each in environments]
     found = [asdict(each) for each in differences]
-    counts = f"{len(cases)} runs in each of {len(environments)} places, {len(differences)} differences"
+    counts = f"{len(cases)} runs in each of {len(environments)} environments, {len(differences)} differences"
     document = {"cases": len(cases), "places": names, "differences": found}
     lines = [line for each in (*names, *differences, counts) for line in str(each).split("\n")]
     print_result(output, document, *lines)

@@ -44,14 +44,15 @@ def verify(
 ) -> int:
     """Test quorker's guarantees, such as those on leases, fetches and durability.
 
-    The command runs the shipped scenarios, the cases that are aimed at planted bugs, and seeds of
-    the profiles of `quorker sim fuzz`. It stops at the first failure, shrinks it and tells its
-    story instead of the table. Ctrl-C stops after the current runs.
+    The command runs the shipped scenarios, the cases that are aimed at mutants (bugs that are
+    planted on purpose), and seeds of the profiles of `quorker sim fuzz`. It stops at the first
+    failure, shrinks it and tells its story instead of the table. Ctrl-C stops after the current
+    runs.
 
     Except on Windows, a run also fails if it makes no progress for 20 seconds, or ends its
     process (on macOS, only with several jobs). Such a run is saved, but not shrunk.
 
-    Exit code 1 means a failure, or that a guarantee was at stake in no run. A guarantee that only
+    Exit code 1 means a failure, or that a guarantee was exercised in no run. A guarantee that only
     another command can test causes that code only if nothing else was tested.
     """
     wanted = _selected(guarantees)
@@ -98,7 +99,7 @@ def _print_rows(rows: Sequence[Row]) -> None:
         start, *rest = textwrap.wrap(f"{row.sentence}.", SENTENCE_WIDTH)
         lines.append((row.name, start, counted(row.at_stake, "run"), row.verdict))
         lines += [("", more, "", "") for more in rest]
-    print_table(("", "GUARANTEE", "AT STAKE IN", "VERDICT"), lines)
+    print_table(("", "GUARANTEE", "EXERCISED IN", "VERDICT"), lines)
     print()
     for row in rows:
         if row.command:

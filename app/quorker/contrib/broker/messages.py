@@ -117,7 +117,7 @@ def _priority(value: UserValue) -> int:
 
 
 def failed(grant: JobGrant, failure: Failure, retry_ms: int | None = None) -> FailJob:
-    """Return the command that fails a job for good, or runs it again after `retry_ms`."""
+    """Return the command that fails a job permanently, or runs it again after `retry_ms`."""
     return FailJob(
         job_id=grant.job_id,
         token=grant.token,

@@ -230,7 +230,7 @@ ENDPOINTS: Final = (
     ApiRoute("POST /cluster/members/{member_id}", "addMember",
              partial(resources.change_members, Action.ADD), "MemberChanged", "Add a member.", [ADDRESS]),
     ApiRoute("DELETE /cluster/members/{member_id}", "removeMember",
-             partial(resources.change_members, Action.REMOVE), "MemberChanged", "Remove a member for good."),
+             partial(resources.change_members, Action.REMOVE), "MemberChanged", "Remove a member permanently."),
     ApiRoute("POST /cluster/members/{member_id}/lead", "transferLeadership",
              partial(resources.change_members, Action.LEAD), "MemberChanged", "Make a member the leader."),
 )

@@ -150,7 +150,7 @@ class DrawnRequests(Requests):
 
     def ordered(self, op: Op) -> None:
         """Enqueue a series of ordered jobs. Half of the series get few attempts, so that their jobs
-        can fail for good."""
+        can fail permanently."""
         self.jobs(op, "start.ordered", *["retry.attempts"] * (op.draw % 2))
 
     def debounce(self, op: Op) -> None:

@@ -1,4 +1,4 @@
-"""Implements a simulated disk of Raft's Persist records. Twin of
+"""Implements a simulated disk of Raft's Persist records. It stands in for
 `quorker_transport.directory.disk`.
 
 Records become durable in order and in groups. After a crash any prefix of the unacknowledged

@@ -1,4 +1,4 @@
-"""Damages disks, but never so many of them that committed data could be lost for good.
+"""Damages disks, but never so many of them that committed data could be lost permanently.
 
 A fault changes only the disk, and the real recovery must notice the damage. No recovery can see a
 replaced directory, so a simulated operator then passes `--rejoin`. Without the flag, only Raft can

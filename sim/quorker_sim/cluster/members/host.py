@@ -4,7 +4,7 @@ It obeys the four rules of `quorker_core.raft.effects`, and is otherwise as unhe
 can be: it crashes between any two effects, freezes, restarts within a millisecond and writes
 slowly. A crash drops the core and all memory; the disk decides what it keeps. `node` runs bare Raft
 members, `member_node` members with clients. It tells its `observer` about each step, and judges
-nothing itself. Twin of `quorker_transport.member.driver`.
+nothing itself. It stands in for `quorker_transport.member.driver`.
 """
 
 from __future__ import annotations

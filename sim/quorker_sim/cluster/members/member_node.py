@@ -1,6 +1,6 @@
 """Implements a member with any state machine: the real replica, and connections to clients.
 
-Twin of `node` and `request_handler` in `quorker_transport.member`. It knows which
+This module stands in for `node` and `request_handler` in `quorker_transport.member`. It knows which
 client uses which session; the core does the rest. Snapshots are written and read as bytes.
 """
 
@@ -213,7 +213,8 @@ class MemberNode(MemberHost):
                 client.start()
 
     def stop(self, restart_after_ns: int) -> None:
-        """Shut the member down gracefully. Twin of `quorker_transport.member.start._stop`."""
+        """Shut the member down gracefully. It stands in for
+        `quorker_transport.member.start._stop`."""
         shutdown = Shutdown(self.member, self.colocated, self.now_ms)
         self._continue_shutdown(shutdown, self.replica.is_leader, restart_after_ns)
 

@@ -1,6 +1,6 @@
 """Implements a bare Raft member, whose state machine is a digest of everything applied.
 
-Twin of `quorker_transport.member.node` as far as Raft goes. `member_node` adds clients.
+It stands in for `quorker_transport.member.node` as far as Raft goes. `member_node` adds clients.
 """
 
 from __future__ import annotations

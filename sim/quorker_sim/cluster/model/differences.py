@@ -102,7 +102,7 @@ def reply_meaning(command: object, reply: Decoded) -> str:
         case c.TryLock():
             return "a grant of the lock" if value else "a refusal (the lock is taken)"
         case c.AcquireLock() if value:
-            return "a grant of the lock" if value[0] == "granted" else "a place among the waiters"
+            return "a grant of the lock" if value[0] == "granted" else "a position among the waiters"
         case c.Unlock() | c.ReleaseLock():
             return "a release of the lock" if value else "a refusal (the caller does not hold the lock)"
         case c.KeepAlive() if reply[1] is not None:

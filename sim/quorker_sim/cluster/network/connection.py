@@ -1,4 +1,5 @@
-"""Simulates a connection between a client and a member. Twin of `quorker_transport.client.route`.
+"""Simulates a connection between a client and a member. It stands in for
+`quorker_transport.client.route`.
 
 It keeps the order both ways and loses nothing until it breaks. Then everything in flight is lost,
 and the two ends notice at different times.

@@ -1,4 +1,4 @@
-"""Simulates the network between simulated nodes, with faults. Twin of
+"""Simulates the network between simulated nodes, with faults. It stands in for
 `quorker_transport.network.peers`.
 
 Messages are delayed, lost, duplicated, reordered and held, and they outlive restarts. Each

@@ -291,6 +291,6 @@ def _limits(store: Tables) -> Iterator[str]:
         )
         if (line.key, *entry) != expected:
             yield (
-                f"the line of {line.key} in {line.queue.name} has {format_record(entry)}, "
+                f"the ordered queue of {line.key} in {line.queue.name} has {format_record(entry)}, "
                 f"but the job has {format_record(rules)}"
             )

@@ -2,7 +2,7 @@
 
 A fault of the visitor lasts until the visitor ends it. So its end is planned for a distinct time
 after the session, and is moved to the present when the visitor heals the fault. The case then gets
-the true duration, so that an exported scenario takes the same course.
+the true duration, so that an exported scenario runs the same way.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Leads a visitor through the steps of one lesson.
 
-Time stands still between two steps, so a lesson takes the same course however slowly it is read.
+Time stands still between two steps, so a lesson runs the same way however slowly it is read.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ class GuideStep:
 
 @dataclass(frozen=True, slots=True)
 class Lesson:
-    """Describes a lesson. If the visitor turns the `safeguard` off, the bug `mutant` is planted.
+    """Describes a lesson. If the visitor turns the `safeguard` off, the `mutant` is planted.
     The lesson then resumes at step `decisive`, and ends with the text `broken` instead of `held`.
 
     Texts name members by their roles: `{leader}` wins the first election, `{first}` and `{second}`

@@ -425,7 +425,7 @@ class DrawnBody:
         self._require(is_returned, RECORDED, f"gets a result that {job_id} never returned: {result}", job_id)
         return str(result.price)
 
-    # ------------------------------------------------------------------ the course of the job
+    # ------------------------------------------------------------------ the execution of the job
 
     async def gather(self, path: str, _: Stream) -> str:
         returned: dict[int, str] = {}

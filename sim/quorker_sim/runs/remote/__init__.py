@@ -60,7 +60,7 @@ class Remote:
 def differs_on_a_worker(seed: int) -> QuorkerError:
     """Return the error of a search whose workers may have tested something else."""
     return QuorkerError(
-        f"the search has no verdict, because seed {seed} takes another course on a worker: {SEND_MORE}. "
+        f"the search has no verdict, because seed {seed} runs differently on a worker: {SEND_MORE}. "
         "If the order of a set decides, set PYTHONHASHSEED, and name that variable too"
     )
 

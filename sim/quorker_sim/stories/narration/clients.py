@@ -16,6 +16,7 @@ from typing import Final
 from quorker_core.jobs.commands import catalogue as c
 from quorker_sim.stories.events import StoryEvent
 from quorker_sim.stories.ledger import Answered, Changes, Ledger
+from quorker_sim.stories.names import process_lane
 from quorker_sim.stories.narration.jobs import JobBoard, Say
 from quorker_sim.stories.words import shortened
 from quorker_sim.world.phrases import format_duration
@@ -95,7 +96,7 @@ class ClientNews:
 
     def _on_session(self, session: int) -> None:
         """Tell if a process opens a session after the store has ended its last one."""
-        process, worker = self._ledger.holder(session).replace("node-", "n"), self._ledger.worker(session)
+        process, worker = process_lane(self._ledger.holder(session)), self._ledger.worker(session)
         before, self._sessions[process] = self._sessions.get(process), session
         if before in self._ledger.expired and f"c{worker}" in self._lanes:
             self._say(fill("{} learns that its session has ended, and opens a new one.", client(worker)))

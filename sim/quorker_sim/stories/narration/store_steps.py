@@ -14,6 +14,7 @@ from quorker_sim.cases.case import Case
 from quorker_sim.stories.events import EventKind, StoryEvent, things_in
 from quorker_sim.stories.foreign_text import JOB
 from quorker_sim.stories.ledger import Answered, Changes, Ending, commands_in
+from quorker_sim.stories.names import process_lane
 from quorker_sim.stories.narration.sentences import Narration, Sentence
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.subjects import only
@@ -44,7 +45,7 @@ class FailureNarration(Narration):
         if number := self.ledger.worker(session):
             return client(number)
         name = self.ledger.holder(session)
-        return lane(name.replace("node-", "n")) if name.startswith("node-") else "a client"
+        return lane(process_lane(name)) if name.startswith("node-") else "a client"
 
     def leases_among(self, things: Iterable[Reference]) -> frozenset[Reference]:
         """Return the jobs, and the numbers that are tokens."""

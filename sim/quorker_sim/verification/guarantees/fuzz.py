@@ -82,7 +82,7 @@ class FailedSeed:
     oracle: str
     detail: str
     raised: str = ""
-    mutant: str = ""  # the bug that was planted
+    mutant: str = ""  # the mutant that was planted
     digest: str = ""
     events: int = 0
     true_ns: int = 0

@@ -1,13 +1,13 @@
 """Orders the runs of `quorker sim verify`, so that it can stop at any time with the best result.
 
 Each guarantee has a *first source*, which is aimed at its production code. These sources begin, and
-take turns until their guarantees were at stake.
+take turns until their guarantees have been exercised.
 
 The other runs come in rounds. A round has the first sources, the other aimed cases, the profiles
 and then the scenarios, with the cheapest of each kind first. Every source has a share of a round's
 CPU time. A source whose run costs more than its share saves that time for a later round, but each
 main profile and each scenario runs in the first one. After `ROUNDS` rounds, each source that has
-not run yet gets one run, and each guarantee that was not at stake yet gets further seeds.
+not run yet gets one run, and each guarantee that has not been exercised yet gets further seeds.
 
 The costs come from `costs.toml` and not from a clock, so the rounds are the same on every machine.
 """
@@ -31,9 +31,9 @@ UNMEASURED_MS: Final = 1_000
 ROUNDS: Final = 6
 ROUND_MS: Final = {SourceKind.CASE: 6_000, SourceKind.PROFILE: 12_000, SourceKind.SCENARIO: 1_000}
 FIRST_SOURCES_MS: Final = 5_000  # The first sources share this further time in each round.
-OPENING_MS: Final = 30_000  # the most time for a first source before the rounds; C1 is seldom at stake
+OPENING_MS: Final = 30_000  # the most time for a first source before the rounds; C1 is seldom exercised
 MAIN_WEIGHT: Final = 12  # A guarantee's main profile gets this many times the share of another.
-UNTESTED_MS: Final = 120_000  # the most further time for a guarantee that was not at stake
+UNTESTED_MS: Final = 120_000  # the most further time for a guarantee that was not exercised
 CHUNK_MS: Final = 2_000  # Longer chunks would leave processes idle at the end.
 # Many aimed cases are variants of a profile, and would repeat its runs if they had the same seeds.
 CASES_OFFSET: Final = 1_000_000
@@ -51,7 +51,7 @@ class Schedule:
 
     def chunks(self, tested: Container[str], *, is_endless: bool) -> Iterator[Chunk]:
         """Yield the chunks until each source has run, or without an end. While they run, `tested`
-        must get the name of each guarantee that was at stake."""
+        must get the name of each guarantee that was exercised."""
         yield from self._until_at_stake(tested, OPENING_MS)
         rates = self._runs_per_round()
         main = {profile for each in self._guarantees for profile in each.mainly}

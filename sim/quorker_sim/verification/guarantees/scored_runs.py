@@ -12,7 +12,7 @@ from quorker_sim.verification.score.measure import Runs
 
 def runs_of_verify() -> list[Runs]:
     """Return the runs of the default command. They lack the further seeds that it adds for a
-    guarantee that was not at stake."""
+    guarantee that was not exercised."""
     seeds = defaultdict[str, list[int]](list)
     for chunk in Schedule([*GUARANTEES.values()], 0).chunks(GUARANTEES, is_endless=False):
         seeds[chunk.profile] += range(chunk.first, chunk.first + chunk.count)

@@ -1,7 +1,7 @@
 """Names the sources of a campaign's runs, and says which guarantees each source tests.
 
 * A shipped scenario tests the guarantees of the oracles that it names.
-* An aimed case of the catalogue tests the guarantees of the planted bugs that it finds. A campaign
+* An aimed case of the catalogue tests the guarantees of the mutants that it finds. A campaign
   runs the case without those bugs.
 * A profile tests the guarantees that list it in the table.
 

@@ -23,7 +23,7 @@ BEYOND_TWINS: Final = (
     "quorker_core.history",
     "quorker_core.member.restore",
 )
-"""The simulator's twins replace or omit the modules whose names begin like this."""
+"""The simulator's stand-ins replace or omit the modules whose names begin like this."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,12 +35,12 @@ class Guarantee:
     groups: Sequence[str] = ()  # the words that select it on the command line
     oracles: Sequence[str] = ()  # A violation of one of these oracles breaks the guarantee.
     checks: Sequence[str] = ()  # These oracles also test its code, but can fail while it holds.
-    bugs: Sequence[str] = ()  # the names or areas of its planted bugs that other oracles report
+    bugs: Sequence[str] = ()  # the names or areas of its mutants that other oracles report
     code: Sequence[str] = ()  # the production packages and modules that keep it
-    mutant: str = ""  # a planted bug in that code, beyond the twins if possible; its case runs first
+    mutant: str = ""  # a mutant in that code, beyond the stand-ins if possible; its case runs first
     stake: str = ""  # what must happen in a run before the run can break the guarantee
     situations: Sequence[str] = ()  # A run notes one of these situations if that happens.
-    profiles: Sequence[str] = ()  # measured: each of these has found one of its planted bugs
+    profiles: Sequence[str] = ()  # measured: each of these has found one of its mutants
     mainly: Sequence[str] = ()  # those of the profiles that get most of the time
     command: str = ""  # what tests it, if `quorker sim verify` cannot
     needs: str = ""  # what that command needs
@@ -61,7 +61,7 @@ class Guarantee:
         return plain_name(oracle) in (*self.oracles, *self.checks)
 
     def has_bug(self, bug: Mutant) -> bool:
-        """Return whether this planted bug breaks the guarantee. The first oracle of a bug is the
+        """Return whether this mutant breaks the guarantee. The first oracle of a mutant is the
         one that usually reports it."""
         is_named = bug.name in (self.mutant, *self.bugs) or bug.area in self.bugs
         return not bug.equivalent and (is_named or self.has_oracle(bug.oracles[0]))

@@ -1,7 +1,7 @@
 """Builds cases for bugs that ordinary runs show too rarely. Each function makes a case from a seed.
 
 Election bugs need colliding elections, and lease bugs need holders that are cut off for about the
-length of a lease. Without a planted bug, these cases break no guarantee, so `quorker sim verify`
+length of a lease. Without a mutant, these cases break no guarantee, so `quorker sim verify`
 runs them too.
 """
 
@@ -333,7 +333,7 @@ def limited(seed: int) -> Case:
 
 def busy_at_level_3(seed: int) -> Case:
     """Return a case like `busy` at format level 3, where wall time never goes back and each
-    completion is sent alone. At later levels, some of the planted bugs that use this case are
+    completion is sent alone. At later levels, some of the mutants that use this case are
     harmless, and others are reported by a different oracle."""
     return at_level(busy(seed), 3)
 

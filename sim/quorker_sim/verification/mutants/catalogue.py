@@ -1,4 +1,4 @@
-"""Lists all planted bugs, and those that the tests look for."""
+"""Lists all mutants, and those that the tests look for."""
 
 from __future__ import annotations
 
@@ -64,20 +64,20 @@ AREAS: Final[Mapping[str, Sequence[Mutant]]] = {
     forecasts.AREA: forecasts.FORECASTS,
 }
 MUTANTS: Final = {bug.name: replace(bug, area=area) for area, bugs in AREAS.items() for bug in bugs}
-"""Has all planted bugs by their names, which `quorker sim ls` lists."""
+"""Has all mutants by their names, which `quorker sim ls` lists."""
 
 FAST_RUNS: Final = 60
 
 
 def mutant_named(name: str, where: str) -> Mutant:
-    """Return the planted bug of that name. Raises `InvalidInput`; `where` starts the message."""
+    """Return the mutant of that name. Raises `InvalidInput`; `where` starts the message."""
     if name not in MUTANTS:
-        raise InvalidInput(f"{where}: there is no planted bug {name!r}; `quorker sim ls` lists them")
+        raise InvalidInput(f"{where}: there is no mutant {name!r}; `quorker sim ls` lists them")
     return MUTANTS[name]
 
 
 def with_bug(name: str) -> AbstractContextManager[None]:
-    """Return a context in which this bug is planted, or no bug for "". Raises `InvalidInput`."""
+    """Return a context in which this mutant is planted, or none for "". Raises `InvalidInput`."""
     return planted(mutant_named(name, "--mutant")) if name else nullcontext()
 
 

@@ -1,4 +1,4 @@
-"""Defines planted bugs of durable data: writes of Raft, and the code that stores logs and
+"""Defines mutants of durable data: writes of Raft, and the code that stores logs and
 snapshots.
 
 Bugs of the storage code need runs whose disks are files.

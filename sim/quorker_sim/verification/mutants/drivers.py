@@ -1,4 +1,4 @@
-"""Defines planted bugs around Raft and the store: replicas, log time, clients, queries and the
+"""Defines mutants around Raft and the store: replicas, log time, clients, queries and the
 wire."""
 
 # pyright: reportPrivateUsage=false

@@ -1,4 +1,4 @@
-"""Searches for planted bugs with the cases that each bug defines, or with the cases of a scenario.
+"""Searches for mutants with the cases that each mutant defines, or with the cases of a scenario.
 
 The first violation decides. If an unexpected oracle reports it, the bug is not found: that was
 luck, or the bug breaks something else.
@@ -31,7 +31,7 @@ class HuntResult(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class BugSearch:
-    """Holds the result of a search for a planted bug. `report` is the run that broke a guarantee,
+    """Holds the result of a search for a mutant. `report` is the run that broke a guarantee,
     and `runs` includes that run."""
 
     mutant: Mutant
@@ -58,7 +58,7 @@ def hunt(mutant: Mutant, runs_max: int = 0, first_seed: int = 0) -> BugSearch:
     """Run the bug's cases with rising seeds until one fails.
 
     Args:
-        mutant: The planted bug.
+        mutant: The mutant to plant.
         runs_max: The highest number of runs. With 0, the bug's own budget applies.
         first_seed: The seed of the first run.
     """
@@ -78,7 +78,7 @@ def hunt(mutant: Mutant, runs_max: int = 0, first_seed: int = 0) -> BugSearch:
 def run_with(
     mutant: Mutant, cases: Sequence[Case], run: Callable[[Case], RunReport] = run_case
 ) -> list[RunReport]:
-    """Runs each case with the bug planted."""
+    """Runs each case with the mutant planted."""
     with planted(mutant):
         return [run(case) for case in cases]
 
@@ -122,12 +122,12 @@ def replay(name: str, seed: int, sink: Callable[[str], None] | None = None) -> R
 
 
 def run_fingerprint(report: RunReport) -> str:
-    """Return a text that is the same for two runs if they took the same course."""
+    """Return a text that is the same for two runs if their executions were the same."""
     return f"{report.digest} {report.violation}"
 
 
 def digests(seeds: Mapping[str, int]) -> dict[str, str]:
-    """Run each planted bug with its seed, and return the digest of each run by the bug's name."""
+    """Run each mutant with its seed, and return the digest of each run by the mutant's name."""
     return {name: run_fingerprint(replay(name, seed)) for name, seed in seeds.items()}
 
 

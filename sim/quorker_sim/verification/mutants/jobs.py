@@ -1,4 +1,4 @@
-"""Defines planted bugs of the job store: jobs, sessions, locks, batches, schedules, limits and job
+"""Defines mutants of the job store: jobs, sessions, locks, batches, schedules, limits and job
 logs."""
 
 from __future__ import annotations
@@ -193,7 +193,7 @@ STORE: Final = (
         instead(QueueTable, "remove_job", always(0)), instead(dispatch, "take_next", _take_deleted),
         oracles=("entries make sense", *MODEL, "not too late [J23]"),  # The job may have been deleted because it expired.
         budget=250, case=cases.busy, known="a queue and a record that are changed apart"),
-    bug("deleted-jobs-stay-in-the-queue", "A deleted job keeps its place, and has two when it is requeued.",
+    bug("deleted-jobs-stay-in-the-queue", "A deleted job keeps its entry in the queue, and has two when it is requeued.",
         instead(control, "withdraw", _revoke_only),
         oracles=("not before it is due [T6]", *MODEL), budget=100, case=cases.busy),
     bug("failures-are-not-in-snapshots", "A store restored from a snapshot does not know past failures.",
@@ -269,9 +269,9 @@ CONTRACT: Final = (
         instead(storage_api.HANDLERS, c.RenewFetched.OP, lambda tables, command: command.token in tables.leases.fetched),
         oracles=MODEL, case=cases.by_contract,
         known="Hangfire storages with a fixed invisibility timeout: long jobs run twice"),
-    bug("jobs-that-are-gone-are-fetched", "A place in a queue is handed out although its job is gone.",
+    bug("jobs-that-are-gone-are-fetched", "An entry of a queue is handed out although its job is gone.",
         instead(storage_api.HANDLERS, c.FetchNext.OP, _fetch_missing), oracles=MODEL, case=cases.by_contract),
-    bug("replaced-jobs-keep-their-places", "A job that replaces another one inherits its places in queues.",
+    bug("replaced-jobs-keep-their-places", "A job that replaces another one inherits its entries in queues.",
         around(storage_api.HANDLERS, c.CreateJob.OP, _keep_places),
         oracles=MODEL, budget=60, case=cases.by_contract),
     bug("moved-jobs-stay-with-their-workers", "A job that the storage API moves stays with its worker.",
@@ -415,7 +415,7 @@ SESSIONS: Final = (
         around(COMMAND_HANDLERS, c.ReleaseLock.OP, _release_for_anybody),
         oracles=("one holder [J10]", "no overlap [T3]", *MODEL), budget=320, case=cases.cut_off,
         known="Hangfire.Raft: locks without a fence"),
-    bug("the-dead-wait-for-locks", "A session that ends leaves its place in the line for a lock.",
+    bug("the-dead-wait-for-locks", "A session that ends stays in the queue for a lock.",
         before(JobStore, "on_session_end", lambda tables, session: session.waits.clear()),
         oracles=("entries make sense", "store invariant"), budget=40, case=cases.contending),
     bug("locks-outlive-their-session", "A session that ends keeps its locks for ever.",
@@ -530,7 +530,7 @@ STARTS: Final = (
     bug("pulled-jobs-do-not-count", "Jobs that are pulled do not count under their key.",
         _leased_as(lambda lease: lease._replace(limit_key="") if lease.kind is LeaseKind.PULLED else lease),
         oracles=(*LIMIT, *MODEL, "store invariant"), case=cases.limited),
-    bug("lines-are-not-opened", "The line of a key is not checked when a lease ends.",
+    bug("lines-are-not-opened", "The queue of an ordered key is not checked when a lease ends.",
         instead(Limiters, "release", lambda limiters, key:
             setattr(limiters.by_key[key], "holders", limiters.by_key[key].holders - 1)),
         oracles=STUCK, case=cases.limited,

@@ -1,4 +1,4 @@
-"""Builds the matrix of planted bugs: the oracle that found each, the number of runs and the CPU
+"""Builds the matrix of mutants: the oracle that found each, the number of runs and the CPU
 time."""
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ FOUND_PERCENT_MIN: Final = 90
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """Holds the result for one planted bug. `faults` counts the faults that are left in the shrunk
+    """Holds the result for one mutant. `faults` counts the faults that are left in the shrunk
     case."""
 
     name: str
@@ -78,7 +78,7 @@ def matrix(names: Iterable[str], jobs: int, measure_one: Callable[[str], Row] = 
 
 
 def replayed(rows: Sequence[Row], places: Sequence[Interpreter], jobs: int) -> list[str]:
-    """Repeat the run of each planted bug in every environment, and return a line for each
+    """Repeat the run of each mutant in every environment, and return a line for each
     difference. An interpreter that lacks the dependencies of an App skips the runs that use one."""
     shown = [row for row in rows if row.seed is not None]
     seeds = {row.name: row.seed or 0 for row in shown}
@@ -105,7 +105,9 @@ def is_accepted(rows: Sequence[Row]) -> bool:
 
 # ---------------------------------------------------------------------- printing
 
-HEADER: Final = f"{'planted bug':45} {'area':12} {'verdict':24} {'runs':>5} {'CPU s':>6} {'faults':>6}  found by (case, seed)"
+HEADER: Final = (
+    f"{'mutant':45} {'area':12} {'verdict':24} {'runs':>5} {'CPU s':>6} {'faults':>6}  found by (case, seed)"
+)
 
 
 def line_of(row: Row) -> str:

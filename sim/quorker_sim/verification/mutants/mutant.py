@@ -1,4 +1,6 @@
-"""Defines a planted bug: what is wrong, which attributes change, and which oracles must report it.
+"""Defines a mutant, which is a bug that is planted on purpose.
+
+A mutant says what is wrong, which attributes change, and which oracles must report it.
 
 A bug patches the core or a simulated driver at the spot where a programmer would make the mistake.
 The patched code has no hooks for this.
@@ -183,7 +185,7 @@ def always(answer: object) -> Original:
 
 @dataclass(frozen=True, slots=True)
 class Mutant:
-    """Describes a planted bug. `wrong` says what the bug does, `known` which projects had it, and
+    """Describes a mutant. `wrong` says what its bug does, `known` which projects had it, and
     `oracles` which oracles may report it.
 
     `case` makes a case from a seed. The bug must be found within `budget` runs, which is about
@@ -212,7 +214,7 @@ def bug(
     known: str = "",
     equivalent: str = "",
 ) -> Mutant:
-    """Declare a planted bug, as one row of a table."""
+    """Declare a mutant, as one row of a table."""
     return Mutant(name, wrong, changes, oracles, budget, case, known, equivalent)
 
 

@@ -1,4 +1,4 @@
-"""Defines planted bugs that the ordinary seeds of a profile must find. Only three of them have
+"""Defines mutants that the ordinary seeds of a profile must find. Only three of them have
 cases of their own."""
 
 # pyright: reportPrivateUsage=false
@@ -265,7 +265,7 @@ COMBINATIONS: Final = (
         instead(debounce, "would_overtake", always(answer=False)),
         oracles=(IN_ORDER, "in the order of its key [F3]", "one job per key", *MODEL), budget=20, case=features,
         known="quorker 0.3.0"),
-    bug("places-are-lent-at-any-time", "A job starts in the place of a waiting job although it is not its turn.",
+    bug("places-are-lent-at-any-time", "A job starts with the permit of a waiting job although it is not its turn.",
         instead(lending, "_is_ready", lambda tables, job, rules: job.state == "Enqueued"),
         oracles=("within its limit [J21]", IN_ORDER, *MODEL), case=store_alone("tenants")),
     bug("edits-change-no-arguments", "An edit of a job is acknowledged, and the job runs with its former arguments.",
@@ -302,7 +302,7 @@ FAIRNESS: Final = (
         instead(Tenant, "is_blocked", property(lambda tenant:
             tenant.running >= (tenant.rule.concurrency or tenant.rule.weight or 1))),
         oracles=(IDLE, "tenants take turns [F1]", *MODEL), case=store_alone("tenants")),
-    bug("retries-lose-their-place", "An ordered job leaves its line while it waits for a retry.",
+    bug("retries-lose-their-place", "An ordered job leaves the queue of its key while it waits for a retry.",
         around(ordered_keys, "keeps_place", lambda keeps, rules, state: state != "Scheduled" and keeps(rules, state)),
         oracles=("in the order of its key [F3]", "store invariant", *MODEL), case=store_alone("tenants")),
     bug("debounce-keeps-the-first-arguments", "A debounced enqueue only delays the waiting job.",

@@ -1,4 +1,4 @@
-"""Defines planted bugs of Raft: elections, replication, commits, membership, snapshots, reads and
+"""Defines mutants of Raft: elections, replication, commits, membership, snapshots, reads and
 rejoins."""
 
 from __future__ import annotations
@@ -311,7 +311,7 @@ REPLICATION: Final = (
         oracles=("invariant", "liveness"), budget=60, known="etcd-io/raft, size of the uncommitted tail"),
     bug("unreachable-followers-are-not-probed", "A failed send does not make the leader probe again.",
         instead(replication, "on_unreachable", always(None)),
-        equivalent="A probe only finds the place sooner: the append after the lost one is rejected, or the window fills and "
+        equivalent="A probe only finds the position sooner: the append after the lost one is rejected, or the window fills and "
         "the answer to the next heartbeat leads to one that is."),
     bug("answers-outlive-their-flight", "An answer counts for the present flight of appends, not its own.",
         FLIGHTS_ARE_FORGOTTEN, oracles=("event budget",), case=staged.shuffled),

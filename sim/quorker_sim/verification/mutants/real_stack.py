@@ -42,7 +42,7 @@ from quorker_sim.world.kernel import MS
 if TYPE_CHECKING:
     from quorker.worker.reports import Reports
 
-# These classes are named by strings, because the playground loads all planted bugs and cannot
+# These classes are named by strings, because the playground loads all mutants and cannot
 # import `quorker_transport`.
 CLIENT: Final = "quorker_transport.client.client.Client"
 CONNECTED_CLIENT: Final = "quorker_transport.member.request_handler.ConnectedClient"
@@ -303,7 +303,7 @@ REAL_STACK: Final = (
         before(RECEIVER, "_on_unsubscribed", _drop_arrived), oracles=("calls leave nothing behind",), budget=30, case=no_worker_trial),
     bug("real-shutdown-releases-running-jobs", "After the grace period, a worker returns its jobs without stopping them.",
         around("quorker.worker.backlog.GrantedJob", "stop", _stop_unless_shut_down), oracles=LATE_HOLDER, case=no_worker_trial),
-    bug("real-lender-continues-after-a-cancel", "A job that cancels its own wait continues while its place is lent.",
+    bug("real-lender-continues-after-a-cancel", "A job that cancels its own wait continues while its permit is lent.",
         instead("quorker.client.lending", "_finish_on_trio", lambda wait: wait.end()), oracles=("within its limit [J21]",), budget=30, case=lending_trial),
     bug("real-connection-counts-as-renewal", "A new connection restarts the local deadline, even without a leader.",
         after(ClientSession, "on_reconnected", _trust_the_connection), oracles=LATE_HOLDER, budget=30, case=trial, known="curator 980"),

@@ -1,4 +1,4 @@
-"""Defines planted bugs of upgrades: when the level rises, and who may still read the log."""
+"""Defines mutants of upgrades: when the level rises, and who may still read the log."""
 
 # pyright: reportPrivateUsage=false
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Measures the simulator itself: which functions of the core it runs, and which bugs it finds.
 
-Planted bugs are written together with the runs that find them, so they cannot show what the runs
-never do. This package generates mutants from the syntax of the core, the transport and the worker.
+The mutants of the catalogue are written together with the runs that find them, so they cannot show
+what the runs never do. This package generates mutants from the syntax of the core, the transport
+and the worker.
 
 Both measurements recompile the code in memory, with calls to a probe (`instrument`). `functions`
 puts a call at the start of each function. `mutations` puts a switch at each sampled mutant. While a

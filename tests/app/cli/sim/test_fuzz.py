@@ -54,8 +54,8 @@ def test_fuzz_campaign_without_failures_prints_speed_and_coverage(capsys: Captur
     told = capsys.readouterr().out
     assert re.match(r"6 runs, \d+ events, \d+s simulated: [\d.]+ runs/s, [\d,]+ events/s per core\n", told)
     assert re.search(r"^duplicate of AppendEntries +in \d runs$", told, re.MULTILINE)
-    assert re.findall(r"^guarantee (..) was at stake in \d runs: ", told, re.MULTILINE) == OF_PLAIN_CAMPAIGN
-    assert "guarantee T2 was at stake in 1 runs" in told
+    assert re.findall(r"^guarantee (..) was exercised in \d runs: ", told, re.MULTILINE) == OF_PLAIN_CAMPAIGN
+    assert "guarantee T2 was exercised in 1 runs" in told
     assert len(re.findall(r"^never came up: .*lending job", told, re.MULTILINE)) == 1
     assert list(elsewhere.iterdir()) == []
 

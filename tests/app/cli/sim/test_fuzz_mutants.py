@@ -60,7 +60,7 @@ def test_replay_of_a_planted_bug_prints_every_event(capsys: Capture) -> None:
 @pytest.mark.parametrize(
     ("arguments", "told"),
     [
-        (["--only", "nonsense"], "no planted bug 'nonsense'"),
+        (["--only", "nonsense"], "no mutant 'nonsense'"),
         (["--replay", "1"], "name it with --only"),
         (["--jobs", "0"], "--jobs at least 1"),
     ],

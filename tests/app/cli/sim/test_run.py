@@ -75,7 +75,7 @@ def test_scenario_runs_over_its_seeds(capsys: Capture) -> None:
 def test_scenario_runs_with_a_planted_bug(capsys: Capture) -> None:
     assert main(["sim", "run", "stale-reads", "--mutant", "read-without-a-round"]) == EXIT_OK
     told = capsys.readouterr().out
-    assert "The planted bug: A leader answers without asking " in told
+    assert "The mutant: A leader answers without asking " in told
     assert main(command_of_failure(told, "C4 is broken")) == EXIT_REFUSED
     blind = ["sim", "run", "partition-leader", "--seed", "0", "--mutant", "learners-may-lead"]
     assert main(blind) == EXIT_REFUSED
@@ -126,7 +126,7 @@ def test_subcommands_print_one_json_document_per_line(
 
 def test_unknown_bug_is_refused(capsys: Capture) -> None:
     assert main(["sim", "run", "stale-reads", "--mutant", "moth"]) == EXIT_USAGE
-    assert "--mutant: there is no planted bug 'moth'" in capsys.readouterr().err
+    assert "--mutant: there is no mutant 'moth'" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("options", [[], ["--real"]])
@@ -214,7 +214,7 @@ def test_exception_in_the_core_is_shown_with_its_traceback(
         ("explain partition-leader --seed -3", "--seed -3: must be a whole number from 0 to "),
         ("run partition-leader --seed -3", "--seed -3: must be a whole number from 0 to "),
         ("mutants --only stale-votes-count --replay -3", "--replay -3: must be a whole number from 0 to "),
-        ("mutants --only moth", "--only: there is no planted bug 'moth'; `quorker sim ls` lists them"),
+        ("mutants --only moth", "--only: there is no mutant 'moth'; `quorker sim ls` lists them"),
         ("dance", 'Unknown command "dance"'),
     ],
 )
@@ -289,7 +289,7 @@ def test_bugs_scenarios_and_oracles_are_listed(capsys: Capture) -> None:
 
 def test_error_for_an_unknown_bug_names_the_command_that_lists_all_bugs(capsys: Capture) -> None:
     assert main(["sim", "replay", "--seed", "3", "--mutant", "moth"]) == EXIT_USAGE
-    found = re.search(r"there is no planted bug 'moth'; `quorker (.+)` lists them$", capsys.readouterr().err)
+    found = re.search(r"there is no mutant 'moth'; `quorker (.+)` lists them$", capsys.readouterr().err)
     assert found
     assert main(found[1].split()) == EXIT_OK
     told = capsys.readouterr().out
@@ -352,4 +352,4 @@ def test_sim_without_its_extra_says_what_to_install(capsys: Capture, monkeypatch
 def test_scenario_that_expects_an_unknown_bug_is_refused(capsys: Capture, tmp_path: Path) -> None:
     (tmp_path / "one.toml").write_text("[expect]\noracle = 'liveness'\nmutant = 'moth'")
     assert main(["sim", "run", str(tmp_path / "one.toml")]) == EXIT_USAGE
-    assert "expect.mutant: there is no planted bug 'moth'" in capsys.readouterr().err
+    assert "expect.mutant: there is no mutant 'moth'" in capsys.readouterr().err

@@ -46,4 +46,4 @@ def test_run_with_a_planted_bug_is_shrunk_to_a_scenario(capsys: Capture, tmp_pat
 @pytest.mark.parametrize("verb", ["replay", "explain", "html", "shrink"])
 def test_unknown_bug_is_refused(capsys: Capture, verb: str) -> None:
     assert main(["sim", verb, "--seed", "3", "--mutant", "moth"]) == EXIT_USAGE
-    assert "--mutant: there is no planted bug 'moth'" in capsys.readouterr().err
+    assert "--mutant: there is no mutant 'moth'" in capsys.readouterr().err

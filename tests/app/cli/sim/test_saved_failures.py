@@ -1,4 +1,4 @@
-"""A saved failure names its version and course, and says when it may no longer reach its bug."""
+"""A saved failure names its version and execution, and says when it may no longer reach its bug."""
 
 import json
 import re

@@ -11,7 +11,7 @@ pytestmark = pytest.mark.slow
 
 SHARED = [kind for kind in kinds_on(On.FAST) if kind in kinds_on(On.APP)]
 OTHER_FAULT = {
-    ("flapping", 3): "a cut link of the twins loses messages, which TCP delivers later",
+    ("flapping", 3): "a cut link of the stand-ins loses messages, which TCP delivers later",
     ("swizzle", 0): "each engine draws its own moments",
     ("swizzle", 3): "each engine draws its own moments",
     ("disk-stall", 3): "a real member syncs in its event loop, which also freezes its client",
@@ -35,7 +35,7 @@ def fault_of(kind):
 
 
 def answers(scenario):
-    """Return the acknowledged calls and the repeated jobs of the twins and of the real stack."""
+    """Return the acknowledged calls and the repeated jobs of the stand-ins and the real stack."""
     for real in (False, True):
         result = run({"real": real, **scenario})
         assert result.violation is None

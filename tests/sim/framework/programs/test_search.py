@@ -162,9 +162,9 @@ def test_run_that_depends_on_the_hash_seed_is_reported(tmp_path, monkeypatch):
     monkeypatch.delenv("PYTHONHASHSEED", raising=False)
     from hashing_sim import simulation, strict
 
-    with pytest.warns(SimulationWarning, match="it takes another course in another process"):
+    with pytest.warns(SimulationWarning, match="it runs differently in another process"):
         simulation.check(1)
-    with pytest.raises(Violation, match="seed 0 takes another course in another process"):
+    with pytest.raises(Violation, match="seed 0 runs differently in another process"):
         strict.check(1)
 
 

@@ -270,8 +270,8 @@ def test_first_seed_reveals_a_variable_that_was_not_named(cluster):
     line, variables = "test echo_sim.py --seeds 3", {"WORD": "again"}
     done = sim(line, cluster, variables=variables)
     assert (done.returncode, done.stdout) == (1, "")
-    assert "seed 0 takes another course on a worker" in done.stderr
-    assert "another course" not in sim(f"{line} --env WORD", cluster, variables=variables).stderr
+    assert "seed 0 runs differently on a worker" in done.stderr
+    assert "runs differently" not in sim(f"{line} --env WORD", cluster, variables=variables).stderr
 
 
 def test_search_that_has_stopped_does_not_wait_for_the_slices_of_another(bare_cluster):

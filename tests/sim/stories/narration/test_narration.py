@@ -114,7 +114,7 @@ def test_job_that_runs_twice_is_told_listed_and_drawn(real):
 
 @both_engines
 def test_first_line_says_what_ran(real):
-    engine = "production code in simulated time" if real else "the simulator's twins"
+    engine = "production code in simulated time" if real else "the simulator's stand-ins"
     line = f"This run uses {engine}, with an election timeout of 400 ms and a lease of 5 s."
     assert ran(FREEZE, real).tell().splitlines()[0] == line
 

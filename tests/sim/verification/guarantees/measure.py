@@ -2,12 +2,12 @@
 
     python -m tests.sim.verification.guarantees.measure [costs] [T3 ...]
 
-A profile belongs to a guarantee if its runs put the guarantee at stake, and if it finds one of the
+A profile belongs to a guarantee if its runs exercise the guarantee, and if it finds one of the
 guarantee's planted bugs within `SECONDS` of CPU time. The bugs take turns, one run each. A main
 profile has `MAIN_SECONDS`. The results replace the lines `profiles` of `table.toml`, and
 `costs.toml`. Without arguments, everything is measured.
 
-If a guarantee needs the real stack, a profile of twins only has to find a bug.
+If a guarantee needs the real stack, a profile of stand-ins only has to find a bug.
 """
 
 import json

@@ -31,7 +31,7 @@ pytestmark = pytest.mark.slow
 
 PAGE = Path(__file__).parents[4] / "docs/reference/guarantees.md"
 HEAD = (
-    "| Guarantee | Groups | At stake in a run in which | Blind spots of the simulator |\n|---|---|---|---|\n"
+    "| Guarantee | Groups | Exercised in a run in which | Blind spots of the simulator |\n|---|---|---|---|\n"
 )
 SIMULATED = [name for name, each in GUARANTEES.items() if not each.command]
 

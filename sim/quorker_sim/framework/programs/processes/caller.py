@@ -154,7 +154,7 @@ def missing_recovery(cluster: SimulatedCluster) -> str:
     served_ns = min((call.called_ns for call in after if call.ok), default=math.inf)
     for client in cluster.clients:
         own = [call for call in after if call.client == client.id and call.called_ns >= served_ns]
-        groups[f"c{client.id} may be stuck for good"] = own
+        groups[f"c{client.id} may be stuck permanently"] = own
     for suspicion, calls in groups.items():
         lost = [call for call in calls if call.request[0] in working]
         if len(lost) >= FAILURES_IN_A_ROW and all(call.unknown for call in calls):

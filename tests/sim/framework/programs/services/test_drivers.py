@@ -41,7 +41,7 @@ ON_LIBPQ = pytest.mark.parametrize("driver", [psycopg, psycopg2], ids=["psycopg3
 
 
 def value_of(function, hosts=HOSTS):
-    """Return the result of a function, which must take the same course in two runs."""
+    """Return the result of a function, which must run the same way twice."""
     first, second = (run_call(function, hosts).check() for _ in range(2))
     (call,) = first.history
     assert call.ok, call.error

@@ -92,6 +92,7 @@ def measure_round(number: int, options: argparse.Namespace) -> dict[str, Figures
     found["paced"] = measure_ours("paced", first, max(1, options.seeds // 6))
     found["jobs"] = measure_ours("jobs", first, max(1, options.seeds // 2))
     found["long-jobs"] = measure_ours("long-jobs", first, max(1, options.seeds // 6))
+    found["leases"] = measure_ours("leases", first, max(1, options.seeds // 2))
     if options.simloop:
         python, checkout = map(Path, options.simloop)
         for name in RIVALS:

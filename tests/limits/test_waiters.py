@@ -63,7 +63,7 @@ class Steps(trio.abc.Instrument):
 # Locks --------------------------------------------------------------------------------------------
 
 
-@reaches("Callers of a process in the cluster's lines for locks", lock_waits.TICKETS_MAX)
+@reaches("Callers of a process in the cluster's queues for locks", lock_waits.TICKETS_MAX)
 @pytest.mark.slow
 @pytest.mark.parametrize("ttl", [None, 600])
 async def test_more_callers_than_a_session_has_tickets_get_a_lock_in_order(ttl, autojump_clock):

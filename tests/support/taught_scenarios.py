@@ -63,6 +63,9 @@ class Reader(ast.NodeVisitor):
 
     def visit_FunctionDef(self, node):
         self.functions[node.name] = node
+        if isinstance(node.body[0], ast.Return):  # It may return a scenario.
+            with suppress(NameError):
+                exec(ast.unparse(node), self.names)  # noqa: S102
 
     def visit_Call(self, node):
         self.generic_visit(node)

@@ -23,8 +23,8 @@ from quorker.runtime.cpus import usable_cpus
 from quorker_core.errors import InvalidInput, QuorkerError
 from quorker_sim.cases.limits import checked_seed
 from quorker_sim.cases.scenario import Scenario, judge
+from quorker_sim.cases.simulation_files import import_file, moved
 from quorker_sim.experiments.experiment import Run, run, scenario_of
-from quorker_sim.framework.simulation import simulation_at
 from quorker_sim.runs.processes import JOBS_MAX, Died, Pool
 from quorker_sim.runs.remote import Work, remote_of
 from quorker_sim.world.warning import SimulationWarning, warn
@@ -190,7 +190,8 @@ def _for_workers(task: _Task) -> _Task:
     import lets the search refuse a file that is not sent."""
     if not (case := task.scenario.case).simulation:
         return task
-    case = replace(case, simulation=simulation_at(case.simulation).reference)
+    import_file(case.simulation)
+    case = replace(case, simulation=moved(case.simulation, Path(), Path()))
     return task._replace(scenario=replace(task.scenario, case=case))
 
 

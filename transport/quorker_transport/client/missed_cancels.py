@@ -2,7 +2,8 @@
 
 The store tells a worker to stop a job with one notice, and does not remember that. After a
 reconnect, a member can therefore repeat the grants of a session, but not its cancellations. So the
-worker reads the lease of each job that it still has.
+worker reads the state of each job that it still has. It does not read the job's details, because they
+contain the arguments, whose download could delay the renewal of the session.
 
 A local read is enough. It sees the job's grant, because a client never reads an older state than it
 has seen. And the member sends a notice for each lease that ends after the client has attached.
@@ -14,7 +15,8 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 from quorker_core.errors import QuorkerError
-from quorker_core.jobs.records.lifecycle import DELETED
+from quorker_core.jobs.queries.rows import StateRow
+from quorker_core.jobs.records.lifecycle import DELETED, PROCESSING
 from quorker_core.packing import Decoded
 from quorker_transport.client.session_driver import JobReceiver
 from quorker_transport.connection import QueryResult
@@ -29,8 +31,15 @@ async def stop_revoked_jobs(
             continue
         # The client leaves a member that does not answer, and the next connection checks again.
         with suppress(QuorkerError):
-            job = (await query("job_details", {"job_id": grant.job_id})).value
-            is_held = job and job["lease"] and job["lease"]["token"] == grant.token
-            if not is_held and worker.is_active(grant):
-                is_deleted = job is None or job["state"] == DELETED
+            state = (await query("state", {"job_id": grant.job_id})).value
+            if _shows_revocation(state, grant.token) and worker.is_active(grant):
+                is_deleted = state is None or state["name"] == DELETED
                 worker.on_cancel_notice(grant.token, "deleted" if is_deleted else "its lease has ended")
+
+
+def _shows_revocation(state: StateRow | None, token: int) -> bool:
+    if state is None or state["name"] != PROCESSING:
+        return True
+    # The storage API can set Processing again, which keeps the lease. It cannot store a number.
+    holder = state["data"].get("token")
+    return isinstance(holder, int) and holder != token

@@ -23,6 +23,7 @@ from pathlib import Path
 
 SETTINGS = json.loads(Path(os.environ["IMITATED_SYSTEM"]).read_text())
 FULL_SYNC = 51
+FOLDERS_OF_LINUX = ("/proc/", "/sys/", "/dev/shm/")
 ABSENT = object()
 
 
@@ -80,7 +81,9 @@ def hide_missing_names():
 def hide_files_of_linux():
     def hiding(real):
         def call(path=".", *args, **kwargs):
-            if isinstance(path, str | Path) and f"{path}/".startswith(("/proc/", "/sys/", "/dev/shm/")):
+            # Dask imports psutil, which has chosen its code for Linux and needs /proc.
+            is_psutil = str(sys._getframe(1).f_globals.get("__name__")).startswith("psutil")
+            if not is_psutil and isinstance(path, str | Path) and f"{path}/".startswith(FOLDERS_OF_LINUX):
                 refuse(errno.ENOENT, path)
             return real(path, *args, **kwargs)
 

@@ -2,8 +2,8 @@
 
 The store tells a worker to stop a job with one notice, and does not remember that. After a
 reconnect, a member can therefore repeat the grants of a session, but not its cancellations. So the
-worker reads the state of each job that it still has. It does not read the job's details, because they
-contain the arguments, whose download could delay the renewal of the session.
+worker reads the state of each job that it still has. It does not read the job's details, because
+they contain the arguments, whose download could delay the renewal of the session.
 
 A local read is enough. It sees the job's grant, because a client never reads an older state than it
 has seen. And the member sends a notice for each lease that ends after the client has attached.

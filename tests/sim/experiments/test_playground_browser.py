@@ -168,19 +168,31 @@ async def choose_file(page, content):
     await page.wait_for("!setup.open")
 
 
+LEADER_IS_CUT_OFF = """
+real = true
+timing = "default"
+chaos = "10s"
+jobs = { clients = 2, colocated = 0, reliable = true }
+plan = [{ at = "4s", kind = "isolate", target = "leader", for = "5s" }]
+ops = [{ at = "3s", kind = "enqueue", node = 1, every = "100ms", times = 40 }]
+"""
+
+
 @pytest.mark.slow
-async def test_scenario_of_the_manual_plays_and_every_error_of_a_file_shows(address, open_chromium):
-    example = (DOCS / "simulate/scenarios.md").read_text().split("```toml\n")[1].split("```")[0]
+async def test_scenario_plays_and_every_error_of_a_file_shows(address, open_chromium):
+    deployment = (DOCS / "simulate/scenarios.md").read_text().split("```toml\n")[1].split("```")[0]
     async with open_chromium() as page:
         await load(page, address)
-        await choose_file(page, example)
+        await choose_file(page, LEADER_IS_CUT_OFF)
         await page.press("p")
         await page.wait_for("verdict.textContent.startsWith('All guarantees held')")
         assert "stand-ins" in await text(page, "#notes")
         assert await accessibility_faults(page) == []
+        await choose_file(page, deployment)
+        assert "Run it with `quorker sim replay FILE`" in await text(page, "#error")
         await choose_file(page, 'timing = "<b>"')
         assert "'<b>' is not allowed" in await text(page, "#error")
         assert page.errors == []
         await page.run("File.prototype.text = () => Promise.reject(new Error('unreadable'))")
-        await choose_file(page, example)
+        await choose_file(page, LEADER_IS_CUT_OFF)
         assert "unreadable" in await text(page, "#error")

@@ -79,8 +79,10 @@ class Measurement:
 
 
 def is_defined(root, test):
-    file, function = root / file_of(test), test.partition("[")[0].rpartition("::")[2]
-    return file.exists() and f"def {function}(" in file.read_text()
+    file, (*_, owner, function) = root / file_of(test), test.partition("[")[0].split("::")
+    # Hypothesis generates the method `runTest` of a state machine's test class.
+    definition = f"{owner} = " if function == "runTest" else f"def {function}("
+    return file.exists() and definition in file.read_text()
 
 
 def pytest_addoption(parser):

@@ -27,10 +27,10 @@ def test_each_simulated_file_and_its_real_counterpart_exist() -> None:
 def test_every_simulated_counterpart_is_in_the_table() -> None:
     named = {file for ours, _ in rows() for file in ours}
     sources = ROOT / "sim/quorker_sim"
-    twins = {
+    stand_ins = {
         str(path.relative_to(sources))
         for path in sources.rglob("*.py")
         if re.search(r"stands\s+in\s+for\s+`quorker_transport", path.read_text(), re.IGNORECASE)
     }
-    assert len(twins) >= 8
-    assert twins <= named
+    assert len(stand_ins) >= 8
+    assert stand_ins <= named

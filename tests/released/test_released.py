@@ -25,6 +25,8 @@ CHECKS = (
     *(f"0.8.0/check.py {run}" for run in ("one", "backup", "files", "postgres")),
     "0.9.0/api.py",
     *(f"0.9.0/check.py {run}" for run in ("one", "backup", "files", "postgres")),
+    "0.10.0/api.py",
+    *(f"0.10.0/check.py {run}" for run in ("moved", "cluster", "files", "framework")),
 )
 
 

@@ -22,7 +22,7 @@ def outcomes(python):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", ["0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0"])
+@pytest.mark.parametrize("release", ["0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0"])
 def test_values_have_the_same_outcome_as_in_a_release(release):
     wheel = HERE.parents[1] / f"released/{release}/quorker-{release}-py3-none-any.whl"
     old, new = outcomes(python_with(wheel)), outcomes(sys.executable)

@@ -15,6 +15,7 @@ WHEEL_OF_0_6 = Path(__file__).parents[2] / "released/0.6.0/quorker-0.6.0-py3-non
 WHEEL_OF_0_7 = Path(__file__).parents[2] / "released/0.7.0/quorker-0.7.0-py3-none-any.whl"
 WHEEL_OF_0_8 = Path(__file__).parents[2] / "released/0.8.0/quorker-0.8.0-py3-none-any.whl"
 WHEEL_OF_0_9 = Path(__file__).parents[2] / "released/0.9.0/quorker-0.9.0-py3-none-any.whl"
+WHEEL_OF_0_10 = Path(__file__).parents[2] / "released/0.10.0/quorker-0.10.0-py3-none-any.whl"
 
 
 @pytest.fixture(scope="session")
@@ -60,3 +61,8 @@ def python_of_0_8():
 @pytest.fixture(scope="session")
 def python_of_0_9():
     return python_with(WHEEL_OF_0_9)
+
+
+@pytest.fixture(scope="session")
+def python_of_0_10():
+    return python_with(WHEEL_OF_0_10)

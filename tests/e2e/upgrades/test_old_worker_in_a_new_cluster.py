@@ -21,6 +21,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.trio]
         "python_of_0_7",
         "python_of_0_8",
         "python_of_0_9",
+        "python_of_0_10",
     ],
 )
 async def test_job_of_a_released_worker_reads_its_own_writes_at_a_follower(tmp_path, request, release):

@@ -29,6 +29,7 @@ async def drain(python, address, cluster):
         "python_of_0_7",
         "python_of_0_8",
         "python_of_0_9",
+        "python_of_0_10",
     ],
 )
 async def test_released_worker_gets_its_jobs_from_this_member(tmp_path, request, release):
@@ -39,7 +40,15 @@ async def test_released_worker_gets_its_jobs_from_this_member(tmp_path, request,
 
 @pytest.mark.parametrize(
     "release",
-    ["python_of_0_4", "python_of_0_5", "python_of_0_6", "python_of_0_7", "python_of_0_8", "python_of_0_9"],
+    [
+        "python_of_0_4",
+        "python_of_0_5",
+        "python_of_0_6",
+        "python_of_0_7",
+        "python_of_0_8",
+        "python_of_0_9",
+        "python_of_0_10",
+    ],
 )
 async def test_this_worker_gets_its_jobs_from_a_released_member(tmp_path, request, release):
     async with running(Member(tmp_path, request.getfixturevalue(release))) as cluster:

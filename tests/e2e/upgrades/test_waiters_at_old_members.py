@@ -44,6 +44,7 @@ async def has_waiters(client, count):
         (Member, "python_of_0_7"),
         (Member, "python_of_0_8"),
         (Member, "python_of_0_9"),
+        (Member, "python_of_0_10"),
     ],
 )
 async def test_waiters_for_locks_and_results(tmp_path, monkeypatch, request, kind, release):

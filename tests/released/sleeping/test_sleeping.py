@@ -14,7 +14,7 @@ from tests.support.value_kinds import EQUAL
 
 pytestmark = pytest.mark.slow
 HERE = Path(__file__).parent
-RELEASES = ("0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0")
+RELEASES = ("0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0")
 CHANGED = [
     name for name in EQUAL if re.search("union|subclass|changes|convert|alias|set fields|zone in", name)
 ]
@@ -92,7 +92,7 @@ def test_workers_of_0_4_0_and_of_this_version_take_turns_in_one_job(address):
     assert not not_in("Succeeded", flows(None, "wake", address, given=new))
 
 
-@pytest.mark.parametrize("release", ["0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0"])
+@pytest.mark.parametrize("release", ["0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0"])
 def test_workers_of_a_release_and_of_this_version_take_turns_in_one_job(address, release):
     jobs = flows(release, "begin", address, given=CHANGED + OTHERS)
     assert jobs.keys() == {*CHANGED, *OTHERS}

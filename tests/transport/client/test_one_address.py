@@ -162,6 +162,23 @@ async def test_slow_upload_is_not_repeated_ahead_of_the_next_call(autojump_clock
         await client.submit(KeepAlive(), timeout=1)
 
 
+async def test_slow_upload_that_outlasts_the_lease_stops_the_jobs_in_time(autojump_clock):
+    """The member pings all the time, but no command reaches its log (T3)."""
+    stopped = []
+    async with (
+        behind_firewall(session_ttl=5) as (client, firewall, *_),
+        client.worker(["default"], 1, lambda _, reason: stopped.append(reason)) as worker,
+    ):
+        await client.submit(EnqueueJobs((NewJob("send", b"", "default"),)))
+        await worker.receive()
+        await client.submit(KeepAlive())
+        firewall.rates["up"] = SLOW
+        client.submit_nowait(LARGE_JOB, lambda *_: None)
+        await trio.sleep(4.1)
+        assert client.route.uploading_ms is not None
+        assert len(stopped) == 1
+
+
 async def test_slow_upload_to_a_member_of_an_older_version_is_restarted_only_once(
     autojump_clock, monkeypatch
 ):

@@ -5,10 +5,12 @@ not take waits in a bounded queue for the writer task. Pings keep a quiet connec
 
 A client's ping waits behind a large frame, so the client could not tell a slow link from a dropped
 connection. A member therefore pings a client while a frame of that client arrives slowly.
+Another member waits longer, and so is pinged only if its bytes arrive but its own ping is overdue.
 """
 
 from __future__ import annotations
 
+import math
 import os
 import socket
 from collections import deque
@@ -31,6 +33,7 @@ READ_BYTES: Final = 64 << 10
 WRITE_BYTES: Final = 256 << 10
 BEHIND_BYTES: Final = 1 << 20  # with this many bytes in its send queue, a connection counts as behind
 PROGRESS_SECONDS: Final = 0.2  # below the silence that a client with the shortest lease accepts
+OVERDUE_PINGS: Final = 1.5  # a ping is overdue after this many of its intervals
 _PONG: Final = requests.encode(Pong(0, 0, 0))[0]
 _OF_PINGS: Final = frozenset({requests.PING, _PONG})
 _KIND: Final = itemgetter(0)
@@ -222,6 +225,8 @@ class FrameStream:
         self._pings_sent = 0
         self._shows_progress = not config.pings and established.role is not DiallerRole.PEER
         self._progress_at = 0.0  # when to ping if the frame that arrives is still incomplete, or 0
+        self._is_from_peer = not config.pings and established.role is DiallerRole.PEER
+        self._overdue_at = math.inf  # when the next ping of that member is overdue
         self._now = trio.current_time
         self._on_frames: Callable[[list[Frame]], None] | None = None
         self._latest: dict[int, Outgoing] = {}
@@ -332,6 +337,7 @@ class FrameStream:
             # Calling the clock directly is three times as fast as `trio.current_time`.
             self._now = trio.lowlevel.current_clock().current_time
             self.received_at = self._now()
+            self._expect_ping()
             nursery.start_soon(self._watch)
             nursery.start_soon(self._write)
             if self._config.pings:
@@ -393,6 +399,8 @@ class FrameStream:
             self.on_progress()
         if not _OF_PINGS.isdisjoint(map(_KIND, frames)):
             frames = self._without_pings(frames)
+        if self.received_at >= self._overdue_at:
+            self._ping_instead()
         if frames:
             on_frames(frames)
 
@@ -462,6 +470,17 @@ class FrameStream:
             if self._progress_at:
                 self.send_latest(requests.PING, self._next_ping())
             self._progress_at = self.received_at + PROGRESS_SECONDS
+        if self.received_at >= self._overdue_at:
+            self._ping_instead()
+
+    def _expect_ping(self) -> None:
+        if self._is_from_peer:
+            self._overdue_at = self.received_at + OVERDUE_PINGS * self._config.limits.ping_ms / 1000
+
+    def _ping_instead(self) -> None:
+        """Keep a member from closing its connection while its ping waits behind its other data."""
+        self.send_latest(requests.PING, self._next_ping())
+        self._expect_ping()
 
     def _without_pings(self, frames: list[Frame]) -> list[Frame]:
         for kind, payload in frames:
@@ -471,6 +490,7 @@ class FrameStream:
 
     def _on_ping(self, record: requests.WireRecord) -> None:
         if isinstance(record, Ping):
+            self._expect_ping()
             self.pinged_ms = monotonic_ms()
             answer = Pong(record.number, record.clock_ms, self.pinged_ms)
             self.send_latest(_PONG, requests.encode(answer))

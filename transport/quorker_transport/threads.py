@@ -1,7 +1,7 @@
 """Runs the disk calls and name look-ups of members and clients in threads.
 
-The threads have a separate limit, so a program that keeps all of trio's default threads busy does
-not delay these calls.
+The threads have separate limits, so a program that keeps all of trio's default threads busy does
+not delay these calls, and a silent name server does not delay the disk.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from quorker_transport.machine import this_machine
 T = TypeVar("T")
 Arguments = TypeVarTuple("Arguments")
 _LIMIT: Final = trio.CapacityLimiter(16)
+_LOOKUPS_LIMIT: Final = trio.CapacityLimiter(16)
 
 
 async def in_thread(function: Callable[[*Arguments], T], *args: *Arguments, may_abandon: bool = False) -> T:
@@ -33,7 +34,9 @@ class _OwnThreads(trio.abc.HostnameResolver):
         family: int = 0, type: int = 0, proto: int = 0, flags: int = 0,  # noqa: A002  # trio calls the parameter `type`
     ) -> Any:  # fmt: skip
         requested = host, port, family, type, proto, flags
-        return await in_thread(socket.getaddrinfo, *requested, may_abandon=True)
+        return await trio.to_thread.run_sync(
+            socket.getaddrinfo, *requested, abandon_on_cancel=True, limiter=_LOOKUPS_LIMIT
+        )
 
     async def getnameinfo(self, sockaddr: Any, flags: int) -> tuple[str, str]:
         return await in_thread(socket.getnameinfo, sockaddr, flags, may_abandon=True)

@@ -9,7 +9,6 @@ machine are in `machine_checks`.
 from __future__ import annotations
 
 import os
-import socket
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -53,6 +52,7 @@ from quorker_transport.member.empty_directory import is_waiting
 from quorker_transport.member.health import IF_SILENT, status_findings
 from quorker_transport.network.endpoint import parse_address, split_addresses
 from quorker_transport.network.reachability import is_silent, reason_of
+from quorker_transport.network.sockets import look_up
 
 NOTHING_GIVEN: Final = DoctorOptions()
 SAMPLES: Final = 8
@@ -200,6 +200,7 @@ async def _probe(client: ClientOptions, address: str) -> Probe:
         return Probe(0, address, why=str(error))
     try:
         async with client.connect(address, wait=False) as connection:
+            await connection.route.looked_up.wait()
             await connection.route.wait_up(min(ANSWER_SECONDS, client.wait_seconds), DESERTED_SECONDS)
             with trio.move_on_after(ANSWER_SECONDS):
                 return await _examine(connection, Probe(0, address, hosts=hosts))
@@ -228,12 +229,10 @@ async def _resolve(address: str) -> tuple[str, ...]:
     endpoint = parse_address(address)
     if isinstance(endpoint, Path):
         return (LOOPBACK,)
-    host = endpoint.host
     try:
-        found = await trio.socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+        return tuple(sorted(await look_up(endpoint)))
     except OSError as error:
-        raise NotApplied(f"{host} does not resolve: {reason_of(error)}") from None
-    return tuple(sorted({str(each[4][0]) for each in found}))
+        raise NotApplied(f"{endpoint.host} does not resolve: {reason_of(error)}") from None
 
 
 async def _sample(ask: Callable[[], Awaitable[Status]]) -> tuple[float, float, Status]:

@@ -51,7 +51,7 @@ from quorker_transport.network.handshake import (
 )
 from quorker_transport.network.peers import PAUSE_MAX, Backoff, dialled
 from quorker_transport.network.reachability import reason_of
-from quorker_transport.network.sockets import dial_tcp, dial_unix
+from quorker_transport.network.sockets import CHECK_NAME_SERVERS, connect_tcp, dial_unix, look_up
 from quorker_transport.network.stream import ConnectionLost, FrameStream
 from quorker_transport.side_work import SideWork, keep_running
 
@@ -109,6 +109,8 @@ class Route:
         self._replacement: FrameStream | None = None  # the latest connection that `_dial_beside` made
         self._turn = 0  # the position of the address to dial next
         self._dialling: list[Endpoint | Path] = []  # the attempts and connections of `_start_attempt`
+        self._looking_up: list[Endpoint] = []  # the attempts that wait for a name server
+        self.looked_up = trio.Event()  # set once any attempt is past the lookup of its name
         self._balancer: Endpoint | None = None  # the only configured address, if it may be a load balancer
         # The member that was given up, once for each of the next attempts that must not end there.
         self._avoided: list[NodeId] = []
@@ -229,6 +231,8 @@ class Route:
         """Return why the last attempt at each address failed."""
         errors = self._errors.items()
         each = [f"{address}: {str(error).removeprefix(f'{address}: ')}" for address, error in errors]
+        waiting = [name for name in dict.fromkeys(map(text_of, self._looking_up)) if name not in self._errors]
+        each += [f"{name}: the lookup of its name has not ended: {CHECK_NAME_SERVERS}" for name in waiting]
         return "; ".join(each) or "no attempt has ended"
 
     async def _is_up_within(self, seconds: float) -> bool:
@@ -373,8 +377,20 @@ class Route:
         private = isinstance(address, Path)
         host = LOCALHOST if isinstance(address, Path) else address.host
         hello = Hello(self._role, self._party, name=self._name)
-        async with dialled(dial_unix(address) if isinstance(address, Path) else dial_tcp(address)) as stream:
+        async with dialled(self._dial(address)) as stream:
             yield await handshake_dialled(stream, self._credentials, hello, host, private=private)
+
+    async def _dial(self, address: Endpoint | Path) -> trio.abc.Stream:
+        if isinstance(address, Path):
+            self.looked_up.set()
+            return await dial_unix(address)
+        self._looking_up.append(address)
+        try:
+            hosts = await look_up(address)
+        finally:
+            self._looking_up.remove(address)
+            self.looked_up.set()
+        return await connect_tcp(address, hosts)
 
     async def _use(self, address: Endpoint | Path, framed: FrameStream) -> None:
         self._address, self._stream, self.remote = address, framed, framed.established.remote

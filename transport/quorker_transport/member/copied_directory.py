@@ -35,7 +35,7 @@ from quorker_transport.network.credential_files import open_secrets
 from quorker_transport.network.endpoint import parse_endpoint
 from quorker_transport.network.handshake import ConnectionRefused, Credentials, handshake_dialled
 from quorker_transport.network.peers import dialled
-from quorker_transport.network.sockets import dial_tcp
+from quorker_transport.network.sockets import connect_tcp, look_up
 from quorker_transport.network.stream import ConnectionLost
 from quorker_transport.network.tls import Tls
 
@@ -76,13 +76,15 @@ async def _runs_at(address: str, config: NodeConfig, files: LockedDirectory) -> 
     the options are invalid, a later step of the start reports that."""
     if IDENT not in files.listdir(""):
         return False
-    with trio.move_on_after(ASK_SECONDS), suppress(OSError, ConnectionLost, ConnectionRefused, QuorkerError):
+    with suppress(OSError, ConnectionLost, ConnectionRefused, QuorkerError):
         identity, endpoint = read_identity(GuardedFileSystem(files)), parse_endpoint(address)
         credentials = Credentials(open_secrets(config.secret), Tls(config.tls) if config.tls else None)
         hello = Hello(DiallerRole.OBSERVER, PeerIdentity(identity.cluster_id))
-        async with dialled(dial_tcp(endpoint)) as stream:
-            framed = await handshake_dialled(stream, credentials, hello, endpoint.host)
-            return framed.established.remote.dir_uuid == identity.dir_uuid
+        hosts = await look_up(endpoint)
+        with trio.move_on_after(ASK_SECONDS):
+            async with dialled(connect_tcp(endpoint, hosts)) as stream:
+                framed = await handshake_dialled(stream, credentials, hello, endpoint.host)
+                return framed.established.remote.dir_uuid == identity.dir_uuid
     return False
 
 

@@ -243,6 +243,7 @@ class _Survey:
             cluster=config.cluster,
             default_timeout=STATUS_SECONDS,
             observer=True,
+            awaits_lookup=True,
         )
         with suppress(OperationError):
             async with opening as client:

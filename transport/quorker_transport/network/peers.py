@@ -3,6 +3,8 @@
 Each member sends on the connection it dialled and receives on the other one (`listener.py`).
 Sending never waits: when the queue is full, messages are dropped, which Raft tolerates, except for
 the newest heartbeat.
+
+A connection that a firewall has dropped is replaced after 15 seconds of silence (decision 146).
 """
 
 from __future__ import annotations
@@ -40,7 +42,6 @@ log = get_logger("quorker.transport.peers")
 
 PAUSE_MIN: Final = 0.05  # seconds
 PAUSE_MAX: Final = 1.0
-DIAL_SECONDS_MAX: Final = 5.0
 PROPOSE_BYTES: Final = 1 << 20  # groups of commands are joined into one message up to this size
 PROPOSE_GROUPS_MAX: Final = ELEMENTS_MAX - 2  # The receiver also counts the two fields of the message.
 
@@ -49,12 +50,8 @@ Dial = Callable[[Endpoint], Awaitable[trio.abc.Stream]]
 
 @asynccontextmanager
 async def dialled(dialling: Awaitable[trio.abc.Stream]) -> AsyncGenerator[trio.abc.Stream]:
-    """Yield the new stream, closed afterwards. Raises `ConnectionLost` after `DIAL_SECONDS_MAX`."""
-    stream: trio.abc.Stream | None = None
-    with trio.move_on_after(DIAL_SECONDS_MAX):
-        stream = await dialling
-    if stream is None:
-        raise ConnectionLost(f"no answer within {DIAL_SECONDS_MAX} s")
+    """Yield the new stream, closed afterwards."""
+    stream = await dialling
     try:
         yield stream
     finally:
@@ -102,6 +99,7 @@ class _Link:
         self.backoff = backoff
         self.stream: FrameStream | None = None
         self.scope = trio.CancelScope()
+        self.dialling = trio.CancelScope()  # ends a dial, whose lookup may take long
         self.kicked = trio.Event()
         self.last_error = ""
         self.messages: list[Outgoing] = []
@@ -194,6 +192,7 @@ class PeerLinks:
                 self._nursery.start_soon(self._keep, link)
         elif link.endpoint != endpoint:
             link.endpoint = endpoint
+            link.dialling.cancel()
             if link.stream is not None:
                 link.stream.close()
             self.kick(peer)
@@ -370,8 +369,14 @@ class PeerLinks:
             log.info("node %s at %s: %s", link.peer, link.endpoint, error)
         link.last_error = error
 
+    async def _dial_unless_moved(self, link: _Link) -> trio.abc.Stream:
+        link.dialling = trio.CancelScope()
+        with link.dialling:
+            return await self._dial(link.endpoint)
+        raise ConnectionLost("its address has changed")
+
     async def _connect(self, link: _Link) -> None:
-        async with dialled(self._dial(link.endpoint)) as stream:
+        async with dialled(self._dial_unless_moved(link)) as stream:
             address, since = self.introduce()
             hello = Hello(DiallerRole.PEER, self._party, to=link.peer, address=address, member_since=since)
             framed = await handshake_dialled(

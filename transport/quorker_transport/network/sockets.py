@@ -29,6 +29,12 @@ from quorker_transport.systems import refuse_windows
 from quorker_transport.threads import in_thread, look_up_in_own_threads
 
 BACKLOG: Final = 256
+LOOKUP_SECONDS: Final = 25.0
+"""glibc waits 5 seconds for a silent name server, and does so again for each search domain. A
+lookup that began anew after that time would never reach the next server."""
+CONNECT_SECONDS: Final = 5.0  # for all addresses of a host together, after the lookup
+NEXT_HOST_SECONDS: Final = 0.25  # an address has this head start on the next one, as in trio
+CHECK_NAME_SERVERS: Final = "check the name servers of this machine"
 UNIX_PATH_MAX: Final = 107 if sys.platform == "linux" else 103
 UNIX_NAME: Final = "quorker.sock"
 POINTER_NAME: Final = "quorker.sock.path"
@@ -192,12 +198,78 @@ async def dial_unix(path: Path) -> trio.SocketStream:
         raise OSError(
             errno.ENAMETOOLONG, f"the path of a unix socket has at most {UNIX_PATH_MAX} bytes", str(path)
         )
-    return await trio.open_unix_socket(path)
+    with _connect_deadline():
+        return await trio.open_unix_socket(path)
 
 
 async def dial_tcp(endpoint: Endpoint) -> trio.abc.Stream:
     """Resolve the name, and connect to the first address that answers. Raises OSError."""
-    if devices := this_machine().devices:
-        return await devices.dial(endpoint.port)
+    return await connect_tcp(endpoint, await look_up(endpoint))
+
+
+async def look_up(endpoint: Endpoint) -> list[str]:
+    """Return the IP addresses of a host, in the order in which to try them. Raises OSError."""
+    if this_machine().devices:
+        return [endpoint.host]
     look_up_in_own_threads()
-    return await trio.open_tcp_stream(endpoint.host, endpoint.port)
+    with trio.move_on_after(LOOKUP_SECONDS):
+        found = await trio.socket.getaddrinfo(endpoint.host, endpoint.port, type=socket.SOCK_STREAM)
+        # The other address family comes second, in case the first has no route (RFC 6555, 5.4).
+        other = [each for each in found if each[0] != found[0][0]]
+        return list(dict.fromkeys(_host_in(each[4]) for each in (*found[:1], *other[:1], *found)))
+    raise TimeoutError(f"the lookup of {endpoint.host} took over {LOOKUP_SECONDS:g} s: {CHECK_NAME_SERVERS}")
+
+
+def _host_in(address: tuple[object, ...]) -> str:
+    """Return the host of a socket address. A link-local IPv6 address keeps its interface."""
+    match address:
+        case (host, _, _, interface) if interface:
+            return f"{host}%{interface}"
+        case _:
+            return str(address[0])
+
+
+async def connect_tcp(endpoint: Endpoint, hosts: Sequence[str]) -> trio.abc.Stream:
+    """Connect to the first of the `hosts` of `endpoint` that answers. Raises OSError."""
+    with _connect_deadline():
+        if devices := this_machine().devices:
+            return await devices.dial(endpoint.port)
+        return await _first_to_answer(endpoint, hosts)
+
+
+@contextmanager
+def _connect_deadline() -> Generator[None]:
+    with trio.move_on_after(CONNECT_SECONDS) as scope:
+        yield
+    if scope.cancelled_caught:
+        raise TimeoutError(f"no answer within {CONNECT_SECONDS} s")
+
+
+async def _first_to_answer(endpoint: Endpoint, hosts: Sequence[str]) -> trio.SocketStream:
+    """Do what `trio.open_tcp_stream` does after its lookup, which cannot have its own deadline."""
+    streams: list[trio.SocketStream] = []
+    errors: list[OSError] = []
+
+    async def attempt(host: str, failed: trio.Event) -> None:
+        try:
+            streams.append(await trio.open_tcp_stream(host, endpoint.port))
+        except OSError as error:
+            errors.append(error)
+            failed.set()
+        else:
+            nursery.cancel_scope.cancel()
+
+    try:
+        async with trio.open_nursery() as nursery:
+            for host in hosts:
+                failed = trio.Event()
+                nursery.start_soon(attempt, host, failed)
+                with trio.move_on_after(NEXT_HOST_SECONDS):
+                    await failed.wait()
+        if streams:
+            return streams.pop(0)
+    finally:
+        for unused in streams:
+            unused.socket.close()
+    message = f"all attempts to connect to {endpoint} failed"
+    raise OSError(message) from (ExceptionGroup(message, errors) if errors else None)

@@ -72,6 +72,10 @@ class RunningJobs:
         assert not self_checks.ON or len(seen) == len(arrivals), "each seen token is forgotten in its turn"
         return started
 
+    def of_this_session(self) -> list[JobGrant]:
+        """Return the running jobs whose grants belong to the current session."""
+        return [grant for token, grant in self.running.items() if token not in self._of_ended_sessions]
+
     def on_finished(self, token: int) -> bool:
         """Forget a finished job. Returns whether this process still has to report it."""
         was_running = self.running.pop(token, None) is not None

@@ -170,7 +170,7 @@ def test_unanswered_commands_are_sent_again_in_order_when_the_route_to_the_leade
     session.on_reply(2, (0, None))
     submit(session)
     session.on_route_changed()
-    assert group_of(session)[2] == [1, 3, 4]
+    assert group_of(session)[2] == [1, 3, 4, 5]  # The last is a renewal.
 
 
 def test_refused_commands_wait_and_are_sent_again(session: ClientSession) -> None:
@@ -189,10 +189,10 @@ def test_leader_change_resends_at_once_only_commands_refused_for_lack_of_a_leade
     session.take_group()
     session.on_refused([1, 2], 50, "NO_LEADER")
     session.on_route_changed()
-    assert group_of(session)[2] == [1, 2]
+    assert group_of(session)[2] == [1, 2, 3]  # The last is a renewal.
     session.on_refused([1, 2], 50, "TOO_MUCH_UNCOMMITTED")
     session.on_route_changed()
-    assert session.take_group() is None
+    assert group_of(session)[2] == [3]
 
 
 def test_unanswered_commands_are_sent_again(session: ClientSession) -> None:
@@ -351,7 +351,7 @@ def test_worker_remembers_a_bounded_number_of_grants() -> None:
 def test_retransmitted_commands_have_the_same_bytes(session: ClientSession) -> None:
     session.submit(Subscribe(("q",), 3), 100, 10**9, None)
     first = session.take_group()
-    session.on_route_changed()
+    session.tick(100 + session.config.retransmit_ms)
     assert session.take_group() == first
 
 
@@ -541,7 +541,7 @@ def test_late_answer_to_the_opening_does_not_revive_a_lost_session(session: Clie
 def test_urgent_command_that_was_answered_meanwhile_is_not_sent_again(session: ClientSession) -> None:
     refused, urgent = submit_one(session, COMMAND), submit_one(session, CompleteJob("j", 1))
     session.take_group()
-    session.on_route_changed()
+    session.tick(session.now_ms + session.config.retransmit_ms)
     session.on_refused([refused], 1_000)
     session.on_reply(urgent, (0, True))
     assert session.take_group() is None

@@ -19,6 +19,7 @@ from quorker_core.jobs.commands.catalogue import OpenSession
 from quorker_core.jobs.kernel.sessions import end_session
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.queries import search
+from quorker_core.member import deliveries
 from quorker_core.member.member import Member
 from quorker_core.member.replica import Replica
 from quorker_core.raft import election
@@ -113,9 +114,7 @@ MISTAKES = {
         before("quorker_sim.real.application.storage_answers", "_job", wait_only_in_the_first_fetch)
     ],
     "calm-waits-for-a-wrong-clock": [instead(Oracles, "uncommitted", always([]))],
-    "cancel-while-the-worker-reconnects": [
-        instead("quorker_transport.client.client.Client", "_check_leases", always(None))
-    ],
+    "cancel-while-the-worker-reconnects": [instead(deliveries, "missed_cancellations", always([]))],
     "child-of-one-that-waits-for-good": [
         around(OwedJobs, "_waits_for_good", lambda look, owed, job: not owed._path and look(owed, job))
     ],
@@ -124,11 +123,11 @@ MISTAKES = {
     ],
     "removed-member-unseats-leaders": [instead(ClientCluster, "_stop_removed", always(None))],
     "voter-that-never-heard-of-its-leader": [instead(election, "_would_request_vote", always(True))],
-    "grant-that-a-snapshot-skipped": [instead(Member, "_repeat_missed", always(None))],
+    "grant-that-a-snapshot-skipped": MUTANTS["missed-news-are-not-repeated"].changes,
     "grant-only-in-a-snapshot": [
         instead(Member, "on_state_replaced", lambda member: member.waits.on_state_replaced())
     ],
-    "grant-to-a-replaced-connection": [instead(Member, "_repeat_notices", always(None))],
+    "grant-to-a-replaced-connection": MUTANTS["real-late-message-costs-a-grant"].changes,
     "member-that-waits-for-its-batch": [instead(OwedJobs, "_waits_for_good", OwedJobs._waits_for_another)],
     "search-misses-a-job-without-a-state": [
         around(

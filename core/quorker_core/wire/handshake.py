@@ -40,7 +40,7 @@ from quorker_core.wire.requests import DiallerRole
 
 MAGIC: Final = b"quorker\x00"
 PROTO_MIN: Final = 1
-PROTO_MAX: Final = 2  # Version 2 lets grants share a message: see `wire.notices`.
+PROTO_MAX: Final = 3  # Version 2 lets grants share a message (`wire.notices`), and 3 has `AttachWithJobs`.
 ID_BYTES: Final = 16
 NONCE_BYTES: Final = 32
 PROOF_BYTES: Final = 32

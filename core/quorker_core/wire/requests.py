@@ -50,6 +50,9 @@ WAITS_MAX: Final = 800  # A client uses at most this many of them to wait for jo
 TOO_MANY_REQUESTS: Final = "too_many_requests"
 _ARGUMENT_BYTES_MAX: Final = WireLimits().frame_client_bytes - 1024  # leaves room for the rest of a `Query`
 
+RENEWING_PROTO: Final = 2  # From this version of the protocol on, a client renews on each new connection.
+NAMED_JOBS_PROTO: Final = 3
+
 IDENTITY_NOTICE: Final = "identity"
 """A notice of this kind belongs to no session. It has the cluster's identity and its token offset,
 and precedes all replies and grants that a member sends once it knows them."""
@@ -164,9 +167,19 @@ class Attach:
 
     The member repeats the replies it keeps and all job grants of the session, because
     earlier ones may be lost. A member that lags answers once it knows the session.
+    From `RENEWING_PROTO` on, a command of the session must follow, and the grants follow its reply.
     """
 
     session: int
+
+
+@record
+class AttachWithJobs(Attach):
+    """Attaches a client that names the jobs which it has, from `NAMED_JOBS_PROTO` on. The member
+    does not repeat their grants, and cancels those that the store has taken back."""
+
+    tokens: tuple[int, ...]
+    job_ids: tuple[str, ...]
 
 
 @record
@@ -377,7 +390,7 @@ PeerMessage: TypeAlias = (
     | RelayedBroadcast
 )
 ClientRequest: TypeAlias = (
-    Attach | Submit | SubmitLater | Query | StatusRequest | WaitRequest | Cancel
+    Attach | AttachWithJobs | Submit | SubmitLater | Query | StatusRequest | WaitRequest | Cancel
     | ChangeMember | CopyStore | CopyLogTail | CopyHistory | Listen | Broadcast
 )  # fmt: skip
 ClientAnswer: TypeAlias = Reply | Answer | Failed | NoticeMessage | ProposeRefused | RelayedBroadcast
@@ -412,6 +425,7 @@ _WRITE_KINDS: Final[dict[int, type[WireRecord]]] = {
     38: ChangeMember,
     41: Broadcast,
     42: SubmitLater,
+    45: AttachWithJobs,
 }
 _ANSWER_KINDS: Final[dict[int, type[WireRecord]]] = {48: Reply, 49: Answer, 50: Failed, 51: NoticeMessage}
 _COMMON_KINDS: Final[dict[int, type[WireRecord]]] = {PING: Ping, 7: Pong, 8: Unsupported}

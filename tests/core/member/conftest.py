@@ -11,17 +11,10 @@ import pytest
 from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands.catalogue import Command
 from quorker_core.jobs.store import JobStore
+from quorker_core.member.deliveries import ClientMessage, Replies, RouteChanged, SendToClient
 from quorker_core.member.effects import EntryApplied, Forward, LoadSnapshot, Refused, SaveSnapshot
 from quorker_core.member.entry_work import ENTRY_WORK_MAX
-from quorker_core.member.member import (
-    ClientMessage,
-    Member,
-    RefuseForwarded,
-    Replies,
-    RouteChanged,
-    SendToClient,
-    WaitOver,
-)
+from quorker_core.member.member import Member, RefuseForwarded, WaitOver
 from quorker_core.member.replica import Replica, ReplicaConfig
 from quorker_core.raft.config import DurableState, RaftConfig
 from quorker_core.raft.effects import Persist, ReadFailed, ReadReady, Send

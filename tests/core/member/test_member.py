@@ -22,10 +22,10 @@ from quorker_core.jobs.commands.catalogue import (
 )
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.records.limits import StoreLimits
+from quorker_core.member.deliveries import SendToClient
 from quorker_core.member.disk_trouble import RECLAIM_AFTER_MS, SpaceReclaimer
-from quorker_core.member.hung_workers import keeper_groups
 from quorker_core.member.machine_store import SavedMachineStore
-from quorker_core.member.member import DISK_SLOW, Notices, Replies, SendToClient
+from quorker_core.member.member import DISK_SLOW
 from quorker_core.member.reads import NEVER, UNKNOWN, Wait
 from quorker_core.member.shutdown import OPENING_MS, STOP_MS, Shutdown
 from quorker_core.member.state_machine import CHANGE_MARK
@@ -201,45 +201,6 @@ def _performed(member: Any) -> list[Any]:
         if isinstance(effect, Persist):
             member.replica.persisted(effect.seq)
     return effects
-
-
-@pytest.mark.parametrize("late", ["command", "attach", "command and end"])
-def test_grant_reaches_a_worker_although_its_replaced_connection_was_used_late(lone, late):
-    member, session = lone.members[1], lone.sessions[1]
-    old, new, producer = 1, 2, 3
-
-    def send(client, group):
-        member.submit(client, group)
-        sent = [each for _ in range(5) for each in _performed(member) if isinstance(each, SendToClient)]
-        notices = [each.message for each in sent if each.client == new and isinstance(each.message, Notices)]
-        return [notice.kind for each in notices for notice in each.notices]
-
-    def group_of(command):
-        session.submit(command, lone.now_ms, 10**9, None)
-        return session.take_group()
-
-    subscription = group_of(Subscribe(("default",), 1))
-    member.attach(new, session.session_id)
-    send(new, subscription)
-    if late == "attach":
-        member.attach(old, session.session_id)
-    else:
-        send(old, subscription)
-    assert send(producer, encode_group(0, 0, [(0, encode(EnqueueJobs((NewJob("t"),))))])) == []
-    if late == "command and end":
-        member.detach(old)
-    assert send(new, group_of(IncrementCounter("c", 1))) == ["job"]
-    assert send(new, group_of(IncrementCounter("c", 1))) == []
-
-
-def test_keeper_of_a_lease_is_not_sent_the_grants_of_its_worker(lone):
-    member, session = lone.members[1], lone.sessions[1].session_id
-    lone.submit(1, Subscribe(("default",), 1))
-    lone.submit(1, EnqueueJobs((NewJob("t"),)))
-    assert member.replica.store.sessions[session].leases
-    member.submit(1, keeper_groups(session, 1000, 0, 7)[0])
-    sent = [each.message for _ in range(5) for each in _performed(member) if isinstance(each, SendToClient)]
-    assert [type(each) for each in sent] == [Replies]
 
 
 def test_returning_client_learns_that_its_session_was_closed(cluster: Any) -> None:

@@ -16,7 +16,8 @@ from quorker_core.disk.filesystem import DiskFull
 from quorker_core.jobs.commands.batch import encode_group
 from quorker_core.jobs.commands.catalogue import OpenSession, encode
 from quorker_core.jobs.store import JobStore
-from quorker_core.member.member import ClientMessage, Member, Replies
+from quorker_core.member.deliveries import ClientMessage, Replies
+from quorker_core.member.member import Member
 from quorker_core.member.reads import NEVER
 from quorker_core.member.replica import Replica, ReplicaConfig
 from quorker_core.raft.config import DurableState, RaftConfig

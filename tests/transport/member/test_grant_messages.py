@@ -7,7 +7,7 @@ import trio
 
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
 from quorker_core.jobs.commands.outcome import Notice
-from quorker_core.member.member import Notices, Replies, SendToClient
+from quorker_core.member.deliveries import Notices, Replies, SendToClient
 from quorker_core.wire.notices import grants_in
 from quorker_jepsen_like.waiting import PROCESS_PATIENCE_SECONDS, wait_until
 from quorker_transport.client import client as client_module

@@ -1,7 +1,7 @@
-"""Stops the jobs that the store took back while their worker had no connection.
+"""Stops the jobs that the store took back while their worker had no connection, if the member is
+too old to know `AttachWithJobs`.
 
-The store tells a worker to stop a job with one notice, and does not remember that. After a
-reconnect, a member can therefore repeat the grants of a session, but not its cancellations. So the
+Such a member repeats the grants of a session after a reconnect, but not its cancellations. So the
 worker reads the state of each job that it still has. It does not read the job's details, because
 they contain the arguments, whose download could delay the renewal of the session.
 
@@ -16,7 +16,8 @@ from contextlib import suppress
 
 from quorker_core.errors import QuorkerError
 from quorker_core.jobs.queries.rows import StateRow
-from quorker_core.jobs.records.lifecycle import DELETED, PROCESSING
+from quorker_core.jobs.records.lifecycle import PROCESSING
+from quorker_core.member.missed_notices import cancellation_reason
 from quorker_core.packing import Decoded
 from quorker_transport.client.session_driver import JobReceiver
 from quorker_transport.connection import QueryResult
@@ -33,8 +34,7 @@ async def stop_revoked_jobs(
         with suppress(QuorkerError):
             state = (await query("state", {"job_id": grant.job_id})).value
             if _shows_revocation(state, grant.token) and worker.is_active(grant):
-                is_deleted = state is None or state["name"] == DELETED
-                worker.on_cancel_notice(grant.token, "deleted" if is_deleted else "its lease has ended")
+                worker.on_cancel_notice(grant.token, cancellation_reason(state and state["name"]))
 
 
 def _shows_revocation(state: StateRow | None, token: int) -> bool:

@@ -14,7 +14,7 @@ from typing import Final, Protocol
 import trio
 
 from quorker_core.jobs.commands.outcome import Notice
-from quorker_core.member.member import ClientMessage, Notices, Replies, SendToClient
+from quorker_core.member.deliveries import ClientMessage, Notices, Replies, SendToClient
 from quorker_core.member.replica import Replica
 from quorker_core.raft.log import entries_bytes
 from quorker_core.raft.messages import NOBODY, Entry, NodeId

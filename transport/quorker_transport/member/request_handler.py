@@ -16,7 +16,7 @@ from quorker_core.jobs.commands.outcome import Notice
 from quorker_core.jobs.commands.urgency import is_renewal
 from quorker_core.member.backup import PIECE_BYTES, log_tail_chunks
 from quorker_core.member.changes import Action, MemberChange
-from quorker_core.member.member import ClientMessage, Notices, Replies, RouteChanged
+from quorker_core.member.deliveries import ClientMessage, Notices, Replies, RouteChanged
 from quorker_core.member.reads import UNKNOWN, Wait
 from quorker_core.member.restore import is_placeholder
 from quorker_core.member.state_machine import FAILED, MachineError
@@ -34,10 +34,12 @@ from quorker_core.wire.notices import take_message
 from quorker_core.wire.records import pack
 from quorker_core.wire.requests import (
     AGE_UNKNOWN,
+    RENEWING_PROTO,
     TOO_MANY_REQUESTS,
     UNANSWERED_MAX,
     Answer,
     Attach,
+    AttachWithJobs,
     Broadcast,
     Cancel,
     ChangeMember,
@@ -164,6 +166,7 @@ class RequestHandler:
             client.close()
             return
         self._clients[client] = ConnectedClient(self._node, client, self._start, self._broadcasts)
+        self._node.member.connect(self._clients[client])
 
     def on_client_requests(self, client: ClientLink, requests: list[ClientRequest]) -> None:
         for request in requests if client in self._clients else ():
@@ -207,9 +210,10 @@ class ConnectedClient:
                 self._node.submit_group(
                     self, request.group, may_wait=type(request) is SubmitLater, is_alone=is_alone
                 )
+            case AttachWithJobs(session, tokens, job_ids):
+                self._attach(session, dict(zip(tokens, job_ids, strict=False)))
             case Attach(session):
-                self._node.member.attach(self, session)
-                self._node.wake()
+                self._attach(session, {})
             case Cancel(number):
                 if number in self._requests:
                     self._requests[number].cancel()
@@ -231,6 +235,10 @@ class ConnectedClient:
                 self._begin(request.request, lambda: self._broadcast(request))
             case _:
                 self._begin(request.request, lambda: self._wait(request))
+
+    def _attach(self, session_id: int, jobs: dict[int, str]) -> None:
+        self._node.member.attach(self, session_id, jobs, renews=self._link.proto >= RENEWING_PROTO)
+        self._node.wake()
 
     def _begin(self, number: int, work: Callable[[], Awaitable[Answer]]) -> None:
         if len(self._requests) >= UNANSWERED_MAX:
@@ -394,7 +402,7 @@ class ConnectedClient:
     # ------------------------------------------------------------------ answers
 
     def deliver(self, message: ClientMessage) -> None:
-        """Send a reply, notice, refusal or change of leader to the client."""
+        """Send a reply, notice, refusal or change of route to the client."""
         store = self._node.replica.store
         if store.identity != self._told_identity:
             self._told_identity = store.identity

@@ -72,11 +72,13 @@ class _Unrecorded:
         "deferred",
         "evicted",
         "records",
+        "suspended",
         "taken_in_turn",
     )
     deferred: list[Deferred]
     evicted: list[str]
     records: list[Record]  # finished jobs that move to the history
+    suspended: list[int]  # the sessions that lost their slots because they seemed to be disconnected
     taken_in_turn: list[str]  # for the simulator: the jobs taken from queues with limit keys or tenants
 
 
@@ -110,6 +112,7 @@ class ApplyResult(_Unrecorded):
         self.evicted = []  # type: ignore[misc]  # mypy misses the slots of the base
         self.deferred = []  # type: ignore[misc]  # as for `evicted`
         self.records = []  # type: ignore[misc]  # as for `evicted`
+        self.suspended = []  # type: ignore[misc]  # as for `evicted`
         self.taken_in_turn = []  # type: ignore[misc]  # as for `evicted`
 
 

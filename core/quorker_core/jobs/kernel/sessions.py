@@ -103,6 +103,7 @@ def suspend_sessions(kernel: Kernel, command: SuspendSessions) -> Reply:
     for session in taking:
         session.suspended = True
         give_slots(kernel, session)
+        kernel.outcome.suspended.append(session.id)
     return done(len(taking))
 
 

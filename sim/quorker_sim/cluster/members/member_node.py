@@ -18,9 +18,10 @@ from quorker_core.jobs.records.limits import DEFAULT_LIMITS, StoreLimits
 from quorker_core.jobs.store import JobStore
 from quorker_core.member import disk_trouble, entry_work
 from quorker_core.member.changes import ClusterView, awaiting_vote, table_in
+from quorker_core.member.deliveries import Notices, Replies, SendToClient
 from quorker_core.member.divergence import Contradicted, Diverged
 from quorker_core.member.effects import EntryApplied, Forward, LoadSnapshot, Refused, SaveSnapshot
-from quorker_core.member.member import Member, Notices, RefuseForwarded, Replies, SendToClient, WaitOver
+from quorker_core.member.member import Member, RefuseForwarded, WaitOver
 from quorker_core.member.reads import Wait
 from quorker_core.member.replica import Replica, ReplicaConfig
 from quorker_core.member.shutdown import SessionOwner, Shutdown
@@ -381,6 +382,7 @@ class MemberNode(MemberHost):
         if self.raft is None:
             connection.break_now()
         else:
+            self.member.connect(connection)
             self._do(lambda: self.member.attach(connection, session_id))
 
     def on_query(self, connection: SimConnection, query: SimQuery) -> None:

@@ -13,9 +13,9 @@ from quorker_core import session as client_session
 from quorker_core.errors import NotApplied
 from quorker_core.jobs.commands.batch import decode_group
 from quorker_core.jobs.commands.catalogue import Command, EnqueueJobs, JobGrant, KeepAlive
-from quorker_core.jobs.commands.outcome import OK
+from quorker_core.jobs.commands.outcome import OK, ApplyResult
 from quorker_core.jobs.records.level import Level
-from quorker_core.member import entry_work
+from quorker_core.member import deliveries, entry_work
 from quorker_core.member.effects import Refused
 from quorker_core.member.entry_work import GroupPart
 from quorker_core.member.log_time import LogClock
@@ -146,7 +146,7 @@ REPLICA: Final = (
         NOTHING_WAITS,
         oracles=("monotonic apply", *LOADED_WRONGLY), case=cases.lagging, known="camunda 3573"),
     bug("missed-news-are-not-repeated", "Notices that a client may have missed are not repeated.",
-        instead(Member, "_repeat_missed", always(None)),
+        instead(deliveries, "missed_by", always(ApplyResult())),
         oracles=("liveness",), budget=40, case=cases.busy),
     bug("lost-connections-are-called-refusals", "What was forwarded to a leader that is lost counts as refused.",
         before(Member, "submit", _remember_group),

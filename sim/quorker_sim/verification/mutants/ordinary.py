@@ -34,7 +34,7 @@ from quorker_core.jobs.tenants import lending, ordered_keys, turns
 from quorker_core.jobs.tenants.counts import Tenant
 from quorker_core.jobs.tenants.limiters import Limiters
 from quorker_core.jobs.tenants.turns import Turns
-from quorker_core.member.member import Member
+from quorker_core.member.deliveries import Deliveries
 from quorker_core.member.reads import Waits
 from quorker_core.member.replica import Replica
 from quorker_core.member.snapshot_plan import SnapshotPlan
@@ -335,7 +335,7 @@ DELAYS: Final = (
     bug("membership-changes-vanish", "A proposed membership change is neither appended nor refused.",
         instead(Raft, "propose_config", always(None)), oracles=(REQUESTS,), budget=5, case=watched),
     bug("new-leader-is-kept-secret", "Clients are not told to resend their commands to a new leader.",
-        instead(Member, "_notify_route_changed", always(None)), oracles=(ANSWERS,), budget=5, case=watched_jobs),
+        instead(Deliveries, "on_route_changed", always(None)), oracles=(ANSWERS,), budget=5, case=watched_jobs),
     bug("pause-outlasts-the-election", "A client that found no leader keeps pausing when there is one.",
         keeping(ClientSession, "on_route_changed", "_retry_at_ms"), oracles=(RETRIES,), budget=5, case=watched_jobs),
 )  # fmt: skip

@@ -8,7 +8,8 @@ from typing import Final
 
 from quorker_core.errors import NotApplied, Unknown
 from quorker_core.jobs.locks import handlers
-from quorker_core.member.member import Member
+from quorker_core.member.deliveries import Deliveries
+from quorker_core.wire.records import session_of
 from quorker_sim.cases import client_trials as trials
 from quorker_sim.verification.mutants.mutant import (
     Argument,
@@ -16,6 +17,7 @@ from quorker_sim.verification.mutants.mutant import (
     after,
     always,
     around,
+    before,
     bug,
     instead,
     keeping,
@@ -38,6 +40,15 @@ async def _deny_doubts(submit: Argument, *args: object) -> object:
         return await submit(*args)
     except Unknown as error:
         raise NotApplied(str(error)) from None
+
+
+def _take_the_session(deliveries: Argument, client: object, group: bytes) -> None:
+    attached = deliveries._by_session.get(session_of(group))
+    if attached and client not in attached:
+        attached.clear()
+        deliveries._attachment(client, session_of(group), awaits_grants=False)
+    elif attached:
+        deliveries._by_session[session_of(group)] = {client: attached[client]}
 
 
 def _keep_expiry(hold: Original, tables: Argument, lock: Argument, *terms: object) -> None:
@@ -81,8 +92,8 @@ REAL_CLIENTS: Final = (
         instead("quorker.client.lock_requests", "submit_release", always(None)), oracles=LEFT_BEHIND, case=trials.lapsed_leases),
     bug("real-prefetched-jobs-wait-for-ever", "Prefetched jobs stay with their worker behind a long job.",
         instead("quorker.worker.backlog", "HOLD_SECONDS", 60), oracles=("workers keep their bounds",), case=trials.healthy_worker),
-    bug("real-late-message-costs-a-grant", "Grants are not repeated after a late message has moved their session.",
-        instead(Member, "_repeat_notices", always(None)), oracles=("liveness",), case=trials.late_messages),
+    bug("real-late-message-costs-a-grant", "A late command on a replaced connection draws the grants of its session there.",
+        before(Deliveries, "on_submit", _take_the_session), oracles=("liveness",), case=trials.late_messages),
     bug("real-worker-keeps-returned-jobs", "Jobs that return from a run to the backlog also stay in the run.",
         keeping("quorker.worker.backlog.PrefetchRun", "cut_short", "following", lambda jobs: jobs.copy()),
         oracles=("started once", "exception"), case=trials.prefetch_runs),

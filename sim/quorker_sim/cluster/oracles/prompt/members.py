@@ -10,23 +10,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, Unpack
 
 from quorker_core.jobs.commands.batch import decode_entry, decode_group
 from quorker_core.jobs.commands.catalogue import EnqueueJobs
 from quorker_core.jobs.records.lifecycle import ENDED
 from quorker_core.member import entry_work
+from quorker_core.member.deliveries import Replies, RouteChanged, SendToClient
 from quorker_core.member.effects import Forward, Refused
 from quorker_core.member.log_time import batch_in
-from quorker_core.member.member import (
-    Member,
-    MemberEffect,
-    RefuseForwarded,
-    Replies,
-    RouteChanged,
-    SendToClient,
-)
+from quorker_core.member.member import Member, MemberEffect, RefuseForwarded
 from quorker_core.member.reads import Wait
 from quorker_core.member.replica import Replica
 from quorker_core.member.upgrade import Upgrade
@@ -71,11 +65,18 @@ class WatchedMember(Member[SimConnection]):
         self._held[_last_command(group)] = client
         super().submit(client, group)
 
-    def attach(self, client: SimConnection, session_id: int) -> None:
+    def attach(
+        self,
+        client: SimConnection,
+        session_id: int,
+        jobs: Mapping[int, str] | None = None,
+        *,
+        renews: bool = True,
+    ) -> None:
         session = self.replica.store.sessions.get(session_id)
         if session is not None and session.replies:
             self._owed.append((client, Replies))
-        super().attach(client, session_id)
+        super().attach(client, session_id, jobs, renews=renews)
 
     def peer_unreachable(self, peer: NodeId) -> None:
         if peer == self.replica.raft.leader:

@@ -93,11 +93,9 @@ class WatchedSession(ClientSession):
 
     def on_route_changed(self) -> None:
         super().on_route_changed()
-        # A route change that `tick` itself causes must not excuse sending the commands again.
-        if not self._is_ticking:
-            self._expect_all()
-        if self.state is OPEN and not self._requests:
-            raise self._broken("sends nothing on its new route, so the leader takes it for gone")
+        self._expect_all()
+        if self.state is OPEN and not self._awaits(KeepAlive.OP):
+            raise self._broken("does not renew its session on its new route, so the leader takes it for gone")
 
     def _expect_all(self) -> None:
         self._due, self._must_open = set(self._requests), True

@@ -9,16 +9,18 @@ import trio
 
 from quorker_core.jobs.commands.catalogue import JobGrant
 from quorker_core.jobs.commands.new_job import grant_to_wire
-from quorker_core.jobs.commands.outcome import ApplyResult
+from quorker_core.jobs.commands.outcome import ApplyResult, Notice
 from quorker_core.jobs.kernel.dispatch import held_grants
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.store import JobStore
+from quorker_core.member.missed_notices import missed_cancellations
 from quorker_core.wire import requests
 from quorker_core.wire.frames import WireLimits
 from quorker_core.wire.records import group_names, pack, unpack
 from quorker_core.wire.requests import (
     Answer,
     Attach,
+    AttachWithJobs,
     ClientRequest,
     NoticeMessage,
     ProposeRefused,
@@ -135,9 +137,10 @@ class Member(Recorder):
         match request:
             case Submit(_, group):
                 self._on_submit(client, group)
+            case AttachWithJobs(session, tokens, job_ids):
+                self._attach(client, session, dict(zip(tokens, job_ids, strict=True)))
             case Attach(session):
-                members.hosts[session] = client
-                self._repeat(client, session)
+                self._attach(client, session, {})
             case Query(number, name, args, _, _, _) if self.mood is not Mood.DEAF:
                 value = members.store.query(name, unpack(args))
                 client.send(Answer(number, members.store.applied_index, 7, pack(value)))
@@ -159,14 +162,17 @@ class Member(Recorder):
             if self.mood is Mood.SERVE:
                 self._members.tell(outcome, client)
 
-    def _repeat(self, client: ClientLink, number: int) -> None:
+    def _attach(self, client: ClientLink, number: int, jobs: dict[int, str]) -> None:
+        self._members.hosts[number] = client
         store = self._members.store
         session = store.sessions.get(number)
         if session is None:
             client.send(NoticeMessage(number, "session_closed", pack("it has ended")))
             return
-        for grant in held_grants(store, session):
-            client.send(NoticeMessage(number, "job", pack(grant_to_wire(grant))))
+        missed = [
+            Notice(number, "job", grant) for grant in held_grants(store, session) if grant.token not in jobs
+        ]
+        self._members.tell(ApplyResult(notices=missed_cancellations(store, session, jobs) + missed))
 
     def finish_waits(self) -> None:
         """Answers all waits, as if every job had finished."""

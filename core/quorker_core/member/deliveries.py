@@ -70,12 +70,10 @@ class SendToClient(Generic[ClientT]):
 
 
 @dataclass(slots=True, eq=False)
-class _Attachment(Generic[ClientT]):
-    """Joins a connection and a session. `named` has the jobs that the client said it has, by token.
-    While it `awaits_grants`, the connection is sent none."""
+class _Attachment:
+    """Holds the state of one connection in one session. `named` has the jobs that the client said
+    it has, by token. While it `awaits_grants`, the connection is sent none."""
 
-    client: ClientT
-    session_id: int
     awaits_grants: bool
     named: Mapping[int, str] = field(default_factory=dict[int, str])
 
@@ -88,13 +86,13 @@ class Deliveries(Generic[ClientT]):
     def __init__(self, replica: Replica) -> None:
         self.outbox: list[SendToClient[ClientT]] = []
         self._replica = replica
-        self._by_session: dict[int, dict[ClientT, _Attachment[ClientT]]] = {}
+        self._by_session: dict[int, dict[ClientT, _Attachment]] = {}
         self._by_nonce: dict[int, ClientT] = {}  # sessions that are being opened
         self._keepers: dict[int, ClientT] = {}  # by session
         self._numbers: dict[ClientT, int] = {}  # A newer connection has a higher number.
         self._counter = count(1)
         self._told: set[int] = set()  # sessions that were told of a suspension after their last command
-        self._answered: list[_Attachment[ClientT]] = []  # They get their grants in the next `take`.
+        self._answered: list[tuple[int, ClientT]] = []  # They get their grants in the next `take`.
         # The replies in the outbox, by client. More may still be added.
         self._replies: dict[ClientT, list[tuple[int, int, Reply]]] = {}
         # While a snapshot is being loaded: the jobs and the tickets that each session had before.
@@ -120,16 +118,15 @@ class Deliveries(Generic[ClientT]):
 
     def attach(self, client: ClientT, session_id: int, jobs: Mapping[int, str], *, renews: bool) -> None:
         """Implement `Member.attach`."""
-        attachment = self._attachment(client, session_id, awaits_grants=True)
-        attachment.named = jobs
-        self._repeat_missed(attachment)
+        self._attachment(client, session_id, awaits_grants=True).named = jobs
+        self._repeat_missed(session_id, client)
         if not renews:
-            self._send_grants(attachment)
+            self._send_grants(session_id, client)
 
-    def _attachment(self, client: ClientT, session_id: int, *, awaits_grants: bool) -> _Attachment[ClientT]:
+    def _attachment(self, client: ClientT, session_id: int, *, awaits_grants: bool) -> _Attachment:
         """Return the attachment of a connection to a session, which is added if it is new."""
         attached = self._by_session.setdefault(session_id, {})
-        return attached.setdefault(client, _Attachment(client, session_id, awaits_grants))
+        return attached.setdefault(client, _Attachment(awaits_grants))
 
     def detach(self, client: ClientT) -> list[int]:
         """Forget a connection that has ended. Return the sessions whose client may be gone."""
@@ -173,16 +170,16 @@ class Deliveries(Generic[ClientT]):
                 self._reply_to_openings(group)
             elif session_id in by_session:
                 replies = [*group]
-                for attachment in by_session[session_id].values():
-                    self._replies_to(attachment.client).extend(replies)
-                    if attachment.awaits_grants:
-                        self._answered.append(attachment)
+                for client in by_session[session_id]:
+                    self._replies_to(client).extend(replies)
+                    if by_session[session_id][client].awaits_grants:
+                        self._answered.append((session_id, client))
         for session_id, alike in groupby(outcome.notices, _SESSION):
             if session_id in by_session:
                 notices = [*alike]
-                for attachment in by_session[session_id].values():
-                    sent = _without_grants(notices) if attachment.awaits_grants else [*notices]
-                    self._send_notices(attachment.client, sent)
+                for client in by_session[session_id]:
+                    awaits_grants = by_session[session_id][client].awaits_grants
+                    self._send_notices(client, _without_grants(notices) if awaits_grants else [*notices])
         if self._keepers:
             self._inform_keepers(outcome)
         for session_id in outcome.suspended:
@@ -193,9 +190,9 @@ class Deliveries(Generic[ClientT]):
             openers = [self._by_nonce[nonce] for nonce in refused.seqs if nonce in self._by_nonce]
             self.outbox += [SendToClient(client, refused) for client in openers]
         elif refused.seqs != (KEEPER_SEQUENCE,):  # A keeper repeats its renewal by itself.
-            for attachment in self._by_session.get(refused.session, {}).values():
-                self.outbox.append(SendToClient(attachment.client, refused))
-                self._answered.append(attachment)
+            for client in self._by_session.get(refused.session, {}):
+                self.outbox.append(SendToClient(client, refused))
+                self._send_awaited_grants(refused.session, client)
 
     def on_route_changed(self) -> None:
         self.outbox += [SendToClient(client, ROUTE_CHANGED) for client in self.clients]
@@ -216,22 +213,20 @@ class Deliveries(Generic[ClientT]):
                 jobs, waits = self._before_snapshot[session_id]
                 notices += missed_cancellations(store, store.sessions[session_id], jobs)
                 notices += missed_lock_grants(store, store.sessions[session_id], waits)
-            for attachment in attached.values():
-                self._repeat_missed(attachment)
-                self._send_notices(attachment.client, [*notices])
-                self._send_grants(attachment)
+            for client in attached:
+                self._repeat_missed(session_id, client)
+                self._send_notices(client, [*notices])
+                self._send_grants(session_id, client)
             self._tell_if_suspended(session_id)
         self._before_snapshot = {}
 
     def take(self) -> list[SendToClient[ClientT]]:
         """Return the queued messages, in the order in which they must be sent."""
-        if self._answered:
-            for attachment in self._answered:
-                if attachment.awaits_grants:
-                    self._send_grants(attachment)
-            self._answered.clear()
+        for session_id, client in self._answered:
+            self._send_awaited_grants(session_id, client)
+        self._answered = []
+        self._replies = {}
         messages, self.outbox = self.outbox, []
-        self._replies.clear()
         return messages
 
     # ------------------------------------------------------------------ messages
@@ -261,27 +256,32 @@ class Deliveries(Generic[ClientT]):
                 if reply[0] == 0:
                     self._attachment(client, reply[1], awaits_grants=False)
 
-    def _repeat_missed(self, attachment: _Attachment[ClientT]) -> None:
+    def _repeat_missed(self, session_id: int, client: ClientT) -> None:
         """Send the stored replies, the cancellations of the named jobs, or the end of the
         session."""
         store = self._replica.store
-        missed = missed_by(store, attachment.session_id)
+        missed = missed_by(store, session_id)
         if missed.replies:
-            self._replies_to(attachment.client).extend(missed.replies)
+            self._replies_to(client).extend(missed.replies)
         notices = _without_grants(missed.notices)
-        if session := store.sessions.get(attachment.session_id):
-            notices += missed_cancellations(store, session, attachment.named)
-        self._send_notices(attachment.client, notices)
+        if session := store.sessions.get(session_id):
+            notices += missed_cancellations(store, session, self._by_session[session_id][client].named)
+        self._send_notices(client, notices)
 
-    def _send_grants(self, attachment: _Attachment[ClientT]) -> None:
+    def _send_awaited_grants(self, session_id: int, client: ClientT) -> None:
+        if self._by_session[session_id][client].awaits_grants:
+            self._send_grants(session_id, client)
+
+    def _send_grants(self, session_id: int, client: ClientT) -> None:
         """Send the grants of the session, except those that the client has named."""
+        attachment = self._by_session[session_id][client]
         attachment.awaits_grants = False
         grants = [
             notice
-            for notice in missed_by(self._replica.store, attachment.session_id).notices
+            for notice in missed_by(self._replica.store, session_id).notices
             if type(notice.payload) is JobGrant and notice.payload.token not in attachment.named
         ]
-        self._send_notices(attachment.client, grants)
+        self._send_notices(client, grants)
 
     def _tell_if_suspended(self, session_id: int) -> None:
         """Ask the client of a suspended session to renew it, unless it has yet to answer the last

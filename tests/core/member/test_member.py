@@ -334,10 +334,11 @@ def test_client_whose_connection_ended_gets_no_new_job_until_it_returns(workers:
 def take_slots_from_member_3(cluster, how):
     """Return a command with which the session of member 3 gets its slots back."""
     if how == "suspended":
-        cluster.members[1].peer_unreachable(3)
+        cluster.members[3].detach(0)
     else:
         cluster.submit(3, Subscribe((), 0))
     cluster.advance(ELECTION_MS + 100)
+    cluster.members[3].attach(0, cluster.sessions[3].session_id)
     return IncrementCounter("c", 1) if how == "suspended" else Subscribe(("default",), 100)
 
 

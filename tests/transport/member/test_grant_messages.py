@@ -5,13 +5,15 @@ from unittest.mock import Mock
 import pytest
 import trio
 
-from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
+from quorker_core.jobs.commands.catalogue import DeleteJob, EnqueueJobs, NewJob
 from quorker_core.jobs.commands.outcome import Notice
 from quorker_core.member.deliveries import Notices, Replies, SendToClient
+from quorker_core.wire import handshake
 from quorker_core.wire.notices import grants_in
+from quorker_core.wire.requests import NoticeMessage, Reply, unpack_replies
 from quorker_jepsen_like.waiting import PROCESS_PATIENCE_SECONDS, wait_until
 from quorker_transport.client import client as client_module
-from quorker_transport.client.client import open_client
+from quorker_transport.client.client import Client, open_client
 from quorker_transport.member.config import NodeConfig
 from quorker_transport.member.pacing import Outbox
 from quorker_transport.member.start import open_node
@@ -82,3 +84,43 @@ def test_notices_are_not_joined_across_a_reply_or_another_session():
     expected = [notices(7, "a", "b"), reply, notices(7, "c"), notices(8, "d")]
     assert [call.args[0] for call in one.deliver.call_args_list] == expected
     two.deliver.assert_called_once_with(notices(9, *"xxxxx"))
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize(
+    ("proto", "expected"),
+    [(1, ["job", "job", "job", "renewal"]), (2, ["renewal", "jobs"]), (3, ["cancel", "renewal"])],
+)
+async def test_reconnect_repeats_only_the_grants_that_a_client_cannot_name(
+    tmp_path, monkeypatch, proto, expected
+):
+    monkeypatch.setattr(handshake, "PROTO_MAX", proto)
+    arrived, stopped = [], []
+
+    def note(client, records):
+        for each in records:
+            if isinstance(each, NoticeMessage) and each.session:
+                arrived.append(each.kind)
+            elif isinstance(each, Reply) and unpack_replies(each.replies)[-1][1] >= client._fresh_seq:
+                arrived.append("renewal")
+        on_records(client, records)
+
+    on_records = Client.on_records
+    monkeypatch.setattr(Client, "on_records", note)
+    async with (
+        open_node(NodeConfig(data_dir=tmp_path, unix_socket=False)) as node,
+        open_client([node.address], session_ttl=3600) as client,
+        client.worker(["default"], 4, lambda *notice: stopped.append(notice)) as worker,
+    ):
+        ids = await node.submit(EnqueueJobs((NewJob("t", b"x"),) * 4))
+        await receive(worker, 4)
+        await client.status()
+        arrived.clear()
+        with monkeypatch.context() as outage:
+            outage.setattr(node.member.deliveries, "_send_notices", Mock())
+            await node.submit(DeleteJob(ids[0]))
+        client.route._stream.close()
+        await wait_until(lambda: stopped and not client.driver.session.unanswered, "the worker is back")
+        await client.status()
+        assert arrived == expected
+        assert [reason for _, reason in stopped] == ["deleted"]

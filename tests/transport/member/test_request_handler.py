@@ -13,6 +13,7 @@ from quorker_core.wire.handshake import Hello, PeerIdentity
 from quorker_core.wire.records import INT_MAX, pack
 from quorker_core.wire.requests import (
     Attach,
+    AttachWithJobs,
     Cancel,
     ClientRequest,
     DiallerRole,
@@ -50,6 +51,7 @@ HOSTILE: dict[str, list[ClientRequest]] = {
     "taking back what was never asked": [Cancel(7), Cancel(INT_MAX)],
     "waiting for nonsense": [WaitRequest(1, "\x00" * 4000, 10, 0), WaitRequest(2, "", INT_MAX, INT_MAX)],
     "somebody else's session": [Attach(INT_MAX), Attach(0), Attach(1)],
+    "jobs that do not fit their tokens": [AttachWithJobs(1, (INT_MAX, 0), ("",)), AttachWithJobs(0, (), ("a",))],
     "a group without commands": [Submit(1, b"\x93\x00\x00\x90"), Submit(2, b"\x93\x05\xce\xff\xff\xff\xff\x90")],
     "a command that is none": [Submit(1, pack([0, 0, [[1, None]]])), Submit(2, b"\x93\x00\x00\x91\x92\x01\x90")],
     "a command that nobody knows": [Submit(1, pack([0, 0, [[1, [9999]]]])), Submit(2, pack([0, 0, [[1, [-1]]]]))],

@@ -16,6 +16,7 @@ from quorker_core.wire.handshake import PROOF, Hello
 from quorker_core.wire.records import pack
 from quorker_core.wire.requests import (
     Attach,
+    AttachWithJobs,
     Cancel,
     DiallerRole,
     Ping,
@@ -42,6 +43,7 @@ CLIENT = hello_of(7, role=DiallerRole.CLIENT)
 CLIENT_SAYS: list[WireRecord] = [
     Ping(1, 2),
     Attach(5),
+    AttachWithJobs(5, (65_537,), ("job",)),
     Submit(1, pack([5, 0, [[1, [64]]]])),
     Query(1, "job", b"\x80", True, 7, 1000),
     StatusRequest(1),

@@ -43,12 +43,9 @@ async def _deny_doubts(submit: Argument, *args: object) -> object:
 
 
 def _take_the_session(deliveries: Argument, client: object, group: bytes) -> None:
-    attached = deliveries._by_session.get(session_of(group))
-    if attached and client not in attached:
-        attached.clear()
-        deliveries._attachment(client, session_of(group), awaits_grants=False)
-    elif attached:
-        deliveries._by_session[session_of(group)] = {client: attached[client]}
+    if session_id := session_of(group):
+        attachment = deliveries._attachment(client, session_id, awaits_grants=False)
+        deliveries._by_session[session_id] = {client: attachment}
 
 
 def _keep_expiry(hold: Original, tables: Argument, lock: Argument, *terms: object) -> None:

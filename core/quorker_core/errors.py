@@ -85,7 +85,7 @@ class Busy(NotApplied):
 
 class OutOfSpace(Busy):
     """The leader's disk is nearly full: free space there. Commands that finish or delete jobs still
-    work."""
+    work, until the disk is completely full."""
 
 
 class Unknown(OperationError):

@@ -12,6 +12,7 @@ from quorker_core.jobs.commands.catalogue import (
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.session import SessionConfig
 from quorker_transport.client.session_driver import SessionDriver
+from quorker_transport.obstacles import Obstacles
 from tests.support.lone_store import LoneStore
 
 
@@ -33,7 +34,7 @@ class Line:
         self.answers = {}
 
     async def nobody(self):
-        return ""
+        return Obstacles()
 
     async def call(self, number, job, timeout=None):
         try:

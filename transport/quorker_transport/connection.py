@@ -85,6 +85,8 @@ class Status:
     code_versions: tuple[tuple[int, str], ...] = ()
     met: tuple[int, ...] = ()  # other members whose directory this one remembers; since version 0.6.0
     moved: tuple[int, ...] = ()  # members whose entries in `addresses` come from --moved, and are not stored
+    is_log_blocked: bool = False  # whether a write to the log waits for disk space; since version 0.11.0
+    lacks_inodes: bool = False  # whether the disk is full because it has no inode for a further file
 
 
 OnRefused: TypeAlias = Callable[[JobGrant, bytes, QuorkerError], None]

@@ -56,7 +56,8 @@ class SpareDescriptors:
 
     def close(self) -> None:
         while self._spares:
-            os.close(self._spares.pop())
+            with suppress(OSError):
+                os.close(self._spares.pop())
 
 
 StreamT = TypeVar("StreamT", bound=trio.abc.AsyncResource)

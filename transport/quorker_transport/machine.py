@@ -17,7 +17,7 @@ from functools import partial
 from random import Random, SystemRandom
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
-from quorker_core.disk.filesystem import FileSystem
+from quorker_core.disk.filesystem import FileSystem, OpenFile
 from quorker_core.wire.instance import INSTANCE_BYTES
 
 if TYPE_CHECKING:
@@ -34,6 +34,15 @@ class LockedDirectory(FileSystem, Protocol):
     root: str
     notes: tuple[str, ...]  # warnings for the log
     removed: set[int]  # handles of removed files whose space is not free yet
+
+    def is_lost(self, file: OpenFile) -> bool:
+        """Return whether an open file is no longer at its path. Raises OSError."""
+        ...
+
+    def lacks_inodes(self) -> bool:
+        """Return whether a file could not be created, and still no inode is free. Raises
+        OSError."""
+        ...
 
     def shutdown(self) -> None:
         """Close all files and release the lock."""

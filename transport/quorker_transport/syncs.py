@@ -10,13 +10,15 @@ import errno
 import os
 import sys
 from collections.abc import Generator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Final
 
 from quorker_transport.systems import IS_WINDOWS
 
 _NO_FULL_SYNC: Final = frozenset({errno.ENOTSUP, errno.ENOTTY, errno.EINVAL})
 """File systems without `F_FULLFSYNC`, such as SMB and WebDAV, answer with one of these errors."""
+_NOT_OURS_TO_SYNC: Final = frozenset({errno.EACCES, errno.EPERM, errno.EINVAL, errno.ENOTSUP, errno.EROFS})
+"""These errors mean that this user may not read a parent directory, or that it cannot be synced."""
 _HAS_DATA_SYNC: Final = hasattr(os, "fdatasync")
 
 
@@ -47,6 +49,31 @@ def sync_directory(path: str) -> None:
     if not IS_WINDOWS:
         with opened_directory(path) as handle:
             sync_file(handle)
+
+
+def sync_parent(path: str) -> None:
+    """Make the name of a directory durable, unless this user cannot sync its parent."""
+    parent = os.path.dirname(os.path.realpath(path))
+    try:
+        sync_directory(parent)
+    except OSError as error:
+        if error.errno not in _NOT_OURS_TO_SYNC:
+            error.filename = parent
+            raise
+
+
+def make_directories(path: str) -> None:
+    """Create the directory at this absolute path and its missing parents, with durable names.
+
+    The deepest directory that exists is synced too, because the process that has created it may not
+    have got that far. Its parents need no sync, as each was synced before it got a child.
+    """
+    parent = os.path.dirname(path)
+    if parent != path and not os.path.isdir(path):
+        make_directories(parent)
+        with suppress(FileExistsError):
+            os.mkdir(path)
+    sync_parent(path)
 
 
 @contextmanager

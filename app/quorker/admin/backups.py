@@ -27,8 +27,7 @@ from quorker_transport.client.client import Client
 from quorker_transport.clock import wall_ms
 from quorker_transport.connection import Consistency, Status
 from quorker_transport.history.backup import MemberHistory
-from quorker_transport.member.health import no_leader_remedy
-from quorker_transport.network.reachability import out_of_reach
+from quorker_transport.member.health import no_leader_remedy, why_no_leader
 
 RESUMED_AT_ONCE: Final = 200
 
@@ -68,7 +67,7 @@ async def back_up(
     except NotApplied as error:
         if stale or (status := await connection.status()).leader:
             raise
-        why = out_of_reach(status) or "none is elected yet"
+        why = why_no_leader(status)
         raise NotApplied(
             f"a backup without --stale needs a leader, and member {status.node_id} knows none ({why}): "
             + no_leader_remedy(status)

@@ -26,6 +26,7 @@ from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput, QuorkerErro
 from quorker_transport.directory.disk import LOCK, lock_directory
 from quorker_transport.directory.errors import errors_naming
 from quorker_transport.network.endpoint import parse_endpoint
+from quorker_transport.syncs import make_directories
 from quorker_transport.systems import refuse_windows
 
 NODES_MAX: Final = 9
@@ -90,7 +91,7 @@ def _directory(options: DevOptions) -> Generator[Path]:
             yield Path(temporary)
         return
     directory = Path(f".quorker/dev-{options.nodes}")
-    directory.mkdir(parents=True, exist_ok=True)
+    make_directories(str(directory.absolute()))
     yield directory
 
 

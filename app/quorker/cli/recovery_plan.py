@@ -23,6 +23,7 @@ from quorker_core.wire.handshake import Reason
 from quorker_transport.connection import Status
 from quorker_transport.member.votes import Votes, count_votes
 from quorker_transport.network.endpoint import UNIX_PREFIX, parse_endpoint
+from quorker_transport.obstacles import full_disk_remedy
 
 CHECK_AGAIN: Final = "Wait a few seconds, and run `quorker doctor` again."
 _END_MOVE: Final = (
@@ -70,7 +71,9 @@ def make_plan(voters: Collection[int], members: Sequence[MemberState]) -> Plan |
         return None
     votes, newest = count_votes(voters, statuses.values()), _with_newest_log(statuses.values())
     leader = max(
-        (each for each in statuses.values() if each.leader), key=lambda each: each.term, default=None
+        (each for each in statuses.values() if _knows_leader(each, statuses)),
+        key=lambda each: each.term,
+        default=None,
     )
     moved = {node: old for each in statuses.values() for node, old in _misdialled(each, members).items()}
     if leader is not None:
@@ -86,7 +89,10 @@ def make_plan(voters: Collection[int], members: Sequence[MemberState]) -> Plan |
     elif votes.is_majority:
         situation = f"There is no leader, although {votes}."
         repairs = _first_cause(
-            _move_all(members, moved), _wrong_certificates(statuses), _broken_links(statuses, votes)
+            _move_all(members, moved),
+            _full_disks(statuses.values()),
+            _wrong_certificates(statuses),
+            _broken_links(statuses, votes),
         )
     else:
         situation = f"There is no leader, because only {votes}."
@@ -107,6 +113,23 @@ def make_plan(voters: Collection[int], members: Sequence[MemberState]) -> Plan |
 def _first_cause(*causes: Iterable[str]) -> list[str]:
     """Return the steps for the first of these causes that has any."""
     return next((steps for cause in causes if (steps := list(cause))), list[str]())
+
+
+def _knows_leader(status: Status, statuses: Mapping[int, Status]) -> bool:
+    """Return whether a member has a leader. A member that cannot write its log starts no election,
+    so it still names a leader that has stepped down."""
+    if status.is_log_blocked and status.leader in statuses:
+        return statuses[status.leader].leader == status.leader
+    return bool(status.leader)
+
+
+def _full_disks(statuses: Iterable[Status]) -> list[str]:
+    """Return a step for each member that cannot store a vote."""
+    return [
+        f"Member {each.node_id} cannot vote, because its disk is full: {full_disk_remedy(each)}."
+        for each in statuses
+        if each.is_log_blocked
+    ]
 
 
 def _with_newest_log(statuses: Iterable[Status]) -> Status | None:

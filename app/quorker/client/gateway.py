@@ -496,7 +496,7 @@ class LoopGateway:
     def _on_command_answer(
         self, call: _Call, command: Command, value: object, error: Exception | None
     ) -> None:
-        if isinstance(error, (NotApplied, Rejected)) and self._driver is not None:
+        if isinstance(error, (NotApplied, Rejected, Unknown)) and self._driver is not None:
             self._nursery.start_soon(self._explain, self._driver, call, command, error)
         else:
             self._finish(call, value, error)

@@ -19,7 +19,7 @@ from typing import Any, Final, TypeVar
 from quorker.values.references import LargeValue, Reference, reference_in
 from quorker_core.errors import ConfigurationError, InvalidInput, abridged
 from quorker_transport.loggers import get_logger
-from quorker_transport.syncs import sync_directory, sync_file
+from quorker_transport.syncs import make_directories, sync_directory, sync_file
 from quorker_transport.systems import IS_WINDOWS
 
 logger = get_logger("quorker.tasks")
@@ -55,12 +55,15 @@ def write(url: str, path: str, data: bytes) -> Reference:
     """Write a new file durably. No job refers to it yet, so nobody reads a partial file."""
     with _open(url) as (files, root):
         name = f"{root}/{path}"
+        is_local = getattr(files, "local_file", False)
+        if is_local:
+            make_directories(os.path.abspath(f"{root}/"))
         if root.startswith("/") or os.path.isabs(root):
             files.makedirs(name.rpartition("/")[0], exist_ok=True)
             files.pipe_file(name, data)
         else:
             _write_to_bucket(files, name, data)
-        if getattr(files, "local_file", False):
+        if is_local:
             _sync(name)
             for levels in range(1, path.count("/") + 2):
                 sync_directory(name.rsplit("/", levels)[0])

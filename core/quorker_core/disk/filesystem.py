@@ -26,7 +26,7 @@ Errors: `DiskFull` from `create`, `pwrite`, `allocate` and `mkdir` if the device
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, NoReturn, Protocol, TypeVar
+from typing import Final, NamedTuple, NoReturn, Protocol, TypeVar
 
 from quorker_core.errors import StorageError, StorageFailed
 
@@ -38,6 +38,13 @@ class DiskFull(StorageError):
 SECTOR_BYTES: Final = 512
 # The suffix of unfinished files, which the next start removes.
 TEMPORARY: Final = ".tmp"
+
+
+class OpenFile(NamedTuple):
+    """Holds the handle of an open file, and the path at which the next start looks for it."""
+
+    path: str
+    handle: int
 
 
 class FileSystem(Protocol):
@@ -136,8 +143,10 @@ class GuardedFileSystem:
             raise StorageFailed(f"the storage failed before ({self.broken}): this process must end")
 
     def fail(self, what: str, error: Exception) -> NoReturn:
-        """Raise StorageFailed because the operation `what` failed, and refuse all later calls."""
-        self.broken = self.broken or f"{what}: {error}"
+        """Raise StorageFailed because the operation `what` failed, and refuse all later calls.
+        After an earlier failure, the error names that failure, which is the cause."""
+        self.require_working()
+        self.broken = f"{what}: {error}"
         raise StorageFailed(f"{what} failed: {error}") from error
 
     def listdir(self, directory: str) -> list[str]:
@@ -153,11 +162,12 @@ class GuardedFileSystem:
         return self._call(lambda: self._inner.create(path), "creating", path)
 
     def close(self, handle: int) -> None:
-        """Close the handle, even after a failure."""
+        """Close the handle, even after a failure, which a further error must not replace."""
         try:
             self._inner.close(handle)
         except OSError as error:
-            self.fail("closing a file", error)
+            if not self.broken:
+                self.fail("closing a file", error)
 
     def size(self, handle: int) -> int:
         return self._call(lambda: self._inner.size(handle), "asking the size of", "a file")

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from quorker_core.disk import wal
-from quorker_core.disk.filesystem import TEMPORARY, DiskFull, GuardedFileSystem
+from quorker_core.disk.filesystem import TEMPORARY, DiskFull, GuardedFileSystem, OpenFile
 from quorker_core.disk.identity import Identity
 from quorker_core.disk.recovery import LOG_BEGIN, WAL_DIRECTORY
 from quorker_core.disk.wal import Record, SegmentHeader, WalOffset
@@ -52,7 +52,10 @@ class SegmentWriter:
         self.last_batch = last_batch
         self._size = headers[-1].size if headers else 0
         self._seed: int = wal.segment_seed(self.segment, owner.dir_uuid)
-        self._handle = fs.open(_path(headers[-1])) if headers else None
+        self.file: OpenFile | None = None  # the newest segment
+        if headers:
+            path = _path(headers[-1])
+            self.file = OpenFile(path, fs.open(path))
         self._prepared: Prepared | None = None
         self._temporary_files = 0
 
@@ -83,10 +86,10 @@ class SegmentWriter:
             self._seed, self._chain, offset, self.last_batch + 1, records, last_index, hard_state
         )
         end = offset + len(data)
-        if end + wal.SEAL_BYTES > self._size or self._handle is None:
+        if end + wal.SEAL_BYTES > self._size or self.file is None:
             return False
         assert not end % wal.ALIGNMENT, "recovery looks for records only at aligned offsets"
-        self._write_through(self._handle, data, offset)
+        self._write_through(self.file.handle, data, offset)
         self.offset, self._chain = end, chain
         self.last_batch += 1
         return True
@@ -130,19 +133,19 @@ class SegmentWriter:
         self._write_through(fresh.handle, head + data, 0)
         self._fs.rename(fresh.path, _path(header))
         self._fs.fsync_dir(WAL_DIRECTORY)
-        if self._handle is not None:
-            self._fs.close(self._handle)
+        self._replace_file(OpenFile(_path(header), fresh.handle))
         self.headers.append(header)
-        self._handle, self._size, self._seed = fresh.handle, size, seed
+        self._size = size
+        self._seed = seed
         self.offset, self._chain, self.last_batch = offset + len(data), chain, number
 
     def seal(self, last_index: int) -> None:
         """Append a SEAL record, which says that the last batch is durable. Do nothing if the
         segment has no space for the record."""
-        if self._handle is None or self.offset + wal.SEAL_BYTES > self._size:
+        if self.file is None or self.offset + wal.SEAL_BYTES > self._size:
             return
         data, chain = wal.encode_seal(self._seed, self._chain, self.offset, self.last_batch, last_index)
-        self._write_through(self._handle, data, self.offset)
+        self._write_through(self.file.handle, data, self.offset)
         self.offset, self._chain = self.offset + len(data), chain
 
     def prepare(self) -> None:
@@ -158,11 +161,17 @@ class SegmentWriter:
             del self.headers[0]
 
     def close(self) -> None:
-        if self._handle is not None:
-            self._fs.close(self._handle)
+        self._replace_file(None)
         if self._prepared is not None:
             self._discard(self._prepared)
-        self._handle = self._prepared = None
+        self._prepared = None
+
+    def _replace_file(self, file: OpenFile | None) -> None:
+        """Close the former file last, so that another thread never finds it closed in `file`."""
+        former = self.file
+        self.file = file
+        if former is not None:
+            self._fs.close(former.handle)
 
     def _write_through(self, handle: int, data: bytes, offset: int) -> None:
         try:
@@ -242,7 +251,10 @@ class Reserve:
         """Create the reserve file if it is missing and the disk has four times its size free."""
         if self.is_held or not self._size or self._fs.free_bytes() < 4 * self._size:
             return
-        handle = self._fs.create(RESERVE)
+        try:
+            handle = self._fs.create(RESERVE)
+        except DiskFull:  # The disk has free bytes, but no inodes or quota.
+            return
         try:
             self._fs.reserve(handle, self._size)
             self._fs.fdatasync(handle)

@@ -237,15 +237,15 @@ class SnapshotWriter:
         try:
             return self._adopt(record, self._publish)
         finally:
-            if not self._fs.broken:
-                self.abort()
+            self.abort()
 
     def abort(self) -> None:
-        """Remove the file, unless it is finished."""
+        """Remove the file, unless it is finished. After a failure, the next start removes it."""
         if self._handle is not None:
             handle, self._handle = self._handle, None
             self._fs.close(handle)
-            self._fs.unlink(self._temporary)
+            if not self._fs.broken:
+                self._fs.unlink(self._temporary)
 
     def _publish(self) -> None:
         """Write the footer, sync, rename, and sync the directory. In this order, a crash leaves a

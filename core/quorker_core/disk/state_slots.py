@@ -14,7 +14,7 @@ import zlib
 from dataclasses import dataclass
 from typing import Final
 
-from quorker_core.disk.filesystem import SECTOR_BYTES, DiskFull, GuardedFileSystem
+from quorker_core.disk.filesystem import SECTOR_BYTES, DiskFull, GuardedFileSystem, OpenFile
 from quorker_core.errors import CorruptionError
 from quorker_core.raft.messages import DataLoss, HardState
 
@@ -115,7 +115,7 @@ class StateSlots:
         self.newest = newest_slot((first, second))
         self.damaged = tuple(name for name, slot in zip(SLOT_NAMES, (first, second), strict=True) if not slot)
         self._next = 1 if first is self.newest else 0
-        self._handles: tuple[int, ...] = ()
+        self.files: tuple[OpenFile, ...] = ()
 
     def open(self) -> None:
         """Open both slot files for writing, after replacing a damaged file with one full of
@@ -124,11 +124,11 @@ class StateSlots:
             replace_file(self._fs, name, bytes(SLOT_BYTES))
         if self.damaged:
             self._fs.fsync_dir("")
-        self._handles = tuple(self._fs.open(name) for name in SLOT_NAMES)
+        self.files = tuple(OpenFile(name, self._fs.open(name)) for name in SLOT_NAMES)
 
     def write(self, slot: Slot) -> None:
         assert slot.seq > self.newest.seq, "recovery takes the slot with the higher number"
-        handle = self._handles[self._next]
+        handle = self.files[self._next].handle
         try:
             self._fs.pwrite(handle, encode_slot(slot, self._dir_uuid), 0)
         except DiskFull as error:  # this should be impossible, because the file already has its full size
@@ -138,8 +138,8 @@ class StateSlots:
         self.newest = slot
 
     def close(self) -> None:
-        for handle in self._handles:
-            self._fs.close(handle)
+        for file in self.files:
+            self._fs.close(file.handle)
 
 
 def read_slot(fs: GuardedFileSystem, name: str) -> bytes:

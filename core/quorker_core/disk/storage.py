@@ -14,7 +14,7 @@ from typing import Final
 
 from quorker_core import self_checks
 from quorker_core.disk import storage_open
-from quorker_core.disk.filesystem import DiskFull, FileSystem, GuardedFileSystem
+from quorker_core.disk.filesystem import DiskFull, FileSystem, GuardedFileSystem, OpenFile
 from quorker_core.disk.identity import Identity
 from quorker_core.disk.recovery import LogShape
 from quorker_core.disk.segments import Reserve, SegmentWriter
@@ -188,6 +188,13 @@ class LogStorage:
     def segment_starts(self) -> list[int]:
         """Return the first index of each file of the log, oldest first."""
         return [header.next_index for header in self._segments.headers]
+
+    @property
+    def open_files(self) -> tuple[OpenFile, ...]:
+        """Return the files that stay open for writes: the newest segment and the state slots. Any
+        thread may ask."""
+        segment = self._segments.file
+        return self._slots.files if segment is None else (segment, *self._slots.files)
 
     @property
     def free_bytes(self) -> int:

@@ -3,11 +3,13 @@
 import errno
 import os
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from quorker.cli.backup_streams import DASH, open_output
 from quorker_core.disk.identity import IDENT
+from quorker_core.errors import CorruptionError
 from quorker_transport import syncs
 from quorker_transport.history.backup import new_database
 from quorker_transport.history.sqlite import SqliteDatabase
@@ -58,7 +60,18 @@ def test_history_is_synced_before_it_gets_its_name_and_the_name_afterwards(tmp_p
     monkeypatch.setattr(SqliteDatabase, "sync", lambda database: synced.append(database.path.exists()))
     with new_database(tmp_path / "history"):
         pass
-    assert synced == [True, (tmp_path, {"history"})]
+    assert synced[-2:] == [True, (tmp_path, {"history"})]
+
+
+@pytest.mark.parametrize("write", [open_output, new_database, restoring])
+def test_failed_clean_up_does_not_replace_the_error_of_a_backup_or_restore(tmp_path, monkeypatch, write):
+    def fail(patch):
+        for call in ("unlink", "rmdir"):
+            patch.setattr(os, call, Mock(side_effect=OSError(errno.EIO, "the disk has failed")))
+        raise CorruptionError("backup", 0, "is damaged")
+
+    with monkeypatch.context() as patch, pytest.raises(CorruptionError), write(tmp_path / "new"):
+        fail(patch)
 
 
 def test_restore_syncs_its_mark_then_the_data_and_then_the_identity(tmp_path, synced):

@@ -57,6 +57,15 @@ def test_backup_is_taken_from_the_member_with_the_newest_log(first, second, newe
     assert ["the newest" in fact for fact in plan.facts[1:3]] == [newest == 1, newest == 2]
 
 
+def test_plan_names_the_full_disks_that_prevent_an_election():
+    plan = plan_of(up(1, is_log_blocked=True), up(2), up(3, leader=1, is_log_blocked=True, lacks_inodes=True))
+    assert plan.facts[-1] == "Waiting alone will not help."
+    assert plan.steps == (
+        "Member 1 cannot vote, because its disk is full: free space on that disk.",
+        "Member 3 cannot vote, because its disk is full: remove other files from that disk.",
+    )
+
+
 def test_steps_that_can_be_undone_come_before_the_restore():
     plan = plan_of(up(1), down(2), down(3, is_waiting=True))
     assert plan.facts[0] == "There is no leader, because only 1 of 3 members can vote (1), and 2 are needed."

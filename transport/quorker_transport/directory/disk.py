@@ -21,27 +21,36 @@ from typing import Final, TypeVar
 
 import trio
 
-from quorker_core.disk.filesystem import DiskFull
+from quorker_core.disk.filesystem import DiskFull, OpenFile
 from quorker_core.disk.identity import DIR_UUID_BYTES, Identity
 from quorker_core.disk.storage import LogStorage, StorageSettings
 from quorker_core.disk.storage_open import Trust
-from quorker_core.errors import ConfigurationError
+from quorker_core.errors import ConfigurationError, StorageFailed
 from quorker_core.raft.messages import SnapshotMeta
 from quorker_transport.descriptors import SpareDescriptors
-from quorker_transport.directory.errors import NO_SPACE, advising, errors_naming, explained
+from quorker_transport.directory.errors import (
+    DEVICE_FAILED,
+    NO_SPACE,
+    advising,
+    errors_naming,
+    explained,
+    has_no_inodes,
+    lost_file,
+)
 from quorker_transport.file_locks import lock_file
 from quorker_transport.forks import call_in_forked_child
+from quorker_transport.loggers import get_logger
 from quorker_transport.machine import LockedDirectory, this_machine
 from quorker_transport.side_work import SideWork
-from quorker_transport.syncs import opened_directory, sync_data, sync_directory, sync_file
+from quorker_transport.syncs import opened_directory, sync_data, sync_directory, sync_file, sync_parent
+
+log = get_logger("quorker.transport.node")
 
 LOCK: Final = "LOCK"
 LOCK_BYTES_MAX: Final = 1 << 16
 DIRECTORY_MODE: Final = 0o700
 PARENT_MODE: Final = 0o777  # before the umask
 FILE_MODE: Final = 0o600
-_NOT_OURS_TO_SYNC: Final = frozenset({errno.EACCES, errno.EPERM, errno.EINVAL, errno.ENOTSUP, errno.EROFS})
-"""These errors mean that this user may not read a parent directory, or that it cannot be synced."""
 _NO_PREALLOCATION: Final = frozenset({errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS})
 LARGE_BYTES: Final = 8 << 20
 FREE_PAUSE_SECONDS: Final = 0.001
@@ -127,12 +136,55 @@ class Disk(LogStorage):
         """Return whether the space of removed files is still being freed."""
         return bool(self._files.removed)
 
+    @property
+    def lacks_inodes(self) -> bool:
+        """Return whether the disk is full because it has no inode for a further file."""
+        try:
+            return self._files.lacks_inodes()
+        except OSError as error:
+            self._fs.fail("asking for free inodes", error)
+
+    @property
+    def is_low(self) -> bool:
+        return super().is_low or self.lacks_inodes
+
+    def check_files(self) -> None:
+        """Raise StorageFailed if a file that is open for writes has been deleted. Writes into such
+        a file succeed, but the next start would not find them.
+
+        Another thread may begin a new segment meanwhile, and close or remove the former one. So
+        only the result for a file that is still open counts.
+        """
+        for file in self.open_files:
+            try:
+                if self._files.is_lost(file):
+                    raise lost_file(self._files.root, file.path)
+            except OSError as error:
+                if file in self.open_files:
+                    self._fs.fail("the check of the open files", error)
+
     def close(self) -> None:
         """Seal the log unless the disk has failed, then close all files and release the lock."""
         try:
             super().close()
         finally:
             self._files.shutdown()
+
+    @contextmanager
+    def closed_after_error(self) -> Generator[None]:
+        """Close the disk if the block raises. If that fails too, the block's error is raised,
+        unless it only asked for a stop, as a cancellation or Ctrl-C does."""
+        try:
+            yield
+        except Exception:
+            try:
+                self.close()
+            except StorageFailed as error:
+                log.error("data directory %s could not be closed: %s", self._files.root, error)
+            raise
+        except BaseException:
+            self.close()
+            raise
 
 
 class RealFileSystem:
@@ -149,14 +201,20 @@ class RealFileSystem:
         self._freeing_errors = SideWork("freeing a removed file in steps", expected=True)
         self.removed: set[int] = set()  # handles of removed files whose space is not freed yet
         self.notes: tuple[str, ...] = ()
+        self._was_file_refused = False  # whether a new file found no space since inodes were last free
         _open_here.add(self)
 
     def shutdown(self) -> None:
         """Close all files and release the lock. A forked child calls this at once, to close the
-        descriptors that it has inherited."""
+        descriptors that it has inherited.
+
+        Errors are ignored: all writes that matter are synced, and the system releases a descriptor
+        even if `close` reports an error.
+        """
         for handle in (*self._handles, self._lock):
-            if handle >= 0:
-                os.close(handle)
+            with suppress(OSError):
+                if handle >= 0:
+                    os.close(handle)
         self._handles.clear()
         self._spares.close()
         self._lock = -1
@@ -172,15 +230,21 @@ class RealFileSystem:
         return sorted(self._opening(lambda: os.listdir(path)))
 
     def mkdir(self, directory: str) -> None:
-        with _no_space_is_disk_full():
+        try:
             os.mkdir(self._path(directory), DIRECTORY_MODE)
+        except OSError as error:
+            raise _translated(error) from error
 
     def open(self, path: str) -> int:
         return self._open(path, os.O_RDWR)
 
     def create(self, path: str) -> int:
-        with _no_space_is_disk_full():
+        try:
             return self._open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL)
+        except OSError as error:
+            if error.errno == errno.ENOSPC:
+                self._was_file_refused = True
+            raise _translated(error) from error
 
     def close(self, handle: int) -> None:
         if handle in self._handles:  # `shutdown` may have closed it
@@ -263,7 +327,8 @@ class RealFileSystem:
             os.unlink(name)
             self.fsync_dir(os.path.dirname(path))  # otherwise a crash could bring back part of the file
         except BaseException:
-            os.close(held)
+            with suppress(OSError):
+                os.close(held)
             raise
         self.removed.add(held)
         return trio.lowlevel.start_thread_soon(partial(self._free, held), lambda _: None, "quorker-free")
@@ -292,6 +357,21 @@ class RealFileSystem:
     def free_bytes(self) -> int:
         found = os.statvfs(self.root)
         return found.f_bavail * found.f_frsize
+
+    def lacks_inodes(self) -> bool:
+        if self._was_file_refused and not has_no_inodes(self.root):
+            self._was_file_refused = False
+        return self._was_file_refused
+
+    def is_lost(self, file: OpenFile) -> bool:
+        """Return whether the path of an open file is gone, or names a file that has replaced it.
+        Some file systems have no stable inode numbers or no link counts, so both must agree."""
+        try:
+            named = os.stat(self._path(file.path))
+        except FileNotFoundError:
+            return True
+        opened = os.fstat(self._open_handle(file.handle))
+        return not opened.st_nlink and not os.path.samestat(opened, named)
 
     def _path(self, path: str) -> str:
         if self._lock < 0:
@@ -335,7 +415,8 @@ def lock_directory(root: str, terms: str = "") -> LockedDirectory:
         try:
             former = _take_lock(root, lock, terms)
         except BaseException:
-            os.close(lock)
+            with suppress(OSError):
+                os.close(lock)
             raise
     except OSError as error:
         raise explained(root, error) from error
@@ -378,32 +459,31 @@ def _read_lock(lock: int) -> tuple[str, str]:
 def _make_directory(root: str) -> None:
     """Create the directory and its missing parents, and sync them so that they survive a power
     cut."""
-    if not os.path.isdir(root):
+    if not _is_directory(root):
         _make_durably(root, DIRECTORY_MODE)
     sync_parent(root)  # Always sync: an earlier start may have been killed before its sync.
 
 
-def sync_parent(path: str) -> None:
-    """Make the name of a directory durable, unless this user cannot sync its parent."""
-    parent = os.path.dirname(os.path.realpath(path))
+def _is_directory(path: str) -> bool:
+    """Like `os.path.isdir`, but raise the error of a failed device."""
     try:
-        sync_directory(parent)
+        return stat.S_ISDIR(os.stat(path).st_mode)
     except OSError as error:
-        if error.errno not in _NOT_OURS_TO_SYNC:
-            error.filename = parent
+        if error.errno in DEVICE_FAILED:
             raise
+        return False
 
 
 def _make_durably(path: str, mode: int) -> None:
     parent = os.path.dirname(path)
-    if not os.path.isdir(parent):
+    if not _is_directory(parent):
         _make_durably(parent, PARENT_MODE)
     # Open the parent first, so that no directory is created if the parent cannot be synced.
     with opened_directory(parent) as handle:
         try:
             os.mkdir(path, mode)
         except FileExistsError:
-            if not os.path.isdir(path):  # another process may have created it
+            if not _is_directory(path):  # another process may have created it
                 raise
         sync_file(handle)
 
@@ -441,14 +521,6 @@ def _this_process() -> str:
 
 def _translated(error: OSError) -> Exception:
     return DiskFull(error.strerror) if error.errno in NO_SPACE else error
-
-
-@contextmanager
-def _no_space_is_disk_full() -> Generator[None]:
-    try:
-        yield
-    except OSError as error:
-        raise _translated(error) from error
 
 
 def _let_go_in_child() -> None:

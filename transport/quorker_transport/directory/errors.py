@@ -1,7 +1,7 @@
-"""Builds the errors for a data directory that cannot be opened, with its full path and advice.
+"""Builds the errors for a data directory that cannot be used, with its full path and advice.
 
 Mistakes of the operator become a `ConfigurationError`, and errors of the device a `StorageFailed`.
-These errors are used only during the start, because a running member handles a full disk itself.
+A full disk is an error only during the start, because a running member handles it itself.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from collections.abc import Generator
 from contextlib import contextmanager, suppress
 from typing import Final
 
+from quorker_core.disk.state_slots import SLOT_NAMES
 from quorker_core.errors import (
     ConfigurationError,
     CorruptionError,
@@ -24,10 +25,25 @@ from quorker_core.errors import (
 
 NO_SPACE: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
 _DAMAGED: Final[int] = getattr(errno, "EUCLEAN", errno.EIO)  # Only Linux has this code.
-_DEVICE_FAILED: Final = frozenset(
-    {errno.EIO, errno.ENXIO, errno.ENODEV, _DAMAGED, errno.EBADMSG, errno.ESTALE, errno.ETIMEDOUT}
+# ENOTCONN comes from a FUSE file system whose process has died.
+DEVICE_FAILED: Final = frozenset(
+    {
+        errno.EIO,
+        errno.ENXIO,
+        errno.ENODEV,
+        _DAMAGED,
+        errno.EBADMSG,
+        errno.ESTALE,
+        errno.ETIMEDOUT,
+        errno.ENOTCONN,
+    }
 )
 _NO_LOCKS: Final = frozenset({errno.ENOLCK, errno.ENOSYS, errno.EOPNOTSUPP})
+_REPAIR: Final = (
+    "In a cluster of at least three members, start once with --members and --rejoin, also if you put "
+    "an older copy back. Otherwise restore a backup with `quorker restore FILE NEW_DIRECTORY`, which "
+    "lacks all later jobs"
+)
 
 
 @contextmanager
@@ -54,19 +70,29 @@ def advising() -> Generator[None]:
     except NotUnderstood:
         raise
     except CorruptionError as error:
-        advice = (
-            "In a cluster of at least three members, start once with --members and --rejoin, also if you put "
-            "an older copy back. Otherwise restore a backup with `quorker restore FILE NEW_DIRECTORY`, which "
-            "lacks all later jobs"
-        )
-        raise CorruptionError(error.path, error.offset, f"{error.why}. {advice}") from error
+        raise CorruptionError(error.path, error.offset, f"{error.why}. {_REPAIR}") from error
+
+
+def lost_file(root: str, path: str) -> OSError:
+    """Return the error for a file that was deleted while the member had it open."""
+    advice = "Start the member again, which replaces one lost state file" if path in SLOT_NAMES else _REPAIR
+    return OSError(
+        f"{root}/{path} was deleted, moved or replaced while the member was writing to it. {advice}"
+    )
+
+
+def has_no_inodes(root: str) -> bool:
+    """Return whether all inodes of a file system are in use. Btrfs has no fixed number, and reports
+    0 of 0 as free."""
+    found = os.statvfs(root)
+    return found.f_files > 0 and found.f_favail == 0
 
 
 def explained(root: str, error: StorageError | OSError, needed_bytes: int = 0) -> QuorkerError:
     """Return a `ConfigurationError` if the operator can fix the cause, or `StorageFailed` if the
     device has failed."""
     cause = _cause(error)
-    if cause is None or cause.errno is None or cause.errno in _DEVICE_FAILED:
+    if cause is None or cause.errno is None or cause.errno in DEVICE_FAILED:
         return StorageFailed(f"data directory {root}: {error}")
     path = cause.filename or root
     if isinstance(cause, FileExistsError | NotADirectoryError):
@@ -97,6 +123,8 @@ def _advice(root: str, path: str, code: int, needed_bytes: int) -> str:
 
 def _space(root: str, needed_bytes: int) -> str:
     with suppress(OSError):
+        if has_no_inodes(root):
+            return ", because no inode is free for a further file"
         found = os.statvfs(root)
         if needed_bytes:
             return f", {found.f_bavail * found.f_frsize} bytes are free and a start may need {needed_bytes}"

@@ -79,7 +79,10 @@ class Recorder:
             self._write(self._framer.frame(payload))
             self.flush()
         if self._file is not None:
-            self._file.close()
+            try:
+                self._file.close()
+            except OSError as error:
+                self._give_up(f"it cannot be written: {error.strerror}")
             self._file = None
 
     def _append(self, payload: bytes) -> None:

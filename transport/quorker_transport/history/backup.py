@@ -92,7 +92,9 @@ def new_database(path: Path) -> Generator[SqliteDatabase]:
     if not path.parent.is_dir():
         raise InvalidInput(f"the history cannot be copied to {path}: its directory does not exist")
     try:
-        with TemporaryDirectory(dir=path.parent, prefix=".quorker-history-") as directory:
+        with TemporaryDirectory(
+            dir=path.parent, prefix=".quorker-history-", ignore_cleanup_errors=True
+        ) as directory:
             with closing(SqliteDatabase(Path(directory, "partial"))) as database:
                 database.write((), (), ())
                 yield database

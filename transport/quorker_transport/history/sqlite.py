@@ -22,6 +22,7 @@ from quorker_core.history.database import Group, HistoryDamaged, HistoryUnavaila
 from quorker_core.history.ranges import Ranges
 from quorker_core.jobs.records.finished import Record
 from quorker_core.member.backup import Origin
+from quorker_transport.syncs import sync_parent
 
 FILE: Final = "history/jobs.sqlite"  # relative to the data directory
 ROWS_AT_ONCE: Final = 256
@@ -102,6 +103,7 @@ class SqliteDatabase:
                 self._connection = _open_unchanged(self._path.resolve())
             if self._connection is None:
                 self._path.parent.mkdir(0o700, exist_ok=True)
+                sync_parent(str(self._path.parent))  # SQLite syncs only the names inside the directory.
                 self._path.touch(0o600)
                 self._connection = sqlite3.connect(
                     self._path, timeout=0, check_same_thread=False, cached_statements=16

@@ -92,7 +92,9 @@ def new_file(path: Path) -> Generator[Draft]:
                 draft.sync()
             os.replace(file.name, target)
         except BaseException:
-            with suppress(FileNotFoundError):
+            with suppress(OSError):  # This writes the rest of the buffer, which may fail too.
+                file.close()
+            with suppress(OSError):
                 os.unlink(file.name)
             raise
     sync_directory(str(target.parent))
@@ -198,11 +200,10 @@ def write_first_state(
 ) -> None:
     """Write the files of a restored member into a new directory. This is not atomic."""
     disk = Disk.open(directory, identity, settings)
-    try:
+    with disk.closed_after_error():
         configuration = first_configuration(store, identity.node_id, members)
         disk.bootstrap(
             SnapshotMeta(store.applied_index, FIRST_TERM, configuration), store.snapshot().chunks()
         )
-    finally:
-        disk.close()
+    disk.close()
     AddressBook(directory, members).save(members)

@@ -83,10 +83,10 @@ class RecentEvents:
     def _why_not_leading(self, term: int) -> str:
         if self.handed_over:
             return self.handed_over
+        if not self._replica.has_space:  # This comes first, because a full disk also stalls writes.
+            return "its disk is nearly full"
         if self._replica.raft.disk_stalled or self._disk_speed.is_slow(self._replica.now_ms):
             return "its disk did not keep up"
-        if not self._replica.has_space:
-            return "its disk is nearly full"
         return "it reached no majority" if term == self._leader[1] else ""
 
     def on_leader(self, changed: LeaderChanged) -> None:

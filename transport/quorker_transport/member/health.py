@@ -23,6 +23,7 @@ from quorker_transport.member.pacing import Recipient
 from quorker_transport.network.certificates import Lifetime
 from quorker_transport.network.listener import ClientLink
 from quorker_transport.network.reachability import is_silent, out_of_reach
+from quorker_transport.obstacles import full_disk, full_disk_remedy
 
 BEHIND_ENTRIES: Final = 10_000
 DISK_LOW_FACTOR: Final = 8  # warn at this multiple of the free space at which new jobs are refused
@@ -38,8 +39,7 @@ def status_findings(status: Status, low_bytes: int = LOW_BYTES) -> Iterator[Find
     """Yield the findings that a member's status shows."""
     node = status.node_id
     if status.leader == NOBODY:
-        why = out_of_reach(status) or "none is elected yet"
-        summary = f"member {node} knows no leader, so calls to it wait ({why})"
+        summary = f"member {node} knows no leader, so calls to it wait ({why_no_leader(status)})"
         yield kinds.NO_LEADER.found(summary, node, remedy=no_leader_remedy(status))
     else:
         # Report on other members only if there is a leader. Without one, this member may be the one
@@ -54,9 +54,16 @@ def status_findings(status: Status, low_bytes: int = LOW_BYTES) -> Iterator[Find
         yield from _disk_space(status, low_bytes)
 
 
+def why_no_leader(status: Status) -> str:
+    causes = [full_disk(status) if status.is_log_blocked else "", out_of_reach(status)]
+    return "; ".join(filter(None, causes)) or "none is elected yet"
+
+
 def no_leader_remedy(status: Status) -> str:
     """Return the advice for a cluster without a leader. It names this member as the one to back
     up."""
+    if status.is_log_blocked and not out_of_reach(status):
+        return full_disk_remedy(status)
     address = dict(status.addresses).get(status.node_id) or "HOST:PORT"
     return kinds.NO_LEADER.remedy.format(shlex.quote(address))
 
@@ -64,6 +71,8 @@ def no_leader_remedy(status: Status) -> str:
 def _other_members(status: Status) -> Iterator[Finding]:
     addresses, unreachable = dict(status.addresses), dict(status.unreachable)
     for peer, why in unreachable.items():
+        if status.is_log_blocked and is_silent(why):
+            continue  # This member starts no election, so it may still listen for a former leader.
         address = addresses.get(peer) or "an unknown address"
         summary = f"member {peer} at {address} is unreachable from member {status.node_id} ({why})"
         yield kinds.MEMBER_UNREACHABLE.found(summary, peer, remedy=IF_SILENT if is_silent(why) else "")
@@ -104,6 +113,9 @@ def _apart(ahead_ms: int) -> str:
 
 def _disk_space(status: Status, low_bytes: int) -> Iterator[Finding]:
     node = status.node_id
+    if summary := full_disk(status):
+        yield kinds.DISK_FULL.found(summary, node, remedy=full_disk_remedy(status))
+        return
     disk, free = f"the disk of member {node}", f"{status.disk_free_bytes >> 20:,} MiB free"
     if status.disk_free_bytes >= DISK_LOW_FACTOR * low_bytes:
         return

@@ -27,11 +27,14 @@ from quorker_core.member.reads import NEVER
 from quorker_core.raft.effects import Persist
 from quorker_transport.clock import monotonic_ms
 from quorker_transport.directory.disk_thread import DiskCall, DiskThread
+from quorker_transport.loggers import get_logger
 from quorker_transport.machine import this_machine
 from quorker_transport.member.events import RecentEvents
 from quorker_transport.member.pacing import Recipient, SlowDisk
 from quorker_transport.member.replay_watch import DigestDisk
 from quorker_transport.threads import in_thread
+
+log = get_logger("quorker.transport.node")
 
 SEAL_WITHIN_MS: Final = 1_000  # the longest time until a seal record marks a write as durable
 FULL_DISK_PAUSE_SECONDS: Final = 1.0
@@ -83,6 +86,7 @@ class LogWriter:
         self.disk = disk
         self.unwritten: list[Persist] = []
         self.late: LateWrite | None = None
+        self.is_blocked = False  # whether the last write found the disk full
         self.written_ms = 0
         self.last_fsync_ms = 0.0
         self.fsync_seconds = Histogram(FAST)
@@ -147,12 +151,13 @@ class LogWriter:
             self.slow_disk.on_written(was_slow=was_slow)
         if self.last_fsync_ms >= SLOW_WRITE_MS:
             self._on_slow_write(round(self.last_fsync_ms))
+        self.is_blocked = False
         # Check the free space at each new segment, because fast writes can fill the disk between
         # two periodic checks.
         if self.disk.segment != self._segment:
             self._segment = self.disk.segment
             self.check_space()
-        self.written_ms, self._full_since_ms = self._replica.now_ms, 0
+        self.written_ms = self._replica.now_ms
         if self._seal_at_ms == NEVER:
             self._seal_at_ms = self.written_ms + SEAL_WITHIN_MS
         self._replica.persisted(writes[-1].seq)
@@ -165,7 +170,13 @@ class LogWriter:
     def _on_disk_full(self) -> None:
         """Retry the write later, as it had no effect. A leader steps down if this lasts."""
         now_ms = self._replica.now_ms
-        self._full_since_ms = self._full_since_ms or now_ms
+        if not self.is_blocked:
+            self.is_blocked = True
+            self._full_since_ms = now_ms
+            text = (
+                "node %s cannot write its log until space is freed on its disk. Deleting jobs needs space too"
+            )
+            log.warning(text, self._replica.node_id)
         self._retry_at_ms = now_ms + FULL_DISK_RETRY_MS
         self._replica.disk_latency(now_ms - self._full_since_ms)
         self.check_space()
@@ -175,7 +186,7 @@ class LogWriter:
             self.disk.need_level(level)
 
     def check_space(self) -> None:
-        is_low = self.disk.is_low
+        is_low = self.disk.is_low or self.is_blocked  # A disk can report free space beyond a quota.
         if is_low == self._replica.has_space:
             self._replica.disk_space(low=is_low)
 

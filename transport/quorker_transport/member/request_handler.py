@@ -70,7 +70,7 @@ from quorker_transport.member.job_history import HistoryDownload, HistoryNotRead
 from quorker_transport.member.node import Node
 from quorker_transport.network import certificate_reports
 from quorker_transport.network.listener import ClientLink
-from quorker_transport.network.reachability import explained
+from quorker_transport.obstacles import explained
 
 ROUTE_CHANGED: Final = "LEADER_CHANGED"
 COPY_LOST: Final = "the connection to the member that made the copy ended: begin again"
@@ -298,7 +298,7 @@ class ConnectedClient:
             why = f"node {node.node_id} found no leader with a majority within {seconds:g} s"
         else:
             why = f"node {node.node_id} did not catch up with what this client has seen within {seconds:g} s"
-        raise explained(NotApplied(why), await node.out_of_reach())
+        raise explained(NotApplied(why), await node.obstacles())
 
     async def _index_to_wait_for(self, seen_index: int) -> int:
         """Return the log index from which on this member has everything that the client has seen.

@@ -11,7 +11,7 @@ from __future__ import annotations
 import os
 import shutil
 from collections.abc import Collection, Generator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
@@ -20,11 +20,11 @@ from quorker_core.disk.recovery import WAL_DIRECTORY
 from quorker_core.disk.snapshot_files import SNAPSHOT_DIRECTORY
 from quorker_core.disk.state_slots import SLOT_NAMES
 from quorker_core.errors import CorruptionError, InvalidInput
-from quorker_transport.directory.disk import DIRECTORY_MODE, LOCK, sync_parent
+from quorker_transport.directory.disk import DIRECTORY_MODE, LOCK
 from quorker_transport.file_locks import lock_file
 from quorker_transport.history.sqlite import FILE
 from quorker_transport.network.address_book import PEERS
-from quorker_transport.syncs import sync_directory
+from quorker_transport.syncs import sync_directory, sync_parent
 from quorker_transport.systems import refuse_windows
 
 UNFINISHED: Final = "unfinished-restore"
@@ -62,9 +62,10 @@ def restoring(directory: Path, *, is_piped: bool = False) -> Generator[Path]:
             yield aside
         except Exception as error:
             keeps_mark = was_marked or (is_piped and isinstance(error, CorruptionError))
-            _remove(*(aside.iterdir() if keeps_mark else [aside]))
-            if is_new and not keeps_mark:
-                directory.rmdir()
+            with suppress(OSError):  # The next restore removes what is left.
+                _remove(*(aside.iterdir() if keeps_mark else [aside]))
+                if is_new and not keeps_mark:
+                    directory.rmdir()
             raise
         for names in ({*os.listdir(aside)} - {IDENT}, {IDENT}):
             for name in names:

@@ -9,7 +9,7 @@ import ssl
 from collections.abc import Generator
 from contextlib import contextmanager
 
-from quorker_core.errors import IdentityMismatch, NotApplied
+from quorker_core.errors import IdentityMismatch
 from quorker_transport.connection import Status
 
 
@@ -62,8 +62,3 @@ def naming_this_side(who: str) -> Generator[None]:
         yield
     except IdentityMismatch as error:
         raise IdentityMismatch(f"{error} (here: {who})") from error
-
-
-def explained(error: NotApplied, missing: str) -> NotApplied:
-    """Return the same error, with the members that cannot be reached, if any."""
-    return NotApplied(f"{error}; {missing}") if missing else error

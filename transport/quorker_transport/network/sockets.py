@@ -106,10 +106,17 @@ def unix_socket_path(data_dir: Path) -> Generator[Path]:
     try:
         yield path
     finally:
-        path.unlink(missing_ok=True)
+        _remove_at_stop(path)
         if private is not None:
-            pointer.unlink(missing_ok=True)
+            _remove_at_stop(pointer)
             shutil.rmtree(private, ignore_errors=True)
+
+
+def _remove_at_stop(path: Path) -> None:
+    """Remove a file if that is possible. An error would hide why the member stops, and the next
+    start replaces the file anyway."""
+    with suppress(OSError):
+        path.unlink()
 
 
 def _has_room(directory: Path) -> bool:
@@ -138,7 +145,7 @@ def own_socket_path(path: Path) -> Generator[Path]:
     try:
         yield path
     finally:
-        path.unlink(missing_ok=True)
+        _remove_at_stop(path)
 
 
 def _remove_private(pointer: Path) -> None:

@@ -11,6 +11,7 @@ from quorker_core.history.database import RecordScan
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.history.table import RetentionRule
 from quorker_core.jobs.records.limits import StoreLimits
+from quorker_transport.history import sqlite
 from quorker_transport.history.sqlite import SqliteDatabase
 from tests.support.archived_store import ArchivedStore
 from tests.support.lone_store import LoneStore
@@ -173,6 +174,16 @@ def test_sync_that_a_full_disk_prevented_is_done_when_there_is_space_again(datab
     after_power_cut.write_bytes((tmp_path / "history-0").read_bytes())
     with closing(SqliteDatabase(after_power_cut)) as left:
         assert left.covered() == ((1, 123),)
+
+
+def test_finished_jobs_are_found_if_the_disk_is_full_at_the_first_write(database, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(sqlite, "_SETUP", f"PRAGMA max_page_count = 1; {sqlite._SETUP}")
+        lone = Stored(database)
+        assert lone.query("job", job_id=lone.ids[0]) is not None
+        assert "disk is full" in lone.archive.trouble
+    lone.archive.perform(Archive.sync)
+    assert lone.archive.database.covered() == ((1, 123),)
 
 
 def test_changed_byte_in_the_file_becomes_a_gap(tmp_path):

@@ -10,7 +10,7 @@ from __future__ import annotations
 import json
 import sqlite3
 from collections.abc import Generator, Sequence
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from dataclasses import astuple
 from functools import partial
 from itertools import chain
@@ -90,6 +90,7 @@ class SqliteDatabase:
         self._read_only = read_only
         self._path = path
         self._connection: sqlite3.Connection | None = None
+        self._lacks_tables = False  # whether the disk had no space to set up a new file
 
     @property
     def path(self) -> Path:
@@ -109,7 +110,7 @@ class SqliteDatabase:
                     self._path, timeout=0, check_same_thread=False, cached_statements=16
                 )
                 self._connection.text_factory = partial(bytes.decode, errors="replace")
-                self._connection.executescript(_SETUP)
+                self._set_up(self._connection)
             with self._connection:
                 yield self._connection
         except (sqlite3.Error, OSError) as error:
@@ -117,8 +118,24 @@ class SqliteDatabase:
             is_damage = getattr(error, "sqlite_errorcode", 0) & 0xFF in _DAMAGE
             raise (HistoryDamaged if is_damage else HistoryUnavailable)(f"{self._path}: {error}") from error
 
+    def _set_up(self, connection: sqlite3.Connection) -> None:
+        self._lacks_tables = False
+        try:
+            connection.executescript(_SETUP)
+        except sqlite3.OperationalError:
+            with suppress(sqlite3.Error):
+                connection.rollback()
+                self._lacks_tables = not connection.execute("SELECT 1 FROM sqlite_master").fetchall()
+            raise
+
     def _rows(self, sql: str, *values: object) -> list[Any]:
-        if self._connection is None and not self._read_only and not self._path.exists():
+        """Return the rows of a statement. Until a write has set up the file, there are none, so
+        that reads work on a full disk."""
+        if (
+            self._connection is None
+            and not self._read_only
+            and (self._lacks_tables or not self._path.exists())
+        ):
             return []
         with self._connected() as connection:
             return connection.execute(sql, values).fetchall()

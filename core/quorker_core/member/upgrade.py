@@ -2,6 +2,10 @@
 
 All voters and learners must support the new level: others could not even read the entries that
 follow. Until the raise, each member can return to the previous version.
+
+The leader waits some minutes before the raise, so that operators can still do that. A new cluster
+has no previous version, and does not wait. Its first leader may stop before the raise, so the first
+command of the log tells later leaders that the cluster is new (decision 148).
 """
 
 from __future__ import annotations
@@ -11,8 +15,9 @@ from typing import Final
 from quorker_core.jobs.capacity import LEVEL_KEY
 from quorker_core.jobs.commands.bounds import FIRST_LEVEL
 from quorker_core.jobs.commands.catalogue import SetRangeInHash
+from quorker_core.member.log_time import batch_in
 from quorker_core.member.reads import NEVER
-from quorker_core.member.replica import Replica
+from quorker_core.member.replica import Replica, submit_own
 from quorker_core.raft.messages import NodeId
 
 # Operators control upgrades through the hash `LEVEL_KEY`, which every version can write. The field
@@ -20,9 +25,11 @@ from quorker_core.raft.messages import NodeId
 # `finish` has a level that may be reached without the waiting time.
 HOLD: Final = "hold"
 FINISH: Final = "finish"
+# Leaders write this field. It has the highest level that all versions in a new cluster support.
+FOUNDED: Final = "founded"
 RAISE_AFTER_MS: Final = 5 * 60 * 1000  # time to notice that a version is bad, and to roll back
 CHECK_MS: Final = 1_000
-FIRST_ENTRY: Final = 2  # the first snapshot of a cluster is at index 1
+SOON_MS: Final = 10  # replaces `CHECK_MS` while a cluster that may be new waits for its leader's first entry
 
 
 def hold(reason: str) -> SetRangeInHash:
@@ -34,6 +41,14 @@ def finish(level: int) -> SetRangeInHash:
     """Return the command that raises the format level to `level` without the usual waiting time,
     once all members support that level."""
     return SetRangeInHash(LEVEL_KEY, ((FINISH, str(level)),))
+
+
+def _has_no_commands(replica: Replica) -> bool:
+    """Return whether the cluster has nothing but the empty entries with which terms begin."""
+    if replica.store.applied_index or replica.loading is not None:
+        return False
+    raft = replica.raft
+    return not any(map(batch_in, raft.log.entries(raft.first_index, raft.last_index + 1)))
 
 
 class Upgrade:
@@ -51,13 +66,23 @@ class Upgrade:
         self._raise_after_ms = raise_after_ms
         self._ready_since_ms: int | None = None
         self._raised: tuple[int, int] = 0, 0  # (term, level) of the last raise that was proposed
+        self._lowest_seen = supports  # the level of the oldest version that this process has met
+        self._founds = False  # whether this member leads, and was elected before the first command
+        self._recorded_ms: int | None = None  # when this member last submitted a value for `FOUNDED`
 
     def on_leader_changed(self) -> None:
         self.check_at_ms = 0
         self._ready_since_ms = None
+        self._founds = self.is_pending and _has_no_commands(self._replica)
+        if self._founds:
+            self._recorded_ms = None
+            self._record_founding()
 
     def on_connected(self, peer: NodeId, supports: int) -> None:
         self.others[peer] = supports
+        if supports < self._lowest_seen:
+            self._lowest_seen = supports
+            self._recorded_ms = None
         self.check_at_ms = 0
 
     def on_disconnected(self, peer: NodeId) -> None:
@@ -77,6 +102,10 @@ class Upgrade:
             self.check_at_ms = NEVER
             return
         self.check_at_ms = now + CHECK_MS
+        if replica.has_applied_own_term:
+            self._record_founding()
+        elif replica.store.level == FIRST_LEVEL:
+            self.check_at_ms = now + SOON_MS  # `on_applied` is not called for an empty entry.
         if self.obstacle():
             self._ready_since_ms = None
             return
@@ -86,6 +115,17 @@ class Upgrade:
             self.check_at_ms = now + min(CHECK_MS, waits_ms)
         elif replica.raise_level(self._target):
             self._raised = replica.raft.term, self._target
+
+    def _record_founding(self) -> None:
+        """Bring the field `FOUNDED` up to date. The command gets no reply and may be refused, so it
+        is repeated until the store has the value."""
+        level = self._founded_for
+        now = self._replica.now_ms
+        if level < FIRST_LEVEL or level == self._level_in(FOUNDED):
+            return
+        if self._recorded_ms is None or now >= self._recorded_ms + CHECK_MS:
+            self._recorded_ms = now
+            submit_own(self._replica, SetRangeInHash(LEVEL_KEY, ((FOUNDED, str(level)),)))
 
     @property
     def _known(self) -> dict[NodeId, int]:
@@ -99,14 +139,20 @@ class Upgrade:
         return min(self._known.values())
 
     @property
-    def _founds(self) -> bool:
-        """Return whether this leader wrote the first entry of the cluster's log. If so, no older
-        version has ever run the cluster."""
-        raft = self._replica.raft
-        return raft.log.term_at(FIRST_ENTRY) == raft.term
+    def _founded_for(self) -> int:
+        """Return the highest level that all versions in this new cluster have supported. Return -1
+        if the cluster is not known to be new, or has had its first raise."""
+        if self._replica.store.level > FIRST_LEVEL:
+            return -1
+        return self._lowest_seen if self._founds else min(self._lowest_seen, self._level_in(FOUNDED))
 
     def _field(self, name: str) -> str:
         return self._replica.store.collections.hashes.field(LEVEL_KEY, name) or ""
+
+    def _level_in(self, name: str) -> int:
+        """Return the level in this field, or -1. Any client can write any text there."""
+        text = self._field(name)
+        return int(text) if text.isdecimal() and len(text) < 10 else -1
 
     @property
     def is_pending(self) -> bool:
@@ -117,8 +163,8 @@ class Upgrade:
     def waits_ms(self) -> int:
         """Return how long the leader will still wait before it raises the format level, if no
         obstacle appears."""
-        requested = self._field(FINISH)
-        if self._founds or (requested.isdecimal() and len(requested) < 10 and int(requested) >= self._target):
+        is_new = self._founded_for >= max(self._target, FIRST_LEVEL + 1)
+        if is_new or self._level_in(FINISH) >= self._target:
             return 0
         since = self._replica.now_ms if self._ready_since_ms is None else self._ready_since_ms
         return max(0, since + self._raise_after_ms - self._replica.now_ms)

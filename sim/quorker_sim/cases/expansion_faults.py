@@ -16,7 +16,9 @@ from quorker_sim.cases.case import (
     JobsKnobs,
     Op,
     OpKind,
+    Point,
     Target,
+    Trap,
     at_level,
     by_time,
     with_ops,
@@ -35,6 +37,9 @@ OF_CLIENTS: Final = (K.CLIENT_CLOCK_RATE, K.CLIENT_WALL_JUMP)
 DURING_CHANGES: Final = (K.TRANSFER, K.TRANSFER, K.CAMPAIGN, K.SNAPSHOT, K.PAUSE, K.ISOLATE, K.CRASH)
 OF_FILES: Final = (K.FILE_ERROR, K.FILE_FULL, K.FSYNC_ERROR, K.CRASH, K.POWER_CUT)
 DAMAGE_OF_FILES: Final = (K.FILE_ROT, K.FILE_STALE, K.FILE_MISDIRECTED, K.ROLL_BACK, K.WIPE)
+OF_FIRST_STARTS: Final = (
+    Point.ELECTED, Point.PERSIST_ISSUED, Point.DURABLE, Point.RELEASED, Point.BEFORE_APPLY, Point.AFTER_APPLY,
+)  # fmt: skip
 DAMAGE_OF_LOGS: Final = (K.LOSE_SUFFIX, K.SPOIL_SNAPSHOT, K.WIPE, K.ROLL_BACK)
 
 
@@ -165,7 +170,7 @@ def with_restarts(case: Case) -> Case:
 
 def with_upgrades(case: Case) -> Case:
     """Let an operator upgrade all members in turn and downgrade some. In some runs, all members
-    start with the new version."""
+    start with the new version, and some of these runs have crashes during the first start."""
     draw = Stream(case.seed, "upgrades")
     order = list(case.nodes)
     draw.shuffle(order)
@@ -173,6 +178,8 @@ def with_upgrades(case: Case) -> Case:
     steps = [(begin_ns + turn * every_ns, K.UPGRADE, node) for turn, node in enumerate(order)]
     if draw.chance(300_000):
         steps.clear()
+        if Stream(case.seed, "troubled first start").chance(500_000):
+            return with_crashes_at_first_start(_with_visitors(_with_clocks_wrong_for_good(case)))
     else:
         case = at_level(case, Stream(case.seed, "level before the upgrade").between(FIRST_LEVEL, NEWEST - 1))
     case = _with_visitors(_with_clocks_wrong_for_good(case))
@@ -180,6 +187,16 @@ def with_upgrades(case: Case) -> Case:
         at_ns, node = draw.below(case.chaos_ns), draw.choice(order)
         steps += [(at_ns, K.DOWNGRADE, node), (draw.between(at_ns, case.chaos_ns), K.UPGRADE, node)]
     return with_plan(case, [Fault(at, kind, 0, node=node, amount=draw.below(2)) for at, kind, node in steps])
+
+
+def with_crashes_at_first_start(case: Case) -> Case:
+    """Return the case with crashes at some of the first elections, writes and applied entries."""
+    draw = Stream(case.seed, "first start")
+    traps = [
+        Trap(point, draw.log_uniform(1, 3 * case.voters), draw.log_uniform(MS, case.chaos_ns // 4))
+        for point in draw.sample(OF_FIRST_STARTS, draw.between(1, 3))
+    ]
+    return replace(case, traps=(*case.traps, *traps))
 
 
 def _with_visitors(case: Case) -> Case:

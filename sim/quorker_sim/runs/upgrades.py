@@ -14,9 +14,9 @@ from typing import Final, cast
 from quorker_core.errors import ConfigurationError
 from quorker_core.jobs.commands.bounds import FIRST_LEVEL
 from quorker_core.jobs.levels import level_of
+from quorker_core.member import upgrade
 from quorker_core.member.effects import LevelNeeded
 from quorker_core.member.log_time import founding_in, level_in
-from quorker_core.member.upgrade import Upgrade
 from quorker_core.raft import effects as e
 from quorker_core.raft import membership
 from quorker_core.raft.confchange import ChangeKind
@@ -38,6 +38,7 @@ from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.kernel import MS, Callback
 
 RAISE_AFTER_MS: Final = 100
+FIRST_ENTRY: Final = 2  # the first snapshot of a cluster is at index 1
 HANDSHAKE_NS: Final = 10 * MS  # the interval at which a member checks its connections
 REFUSED_NS: Final = 20 * MS  # the time to install a build that can open the disk
 
@@ -46,6 +47,17 @@ def has_upgrades(case: Case) -> bool:
     """Return whether the members' format level can rise."""
     is_new = case.jobs is not None and case.jobs.supports > FIRST_LEVEL
     return is_new or case.changes_versions
+
+
+def wait_before_raise_ms(case: Case) -> int:
+    """Return how long leaders wait before they raise the format level.
+
+    A new cluster must not wait at all, and a short wait would hide that it does. So it gets the
+    wait of production, which outlasts the recovery phase. The exception is a disk that may be full
+    at the first election, because its leader cannot record that the cluster is new.
+    """
+    fills_disks = any(fault.kind in (FaultKind.DISK_LOW, FaultKind.FILE_FULL) for fault in case.plan)
+    return RAISE_AFTER_MS if case.changes_versions or fills_disks else upgrade.RAISE_AFTER_MS
 
 
 class Builds:
@@ -96,7 +108,8 @@ class UpgradableNode(ReplicaNode):
     def boot(self) -> Raft:
         raft = super().boot()
         self._levels.on_read(self.id, self.supports, self.replica.level, "a disk")
-        self.member = self.member_class(self.replica, Upgrade(self.replica, self.supports, RAISE_AFTER_MS))
+        raising = upgrade.Upgrade(self.replica, self.supports, wait_before_raise_ms(self.world.case))
+        self.member = self.member_class(self.replica, raising)
         self._parties[self.id] = PeerIdentity(
             node_id=self.id,
             incarnation=self.incarnation,
@@ -214,6 +227,8 @@ class UpgradableNode(ReplicaNode):
         self._levels.on_raise(level_in(entry), members, {**connected, self.id: self.supports})
         if self.replica.store.level == FIRST_LEVEL:
             self._levels.on_founding(founding_in(entry))
+            if not self.world.case.changes_versions and raft.log.term_at(FIRST_ENTRY) != raft.term:
+                self.world.note("level raised by a later leader")
 
     def work(self) -> bool:
         self._levels.on_state(self.id, self.replica.store)
@@ -241,4 +256,5 @@ def owed_raise(leader: ReplicaNode) -> str:
         return ""
     if not (leader.world.case.raft.pre_vote and leader.world.case.raft.check_quorum):
         return ""
-    return f"the next level: {leader.member.upgrade.obstacle() or 'it is time'}"
+    delay = "the leader waits as after an upgrade" if leader.member.upgrade.waits_ms() else "it is time"
+    return f"the next level: {leader.member.upgrade.obstacle() or delay}"

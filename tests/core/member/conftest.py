@@ -167,11 +167,18 @@ def config_of(node: int, **changes: Any) -> ReplicaConfig:
 
 
 @pytest.fixture
-def cluster() -> Iterator[Cluster]:
-    """Three members, node 1 leads, every node has an open session."""
+def unstarted() -> Cluster:
+    """Three members with empty logs, before their first election."""
     made = Cluster()
     for node in (1, 2, 3):
         made.add(node, start_of(1, 2, 3), config_of(node))
+    return made
+
+
+@pytest.fixture
+def cluster(unstarted: Cluster) -> Iterator[Cluster]:
+    """Three members, node 1 leads, every node has an open session."""
+    made = unstarted
     made.elect(1)
     made.open_sessions()
     yield made

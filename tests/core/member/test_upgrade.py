@@ -10,13 +10,14 @@ from quorker_core.jobs.capacity import LEVEL_KEY
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob, SetRangeInHash
 from quorker_core.member.effects import LevelNeeded
 from quorker_core.member.log_time import level_in
-from quorker_core.member.upgrade import FINISH, RAISE_AFTER_MS, Upgrade, finish, hold
+from quorker_core.member.upgrade import FINISH, FOUNDED, RAISE_AFTER_MS, SOON_MS, Upgrade, finish, hold
 from quorker_core.raft.effects import Persist, Send
 from quorker_core.raft.messages import LEVEL, AppendEntries, Entry, EntryKind
 
 pytestmark = pytest.mark.slow
 
 NEW, OLD = 4, 3
+NEWER = 5
 
 
 def start(cluster: Any, node: int, supports: int) -> None:
@@ -34,6 +35,23 @@ def levels(cluster: Any) -> list[int]:
     return [replica.store.level for replica in cluster.replicas.values()]
 
 
+def found(cluster: Any, *supports: int) -> None:
+    """Connect the first members, whose versions support these levels, and elect member 1."""
+    first = dict(enumerate(supports, 1))
+    for node, level in first.items():
+        cluster.members[node].upgrade = Upgrade(cluster.replicas[node], level)
+        for other in first.keys() - {node}:
+            cluster.members[node].peer_connected(other, first[other])
+    cluster.elect(1)
+    cluster.open_sessions()
+
+
+def hand_over(cluster: Any, node: int) -> None:
+    cluster.replicas[1].transfer(node)
+    cluster.settle()
+    assert cluster.replicas[node].is_leader
+
+
 @pytest.fixture
 def upgraded(cluster: Any) -> Any:
     """Return a cluster whose members all support the new level, and whose leader has changed."""
@@ -44,13 +62,94 @@ def upgraded(cluster: Any) -> Any:
     return cluster
 
 
-def test_new_cluster_reaches_the_newest_level_before_its_first_job(lone: Any) -> None:
-    member = lone.members[1]
-    member.upgrade = Upgrade(member.replica, NEW)
-    member.upgrade.on_leader_changed()
-    lone.settle()
-    assert levels(lone) == [NEW]
-    assert lone.submit(1, EnqueueJobs((NewJob("t"),))).value
+def test_new_cluster_reaches_the_newest_level_before_its_first_job(unstarted: Any) -> None:
+    found(unstarted, NEW, NEW, NEW)
+    assert levels(unstarted) == [NEW] * 3
+    assert unstarted.submit(1, EnqueueJobs((NewJob("t"),))).value
+
+
+@pytest.mark.parametrize("has_jobs", [False, True])
+def test_later_leader_of_a_new_cluster_does_not_wait(unstarted: Any, has_jobs: bool) -> None:
+    found(unstarted, NEW, NEW)
+    if has_jobs:
+        unstarted.submit(1, EnqueueJobs((NewJob("t"),)))
+    hand_over(unstarted, 2)
+    unstarted.advance(2 * RAISE_AFTER_MS, step=500)
+    assert levels(unstarted) == [OLD] * 3
+    start(unstarted, 3, NEW)
+    assert levels(unstarted) == [NEW] * 3
+
+
+def test_successor_raises_a_new_cluster_when_it_has_applied_its_first_entry(unstarted: Any) -> None:
+    found(unstarted, NEW, NEW)
+    unstarted.submit(1, EnqueueJobs((NewJob("t"),)))
+    unstarted.members[3].upgrade = Upgrade(unstarted.replicas[3], NEW)
+    for node in (1, 2):
+        unstarted.members[3].peer_connected(node, NEW)
+    hand_over(unstarted, 3)
+    unstarted.advance(SOON_MS)
+    assert levels(unstarted) == [NEW] * 3
+
+
+def test_cluster_is_still_new_if_its_first_leader_wrote_no_command(unstarted: Any) -> None:
+    unstarted.elect(1)
+    for node in (1, 2, 3):
+        unstarted.members[node].upgrade = Upgrade(unstarted.replicas[node], NEW)
+    hand_over(unstarted, 2)
+    for node in (1, 3):
+        unstarted.members[2].peer_connected(node, NEW)
+    unstarted.settle()
+    assert levels(unstarted) == [NEW] * 3
+
+
+def test_hold_keeps_a_new_cluster_at_its_level(unstarted: Any) -> None:
+    found(unstarted, NEW, NEW)
+    unstarted.submit(1, hold("not yet"))
+    hand_over(unstarted, 2)
+    start(unstarted, 3, NEW)
+    unstarted.advance(2 * RAISE_AFTER_MS, step=500)
+    assert levels(unstarted) == [OLD] * 3
+    unstarted.submit(1, hold(""))
+    assert levels(unstarted) == [NEW] * 3
+
+
+@pytest.mark.parametrize("old_member_is_late", [False, True])
+@pytest.mark.parametrize("old", [OLD, NEW])
+def test_new_cluster_that_had_an_older_member_waits_after_its_upgrade(
+    unstarted: Any, old: int, old_member_is_late: bool
+) -> None:
+    if old_member_is_late:
+        found(unstarted, NEWER, NEWER)
+        start(unstarted, 3, old)
+    else:
+        found(unstarted, NEWER, NEWER, old)
+    assert levels(unstarted) == [old] * 3
+    for node in (3, 2, 1):  # Afterwards no process remembers the older member.
+        start(unstarted, node, NEWER)
+    assert unstarted.members[1].upgrade.waits_ms() == RAISE_AFTER_MS
+    hand_over(unstarted, 3)
+    unstarted.advance(RAISE_AFTER_MS - 2_000, step=500)
+    assert levels(unstarted) == [old] * 3
+    unstarted.advance(4_000)
+    assert levels(unstarted) == [NEWER] * 3
+
+
+def test_new_cluster_waits_for_a_level_that_its_founders_lacked(unstarted: Any) -> None:
+    found(unstarted, NEW, NEW)
+    for node in (1, 2, 3):
+        start(unstarted, node, NEWER)
+    assert unstarted.members[1].upgrade.waits_ms() == RAISE_AFTER_MS
+
+
+def test_founder_with_a_full_disk_records_the_founding_when_it_has_space(unstarted: Any) -> None:
+    for replica in unstarted.replicas.values():
+        replica.disk_space(low=True)
+    found(unstarted, NEW, NEW)
+    hashes = unstarted.replicas[2].store.collections.hashes
+    assert hashes.field(LEVEL_KEY, FOUNDED) is None
+    unstarted.replicas[1].disk_space(low=False)
+    unstarted.advance(2_000)
+    assert hashes.field(LEVEL_KEY, FOUNDED) == str(NEW)
 
 
 def test_format_level_rises_some_minutes_after_the_last_member_supports_it(cluster: Any) -> None:

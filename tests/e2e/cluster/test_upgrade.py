@@ -11,10 +11,12 @@ from pathlib import Path
 import pytest
 import trio
 
-from quorker_core.errors import EXIT_USAGE, ConfigurationError
+from quorker_core.errors import EXIT_USAGE, ConfigurationError, Rejected
+from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob, StartRules
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.member.upgrade import finish, hold
 from quorker_jepsen_like.waiting import wait_until
+from quorker_transport.client.session_driver import LEVEL_HINT
 from tests.support.calls import count_up, read_counter
 from tests.support.local_cluster import LocalCluster, local_cluster
 
@@ -43,6 +45,30 @@ async def test_new_cluster_begins_at_the_newest_level(tmp_path: Path) -> None:
     async with local_cluster(tmp_path) as cluster:
         await wait_level(cluster, NEWEST)
         await cluster.wait_equal()
+
+
+@pytest.mark.slow
+async def test_new_cluster_reaches_the_newest_level_although_its_members_restart_before(
+    tmp_path: Path,
+) -> None:
+    async with local_cluster(tmp_path, start=False) as cluster:
+        await cluster.start(1, 2)
+        await count_up(await cluster.wait_leader())
+        await cluster.restart(1, 2)
+        await cluster.start(3)
+        await wait_level(cluster, NEWEST)
+
+
+@pytest.mark.slow
+async def test_call_that_the_level_lacks_is_refused_with_the_level_that_it_needs(tmp_path: Path) -> None:
+    command = EnqueueJobs((NewJob("t", rules=StartRules(tenant="acme")),))
+    async with old_cluster(tmp_path, 1) as cluster:
+        with pytest.raises(Rejected) as refused:
+            await cluster[1].submit(command)
+    assert str(refused.value) == (
+        "bad_command: this call needs a cluster at level 8 or higher: "
+        f"StartRules: has 8 fields, not 0 to 7; {LEVEL_HINT}"
+    )
 
 
 @pytest.mark.slow

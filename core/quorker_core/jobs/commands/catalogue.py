@@ -50,6 +50,26 @@ def decode_at(level: int, wire: object, known: Mapping[int, type[Command]]) -> C
         bounds.decoding_level.reset(before)
 
 
+def level_needed(command: Command, refusal: str) -> int:
+    """Return the lowest format level that accepts a command which a store has refused with these
+    words. Return 0 if the store's level is not the reason."""
+    wire = encode(command)
+    try:
+        decode(wire)
+    except BadCommand:
+        return 0
+    level = bounds.FIRST_LEVEL
+    refusals = set[str]()
+    while True:
+        try:
+            decode_at(level, wire, commands_at(level))
+        except BadCommand as error:
+            refusals.add(error.reason)
+            level += 1
+        else:
+            return level if refusal in refusals else 0
+
+
 def commands_at(level: int) -> dict[int, type[Command]]:
     """Return the commands that this format level accepts, by wire number."""
     return {op: each for op, each in COMMANDS.items() if level >= each.LEVEL}

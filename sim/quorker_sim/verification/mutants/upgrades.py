@@ -26,6 +26,7 @@ from quorker_sim.cases.case import (
     RaftKnobs,
     by_time,
 )
+from quorker_sim.cases.expansion_faults import with_crashes_at_first_start
 from quorker_sim.verification.mutants.mutant import (
     Original,
     after,
@@ -108,6 +109,11 @@ def dying_members(seed: int) -> Case:
     )
 
 
+def first_start(seed: int) -> Case:
+    """Return a case in which members of a new cluster crash during its first start."""
+    return with_crashes_at_first_start(replace(dying_members(seed), plan=(), spares=0))
+
+
 def dying_again(seed: int) -> Case:
     """Return a case in which members 1 and 2 come back in turn, and die at their first commands.
     These subscribe a new session after a crash, and resume a suspended one after a partition."""
@@ -179,6 +185,9 @@ UPGRADES: Final = (
     bug("new-clusters-count-from-one", "A new cluster repeats the job ids of the cluster that it replaces.",
         after(JobStore, "raise_level", _forget_offset),
         oracles=("tokens grow [C6]",), case=dying_members),
+    bug("only-the-first-leader-knows-a-new-cluster", "A new cluster whose first leader crashes waits as after an upgrade.",
+        instead(Upgrade, "_record_founding", always(None)),
+        oracles=("liveness",), case=first_start, known="quorker 0.10.0"),
     bug("dead-members-get-new-jobs", "The leader grants jobs to a member whose connection is gone.",
         instead(Absences, "on_member_gone", always(None)),
         oracles=("no job for who is gone [T5]",), case=dying_members),

@@ -18,7 +18,6 @@ from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands.batch import decode_entry, decode_group
 from quorker_core.jobs.commands.catalogue import Command, decode
 from quorker_core.member.log_time import batch_in
-from quorker_core.member.upgrade import finish
 from quorker_core.raft.messages import NOBODY
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.member.config import NodeConfig
@@ -140,13 +139,11 @@ class LocalCluster:
         await wait_until(leads, f"node {number} leads")
         await wait_until(lambda: all(node.session_id for node in self.nodes), "all have sessions")
         if self._is_new and self.running == sorted(node.replica.raft.configuration.members()):
-            await self._reach_level(node)
+            await self._reach_level()
         return await self.wait_leader()
 
-    async def _reach_level(self, leader: Node) -> None:
+    async def _reach_level(self) -> None:
         level = min(node.member.upgrade.supports for node in self.nodes)
-        if leader.replica.store.level < level and leader.member.upgrade.waits_ms():
-            await leader.submit(finish(level))  # Only the very first leader raises it without waiting.
         await wait_until(
             lambda: all(node.replica.store.level >= level for node in self.nodes), f"all are at level {level}"
         )

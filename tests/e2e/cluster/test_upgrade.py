@@ -12,7 +12,7 @@ import pytest
 import trio
 
 from quorker_core.errors import EXIT_USAGE, ConfigurationError, Rejected
-from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob, StartRules
+from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob, StartOptions
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.member.upgrade import finish, hold
 from quorker_jepsen_like.waiting import wait_until
@@ -61,12 +61,12 @@ async def test_new_cluster_reaches_the_newest_level_although_its_members_restart
 
 @pytest.mark.slow
 async def test_call_that_the_level_lacks_is_refused_with_the_level_that_it_needs(tmp_path: Path) -> None:
-    command = EnqueueJobs((NewJob("t", rules=StartRules(tenant="acme")),))
+    command = EnqueueJobs((NewJob("t", start=StartOptions(tenant="acme")),))
     async with old_cluster(tmp_path, 1) as cluster:
         with pytest.raises(Rejected) as refused:
             await cluster[1].submit(command)
     assert str(refused.value) == (
-        "bad_command: this call needs a cluster at level 8 or higher: "
+        "bad_command: this call needs a cluster at level 5 or higher: "
         f"StartRules: has 8 fields, not 0 to 7; {LEVEL_HINT}"
     )
 

@@ -9,12 +9,14 @@ import pytest
 from quorker_core.jobs.commands.bounds import FIRST_LEVEL
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.store import JobStore
-from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, RaftKnobs
+from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Point, RaftKnobs, Trap
 from quorker_sim.cases.expansion import UPGRADES, expand
+from quorker_sim.cases.expansion_faults import OF_FIRST_STARTS
 from quorker_sim.cases.limits import check_case
 from quorker_sim.cluster.oracles.levels import Levels
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.runs.jobs_cluster import JobsCluster
+from quorker_sim.runs.upgrades import wait_before_raise_ms
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import MS, SECOND
 from quorker_sim.world.violation import Violation
@@ -79,6 +81,16 @@ def test_member_can_be_downgraded_only_before_the_level_is_raised(files: bool) -
     after = suffered(downgrade(1, 1_500), supports=NEW, files=files)
     assert after.world.sometimes[refused] == 1
     assert levels(after) == {NEW}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("voters", [1, 3])
+@pytest.mark.parametrize("point", OF_FIRST_STARTS)
+def test_new_cluster_does_not_wait_after_a_crash_during_its_first_start(point: Point, voters: int) -> None:
+    new = replace(CASE, voters=voters, chaos_ns=SECOND, jobs=JobsKnobs(colocated=voters, supports=NEW))
+    assert wait_before_raise_ms(new) * MS > new.chaos_ns + new.calm_ns
+    for nth in range(1, 5):
+        assert run_case(replace(new, traps=(Trap(point, nth, 200 * MS),))).violation is None, nth
 
 
 FOUND = (

@@ -56,14 +56,14 @@ def level_needed(command: Command, refusal: str) -> int:
     wire = encode(command)
     try:
         decode(wire)
-    except BadCommand:
+    except bounds.BadCommand:
         return 0
     level = bounds.FIRST_LEVEL
     refusals = set[str]()
     while True:
         try:
             decode_at(level, wire, commands_at(level))
-        except BadCommand as error:
+        except bounds.BadCommand as error:
             refusals.add(error.reason)
             level += 1
         else:

@@ -444,3 +444,26 @@ def test_command_group_is_a_session_renewal_only_if_it_holds_just_a_keep_alive()
     assert is_renewal(group(commands.KeepAlive()))
     assert not is_renewal(group(commands.CloseSession()))
     assert not is_renewal(group(commands.KeepAlive(), CompleteJob("J1", 7)))
+
+
+@pytest.mark.parametrize(
+    ("command", "needed"),
+    [
+        (EnqueueJobs((commands.NewJob("t", args=bytes(300_000)),)), 4),
+        (EnqueueJobs((commands.NewJob("t", start=commands.StartOptions(tenant="acme")),)), 5),
+        (commands.AppendAudit("text"), 5),
+    ],
+)
+def test_refusal_of_a_lower_level_tells_the_level_that_a_command_needs(command: Command, needed: int) -> None:
+    for level in range(bounds.FIRST_LEVEL, needed):
+        with pytest.raises(BadCommand) as refused:
+            commands.decode_at(level, commands.encode(command), commands.commands_at(level))
+        assert commands.level_needed(command, refused.value.reason) == needed
+    assert commands.level_needed(command, "a handler has another objection") == 0
+
+
+def test_command_that_no_level_accepts_needs_no_level() -> None:
+    command = EnqueueJobs((commands.NewJob(""),))
+    with pytest.raises(BadCommand) as refused:
+        commands.decode(commands.encode(command))
+    assert commands.level_needed(command, refused.value.reason) == 0

@@ -49,7 +49,7 @@ class TwoVersions(ProcessCluster):
 
             async def ask():
                 answer = await client.query("hash_entries", {"key": LEVEL_KEY})
-                return answer.value.get(FOUNDED) == str(level) or None
+                return (answer.value or {}).get(FOUNDED) == str(level) or None
 
             await poll(ask, f"node {node} knows the founding", PROCESS_PATIENCE_SECONDS)
 

@@ -43,12 +43,13 @@ def finish(level: int) -> SetRangeInHash:
     return SetRangeInHash(LEVEL_KEY, ((FINISH, str(level)),))
 
 
-def _has_no_commands(replica: Replica) -> bool:
-    """Return whether the cluster has nothing but the empty entries with which terms begin."""
+def _inherits_no_commands(replica: Replica) -> bool:
+    """Return whether earlier leaders wrote nothing but the empty entries with which terms begin."""
     if replica.store.applied_index or replica.loading is not None:
         return False
     raft = replica.raft
-    return not any(map(batch_in, raft.log.entries(raft.first_index, raft.last_index + 1)))
+    entries = raft.log.entries(raft.first_index, raft.last_index + 1)
+    return not any(batch_in(entry) for entry in entries if entry.term < raft.term)
 
 
 class Upgrade:
@@ -73,7 +74,7 @@ class Upgrade:
     def on_leader_changed(self) -> None:
         self.check_at_ms = 0
         self._ready_since_ms = None
-        self._founds = self.is_pending and _has_no_commands(self._replica)
+        self._founds = self.is_pending and _inherits_no_commands(self._replica)
         if self._founds:
             self._recorded_ms = None
             self._record_founding()

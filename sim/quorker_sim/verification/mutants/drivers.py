@@ -62,6 +62,13 @@ DISHONEST: Final = ("honest refusal [C3]",)
 # ---------------------------------------------------------------------- the replica
 
 
+def _has_applied_something(replica: Replica) -> bool:
+    """Leave the first leader alone, which takes over nothing, and must write `FOUNDED` first."""
+    return (
+        replica.store.applied_index > 0 or replica.raft.log.term_at(replica.store_index) == replica.raft.term
+    )
+
+
 def _refuse_appended(replica: Replica, _: RoleChanged) -> None:
     for group in [group for batch in replica._rounds.values() for group in batch]:
         replica._refuse(group, DropReason.LEADER_CHANGED)
@@ -167,7 +174,7 @@ REPLICA: Final = (
         instead(MemberNode, "deadline", lambda node: node.replica.next_deadline()),
         oracles=("event budget",), case=cases.busy, known="this replica, jobs profile, seed 1"),
     bug("maintenance-of-the-past", "A leader plans maintenance before it has applied what it took over.",
-        instead(Replica, "has_applied_own_term", property(always(True))),
+        instead(Replica, "has_applied_own_term", property(_has_applied_something)),
         case=cases.busy,
         equivalent="Whatever maintenance names is checked again when it is applied; the pair of both is "
         "`expiry-is-not-checked-again`."),

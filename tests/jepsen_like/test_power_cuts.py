@@ -15,7 +15,7 @@ import trio
 
 from quorker_core.errors import EXIT_USAGE, ConfigurationError
 from quorker_jepsen_like.power_cuts import events, image, run
-from quorker_jepsen_like.power_cuts.drive import BLOCK_BYTES, Drive, save_blocks
+from quorker_jepsen_like.power_cuts.drive import BLOCK_BYTES, EXT4_COMMIT, Drive, save_blocks
 from quorker_jepsen_like.power_cuts.events import (
     BACKUP,
     RESTORED,
@@ -81,6 +81,14 @@ def test_cut_keeps_flushed_writes_and_none_some_or_all_sectors_of_the_others(sec
     old = b"a" * sector_bytes
     new = b"b" * sector_bytes
     assert outcomes == {frozenset({old}), frozenset({new}), frozenset({old, new})}
+
+
+def test_cut_does_not_tear_a_commit_block_of_ext4():
+    commit = EXT4_COMMIT.ljust(BLOCK_BYTES, b"c")
+    drive = Drive(512)
+    drive.write(0, commit)
+    outcomes = {contents(drive.after_cut(Random(seed)), BLOCK_BYTES) for seed in range(30)}
+    assert outcomes == {commit, bytes(BLOCK_BYTES)}
 
 
 @pytest.mark.parametrize(

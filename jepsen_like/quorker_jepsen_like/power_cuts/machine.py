@@ -56,6 +56,11 @@ class Machine(NamedTuple):
 
     console: Console
     listeners: list[socket.socket]
+    process_group: int
+
+    def kill(self) -> None:
+        """Kill the kernel and its helpers. Each process of the guest is also one of the host."""
+        os.killpg(self.process_group, signal.SIGKILL)
 
 
 def kernel_command(
@@ -102,7 +107,7 @@ def powered(image: Image, drives: int, variables: Mapping[str, str], kernel_log:
         assert process.stdin is not None
         assert process.stdout is not None
         fcntl.fcntl(process.stdout, fcntl.F_SETPIPE_SZ, PIPE_BYTES)
-        yield Machine(Console(process.stdout.fileno(), process.stdin.fileno()), listeners)
+        yield Machine(Console(process.stdout.fileno(), process.stdin.fileno()), listeners, process.pid)
 
 
 def _listen(path: Path) -> socket.socket:
@@ -113,8 +118,7 @@ def _listen(path: Path) -> socket.socket:
 
 
 def _kill_group(leader: int) -> None:
-    """Kill the kernel and its helpers, and wait for them, so that their CPU time is counted. Each
-    process of the guest is also one of this machine."""
+    """Kill the guest's processes and wait for them, so that their CPU time is counted."""
     os.killpg(leader, signal.SIGKILL)
     with suppress(ChildProcessError):
         while True:

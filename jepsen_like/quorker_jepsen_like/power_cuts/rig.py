@@ -21,7 +21,7 @@ import trio
 from quorker_jepsen_like.power_cuts import events
 from quorker_jepsen_like.power_cuts.drive import Blocks, Drive, save_blocks
 from quorker_jepsen_like.power_cuts.image import Image
-from quorker_jepsen_like.power_cuts.ledger import Fault, Findings, Kind, Ledger, Promises, allowed_exit_codes
+from quorker_jepsen_like.power_cuts.ledger import Findings, Kind, Ledger, Promises, allowed_exit_codes
 from quorker_jepsen_like.power_cuts.machine import Console, powered
 from quorker_jepsen_like.power_cuts.plan import Phase, Round, Trouble
 from quorker_jepsen_like.power_cuts.virtio import Operation, Request, serve_device
@@ -112,12 +112,14 @@ class Boot:
     async def run(self, image: Image, kernel_log: Path) -> None:
         self._write_log(f"boot {self._number}, with a cut at {self._schedule.cut}")
         variables = {events.ROUND_VARIABLE: self._plan.name, events.BOOT_VARIABLE: str(self._number)}
-        with powered(image, len(self._drives), variables, kernel_log) as (console, listeners):
+        with powered(image, len(self._drives), variables, kernel_log) as machine:
+            console = machine.console
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._watch, console)
-                for number, listener in enumerate(listeners):
+                for number, listener in enumerate(machine.listeners):
                     nursery.start_soon(serve_device, listener, partial(self.carry_out, console, number))
                 await self._wait_until_over()
+                machine.kill()  # A guest that outlived its drives would report I/O errors.
                 nursery.cancel_scope.cancel()
             self.read(console)
         self._save_state()
@@ -175,7 +177,7 @@ class Boot:
         while not console.is_closed:
             await console.wait_readable()
             self.read(console)
-        self._findings.faults.append(Fault(Kind.UNFINISHED, "the guest has ended: see kernel.log"))
+        self._findings.require(self._is_over.is_set(), Kind.UNFINISHED, "the guest has ended: see kernel.log")
         self._is_over.set()
 
     def read(self, console: Console) -> None:
@@ -192,7 +194,7 @@ class Boot:
 
     def _follow(self, event: events.Event, console: Console) -> None:
         match event:
-            case events.NeedsState() if not self._findings.faults:
+            case events.NeedsState() if not (self._findings.faults or self._is_over.is_set()):
                 console.write_line(self._load_next_state())
             case events.Entered(phase):
                 self._begin_step()

@@ -10,6 +10,7 @@ import trio
 from quorker_sim.cases.fault_rules import length_of
 from quorker_sim.real.commands import CommandWorkload
 from quorker_sim.real.loop import JumpingClock
+from quorker_sim.real.promptness import Promptness
 from quorker_sim.real.stack import RealStack
 from quorker_sim.real.trial_operator import TrialOperator
 from quorker_sim.world.kernel import SECOND
@@ -48,6 +49,8 @@ class RealCluster(RealStack):
 
     def _watch_time(self) -> None:
         self._before_jump(self._check_bounds)
+        if isinstance(workload := self.deployment.workload, CommandWorkload):
+            self._before_jump(Promptness(self.deployment, workload.clients).check)
         if self.site.trace.story is not None:
             self._before_jump(self._tell_commits)
 

@@ -378,6 +378,7 @@ class Strike:
         await self._cut([link for client in clients for link in ((name, client), (client, name))])
 
     async def line_drop(self) -> None:
+        self._process.broken_connections += 1
         for socket in self._process.sockets:
             if socket.other.process.name in self._clients():
                 socket.drop()
@@ -411,6 +412,7 @@ class Strike:
             self._slow_down(link, self._fault.amount / MILLION, 0)
 
     async def connection_reset(self) -> None:
+        self._process.broken_connections += 1
         of_members = self._fault.kind is K.CONNECTION_RESET
         for socket in [*self._process.sockets]:
             if (socket.other.process.name in self._members) == of_members:

@@ -26,7 +26,7 @@ class MemberProcess(Process):
     def __init__(self, site: Site, computer: Computer) -> None:
         super().__init__(site, computer)
         self.slow_syncs = self.blocking_syncs = 0
-        self._is_paused = self._is_beside_loop = False
+        self._is_beside_loop = False
         self._synced_at = 0.0
 
     @property
@@ -38,12 +38,8 @@ class MemberProcess(Process):
     def perf_counter(self) -> float:
         return max(self.site.seconds(), self._synced_at)
 
-    def freeze(self) -> None:
-        self._is_paused = True
-        super().freeze()
-
     def resume(self) -> None:
-        self._is_paused = False
+        self.is_paused = False
         if self.is_dead or not self.is_syncing:
             super().resume()
 
@@ -81,7 +77,7 @@ class MemberProcess(Process):
         else:
             await trio.sleep_until(self._synced_at)
         self.is_syncing, self._synced_at = False, 0.0
-        if is_stalled and not self._is_paused:
+        if is_stalled and not self.is_paused:
             self.resume()
-        elif not self._is_paused:
+        elif not self.is_paused:
             self._thaw()

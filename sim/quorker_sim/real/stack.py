@@ -25,6 +25,7 @@ from quorker_sim.real.operator import Operator
 from quorker_sim.real.phrase import Phrase
 from quorker_sim.real.small_limits import small_limits
 from quorker_sim.real.trial_operator import TrialOperator
+from quorker_sim.real.troubles import stretched
 from quorker_sim.stories.events import RUN, EventKind
 from quorker_sim.stories.recordings.replay import replay
 from quorker_sim.stories.trace import Trace
@@ -60,7 +61,8 @@ class RealStack(ABC):
         # The stack of a job that times out has paths and lines, which differ between installations.
         without_stacks = patch("quorker.worker.stacks._as_text", return_value="")
         limits = small_limits() if self.site.case.disk_trial else nullcontext()
-        with self.site.scratch_directory(), without_stacks, limits, self._workload():
+        timers = stretched(self.deployment.troubles.long_timers)
+        with self.site.scratch_directory(), without_stacks, limits, timers, self._workload():
             run_loop(self.site, self._main)
             self.site.violation = self.site.violation or self._replay_recordings()
 
@@ -94,7 +96,7 @@ class RealStack(ABC):
 
     def _end_processes(self) -> None:
         self.deployment.kill(*self.deployment.processes)
-        self._operator.process.kill()
+        self._operator.end()
 
     def strike(self, fault: Fault) -> Strike:
         return Strike(self.deployment, fault)

@@ -6,13 +6,15 @@ runs have them. The defaults are those of production.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass, field
+from collections.abc import Generator, Iterable, Mapping
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
+from unittest.mock import patch
 
 from quorker_core import timing
-from quorker_sim.cases.case import Case, JobsKnobs
+from quorker_sim.cases.case import HOUR_MS, Case, FaultKind, JobsKnobs
 from quorker_sim.cases.lease_situations import CALL_SECONDS
 from quorker_transport.member.config import SNAPSHOT_ENTRIES, NodeConfig
 
@@ -23,6 +25,10 @@ SPACE_SCALE: Final = 128
 """A deployment allocates this many times less space in advance, because its files are in memory. A
 log file still holds about a thousand entries, and the next one only begins earlier."""
 SLOW_DISK_WRITES: Final = 3  # fewer than in production, because runs are short
+LONG_LEASE_MS: Final = 60_000  # A search with such a lease leaves nothing to other timers either.
+FETCH_TIMER: Final = "quorker_transport.fetch_waits.WOKEN_POLL_S"
+LOCK_TIMER: Final = "quorker_transport.lock_waits.CHECK_SECONDS"
+ADDRESS_TIMER: Final = "quorker_transport.client.following.REFRESH_SECONDS"
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,6 +39,8 @@ class Troubles:
     reuses_names: bool = False  # A restarted client ends its former session, as only a member does.
     stay_with_their_member: frozenset[int] = frozenset()  # These clients test the forwarding of commands.
     tests_changes: bool = False  # The operator is a `TrialOperator`.
+    member_lease_ms: int = 0  # replaces the lease of the timing profile
+    long_timers: tuple[str, ...] = ()  # These periodic timers, which would hide a lost message, take an hour.
 
 
 def troubles_of(case: Case) -> Troubles:
@@ -54,4 +62,29 @@ def troubles_of(case: Case) -> Troubles:
     jobs = case.jobs or JobsKnobs()
     clients = frozenset(range(1, jobs.clients + 1))
     staying = frozenset({1}) if jobs.timing == "default" else clients - {0 if case.seed % 2 else jobs.clients}
-    return Troubles(CALL_SECONDS, file_sizes, SLOW_DISK_WRITES, True, staying, tests_changes=True)
+    troubles = Troubles(CALL_SECONDS, file_sizes, SLOW_DISK_WRITES, True, staying, tests_changes=True)
+    if jobs.ttl_ms < LONG_LEASE_MS or case.simulation:
+        return troubles
+    return replace(
+        troubles,
+        stay_with_their_member=clients if case.seed % 2 else frozenset(),
+        member_lease_ms=jobs.ttl_ms,
+        long_timers=_repairing_timers(case),
+    )
+
+
+def _repairing_timers(case: Case) -> tuple[str, ...]:
+    """Return the timers that this case must not need. The waiter for a lock relies on its timer if a
+    snapshot takes its member past the grant."""
+    if case.machine.snapshot_every or any(fault.kind is FaultKind.SNAPSHOT for fault in case.plan):
+        return FETCH_TIMER, ADDRESS_TIMER
+    return FETCH_TIMER, ADDRESS_TIMER, LOCK_TIMER
+
+
+@contextmanager
+def stretched(timers: Iterable[str]) -> Generator[None]:
+    """Set these intervals of the product to an hour during the block."""
+    with ExitStack() as undo:
+        for name in timers:
+            undo.enter_context(patch(name, HOUR_MS / 1000))
+        yield

@@ -63,6 +63,9 @@ class Beliefs:
         self._revoked.add(token)
         self.let_go(what, token)
 
+    def is_revoked(self, token: int) -> bool:
+        return token in self._revoked
+
     def expire(self, token: int, how: str = "its lease has expired") -> None:
         """Record that the store has ended a lease whose holder must have stopped by now."""
         self._ended[token] = how

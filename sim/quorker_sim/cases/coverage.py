@@ -15,6 +15,7 @@ from quorker_sim.cases.expansion_faults import DAMAGE_OF_LOGS
 from quorker_sim.cases.fault_rules import PAUSE_ENDED
 from quorker_sim.cases.lease_situations import OF_LEASES
 from quorker_sim.cases.long_work import CUT_SHORT
+from quorker_sim.cases.wait_trials import OF_WAITS
 from quorker_sim.world.naming import NAMES
 from quorker_sim.world.randomness import MILLION
 
@@ -153,7 +154,10 @@ SITUATION_GROUPS: Final[tuple[tuple[Mapping[str, str], Callable[[Profile], bool]
 """Pairs each group of situations with a function that says whether a profile can reach the
 group."""
 SITUATIONS: Final = (
-    {name: text for group, _ in SITUATION_GROUPS for name, text in group.items()} | OF_LEASES | OF_DISKS
+    {name: text for group, _ in SITUATION_GROUPS for name, text in group.items()}
+    | OF_LEASES
+    | OF_DISKS
+    | OF_WAITS
 )
 OTHER_TURNS: Final = (
     "began anew", "disk broke", "disk has space again",
@@ -187,6 +191,8 @@ def wanted_of(profiles: Iterable[str]) -> dict[str, str]:
     wanted = dict(OF_LEASES) if any(each.trials for each in named) else {}
     if any(each.disk_trials for each in named):
         wanted |= OF_DISKS
+    if any(each.wait_trials for each in named):
+        wanted |= OF_WAITS
     for group, is_possible in SITUATION_GROUPS:
         if any(map(is_possible, chosen)):
             wanted |= group

@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import Final
 
-from quorker_sim.cases import application, disk_trials, lease_trials, real_stack
+from quorker_sim.cases import application, disk_trials, lease_trials, real_stack, wait_trials
 from quorker_sim.cases.case import (
     GROUPED_MAX,
     LATENCIES,
@@ -91,6 +91,7 @@ class Profile:
     real: bool = False  # the real members and clients run
     trials: bool = False  # each run puts one kind of lease at risk
     disk_trials: bool = False  # in each run, a member has one kind of trouble with its data
+    wait_trials: bool = False  # each run has leases of minutes, and new work long after its faults
     actions: tuple[str, ...] = ()  # if there are any, the clients of the real stack run an App
     store_alone: bool = False  # one job store runs without a cluster, and makes up to `ops_max` moves
     # A renamed profile seeds its random draws with this former name, so that its cases stay the
@@ -181,6 +182,7 @@ UPGRADES: Final = Profile(
 REAL: Final = Profile("real", (*10 * (3,), 1, 1, 5), (1_800, 3_000), 7, 20, 400_000, jobs=True, real=True)
 LEASES: Final = replace(REAL, name="leases", sizes=(1,), churn_ppm=0, trials=True)
 DISKS: Final = replace(REAL, name="disks", sizes=(3, 1), churn_ppm=0, disk_trials=True)
+WAITS: Final = replace(REAL, name="waits", sizes=(3, 1), churn_ppm=0, wait_trials=True)
 PRODUCT: Final = replace(
     REAL,
     name="product",
@@ -222,6 +224,7 @@ PROFILES: Final = {
         REAL,
         LEASES,
         DISKS,
+        WAITS,
         PRODUCT,
         WORKFLOWS,
         HISTORY,
@@ -251,6 +254,8 @@ def expand(seed: int, profile: Profile = SHORT) -> Case:
         return store_case(seed, profile.ops_max)
     if profile.disk_trials:
         return disk_trials.trial(seed)
+    if profile.wait_trials:
+        return wait_trials.trial(seed)
     if profile.trials:
         return lease_trials.trial(expand_plain(seed, profile))
     if profile.real:

@@ -69,7 +69,6 @@ class Stake(StrEnum):
     T5 = "the leader took back a job or lock"
     T7 = "a place under a limit was lent during a trouble"
     A1 = "one member failed beside a healthy holder"
-    A4 = "a healthy worker got new work long after a fault"
 
 
 ROUND: Final = len(Held) * len(Trouble)  # So many consecutive seeds have each situation once.

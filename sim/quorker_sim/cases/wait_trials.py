@@ -1,13 +1,15 @@
-"""Plans the runs that leave nothing to a timer, and so test that nobody is left waiting [A4].
+"""Plans the runs of the profile `waits`, which leave nothing to a timer [A4].
 
 With a lease of a second, the next renewal repairs whatever a fault has lost, before anybody can
 notice. These runs have leases of minutes, for which `troubles.py` also stretches other timers:
 
 1. Workers run jobs, or wait for a lock or a fetch. Any command of a worker would repair as much as
    a renewal, so each run has only some of these.
-2. A few faults strike, of which some never end. Meanwhile, a caller that is no worker enqueues and
-   cancels jobs, offers others and releases locks.
-3. Nothing happens until the guarantee applies again. Then the caller makes more work of each kind.
+2. A few faults strike, of which one may never end. Meanwhile, a caller that is no worker enqueues
+   and cancels jobs, offers others and releases locks.
+3. Nothing happens until the guarantee applies again. Then the caller makes more work.
+
+`trial` draws all of that. The other cases each arrange one situation, for `quorker sim verify`.
 """
 
 from __future__ import annotations
@@ -40,70 +42,109 @@ OF_ANY_CLUSTER: Final = (
     F.CLIENT_ISOLATE, F.CLIENT_PAUSE, F.CLIENT_CRASH, F.LINE_RESET, F.LINE_STALL, F.LINE_DROP, F.CRASH,
     F.SILENT_CRASH, F.STOP, F.PAUSE, F.DISK_STALL,
 )  # fmt: skip
-BETWEEN_MEMBERS: Final = (
-    F.CRASH, F.PAUSE, F.ISOLATE, F.DEAF, F.MUTE, F.LINK, F.TRANSFER, F.CONNECTION_RESET, F.POWER_CUT,
-)  # fmt: skip
+BETWEEN_MEMBERS: Final = (F.ISOLATE, F.DEAF, F.MUTE, F.LINK, F.TRANSFER, F.CONNECTION_RESET, F.POWER_CUT)
+DEPOSING: Final = (F.CRASH, F.SILENT_CRASH, F.STOP, F.PAUSE, F.ISOLATE, F.DEAF, F.MUTE)
 MAY_LAST: Final = (F.CRASH, F.SILENT_CRASH, F.PAUSE, F.ISOLATE, F.DEAF, F.MUTE, F.LINK, F.LINE_STALL)
+INSTANT: Final = (F.LINE_RESET, F.LINE_DROP, F.TRANSFER, F.CONNECTION_RESET)
 LEASES_MS: Final = (180_000, 600_000)  # No renewal is due before the run ends.
 LENGTHS_MS: Final = ((20, 1_000), (1_000, 6_000), (3_500, 6_000), (14_000, 18_000))
 """A fault ends unnoticed, outlasts a client's patience, or outlasts that of a silent connection."""
 START_MS: Final = 6_000  # By then, clients have moved to the leader. The times below count from here.
 QUIET_MS: Final = 30_500  # a little more than the guarantee asks for
 LATE_MS: Final = 3_000  # for the work that comes after that
-DRIFT_PPM: Final = 30_000  # With exact clocks, TCP would repeat on the old and the new connection in step.
+DRIFT_PPM: Final = 30_000  # With exact clocks, TCP would repeat on an old and a new connection in step.
 RUNNING_JOBS: Final = 3
 SLOTS: Final = RUNNING_JOBS + 2
+LATE_WORK: Final = "a healthy worker got new work long after a fault"
+OF_WAITS: Final = {LATE_WORK: "guarantee A4 is exercised"}
 
 
-def waits_at_one_address(seed: int) -> Case:
-    """Return a run with one member, whose clients have no other address to turn to."""
-    return _Trial(seed, 1, OF_ANY_CLUSTER).planned()
+def trial(seed: int) -> Case:
+    """Return a run whose clients have one address or three. A worker may be inside a member."""
+    draw = Stream(seed, "kind of wait trial")
+    members = draw.choice((1, 3, 3))
+    kinds = OF_ANY_CLUSTER + BETWEEN_MEMBERS if members > 1 else OF_ANY_CLUSTER
+    plan = _Plan(seed, members, workers=draw.choice((1, 1, 2)))
+    if draw.below(2):
+        plan.add_drawn_fault(0, kinds, draw.choice((Target.LEADER, Target.ANY)))
+    elif members > 1:
+        plan.add_drawn_fault(0, DEPOSING, Target.LEADER)
+    else:
+        plan.outlast_patience()
+    for _ in range(draw.choice((0, 0, 1, 2))):
+        plan.add_drawn_fault(draw.below(plan.healed + 2_000), kinds, draw.choice((Target.LEADER, Target.ANY)))
+    if members > 1 and not draw.below(3):
+        plan.add_snapshots()
+    if not draw.below(3):
+        plan.add_commands_in_flight()
+    if draw.below(2):
+        plan.add_cancellations([plan.moment() for _ in range(RUNNING_JOBS)])
+    if not draw.below(3):
+        plan.add_locks()
+    if not draw.below(5):
+        plan.add_fetches()
+    if draw.below(2):
+        plan.enqueue(plan.moment())
+    return plan.case(is_embedded=members > 1 and not draw.below(4))
 
 
-def waits_at_three_addresses(seed: int) -> Case:
-    """Return a run with three members, of which one may have a worker inside it."""
-    return _Trial(seed, 3, OF_ANY_CLUSTER + BETWEEN_MEMBERS).planned()
+def worker_follows_its_leader(seed: int) -> Case:
+    """Return a run in which an idle worker moves on, and its former member thinks that it is gone."""
+    plan = _Plan(seed, members=3, workers=1)
+    plan.add_fault(0, F.TRANSFER, 1, Target.FOLLOWER)
+    return plan.case()
 
 
-class _Trial:
-    """Builds one run. Times are milliseconds from the first fault."""
+def leader_stays_cut_off(seed: int) -> Case:
+    """Return a run in which an idle worker reaches all members, but its own reaches no other."""
+    plan = _Plan(seed, members=3, workers=1)
+    plan.add_fault(0, F.ISOLATE, QUIET_MS + LATE_MS, Target.LEADER)
+    plan.healed = 0
+    return plan.case()
 
-    def __init__(self, seed: int, members: int, kinds: Sequence[FaultKind]) -> None:
+
+def cancelled_while_cut_off(seed: int) -> Case:
+    """Return a run in which a connection breaks, with the cancellation of a job in it."""
+    plan = _Plan(seed, members=1, workers=1)
+    plan.add_fault(0, F.CLIENT_ISOLATE, 500, client=1)
+    plan.add_fault(400, F.LINE_DROP, 1)
+    plan.add_cancellations([200])
+    return plan.case()
+
+
+def replaced_connections(seed: int) -> Case:
+    """Return a run in which jobs are cancelled after their workers have replaced a connection."""
+    plan = _Plan(seed, members=1, workers=RUNNING_JOBS)
+    plan.outlast_patience()
+    plan.add_cancellations([plan.healed + 1_000] * RUNNING_JOBS)
+    return plan.case()
+
+
+class _Plan:
+    """Collects the faults of one run, and then its operations. Times are milliseconds from the first
+    fault. At the time `healed`, the last fault begins or ends."""
+
+    def __init__(self, seed: int, members: int, workers: int) -> None:
+        self.healed = 0
         self._seed = seed
         self._members = members
+        self._workers = workers
+        self._caller = workers + 1
         self._draw = Stream(seed, "wait trial")
-        self._workers = self._draw.choice((1, 1, 2))
-        self._caller = self._workers + 1
         self._ops: list[Op] = []
-        self._plan: list[Fault] = []
-        self._lasting: list[Fault] = []
-        self._healed = 0
-        if members == 1 and self._draw.below(2):
-            self._outlast_patience()
-        else:
-            self._add_fault(0, kinds)
-        for _ in range(self._draw.choice((0, 0, 1, 2))):
-            self._add_fault(self._draw.below(self._healed + 2_000), kinds)
-        self._late = self._healed + QUIET_MS
-        self._end = self._late + LATE_MS
+        self._faults: list[Fault] = []
+        self._lasting: Fault | None = None
 
-    def planned(self) -> Case:
+    def case(self, *, is_embedded: bool = False) -> Case:
+        """Return the run. Its last jobs need every slot, so that no worker can stand in for another."""
+        for _ in range(1 if self._workers == 1 else self._workers * SLOTS):
+            self.enqueue(self._late)
         draw = self._draw
-        if self._members > 1 and not draw.below(3):
-            self._add_snapshots()
-        self._add_commands_in_flight()
-        if draw.below(3):
-            self._add_cancellations()
-        if not draw.below(3):
-            self._add_locks()
-        if not draw.below(5):
-            self._add_fetches()
-        self._add_jobs()
         chaos_ns = (START_MS + self._end) * MS
-        lasting = (replace(each, for_ns=chaos_ns - each.at_ns) for each in self._lasting)
+        lasting = [replace(self._lasting, for_ns=chaos_ns - self._lasting.at_ns)] if self._lasting else []
         jobs = JobsKnobs(
             clients=self._caller,
-            colocated=int(self._members > 1 and not draw.below(4)),
+            colocated=int(is_embedded),
             visitors=1,
             ttl_ms=draw.choice(LEASES_MS),
             slots=SLOTS,
@@ -120,88 +161,83 @@ class _Trial:
             network=NetworkKnobs("normal", MS),
             disk=DiskKnobs("normal", MS // 2, files=True, segment_bytes=1 << 16),
             clocks=tuple(ClockKnobs(-draw.below(DRIFT_PPM)) for _ in range(self._members + self._caller)),
-            plan=by_time((*self._plan, *lasting)),
+            plan=by_time((*self._faults, *lasting)),
             ops=by_time(self._ops),
             jobs=jobs,
             real=True,
         )
         return without_idle_faults(case)
 
+    @property
+    def _late(self) -> int:
+        return self.healed + QUIET_MS
+
+    @property
+    def _end(self) -> int:
+        return self._late + LATE_MS
+
     # ------------------------------------------------------------------ what happens
 
-    def _add_fault(self, at: int, kinds: Sequence[FaultKind]) -> None:
+    def add_fault(
+        self, at: int, kind: FaultKind, length: int, target: Target = Target.ANY, **fields: Any
+    ) -> None:
+        self._faults.append(Fault((START_MS + at) * MS, kind, length * MS, target, **fields))
+        self.healed = max(self.healed, at + length)
+
+    def add_drawn_fault(self, at: int, kinds: Sequence[FaultKind], target: Target) -> None:
         draw = self._draw
         kind = draw.choice(kinds)
-        length = draw.between(*draw.choice(LENGTHS_MS))
-        if kind in (F.LINE_RESET, F.LINE_DROP, F.TRANSFER, F.CONNECTION_RESET):
-            length = 1
-        fault = Fault(
-            (START_MS + at) * MS,
-            kind,
-            length * MS,
-            draw.choice((Target.LEADER, Target.ANY)),
-            draw.between(1, self._members),
-        )
+        node = draw.between(1, self._members)
+        length = 1 if kind in INSTANT else draw.between(*draw.choice(LENGTHS_MS))
         if kind in OF_CLIENTS:
-            fault = replace(fault, target=Target.ANY, client=draw.between(1, self._workers))
-        if self._members > 1 and kind in MAY_LAST and not self._lasting and not draw.below(3):
-            self._lasting.append(fault)
-            length = 0
+            self.add_fault(at, kind, length, client=draw.between(1, self._workers))
+        elif self._members > 1 and kind in MAY_LAST and not self._lasting and not draw.below(3):
+            self._lasting = Fault((START_MS + at) * MS, kind, MS, target, node)
+            self.healed = max(self.healed, at)
         else:
-            self._plan.append(fault)
-        self._healed = max(self._healed, at + length)
+            self.add_fault(at, kind, length, target, node=node)
 
-    def _outlast_patience(self) -> None:
+    def outlast_patience(self) -> None:
         """Workers wait for an answer until they dial again, and both connections then get through."""
-        self._healed = self._draw.between(3_500, 6_000)
-        self._plan.append(Fault(START_MS * MS, F.LINE_STALL, self._healed * MS))
+        self.add_fault(0, F.LINE_STALL, self._draw.between(3_500, 6_000))
         for worker in range(1, self._caller):
             self._op(1, K.INCREMENT, worker, patience_ms=30_000)
 
-    def _add_snapshots(self) -> None:
+    def add_snapshots(self) -> None:
         """The members discard the entries that one of them has missed."""
-        at_ns = (START_MS + self._healed - 10) * MS
-        self._plan += [Fault(at_ns, F.SNAPSHOT, MS, node=node) for node in range(1, self._members + 1)]
+        for node in range(1, self._members + 1):
+            self.add_fault(self.healed - 10, F.SNAPSHOT, 1, node=node)
 
-    def _add_commands_in_flight(self) -> None:
-        """A worker that waits for an answer gives up its connection, which may deliver it later."""
+    def add_commands_in_flight(self) -> None:
         for worker in range(1, self._caller):
-            if self._draw.below(2):
-                self._op(self._draw.choice((-1, 1, 300)), K.INCREMENT, worker, patience_ms=30_000)
+            self._op(self._draw.choice((-1, 1, 300)), K.INCREMENT, worker, patience_ms=30_000)
 
     # ------------------------------------------------------------------ who waits
 
-    def _add_jobs(self) -> None:
-        """The late jobs need every slot, so that one worker cannot stand in for another."""
-        if self._draw.below(2):
-            self._enqueue(self._moment())
-        for _ in range(1 if self._workers == 1 else self._workers * SLOTS):
-            self._enqueue(self._late)
+    def moment(self) -> int:
+        """Return a time during the faults, soon after them, or long after them."""
+        draw = self._draw
+        during = draw.below(self.healed + 1)
+        after = self.healed + draw.below(draw.choice((200, 3_000)))
+        return draw.choice((during, during, after, after, self._late))
 
-    def _add_cancellations(self) -> None:
-        for number in range(RUNNING_JOBS):
-            self._enqueue(-2_000)
-            self._op(self._moment(), K.DELETE, self._caller, job=number)
+    def enqueue(self, at: int) -> None:
+        self._op(at, K.ENQUEUE, self._caller)
 
-    def _add_locks(self) -> None:
-        for resource, released in enumerate((self._moment(), self._moment(), self._late)):
+    def add_cancellations(self, times: Sequence[int]) -> None:
+        for number, at in enumerate(times):
+            self.enqueue(-2_000)
+            self._op(at, K.DELETE, self._caller, job=number)
+
+    def add_locks(self) -> None:
+        for resource, released in enumerate((self.moment(), self.moment(), self._late)):
             self._op(-1_000, K.LOCK, self._caller, resource=resource, hold_ms=1_000 + released)
             self._op(-500, K.LOCK, 1, resource=resource, wait_for_ms=self._end, hold_ms=self._end - released)
 
-    def _add_fetches(self) -> None:
-        for offered in (self._moment(), self._late):
+    def add_fetches(self) -> None:
+        for offered in (self.moment(), self._late):
             self._op(-500, K.FETCH, 1, wait_for_ms=self._end, work_ms=1)
             self._op(offered, K.OFFER, self._caller)
-
-    def _moment(self) -> int:
-        """Return a time during the faults, at their end, soon after it, or long after it."""
-        draw = self._draw
-        during = draw.below(self._healed + 1)
-        after = self._healed + draw.below(draw.choice((200, 3_000)))
-        return draw.choice((during, during, after, after, self._late))
-
-    def _enqueue(self, at: int) -> None:
-        self._op(at, K.ENQUEUE, self._caller)
 
     def _op(self, at: int, kind: OpKind, client: int, **fields: Any) -> None:
         self._ops.append(Op((START_MS + at) * MS, kind, client, **fields))

@@ -20,7 +20,7 @@ from quorker_core.jobs.records.lifecycle import ENQUEUED
 from quorker_core.jobs.records.sessions import BUSY_KINDS, LeaseKind
 from quorker_core.jobs.store import JobStore
 from quorker_sim.cases.case import QUEUES, OpKind
-from quorker_sim.cases.lease_situations import Stake
+from quorker_sim.cases.wait_trials import LATE_WORK
 from quorker_sim.cluster.clients.scripts import OFFERED, resource_of
 from quorker_sim.real.commands import RealClient
 from quorker_sim.real.conditions import Conditions
@@ -84,7 +84,7 @@ class Promptness:
         if self._site.struck and any(
             before.get(each, starts) < starts for each, starts in self._starts.items()
         ):
-            self._site.note(Stake.A4.value)
+            self._site.note(LATE_WORK)
 
     def _waits(self, holder: TaskRunner) -> Iterator[tuple[Phrase, int]]:
         store = self._deployment.log.store

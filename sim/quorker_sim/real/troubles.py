@@ -67,7 +67,7 @@ def troubles_of(case: Case) -> Troubles:
         return troubles
     return replace(
         troubles,
-        stay_with_their_member=clients if case.seed % 2 else frozenset(),
+        stay_with_their_member=clients if case.seed % 4 == 3 else frozenset(),
         member_lease_ms=jobs.ttl_ms,
         long_timers=_repairing_timers(case),
     )

@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum
 from functools import cache, partial
+from typing import Final
 
 from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.cases.disk_trials import TROUBLES
@@ -23,6 +24,8 @@ from quorker_sim.verification.guarantees.table import GUARANTEES, Guarantee
 from quorker_sim.verification.mutants import forecasts
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.mutant import Mutant
+
+WAIT_TRIALS_MIN: Final = 8  # Their share of the time would be one run.
 
 
 class SourceKind(StrEnum):
@@ -66,6 +69,8 @@ def source_named(name: str) -> Source:
         return Source(name, SourceKind.CASE, bugs[0].case, tested, bugs=bugs)
     tested = [each for each in GUARANTEES.values() if name in each.profiles]
     runs_min = 2 * len(TROUBLES) if PROFILES[name].disk_trials else 1
+    if PROFILES[name].wait_trials:
+        runs_min = WAIT_TRIALS_MIN
     return Source(
         name, SourceKind.PROFILE, partial(expand, profile=PROFILES[name]), tested, runs_min=runs_min
     )

@@ -23,6 +23,7 @@ from quorker_sim.verification.mutants import (
     real_disks,
     real_stack,
     upgrades,
+    waits,
 )
 from quorker_sim.verification.mutants.mutant import Mutant, planted
 
@@ -45,6 +46,7 @@ AREAS: Final[Mapping[str, Sequence[Mutant]]] = {
     "replica": drivers.REPLICA,
     "transport": (*drivers.TRANSPORT, *real_stack.REAL_STACK),
     "real clients": real_clients.REAL_CLIENTS,
+    "waits": waits.WAITS,
     "real disks": real_disks.REAL_DISKS,
     "damage": raft.DAMAGE,
     "batches": jobs.BATCHES,

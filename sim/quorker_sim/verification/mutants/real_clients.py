@@ -42,7 +42,7 @@ async def _deny_doubts(submit: Argument, *args: object) -> object:
         raise NotApplied(str(error)) from None
 
 
-def _take_the_session(deliveries: Argument, client: object, group: bytes) -> None:
+def take_the_session(deliveries: Argument, client: object, group: bytes) -> None:
     if session_id := session_of(group):
         attachment = deliveries._attachment(client, session_id, awaits_grants=False)
         deliveries._by_session[session_id] = {client: attachment}
@@ -90,7 +90,7 @@ REAL_CLIENTS: Final = (
     bug("real-prefetched-jobs-wait-for-ever", "Prefetched jobs stay with their worker behind a long job.",
         instead("quorker.worker.backlog", "HOLD_SECONDS", 60), oracles=("workers keep their bounds",), case=trials.healthy_worker),
     bug("real-late-message-costs-a-grant", "A late command on a replaced connection draws the grants of its session there.",
-        before(Deliveries, "on_submit", _take_the_session), oracles=("liveness",), case=trials.late_messages),
+        before(Deliveries, "on_submit", take_the_session), oracles=("liveness",), case=trials.late_messages),
     bug("real-worker-keeps-returned-jobs", "Jobs that return from a run to the backlog also stay in the run.",
         keeping("quorker.worker.backlog.PrefetchRun", "cut_short", "following", lambda jobs: jobs.copy()),
         oracles=("started once", "exception"), case=trials.prefetch_runs),

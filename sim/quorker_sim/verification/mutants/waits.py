@@ -1,0 +1,32 @@
+"""Plants bugs that leave a healthy worker waiting, for the cases of `wait_trials.py` to find."""
+
+# pyright: reportPrivateUsage=false
+from __future__ import annotations
+
+from typing import Final
+
+from quorker_core.member.deliveries import Deliveries
+from quorker_core.member.member import Member
+from quorker_core.member.reads import NEVER
+from quorker_sim.cases import wait_trials as trials
+from quorker_sim.verification.mutants.mutant import after, always, before, bug, instead
+from quorker_sim.verification.mutants.real_clients import take_the_session
+
+LEFT_WAITING: Final = ("nobody is left waiting [A4]",)
+RECEIVER: Final = "quorker_transport.client.session_driver.JobReceiver"
+
+# fmt: off
+WAITS: Final = (
+    bug("real-suspended-worker-is-not-told", "A connected worker whose session was suspended idles until its next renewal.",
+        instead(Deliveries, "_tell_if_suspended", always(None)),
+        oracles=LEFT_WAITING, budget=5, case=trials.worker_follows_its_leader, known="quorker 0.10.0"),
+    bug("real-notices-go-to-a-replaced-connection", "After a late message, cancellations and jobs go to a dead connection.",
+        before(Deliveries, "on_submit", take_the_session),
+        oracles=LEFT_WAITING, budget=5, case=trials.replaced_connections, known="quorker 0.10.0"),
+    bug("real-lost-cancellation-is-not-made-up-for", "A job that was cancelled while its worker had no connection keeps running.",
+        instead(RECEIVER, "session_grants", always([])), oracles=LEFT_WAITING, budget=5, case=trials.cancelled_while_cut_off),
+    bug("real-worker-stays-with-a-leaderless-member", "An idle worker stays with a member that is cut off from the others.",
+        after(Member, "_on_leader_changed", lambda member, _: setattr(member, "_leaderless_at_ms", NEVER)),
+        oracles=LEFT_WAITING, budget=5, case=trials.leader_stays_cut_off, known="quorker 0.10.0"),
+)
+# fmt: on

@@ -107,7 +107,7 @@ def cancelled_while_cut_off(seed: int) -> Case:
     """Return a run in which a connection breaks, with the cancellation of a job in it."""
     plan = _Plan(seed, members=1, workers=1)
     plan.add_fault(0, F.CLIENT_ISOLATE, 500, client=1)
-    plan.add_fault(400, F.LINE_DROP, 1)
+    plan.add_fault(400, F.LINE_RESET, 1)
     plan.add_cancellations([200])
     return plan.case()
 
@@ -137,6 +137,7 @@ class _Plan:
 
     def case(self, *, is_embedded: bool = False) -> Case:
         """Return the run. Its last jobs need every slot, so that no worker can stand in for another."""
+        self._op(self._late - 10_000, K.INCREMENT, self._caller)  # The caller finds a member that works.
         for _ in range(1 if self._workers == 1 else self._workers * SLOTS):
             self.enqueue(self._late)
         draw = self._draw

@@ -136,7 +136,8 @@ class Conditions:
                 self._changed_at[name] = site.seconds()
         links = {*site.delays.items(), *((link, "cut") for link, faults in site.cuts.items() if faults)}
         for link, _ in links ^ self._links:
-            self._changed_at[min(link)] = site.seconds()  # the client, unless both ends are members
+            if max(link).startswith("n"):  # Clients do not talk to each other.
+                self._changed_at[min(link)] = site.seconds()  # the client, unless both ends are members
         self._links = links
 
     def steady_seconds(self, name: str) -> float:

@@ -554,3 +554,14 @@ def test_lost_client_of_a_state_machine_costs_no_log_entry(workers):
     workers.members[1].peer_unreachable(3)
     workers.advance(50)
     assert leader.raft.last_index == before
+
+
+def test_member_that_stays_without_a_leader_asks_its_clients_once_to_renew(cluster: Any) -> None:
+    told: list[int] = []
+    cluster.members[3].deliveries.on_route_changed = lambda: told.append(cluster.now_ms)
+    cluster.cut = {3}
+    while cluster.replicas[3].raft.leader:
+        cluster.advance(10)
+    due_ms = cluster.now_ms + ELECTION_MS
+    cluster.advance(5 * ELECTION_MS)
+    assert told == [due_ms]

@@ -9,6 +9,7 @@ process gets a `Machine` with simulated clocks, connections, files, threads and 
 and `faults` breaks them. `commands` performs the operations of the case, and `worker` runs jobs.
 `checks` feeds the oracles that the simpy runs have too. `cluster` leads through the phases: chaos,
 recovery and, if the case asks for it, the restore of one of the `backups` and a second recovery.
+`promptness` checks that nobody is left waiting while the `conditions` of the run are good.
 `wiretap` decodes the connections of runs that record a story, and `hangs` ends a run that hangs.
 
 `application` tests a real App, and users' simulations do not load it. Its jobs store the module

@@ -14,7 +14,7 @@ from typing import Any, Final
 from unittest.mock import patch
 
 from quorker_core import timing
-from quorker_sim.cases.case import HOUR_MS, Case, FaultKind, JobsKnobs
+from quorker_sim.cases.case import HOUR_MS, Case, JobsKnobs
 from quorker_sim.cases.lease_situations import CALL_SECONDS
 from quorker_transport.member.config import SNAPSHOT_ENTRIES, NodeConfig
 
@@ -26,9 +26,11 @@ SPACE_SCALE: Final = 128
 log file still holds about a thousand entries, and the next one only begins earlier."""
 SLOW_DISK_WRITES: Final = 3  # fewer than in production, because runs are short
 LONG_LEASE_MS: Final = 60_000  # A search with such a lease leaves nothing to other timers either.
-FETCH_TIMER: Final = "quorker_transport.fetch_waits.WOKEN_POLL_S"
-LOCK_TIMER: Final = "quorker_transport.lock_waits.CHECK_SECONDS"
-ADDRESS_TIMER: Final = "quorker_transport.client.following.REFRESH_SECONDS"
+REPAIRING_TIMERS: Final = (
+    "quorker_transport.fetch_waits.WOKEN_POLL_S",
+    "quorker_transport.lock_waits.CHECK_SECONDS",
+    "quorker_transport.client.following.REFRESH_SECONDS",
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,16 +71,8 @@ def troubles_of(case: Case) -> Troubles:
         troubles,
         stay_with_their_member=clients if case.seed % 4 == 3 else frozenset(),
         member_lease_ms=jobs.ttl_ms,
-        long_timers=_repairing_timers(case),
+        long_timers=REPAIRING_TIMERS,
     )
-
-
-def _repairing_timers(case: Case) -> tuple[str, ...]:
-    """Return the timers that this case must not need. The waiter for a lock relies on its timer if a
-    snapshot takes its member past the grant."""
-    if case.machine.snapshot_every or any(fault.kind is FaultKind.SNAPSHOT for fault in case.plan):
-        return FETCH_TIMER, ADDRESS_TIMER
-    return FETCH_TIMER, ADDRESS_TIMER, LOCK_TIMER
 
 
 @contextmanager

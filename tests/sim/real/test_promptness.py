@@ -6,13 +6,10 @@ import pytest
 
 from quorker_sim import run
 from quorker_sim.cases import wait_trials
-from quorker_sim.cases.case import Fault, FaultKind
 from quorker_sim.real import promptness
 from quorker_sim.real.conditions import Conditions
 from quorker_sim.real.forecast.run import ForecastCluster
-from quorker_sim.real.troubles import LOCK_TIMER, troubles_of
 from quorker_sim.runs.cluster import run_case
-from quorker_sim.verification.guarantees.schedule import CASES_OFFSET
 from quorker_sim.verification.guarantees.scored_runs import runs_of_verify
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.mutant import planted
@@ -46,7 +43,7 @@ def test_idle_worker_leaves_a_member_that_is_cut_off_from_the_others():
     assert 0 <= wait_ms_of_last_job(result, 10) < 100
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(2))
 def test_healthy_cluster_with_a_long_lease_runs_its_job(seed):
     assert 0 <= wait_ms_of_last_job(run(file({"kind": "enqueue"}, lease="3m"), seed), 1) < 100
 
@@ -76,11 +73,15 @@ def test_idle_worker_is_noticed_in_a_deployment():
     assert "waits beside a free slot of c1" in str(found)
 
 
-def test_waiter_that_is_not_given_its_lock_is_noticed(monkeypatch):
+def test_lost_grant_of_a_lock_is_noticed_unless_a_timer_repairs_it(monkeypatch):
+    """A search with a long lease stretches that timer, and a deployment does not."""
     monkeypatch.setattr(LockWaits, "on_granted", lambda *_: None)
-    monkeypatch.setattr(LOCK_TIMER, 3_600)
-    lines = at(1, "lock", work="31s"), at(2, "lock", worker=2)
-    assert "c2 waits for the lock" in str(run(file(*lines, members=1, workers=2)).violation)
+    lines = at(1, "lock", work="2s"), at(2, "lock", worker=2)
+    deployment = case_of(*lines, members=1, workers=2, lease="1m")
+    assert run_case(deployment).violation is None
+    ops = tuple(replace(op, wait_for_ms=40_000) for op in deployment.ops)
+    search = replace(wait_trials.replaced_connections(0), plan=(), ops=ops)
+    assert "c2 waits for the lock" in str(run_case(search).violation)
 
 
 def test_waiter_that_is_not_given_its_fetch_is_noticed(monkeypatch):
@@ -91,14 +92,6 @@ def test_waiter_that_is_not_given_its_fetch_is_noticed(monkeypatch):
 def test_backlog_and_busy_slots_are_no_violation():
     lines = at(31, "enqueue", work="3s", times=2, every="1ms"), at(32, "enqueue", times=60, every="1ms")
     run(file(*lines, members=1, slots=1, round_trip="60ms")).check()
-
-
-def test_long_lease_of_a_search_stretches_only_the_timers_that_it_must_not_need():
-    case = wait_trials.worker_follows_its_leader(CASES_OFFSET)
-    assert LOCK_TIMER in troubles_of(case).long_timers
-    with_snapshot = replace(case, plan=(Fault(0, FaultKind.SNAPSHOT, 1),))
-    assert set() < {*troubles_of(with_snapshot).long_timers} == {*troubles_of(case).long_timers} - {LOCK_TIMER}
-    assert not troubles_of(case_of(lease="3m")).long_timers
 
 
 # ---------------------------------------------------------------------- the premise

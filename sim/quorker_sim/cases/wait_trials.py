@@ -89,7 +89,7 @@ def trial(seed: int) -> Case:
 
 
 def worker_follows_its_leader(seed: int) -> Case:
-    """Return a run in which an idle worker moves on, and its former member thinks that it is gone."""
+    """Return a run in which an idle worker moves on, and its former member reports it as gone."""
     plan = _Plan(seed, members=3, workers=1)
     plan.add_fault(0, F.TRANSFER, 1, Target.FOLLOWER)
     return plan.case()
@@ -121,8 +121,8 @@ def replaced_connections(seed: int) -> Case:
 
 
 class _Plan:
-    """Collects the faults of one run, and then its operations. Times are milliseconds from the first
-    fault. At the time `healed`, the last fault begins or ends."""
+    """Collects the faults of one run, and then its operations. Times are milliseconds from the
+    first fault. At the time `healed`, the last fault begins or ends."""
 
     def __init__(self, seed: int, members: int, workers: int) -> None:
         self.healed = 0
@@ -136,7 +136,7 @@ class _Plan:
         self._lasting: Fault | None = None
 
     def case(self, *, is_embedded: bool = False) -> Case:
-        """Return the run. Its last jobs need every slot, so that no worker can stand in for another."""
+        """Return the run. Its last jobs need every slot, so that each worker must take some."""
         self._op(self._late - 10_000, K.INCREMENT, self._caller)  # The caller finds a member that works.
         for _ in range(1 if self._workers == 1 else self._workers * SLOTS):
             self.enqueue(self._late)
@@ -199,7 +199,7 @@ class _Plan:
             self.add_fault(at, kind, length, target, node=node)
 
     def outlast_patience(self) -> None:
-        """Workers wait for an answer until they dial again, and both connections then get through."""
+        """Workers wait for an answer until they dial again. Both connections get through."""
         self.add_fault(0, F.LINE_STALL, self._draw.between(3_500, 6_000))
         for worker in range(1, self._caller):
             self._op(1, K.INCREMENT, worker, patience_ms=30_000)

@@ -54,7 +54,7 @@ class Conditions:
         return process not in self._site.frozen or (process.is_syncing and not process.is_paused)
 
     def disk_seconds(self, name: str) -> float:
-        """Return the longest time of a member's sync, which is infinite on a stalled or full disk."""
+        """Return the longest time of a sync, which is infinite on a stalled or full disk."""
         process = self._deployment.processes[name]
         if process.computer.is_disk_stalled or process.history.is_full:
             return math.inf
@@ -85,7 +85,7 @@ class Conditions:
     # ------------------------------------------------------------------ who votes
 
     def is_majority(self, names: Collection[str]) -> bool:
-        """Return whether these members may decide, by the newest configuration of a living member."""
+        """Return whether these members may decide, by the living members' newest configuration."""
         rafts = [node.replica.raft for node in self._deployment.nodes.values()]
         if not rafts:
             return False
@@ -94,8 +94,8 @@ class Conditions:
         return is_quorum(newest.configuration.voters, voting)
 
     def majority(self) -> list[str]:
-        """Return the members that can work together, or [] if they would be no majority. They are the
-        leader and all that it reaches, or else the largest group in which all reach each other."""
+        """Return the members that can work together, or [] if they would be no majority. They are
+        the leader and all that it reaches, or else the largest group that is fully connected."""
         members = [name for name in self._deployment.nodes if self.is_up(name)]
         leader = self._deployment.leader
         if leader is not None and (center := f"n{leader.node_id}") in members:
@@ -134,7 +134,8 @@ class Conditions:
             if self._health.get(name) != health:
                 self._health[name] = health
                 self._changed_at[name] = site.seconds()
-        links = {*site.delays.items(), *((link, "cut") for link, faults in site.cuts.items() if faults)}
+        links: set[tuple[Link, object]] = {(link, "cut") for link, faults in site.cuts.items() if faults}
+        links.update(site.delays.items())
         for link, _ in links ^ self._links:
             if max(link).startswith("n"):  # Clients do not talk to each other.
                 self._changed_at[min(link)] = site.seconds()  # the client, unless both ends are members

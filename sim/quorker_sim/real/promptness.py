@@ -1,8 +1,8 @@
 """Checks that a healthy worker is not left waiting [A4], in true time.
 
-The oracle compares what a process does with the committed log, as a user would: a job waits although
-the worker has a free slot, a task runs although its job was cancelled, or a caller waits for a lock
-or a job that is there. It does not know how a member finds the worker, or why a message is lost.
+The oracle compares what a process does with the committed log, as a user would: a job waits
+although the worker has a free slot, a task runs although its job was cancelled, or a caller waits
+for a lock or a job that is there. It does not know how a member finds the worker.
 
 A wait counts only while `Conditions` shows the premise. Whenever the process starts something, its
 waits for new work begin again, so a backlog that is being worked off is no violation.

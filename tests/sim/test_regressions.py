@@ -121,7 +121,11 @@ MISTAKES = {
     "new-leader-stamps-a-corrected-time": [
         instead(MemberNode, "observe_core", lambda node, now_ms: node.replica.observe_time(now_ms))
     ],
-    "removed-member-unseats-leaders": [instead(ClientCluster, "_stop_removed", always(None))],
+    "removed-member-unseats-leaders": [
+        instead(ClientCluster, "_stop_removed", always(None)),
+        # The renewals that a member without a leader asks for would speed up this recovery.
+        *MUTANTS["real-worker-stays-with-a-leaderless-member"].changes,
+    ],
     "voter-that-never-heard-of-its-leader": [instead(election, "_would_request_vote", always(True))],
     "grant-that-a-snapshot-skipped": MUTANTS["missed-news-are-not-repeated"].changes,
     "grant-only-in-a-snapshot": [

@@ -150,7 +150,8 @@ def knobs_of(case: Case, cls: type[Any]) -> list[Any]:
 def test_hypothesis_strategy_covers_every_setting_that_seeds_vary(expanded: list[Case]) -> None:
     for cls, table in CHOICES.items():
         for each in fields(cls):
-            if each.name in OF_REAL_PROCESSES:  # These strategies draw no full-stack runs.
+            # These strategies draw no full-stack runs, and only those of `waits` are `reliable`.
+            if each.name in (*OF_REAL_PROCESSES, "reliable"):
                 continue
             values = {getattr(knobs, each.name) for case in expanded for knobs in knobs_of(case, cls)}
             assert len(values) < 2 or each.name in table, f"{cls.__name__}.{each.name} is not in the strategy"

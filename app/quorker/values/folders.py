@@ -29,6 +29,7 @@ LARGE_BYTES_MAX: Final = 32 << 20  # A result must fit into one message from a w
 READ_BY: Final = ".read-by-"
 _LASTING: Final = (FileNotFoundError, FileExistsError, IsADirectoryError, NotADirectoryError, PermissionError)
 _urls: list[str] = []  # the folders of all Apps in this process
+_durable_roots: set[str] = set()  # the local folders whose own names this process has synced
 
 
 class FolderUnavailable(OSError):
@@ -57,7 +58,7 @@ def write(url: str, path: str, data: bytes) -> Reference:
         name = f"{root}/{path}"
         is_local = getattr(files, "local_file", False)
         if is_local:
-            make_directories(os.path.abspath(f"{root}/"))
+            _make_root(os.path.abspath(f"{root}/"))
         if root.startswith("/") or os.path.isabs(root):
             files.makedirs(name.rpartition("/")[0], exist_ok=True)
             files.pipe_file(name, data)
@@ -68,6 +69,13 @@ def write(url: str, path: str, data: bytes) -> Reference:
             for levels in range(1, path.count("/") + 2):
                 sync_directory(name.rsplit("/", levels)[0])
     return Reference(path, len(data), _checksum(data))
+
+
+def _make_root(root: str) -> None:
+    """Give a local folder a durable name. Later values need no sync for that."""
+    if root not in _durable_roots or not os.path.isdir(root):
+        make_directories(root)
+        _durable_roots.add(root)
 
 
 def _write_to_bucket(files: Any, name: str, data: bytes) -> None:

@@ -58,6 +58,16 @@ def test_directory_that_a_killed_writer_has_left_is_synced_too(tmp_path, synced,
     assert f"{directory.parent}: {directory.name}" in synced
 
 
+def test_name_of_the_folder_is_synced_again_only_if_it_was_deleted(tmp_path, synced):
+    name = f"{tmp_path}: values"
+    folders.write(f"{tmp_path}/values", "first", b"large")
+    folders.write(f"{tmp_path}/values", "second", b"large")
+    assert synced.count(name) == 1
+    shutil.rmtree(tmp_path / "values")
+    folders.write(f"{tmp_path}/values", "third", b"large")
+    assert synced.count(name) == 2
+
+
 @pytest.mark.trio
 async def test_history_is_durable_before_the_snapshot_that_no_longer_has_its_jobs(tmp_path, monkeypatch):
     """A restart replays only the log after the snapshot, so it cannot write those records again.

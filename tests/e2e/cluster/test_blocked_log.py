@@ -89,7 +89,8 @@ async def test_sole_member_with_a_blocked_log_advises_only_to_free_space(
     await operator.run("queue purge default --yes")
 
 
-async def test_each_call_to_a_member_with_a_blocked_log_names_the_disk(node, volume, tmp_path):
+async def test_each_call_to_a_member_with_a_blocked_log_names_the_disk(node, volume, tmp_path, monkeypatch):
+    monkeypatch.setattr("quorker_transport.client.session_driver.UNANSWERED_SECONDS", PATIENCE_SECONDS)
     app = App(node.cluster_id, runs_in="trio")
     task = app.task(name="send")(block_log)
     async with open_client([node.address]) as client, app.connect(node.address, timeout=1):

@@ -6,9 +6,10 @@ from itertools import chain, permutations, repeat
 import pytest
 import trio
 
+from quorker_core.errors import NotApplied, Unknown
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, KeepAlive, NewJob
 from quorker_core.wire.requests import Failed, FailureKind
-from quorker_transport.client.client import open_client
+from quorker_transport.client.client import REASON_SECONDS, open_client
 from tests.support.loopback_members import Mood
 from tests.support.virtual_members import virtual_members
 
@@ -123,6 +124,29 @@ async def test_client_connects_within_a_second_although_its_first_address_is_fro
         freeze(members, network)
         async with open_client(members.addresses, default_timeout=1) as client:
             assert client.route.remote.node_id == 2
+
+
+async def test_call_to_a_frozen_member_ends_at_its_timeout(autojump_clock):
+    async with virtual_members() as (members, network), open_client(members.addresses) as client:
+        await client.submit(KeepAlive())
+        freeze(members, network)
+        with trio.fail_after(0.6), pytest.raises(Unknown):
+            await client.submit(KeepAlive(), timeout=0.5)
+
+
+async def test_calls_that_fail_while_a_frozen_member_is_asked_why_all_end(autojump_clock):
+    """Some calls fail at the moment when the question of earlier calls runs out of time."""
+
+    async def fail_after(seconds):
+        await trio.sleep(seconds)
+        await client.driver.explain(KeepAlive(), NotApplied("no leader"))
+
+    async with virtual_members() as (members, network), open_client(members.addresses) as client:
+        freeze(members, network)
+        with trio.fail_after(5 * REASON_SECONDS):
+            async with trio.open_nursery() as nursery:
+                for turn in [0, 1, 2] * 50:
+                    nursery.start_soon(fail_after, turn * REASON_SECONDS)
 
 
 async def test_client_returns_to_the_member_that_it_gave_up_if_no_other_answers(autojump_clock):

@@ -88,6 +88,7 @@ class Deliveries(Generic[ClientT]):
         self._replica = replica
         self._by_session: dict[int, dict[ClientT, _Attachment]] = {}
         self._by_nonce: dict[int, ClientT] = {}  # sessions that are being opened
+        self._last_opened: dict[ClientT, int] = {}
         self._keepers: dict[int, ClientT] = {}  # by session
         self._numbers: dict[ClientT, int] = {}  # A newer connection has a higher number.
         self._counter = count(1)
@@ -131,6 +132,7 @@ class Deliveries(Generic[ClientT]):
     def detach(self, client: ClientT) -> list[int]:
         """Forget a connection that has ended. Return the sessions whose client may be gone."""
         number = self._numbers.pop(client, 0)
+        self._last_opened.pop(client, None)
         absent: list[int] = []
         for session_id in [key for key, attached in self._by_session.items() if client in attached]:
             attached = self._by_session[session_id]
@@ -138,14 +140,17 @@ class Deliveries(Generic[ClientT]):
             if not self._is_replaced(number, attached):
                 absent.append(session_id)
             if not attached:
-                del self._by_session[session_id]
-                self._told.discard(session_id)
+                self._forget(session_id)
         for session_id in [key for key, keeper in self._keepers.items() if keeper is client]:
             del self._keepers[session_id]
             if session_id not in self._by_session:  # The keeper's last renewal may have resumed it.
                 absent.append(session_id)
         self._by_nonce = {key: known for key, known in self._by_nonce.items() if known is not client}
         return absent
+
+    def _forget(self, session_id: int) -> None:
+        del self._by_session[session_id]
+        self._told.discard(session_id)
 
     def _is_replaced(self, number: int, others: Iterable[ClientT]) -> bool:
         return any(self._numbers.get(other, 0) > number for other in others)
@@ -223,7 +228,8 @@ class Deliveries(Generic[ClientT]):
     def take(self) -> list[SendToClient[ClientT]]:
         """Return the queued messages, in the order in which they must be sent."""
         for session_id, client in self._answered:
-            self._send_awaited_grants(session_id, client)
+            if session_id in self._by_session:
+                self._send_awaited_grants(session_id, client)
         self._answered = []
         self._replies = {}
         messages, self.outbox = self.outbox, []
@@ -247,14 +253,23 @@ class Deliveries(Generic[ClientT]):
             self.outbox.append(SendToClient(client, Notices(notices)))
 
     def _reply_to_openings(self, replies: Iterable[tuple[int, int, Reply]]) -> None:
-        """Send the replies to requests that open sessions. Each new session belongs to the client
-        that opened it."""
+        """Send the replies to commands without a session. A keeper's commands open none."""
+        opened = self._replica.store.sessions.by_nonce
         for _, nonce, reply in replies:
             client = self._by_nonce.pop(nonce, None)
             if client is not None:
                 self._replies_to(client).append((0, nonce, reply))
-                if reply[0] == 0:
-                    self._attachment(client, reply[1], awaits_grants=False)
+                if nonce in opened:
+                    self._on_opened(client, opened[nonce])
+
+    def _on_opened(self, client: ClientT, session_id: int) -> None:
+        """Attach a client to its new session, and forget its former one if that has ended. A client
+        closes its session whenever it is idle, but keeps its connection."""
+        former = self._last_opened.get(client, 0)
+        if former in self._by_session and former not in self._replica.store.sessions:
+            self._forget(former)
+        self._last_opened[client] = session_id
+        self._attachment(client, session_id, awaits_grants=False)
 
     def _repeat_missed(self, session_id: int, client: ClientT) -> None:
         """Send the stored replies, the cancellations of the named jobs, or the end of the

@@ -9,12 +9,14 @@ import pytest
 from quorker_core.jobs.commands.batch import encode_group
 from quorker_core.jobs.commands.catalogue import (
     AcquireLock,
+    CloseSession,
     CompleteJob,
     DeleteJob,
     EnqueueJobs,
     IncrementCounter,
     KeepAlive,
     NewJob,
+    OpenSession,
     ReleaseLock,
     RequeueJob,
     Subscribe,
@@ -304,3 +306,23 @@ def test_session_that_a_keeper_has_resumed_is_suspended_when_that_keeper_dies(sc
     scene.member.detach(KEEPER)
     scene.messages()
     assert scene.is_suspended
+
+
+def test_answers_to_a_keeper_are_not_mistaken_for_new_sessions(scene):
+    scene.keep()
+    assert scene.member.clients == [OLD]
+    with scene.skipped_by_a_snapshot():
+        scene.send(OLD, KeepAlive())
+    assert scene.messages() == {OLD: ["replies"]}
+
+
+def test_connection_that_opens_one_session_after_another_does_not_pile_them_up(scene):
+    ids = []
+    for nonce in range(101, 104):
+        scene.member.submit(NEW, encode_group(0, 0, [(nonce, encode(OpenSession("web", 10_000)))]))
+        scene.messages()
+        ids.append(scene.store.sessions.by_nonce[nonce])
+        if nonce == 101:
+            scene.member.submit(NEW, encode_group(ids[0], 1, [(1, encode(CloseSession()))]))
+            assert scene.messages() == {NEW: ["replies", "session_closed"]}
+    assert [scene.member.deliveries.has_session(each) for each in ids] == [False, True, True]

@@ -1,5 +1,5 @@
 """Decides which scenarios can run on real processes (`quorker_jepsen_like.real.run`), and why the
-others cannot. The runner and `quorker sim ls` both use this rule.
+others cannot. The runner and `quorker sim ls --all` both use this rule.
 
 Each key that a scenario sets is honoured, named in a warning, or refused. Refusal is the default,
 so a key that is added to the simulator can never be dropped silently. Values that the author has

@@ -1,6 +1,7 @@
 """A file with `[cluster]` has production's defaults and an operator's words, and no others."""
 
 import json
+import re
 
 import pytest
 
@@ -113,7 +114,9 @@ def test_replacement_removes_first_and_joins_the_same_zone():
         (file() | {"chaos": "5s"}, "chaos: this is a setting of the search.*lasts until its work has ended"),
         (file() | {"jobs": {"ttl": "5s"}}, "`workers`, `slots` and `lease` in"),
         (file() | {"steady": True}, "only what a deployment can do"),
-        (file() | {"opps": []}, "unknown key 'opps'"),
+        (file() | {"opps": []}, "unknown key 'opps'; did you mean 'ops'"),
+        ({"Cluster": {}}, r"'Cluster'; did you mean 'cluster'\? allowed: .*found, cluster, seed, plan, ops$"),
+        ({"clsuter": {}}, r"'clsuter'; did you mean 'cluster'\? allowed: .*found, cluster, seed, plan, ops$"),
         ({"cluster": 3}, "3 is not a table"),
         (file(member=3), "did you mean 'members'"),
         (file(members=True), "must be a whole number from 1 to"),
@@ -156,12 +159,25 @@ def test_keys_shows_the_vocabulary_and_the_rest_on_request(capsys):
 
 
 @pytest.mark.slow
-def test_ls_begins_with_the_deployments(capsys):
+def test_ls_fits_the_deployments_on_one_screen_and_calls_the_other_files_test_cases(capsys):
     names = [path.stem for path in shipped() if load(path).case.deployment]
     assert main(["sim", "ls"]) == 0
-    assert [line.split()[0] for line in capsys.readouterr().out.splitlines()[1:11]] == names
+    screen = capsys.readouterr().out
+    assert len(screen.splitlines()) < 24
+    assert max(map(len, screen.splitlines())) <= 80
+    assert re.findall(r"^(\S+)  ", screen, re.MULTILINE) == ["SCENARIO", *names]
+    replay, everything = re.findall(r": quorker (.+)", screen)
+    assert main(replay.split()) == 0
+    assert "Every guarantee held" in capsys.readouterr().out
+    assert main(everything.split()) == 0
+    tables = capsys.readouterr().out
+    assert re.findall(r"^(\S+) +deployment  ", tables, re.MULTILINE) == names
+    others = [path.stem for path in shipped() if path.stem not in names]
+    assert re.findall(r"^(\S+) +test case  ", tables, re.MULTILINE) == others
 
 
 def test_playground_says_why_it_cannot_run_a_deployment():
     answer = json.loads(PlaygroundPage().answer(json.dumps(["start_scenario", "[cluster]\nworkers = 2"])))
-    assert "which a file with [cluster] needs. Run it with `quorker sim replay FILE`" in answer["error"]
+    assert (
+        answer["error"] == "The browser cannot run a file with [cluster], so use `quorker sim replay FILE`."
+    )

@@ -265,6 +265,15 @@ def test_bad_input_is_explained_and_keeps_the_session(request_, complaint):
     assert answer["view"] == before
 
 
+@pytest.mark.slow
+def test_every_scenario_of_the_menu_starts():
+    page = PlaygroundPage()
+    names = page.menu()["scenarios"]
+    assert "partition-leader" in names
+    for name in names:
+        page.start_shipped(name)
+
+
 def test_file_for_the_real_stack_keeps_its_timing_and_shows_its_warnings():
     page, text = PlaygroundPage(), 'timing = "default"\nchaos = "6m"\njobs = { ttl = "7s" }'
     twins, length = ask(page, "start_scenario", f"real = true\n{text}")["notes"]

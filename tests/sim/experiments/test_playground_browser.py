@@ -189,7 +189,7 @@ async def test_scenario_plays_and_every_error_of_a_file_shows(address, open_chro
         assert "stand-ins" in await text(page, "#notes")
         assert await accessibility_faults(page) == []
         await choose_file(page, deployment)
-        assert "Run it with `quorker sim replay FILE`" in await text(page, "#error")
+        assert "so use `quorker sim replay FILE`" in await text(page, "#error")
         await choose_file(page, 'timing = "<b>"')
         assert "'<b>' is not allowed" in await text(page, "#error")
         assert page.errors == []

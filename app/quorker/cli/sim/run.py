@@ -7,9 +7,11 @@ import shlex
 import signal
 import subprocess
 import sys
-from collections.abc import Sequence
+import textwrap
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict, replace
 from functools import partial
+from itertools import zip_longest
 from pathlib import Path
 from typing import Annotated, Final
 
@@ -72,6 +74,7 @@ from quorker_sim.world.violation import plain_name
 from quorker_sim.world.warning import warn
 
 SEEDS: Final = 3  # `check-determinism` runs this many seeds of each profile.
+SCREEN_COLUMNS: Final = 80
 
 
 def run(
@@ -237,13 +240,23 @@ def _run_with(
     return EXIT_REFUSED if missed else EXIT_OK
 
 
-def ls(*, output: Output = "table") -> int:
-    """List scenarios, oracles, profiles, faults, operations, crash points and mutants.
+def ls(
+    *,
+    everything: Annotated[
+        bool, option("Also list the test cases and the parts of the search.", "--all", negative="")
+    ] = False,
+    output: Output = "table",
+) -> int:
+    """List the shipped scenarios with `[cluster]`, which predict what a deployment does.
 
-    The scenarios of deployments come first. It also says which scenarios run on real processes, and
-    why the others cannot. A mutant is a bug that `--mutant` plants on purpose.
+    `--all` adds the test cases, which are the files without `[cluster]`, and says which files run
+    on real processes. It also lists oracles, profiles, faults, operations, crash points and
+    mutants. A mutant is a bug that `--mutant` plants on purpose. JSON always has everything.
     """
     loaded = {path.stem: load(path) for path in shipped()}
+    if output == "table" and not everything:
+        _print_deployments({name: each for name, each in loaded.items() if each.case.deployment})
+        return EXIT_OK
     scenarios = dict(sorted(loaded.items(), key=lambda each: each[1].case.deployment is None))
     hindered = {name: obstacles(scenario) for name, scenario in scenarios.items()}
     if output != "table":
@@ -264,14 +277,15 @@ def ls(*, output: Output = "table") -> int:
     rows = [
         (
             name,
+            "deployment" if each.case.deployment else "test case",
             each.expect.outcome.value,
             "no" if hindered[name] else "yes",
             _first_sentence(each.description),
         )
         for name, each in scenarios.items()
     ]
-    print_table(("SCENARIO", "EXPECTED", "REAL PROCESSES", "WHAT HAPPENS"), rows)
-    print()
+    print_table(("SCENARIO", "KIND", "EXPECTED", "REAL PROCESSES", "WHAT HAPPENS"), rows)
+    print("\nA test case has no [cluster], and does not predict what your cluster will do.\n")
     reasons = [(name, "; ".join(dict.fromkeys(found.values()))) for name, found in hindered.items() if found]
     print_table(("ONLY SIMULATED", "BECAUSE"), reasons)
     print()
@@ -284,6 +298,16 @@ def ls(*, output: Output = "table") -> int:
     print()
     print_table(("MUTANT", "WHAT IS WRONG"), [(name, mutant.wrong) for name, mutant in MUTANTS.items()])
     return EXIT_OK
+
+
+def _print_deployments(scenarios: Mapping[str, Scenario]) -> None:
+    width = SCREEN_COLUMNS - max(map(len, scenarios)) - 2
+    rows: list[tuple[str, str]] = []
+    for name, scenario in scenarios.items():
+        rows += zip_longest([name], textwrap.wrap(_first_sentence(scenario.description), width), fillvalue="")
+    print_table(("SCENARIO", "WHAT HAPPENS"), rows)
+    print(f"\nTo replay a scenario: quorker sim replay {rows[0][0]}")
+    print("For test cases, oracles and mutants: quorker sim ls --all")
 
 
 def _first_sentence(text: str) -> str:

@@ -66,7 +66,7 @@ AREAS: Final[Mapping[str, Sequence[Mutant]]] = {
     forecasts.AREA: forecasts.FORECASTS,
 }
 MUTANTS: Final = {bug.name: replace(bug, area=area) for area, bugs in AREAS.items() for bug in bugs}
-"""Has all mutants by their names, which `quorker sim ls` lists."""
+"""Has all mutants by their names, which `quorker sim ls --all` lists."""
 
 FAST_RUNS: Final = 60
 
@@ -74,7 +74,7 @@ FAST_RUNS: Final = 60
 def mutant_named(name: str, where: str) -> Mutant:
     """Return the mutant of that name. Raises `InvalidInput`; `where` starts the message."""
     if name not in MUTANTS:
-        raise InvalidInput(f"{where}: there is no mutant {name!r}; `quorker sim ls` lists them")
+        raise InvalidInput(f"{where}: there is no mutant {name!r}; `quorker sim ls --all` lists them")
     return MUTANTS[name]
 
 

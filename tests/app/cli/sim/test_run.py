@@ -214,7 +214,7 @@ def test_exception_in_the_core_is_shown_with_its_traceback(
         ("explain partition-leader --seed -3", "--seed -3: must be a whole number from 0 to "),
         ("run partition-leader --seed -3", "--seed -3: must be a whole number from 0 to "),
         ("mutants --only stale-votes-count --replay -3", "--replay -3: must be a whole number from 0 to "),
-        ("mutants --only moth", "--only: there is no mutant 'moth'; `quorker sim ls` lists them"),
+        ("mutants --only moth", "--only: there is no mutant 'moth'; `quorker sim ls --all` lists them"),
         ("dance", 'Unknown command "dance"'),
     ],
 )
@@ -265,7 +265,7 @@ def test_determinism_is_checked_for_the_given_profile(monkeypatch: pytest.Monkey
 
 
 def test_bugs_scenarios_and_oracles_are_listed(capsys: Capture) -> None:
-    assert main(["sim", "ls"]) == EXIT_OK
+    assert main(["sim", "ls", "--all"]) == EXIT_OK
     told = capsys.readouterr().out
     for word in ("partition-leader", "power-cut", "short, churn, long, jobs", "persist-issued", *ORACLES):
         assert plain_name(word) in told
@@ -275,12 +275,12 @@ def test_bugs_scenarios_and_oracles_are_listed(capsys: Capture) -> None:
     head, *rows = told.partition("\n\n")[0].splitlines()
     assert head.startswith("SCENARIO ")
     for row, (name, description) in zip(rows, document["scenarios"].items(), strict=True):
-        listed, _, _, sentence = row.split(maxsplit=3)
+        listed, *_, sentence = re.split(r"  +", row)
         assert (listed, sentence) == (
             name,
             " ".join(description.split()).removesuffix(".").split(". ")[0] + ".",
         )
-    assert re.search(r"^worker-frozen-past-its-lease +\S+ +yes ", told, re.MULTILINE)
+    assert re.search(r"^worker-frozen-past-its-lease +test case +\S+ +yes ", told, re.MULTILINE)
     assert re.search(r"^crash-at-every-step +real members have no crash points", told, re.MULTILINE)
     assert document["real_processes"]["partition-leader"] == {"runs": True, "obstacles": {}}
     assert [*document["real_processes"]["crash-at-every-step"]["obstacles"]] == ["the key traps"]

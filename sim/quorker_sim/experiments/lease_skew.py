@@ -165,6 +165,9 @@ class MeasuredBeliefs(Beliefs):
         self._tokens[what] = token
         self._believed.setdefault(what, {})[token] = self._world.run_ns()
 
+    def revoke(self, what: str, token: int) -> None:
+        self.let_go(what, token)
+
     def let_go(self, what: str, token: int) -> None:
         """Record that a holder has given up its lease. Until now it has overlapped with every later
         holder."""

@@ -54,14 +54,16 @@ class Beliefs:
         self._world = world
         self._held: dict[str, dict[int, Belief]] = {}
         self._revoked: set[int] = set()
+        self._unaware: dict[tuple[str, int], Belief] = {}  # holders of revoked leases that have not stopped
         self._begun: set[int] = set()
         self._ended: dict[int, str] = {}  # how each lease has ended
 
     def revoke(self, what: str, token: int) -> None:
         """Record that the store has revoked a job or lock on purpose. Its holder may not know
-        yet."""
+        yet, so it is no longer judged, but the story shows it at work until it stops."""
         self._revoked.add(token)
-        self.let_go(what, token)
+        if belief := self._remove(what, token):
+            self._unaware[what, token] = belief
 
     def is_revoked(self, token: int) -> bool:
         return token in self._revoked
@@ -114,17 +116,22 @@ class Beliefs:
         self._tell(EventKind.HOLD, "holds {} with {}", what, others[token])
 
     def let_go(self, what: str, token: int) -> None:
-        belief = self._held.get(what, {}).pop(token, None)
-        if belief is not None:
+        if belief := self._remove(what, token) or self._unaware.pop((what, token), None):
             self._record_end(what, belief)
-            if not self._held[what]:  # `check` reads all of `_held` after each entry.
-                del self._held[what]
 
     def forget(self, holder: Believer) -> None:
         """Forget what a crashed process believed."""
         for what, held in self._held.items():
             for token in [token for token, belief in held.items() if belief.holder is holder]:
                 self._record_end(what, held.pop(token))
+        for what, token in [key for key, belief in self._unaware.items() if belief.holder is holder]:
+            self.let_go(what, token)
+
+    def _remove(self, what: str, token: int) -> Belief | None:
+        belief = self._held.get(what, {}).pop(token, None)
+        if belief is not None and not self._held[what]:  # `check` reads all of `_held` after each entry.
+            del self._held[what]
+        return belief
 
     def _record_end(self, what: str, belief: Belief) -> None:
         story = self._world.trace.story

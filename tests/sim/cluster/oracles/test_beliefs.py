@@ -11,6 +11,8 @@ from quorker_sim.cluster.members.world import SimWorld, Traps
 from quorker_sim.cluster.network.links import Network
 from quorker_sim.cluster.oracles.beliefs import Beliefs
 from quorker_sim.cluster.oracles.checks import Oracles
+from quorker_sim.stories.events import EventKind
+from quorker_sim.stories.story import Story
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import Callback, SimKernel
 from quorker_sim.world.violation import Violation
@@ -80,6 +82,20 @@ def test_former_holder_of_a_revoked_job_does_not_count_as_a_second_holder(world:
     beliefs.revoke("job", 1)
     beliefs.hold("job", 2, Process(2))
     beliefs.hold("job", 1, Process(1))
+
+
+@pytest.mark.parametrize("crashes", [False, True])
+def test_story_shows_the_holder_of_a_revoked_job_until_it_stops(world: SimWorld, crashes: bool) -> None:
+    story = world.trace.story = Story()
+    beliefs, holder = Beliefs(world), Process(1)
+    beliefs.hold("job", 1, holder)
+    beliefs.revoke("job", 1)
+    assert [event.kind for event in story.events] == [EventKind.HOLD]
+    if crashes:
+        beliefs.forget(holder)
+    else:
+        beliefs.let_go("job", 1)
+    assert [event.kind for event in story.events] == [EventKind.HOLD, EventKind.LET_GO]
 
 
 def test_oracle_rejects_starting_a_job_twice_under_one_grant(world: SimWorld) -> None:

@@ -52,6 +52,7 @@ LENGTHS_MS: Final = ((20, 1_000), (1_000, 6_000), (3_500, 6_000), (14_000, 18_00
 START_MS: Final = 6_000  # By then, clients have moved to the leader. The times below count from here.
 QUIET_MS: Final = 30_500  # a little more than the guarantee asks for
 LATE_MS: Final = 3_000  # for the work that comes after that
+LOST_MS: Final = 200  # a time within the faults of `lose_messages`
 DRIFT_PPM: Final = 30_000  # With exact clocks, TCP would repeat on an old and a new connection in step.
 RUNNING_JOBS: Final = 3
 SLOTS: Final = RUNNING_JOBS + 2
@@ -106,9 +107,17 @@ def leader_stays_cut_off(seed: int) -> Case:
 def cancelled_while_cut_off(seed: int) -> Case:
     """Return a run in which a connection breaks, with the cancellation of a job in it."""
     plan = _Plan(seed, members=1, workers=1)
-    plan.add_fault(0, F.CLIENT_ISOLATE, 500, client=1)
-    plan.add_fault(400, F.LINE_RESET, 1)
-    plan.add_cancellations([200])
+    plan.lose_messages()
+    plan.add_cancellations([LOST_MS])
+    return plan.case()
+
+
+def granted_while_cut_off(seed: int) -> Case:
+    """Return a run in which a connection breaks, with the grants of a job and a lock in it."""
+    plan = _Plan(seed, members=1, workers=1)
+    plan.lose_messages()
+    plan.enqueue(LOST_MS)
+    plan.add_lock(0, LOST_MS)
     return plan.case()
 
 
@@ -204,6 +213,11 @@ class _Plan:
         for worker in range(1, self._caller):
             self._op(1, K.INCREMENT, worker, patience_ms=30_000)
 
+    def lose_messages(self) -> None:
+        """What is sent to the first worker at `LOST_MS` never arrives."""
+        self.add_fault(0, F.CLIENT_ISOLATE, 500, client=1)
+        self.add_fault(400, F.LINE_RESET, 1)
+
     def add_snapshots(self) -> None:
         """The members discard the entries that one of them has missed."""
         for node in range(1, self._members + 1):
@@ -232,8 +246,11 @@ class _Plan:
 
     def add_locks(self) -> None:
         for resource, released in enumerate((self.moment(), self.moment(), self._late)):
-            self._op(-1_000, K.LOCK, self._caller, resource=resource, hold_ms=1_000 + released)
-            self._op(-500, K.LOCK, 1, resource=resource, wait_for_ms=self._end, hold_ms=self._end - released)
+            self.add_lock(resource, released)
+
+    def add_lock(self, resource: int, released: int) -> None:
+        self._op(-1_000, K.LOCK, self._caller, resource=resource, hold_ms=1_000 + released)
+        self._op(-500, K.LOCK, 1, resource=resource, wait_for_ms=self._end, hold_ms=self._end - released)
 
     def add_fetches(self) -> None:
         for offered in (self.moment(), self._late):

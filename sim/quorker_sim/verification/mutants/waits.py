@@ -14,6 +14,12 @@ from quorker_sim.verification.mutants.real_clients import take_the_session
 
 LEFT_WAITING: Final = ("nobody is left waiting [A4]",)
 RECEIVER: Final = "quorker_transport.client.session_driver.JobReceiver"
+LOCK_WAITS: Final = "quorker_transport.lock_waits.LockWaits"
+
+
+def _send_no_grants(deliveries: Deliveries[object], session_id: int, client: object) -> None:
+    deliveries._by_session[session_id][client].awaits_grants = False
+
 
 # fmt: off
 WAITS: Final = (
@@ -25,6 +31,10 @@ WAITS: Final = (
         oracles=LEFT_WAITING, budget=5, case=trials.replaced_connections, known="quorker 0.10.0"),
     bug("real-lost-cancellation-is-not-made-up-for", "A job that was cancelled while its worker had no connection keeps running.",
         instead(RECEIVER, "session_grants", always([])), oracles=LEFT_WAITING, budget=5, case=trials.cancelled_while_cut_off),
+    bug("real-lost-job-is-not-granted-again", "A job that was granted while its worker had no connection never starts.",
+        instead(Deliveries, "_send_grants", _send_no_grants), oracles=LEFT_WAITING, budget=5, case=trials.granted_while_cut_off),
+    bug("real-waiter-sleeps-through-a-reconnect", "A lock that was granted while its waiter had no connection stays unused.",
+        instead(LOCK_WAITS, "wake_all", always(None)), oracles=LEFT_WAITING, budget=5, case=trials.granted_while_cut_off),
     bug("real-worker-stays-with-a-leaderless-member", "An idle worker stays with a member that is cut off from the others.",
         after(Member, "_on_leader_changed", lambda member, _: setattr(member, "_leaderless_at_ms", NEVER)),
         oracles=LEFT_WAITING, budget=5, case=trials.leader_stays_cut_off, known="quorker 0.10.0"),

@@ -11,7 +11,7 @@ import sys
 import traceback
 import warnings
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
-from contextlib import closing
+from contextlib import AbstractContextManager, closing, nullcontext
 from dataclasses import replace
 from functools import partial
 from importlib import import_module
@@ -24,7 +24,7 @@ from quorker_core.errors import InvalidInput, QuorkerError
 from quorker_sim.cases.limits import checked_seed
 from quorker_sim.cases.scenario import Scenario, judge
 from quorker_sim.cases.simulation_files import import_file, moved
-from quorker_sim.experiments.experiment import Run, run, scenario_of
+from quorker_sim.experiments.experiment import Run, has_used_its_story, recorded_run, run, scenario_of
 from quorker_sim.runs.processes import JOBS_MAX, Died, Pool
 from quorker_sim.runs.remote import Work, remote_of
 from quorker_sim.world.warning import SimulationWarning, warn
@@ -50,6 +50,30 @@ class _Measured(NamedTuple):
     warnings: list[tuple[str, type[Warning]]]
 
 
+class _Finished(NamedTuple):
+    task: _Task
+    result: _Measured
+    row: dict[str, Any]
+
+
+class _Recorder:
+    """Makes the runs of one process, and records their events for the tables of `measure`.
+    Recording takes time, so it stops if the first measurement has needed no events."""
+
+    def __init__(self) -> None:
+        self._has_measured = False
+        self._needs_events = False
+
+    def run(self, task: _Task) -> AbstractContextManager[Run]:
+        if self._has_measured and not self._needs_events:
+            return nullcontext(run(task.scenario, task.seed))
+        return recorded_run(task.scenario, task.seed)
+
+    def learn_from(self, measured: Run) -> None:
+        self._has_measured = True
+        self._needs_events |= has_used_its_story(measured)
+
+
 def sweep(
     scenario: Callable[..., Any] | str | Path | Mapping[str, object],
     values: Mapping[str, Iterable[object]],
@@ -68,8 +92,9 @@ def sweep(
     `SimulationWarning`.
 
     A terminal or a notebook shows a progress bar. An interrupt ends the processes, and raises
-    `KeyboardInterrupt`. Raises `InvalidInput` for a bad argument or scenario, and `QuorkerError` if
-    a run raises an error in another process, or ends that process.
+    `KeyboardInterrupt`, whose attribute `rows` has the finished rows. Raises `InvalidInput` for a
+    bad argument or scenario, and `QuorkerError` if a run raises an error in another process, or
+    ends that process.
 
     Args:
         scenario: A function that takes the names of `values` as keyword arguments, and returns
@@ -89,22 +114,38 @@ def sweep(
     remote = remote_of(scheduler, env, jobs or None)
     rows, tasks = _planned(scenario, _combinations(values), _seeds_of(seeds))
     answers: Generator[tuple[_Task, _Measured | bytes | Died]]
+    early: dict[int, bytes | Died] = {}
     if remote is not None:
         tasks = [*map(_for_workers, tasks)]
-        answers = remote.answers(Work(partial(_run_slice, _packed(measure)), _slow_words), iter(tasks))
+        answers = remote.answers(
+            Work(partial(_run_slice, _packed(measure), _Recorder()), _slow_words), iter(tasks)
+        )
     elif jobs == 1:
-        answers = ((task, _measured(measure, task)) for task in tasks)
+        recorder = _Recorder()
+        answers = ((task, _measured(measure, recorder, task)) for task in tasks)
     else:
-        answers = _answers_of_pool(_packed(measure), tasks, min(jobs or usable_cpus(), JOBS_MAX, len(tasks)))
-    results: list[_Measured] = []
-    with closing(answers), _tqdm.tqdm(total=len(tasks), unit="run", leave=False, disable=None) as bar:
-        for row, (task, answer) in zip(rows, answers, strict=True):
-            results.append(result := _unpacked(task, answer))
-            row["violation"] = result.violation
-            _add_columns(row, result.figures or {})
-            bar.update()
-    _warn_of(tasks, results)
-    return rows
+        answers = _answers_of_pool(
+            _packed(measure), tasks, min(jobs or usable_cpus(), JOBS_MAX, len(tasks)), early
+        )
+    finished: dict[int, _Finished] = {}
+    try:
+        with closing(answers), _tqdm.tqdm(total=len(tasks), unit="run", leave=False, disable=None) as bar:
+            for number, (task, answer) in zip(range(len(tasks)), answers, strict=True):
+                finished[number] = _finished(rows[number], task, answer)
+                bar.update()
+    except KeyboardInterrupt as interrupt:
+        for number, answer in sorted(early.items()):
+            if not isinstance(answer, Died):
+                finished[number] = _finished(rows[number], tasks[number], answer)
+        vars(interrupt)["rows"] = [each.row for each in finished.values()]
+        interrupt.add_note(
+            f"{len(finished)} of {len(tasks)} runs have finished. This exception has their `rows`; "
+            "in a notebook, use `import sys; rows = sys.last_value.rows`."
+        )
+        _warn_of([*finished.values()])
+        raise
+    _warn_of([*finished.values()])
+    return [each.row for each in finished.values()]
 
 
 def _combinations(values: Any) -> list[dict[str, object]]:
@@ -155,29 +196,40 @@ def _planned(
     return rows, tasks
 
 
-def _measured(measure: Measure, task: _Task) -> _Measured:
-    with warnings.catch_warnings(record=True, action="always", category=SimulationWarning) as warned:
-        done, figures = run(task.scenario, task.seed), None
+def _measured(measure: Measure, recorder: _Recorder, task: _Task) -> _Measured:
+    figures = None
+    with (
+        warnings.catch_warnings(record=True, action="always", category=SimulationWarning) as warned,
+        recorder.run(task) as done,
+    ):
         if not (wrong := judge(task.scenario, done.report)):
             returned: Any = measure(done.check())
             if not hasattr(returned, "keys"):
                 raise InvalidInput(f"measure returned {returned!r:.80}: return a dict of figures by name")
             figures = dict(returned)
+            recorder.learn_from(done)
     texts = [(str(each.message), each.category) for each in warned or ()]
     return _Measured(str(done.violation or wrong) or None, figures, texts)
 
 
-def _warn_of(tasks: list[_Task], results: list[_Measured]) -> None:
+def _finished(planned: dict[str, Any], task: _Task, answer: _Measured | bytes | Died) -> _Finished:
+    result = _unpacked(task, answer)
+    row = {**planned, "violation": result.violation}
+    _add_columns(row, result.figures or {})
+    return _Finished(task, result, row)
+
+
+def _warn_of(finished: list[_Finished]) -> None:
     """Repeat each warning of a setting once, with the first seed that has caused it."""
     firsts: dict[tuple[str, str, type[Warning]], _Task] = {}
-    for task, result in zip(tasks, results, strict=True):
+    for task, result, _ in finished:
         for text, category in result.warnings:
             firsts.setdefault((task.settings, text, category), task)
     for (_, text, category), task in firsts.items():
         warnings.warn(f"{task.title}: {text}", category, stacklevel=3)
-    if failed := [task for task, result in zip(tasks, results, strict=True) if result.figures is None]:
+    if failed := [each.task for each in finished if each.result.figures is None]:
         warn(
-            f"{len(failed)} of {len(tasks)} runs failed and have no figures, such as {failed[0].title}: "
+            f"{len(failed)} of {len(finished)} runs failed and have no figures, such as {failed[0].title}: "
             "see the column `violation`"
         )
 
@@ -202,23 +254,31 @@ def _packed(measure: Measure) -> bytes:
         raise InvalidInput(f"measure cannot be sent to other processes ({error}): pass jobs=1") from error
 
 
-def _answers_of_pool(measure: bytes, tasks: list[_Task], jobs: int) -> Generator[tuple[_Task, bytes | Died]]:
-    with closing(Pool(partial(_answer, measure), iter(tasks))) as pool:
+def _answers_of_pool(
+    measure: bytes, tasks: list[_Task], jobs: int, early: dict[int, bytes | Died]
+) -> Generator[tuple[_Task, bytes | Died]]:
+    """Yield the answers in order. At the end, `early` gets those that still wait for their turn."""
+    with closing(Pool(partial(_answer, measure, _Recorder()), iter(tasks))) as pool:
         pool.start(jobs, remedy='call `sweep` under `if __name__ == "__main__":`, or pass jobs=1')
-        yield from pool.answers(lambda task: print(_slow_words(task), file=sys.stderr))
+        try:
+            yield from pool.answers(lambda task: print(_slow_words(task), file=sys.stderr))
+        finally:
+            early.update(pool.early_answers())
 
 
-def _run_slice(measure: bytes, tasks: Iterator[_Task], _: Callable[[], bool]) -> Iterator[bytes]:
-    return (_answer(measure, task) for task in tasks)
+def _run_slice(
+    measure: bytes, recorder: _Recorder, tasks: Iterator[_Task], _: Callable[[], bool]
+) -> Iterator[bytes]:
+    return (_answer(measure, recorder, task) for task in tasks)
 
 
 def _slow_words(task: _Task) -> str:
     return f"{task.title} is still running"
 
 
-def _answer(measure: bytes, task: _Task) -> bytes:
+def _answer(measure: bytes, recorder: _Recorder, task: _Task) -> bytes:
     try:
-        return bytes(_cloudpickle.dumps(_measured(_cloudpickle.loads(measure), task)))
+        return bytes(_cloudpickle.dumps(_measured(_cloudpickle.loads(measure), recorder, task)))
     except QuorkerError:
         raise
     except Exception:  # noqa: BLE001  # The caller gets its traceback.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import html
+import warnings
 from collections.abc import Callable
 from dataclasses import replace
 from importlib import import_module
@@ -28,10 +29,12 @@ from quorker_sim.cases.deployments.vocabulary import WORDS
 from quorker_sim.cases.fault_table import OF_CLIENTS
 from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.real_stack import profile_of, timing_of
-from quorker_sim.experiments.experiment import Run, run
+from quorker_sim.cases.scenario import Found, Scenario, is_saved_failure
+from quorker_sim.experiments.experiment import Run, recorded_run, warn_of_idle_faults
 from quorker_sim.stories.diagram import page_of
 from quorker_sim.stories.pictures.canvas import Picture
 from quorker_sim.world.kernel import MS
+from quorker_sim.world.warning import SimulationWarning
 
 Widget: TypeAlias = Any  # ipywidgets has no type annotations.
 _widgets = import_module("ipywidgets")
@@ -61,7 +64,8 @@ def explore(original: Run, plot: Callable[[Run], Picture] = Run.plot_members, **
 
     The controls set the seed, Raft's timeouts and the first fault of the plan. If the scenario has
     workers, a further control sets the length of their lease. With `[cluster]`, the controls offer
-    the faults, timeouts and leases that a real cluster can have.
+    the faults, timeouts and leases that a real cluster can have. The widget warns of a fault that
+    has struck nobody.
 
     Args:
         original: The run of a scenario.
@@ -70,7 +74,8 @@ def explore(original: Run, plot: Callable[[Run], Picture] = Run.plot_members, **
             `heartbeat_ms`, `fault`, `target`, `at_ms`, `for_ms` and `lease_ms`.
     """
     controls = _controls(original.case)
-    verdict, picture = _widgets.Label(), _widgets.Image()
+    verdict = _widgets.HTML()
+    picture = _widgets.Image()
 
     def repeat(_change: object) -> None:
         if controls["target"].value == Target.HOLDER and not _strikes_workers(
@@ -79,17 +84,20 @@ def explore(original: Run, plot: Callable[[Run], Picture] = Run.plot_members, **
             controls["target"].value = Target.LEADER.value  # This change repeats the run.
             return
         case = _changed(original.case, {name: control.value for name, control in controls.items()})
+        doubts: list[str] = []
         try:
             check_case(case, "scenario")
-            show(run(replace(original.scenario, case=case)))
+            with recorded_run(_own_scenario(original, case)) as result:
+                doubts = _doubts_of(result)
+                show(result, doubts)
         except InvalidInput as error:
-            verdict.value, picture.value = f"No picture for these settings: {error}", b""
+            verdict.value = _verdict_html(f"No picture for these settings: {error}", doubts)
+            picture.value = b""
 
-    def show(result: Run) -> None:
+    def show(result: Run, doubts: list[str]) -> None:
         picture.value = plot(result).png()
-        verdict.value = (
-            f"This run {breach_words(result.report)}" if result.violation else "All guarantees hold."
-        )
+        words = f"This run {breach_words(result.report)}" if result.violation else "All guarantees hold."
+        verdict.value = _verdict_html(words, doubts)
 
     for name, value in start.items():
         _set(controls, name, value)
@@ -99,9 +107,28 @@ def explore(original: Run, plot: Callable[[Run], Picture] = Run.plot_members, **
     if start:
         repeat(None)
     else:
-        show(original)
+        show(original, _doubts_of(original))
     panel = _widgets.Box(list(controls.values()), layout={"flex_flow": "row wrap"})
     return _widgets.VBox([panel, verdict, picture])
+
+
+def _own_scenario(original: Run, case: Case) -> Scenario:
+    """Return a scenario with one seed. Whoever moves the controls is its author, even if a search
+    has saved the original."""
+    scenario = replace(original.scenario, case=case, seeds=1, found=Found())
+    return replace(scenario, description="") if is_saved_failure(scenario) else scenario
+
+
+def _doubts_of(result: Run) -> list[str]:
+    """Return what `Run.check` would say about faults without an effect."""
+    with warnings.catch_warnings(record=True, action="always", category=SimulationWarning) as warned:
+        warn_of_idle_faults([result.report], _own_scenario(result, result.case))
+    return [str(each.message) for each in warned or ()]
+
+
+def _verdict_html(words: str, doubts: list[str]) -> str:
+    lines = [f"<b>Warning:</b> {html.escape(doubt, quote=False)}" for doubt in doubts]
+    return "<br>".join([html.escape(words, quote=False), *lines])
 
 
 def _strikes_workers(case: Case, fault: str) -> bool:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.cases.scenario import Scenario
 from quorker_sim.runs.cluster import run_case
@@ -16,10 +18,19 @@ def narrated(case: Case, story: Story) -> tuple[RunReport, Narration | None]:
     return report, narrate(case, story, report)
 
 
-def told(scenario: Scenario, case: Case, remedy: str = "", *, full: bool = False) -> Told:
+def told(
+    scenario: Scenario,
+    case: Case,
+    remedy: str = "",
+    *,
+    full: bool = False,
+    on_progress: Callable[[int], None] | None = None,
+) -> Told:
     """Run a case of a scenario, and tell it. See `outline` for `remedy`."""
     story = Story()
-    return tell(scenario, case, story, run_case(case, story=story), remedy, full=full)
+    return tell(
+        scenario, case, story, run_case(case, story=story, on_progress=on_progress), remedy, full=full
+    )
 
 
 def summary(scenario: Scenario, case: Case, remedy: str = "", *, full: bool = False) -> list[str]:

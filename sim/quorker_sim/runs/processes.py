@@ -169,6 +169,10 @@ class Pool(Generic[TaskT, AnswerT]):
                 raise answer.error
             yield self._tasks.pop(number), answer
 
+    def early_answers(self) -> dict[int, AnswerT | Died]:
+        """Return the answers that wait for an earlier one, by the positions of their tasks."""
+        return {number: each for number, each in self._answers.items() if not isinstance(each, _Raised)}
+
     def _assign(self) -> None:
         jobs = len(self._processes)
         room = min(jobs - len(self._busy), ANSWERS_AHEAD * jobs - len(self._tasks))

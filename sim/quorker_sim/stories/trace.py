@@ -5,6 +5,7 @@ Equal cases have equal digests in every process.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from enum import IntEnum
 from hashlib import blake2b
 from struct import Struct
@@ -35,12 +36,13 @@ class Trace:
     """Keeps a digest of all events of a run, with checkpoints that show where two runs first
     differ."""
 
-    __slots__ = ("_hash", "_unhashed", "checkpoints", "story")
+    __slots__ = ("_hash", "_unhashed", "checkpoints", "on_checkpoint", "story")
 
     def __init__(self, story: Story | None = None) -> None:
         self._hash = blake2b(digest_size=16)
         self._unhashed: list[bytes] = []  # Events are hashed in batches, for speed.
         self.checkpoints: list[str] = []
+        self.on_checkpoint: Callable[[], None] | None = None
         self.story = story
 
     @property
@@ -54,6 +56,8 @@ class Trace:
             self._hash.update(b"".join(unhashed))
             unhashed.clear()
             self.checkpoints.append(self._hash.hexdigest())
+            if self.on_checkpoint is not None:
+                self.on_checkpoint()
 
     def digest(self) -> str:
         complete = self._hash.copy()

@@ -1,6 +1,7 @@
 """A sweep has one row for each run, in one order, wherever the runs take place."""
 
 import os
+import pickle
 import signal
 import subprocess
 import sys
@@ -13,6 +14,7 @@ import pytest
 
 from quorker_core.errors import InvalidInput, QuorkerError
 from quorker_sim import SimulationWarning, run, sweep
+from quorker_sim.stories.trace import Trace
 from tests.support.dask_cluster import is_running, wait_for
 from tests.support.manual import blocks_of
 
@@ -24,6 +26,53 @@ def proposing(count, **more):
 
 def events(run):
     return {"events": run.report.events}
+
+
+def tables(run):
+    return {
+        "calls": run.calls(),
+        "leaders": run.leaders(),
+        "events": [(each.at_ns, each.lane, each.kind, each.causes) for each in run.events],
+        "told": run.story.sentences,
+    }
+
+
+@pytest.fixture
+def recorded(monkeypatch):
+    """Say for each simulation whether it has recorded its events."""
+    found, digest = [], Trace.digest
+    monkeypatch.setattr(Trace, "digest", lambda trace: found.append(trace.story is not None) or digest(trace))
+    return found
+
+
+@pytest.mark.parametrize("scenario", [proposing(2), pytest.param("killed-worker", marks=pytest.mark.slow)])
+def test_each_run_is_simulated_once_and_has_its_usual_tables(recorded, scenario):
+    rows = sweep(scenario, {}, tables, seeds=2, jobs=1)
+    assert recorded == [True, True]
+    assert rows[1] == {"seed": 1, "violation": None} | tables(run(scenario, 1))
+
+
+def test_events_are_recorded_only_if_measure_needs_them(recorded):
+    sweep(proposing(1), {}, lambda run: tables(run) if run.case.seed == 2 else {}, seeds=4, jobs=1)
+    assert recorded == [True, False, False, True, True]
+
+
+def test_row_can_hold_its_run():
+    (row,) = sweep(proposing(1), {}, lambda run: {"run": run}, jobs=1)
+    assert pickle.loads(pickle.dumps(row["run"])).calls() == run(proposing(1)).calls()
+
+
+def test_interrupt_keeps_the_finished_rows_and_their_warnings():
+    def measure(run):
+        if run.case.seed == 2:
+            raise KeyboardInterrupt
+        warnings.warn("a doubt", SimulationWarning, stacklevel=1)
+        return events(run)
+
+    with pytest.warns(SimulationWarning, match="a doubt"), pytest.raises(KeyboardInterrupt) as raised:
+        sweep(proposing(1), {}, measure, seeds=4, jobs=1)
+    assert raised.value.rows == sweep(proposing(1), {}, events, seeds=2, jobs=1)
+    assert raised.value.__notes__[0].startswith("2 of 4 runs have finished")
 
 
 def test_rows_follow_the_values_and_then_the_seeds():
@@ -140,13 +189,13 @@ from quorker_sim import sweep
 
 def measure(run):
     print(os.getpid(), flush=True)
-    time.sleep(600 * run.case.seed)
+    time.sleep(600 * (run.case.seed % 2))
     return {}
 
 try:
-    sweep("figure-8", {}, measure, seeds=3, jobs=2)
-except KeyboardInterrupt:
-    print("interrupted", flush=True)
+    sweep("figure-8", {}, measure, seeds=4, jobs=2)
+except KeyboardInterrupt as interrupt:
+    print("finished:", *(row["seed"] for row in interrupt.rows), flush=True)
     input()
 """
 
@@ -159,10 +208,10 @@ def test_terminal_shows_progress_and_an_interrupt_ends_the_processes():
     termios.tcsetwinsize(terminal, (24, 80))
     with subprocess.Popen([sys.executable, "-c", ENDLESS], text=True, **pipes) as script:
         try:
-            processes = [psutil.Process(int(script.stdout.readline())) for _ in range(3)]
-            wait_for(lambda: b"/3 " in os.read(ours, 1000))
+            processes = [psutil.Process(int(script.stdout.readline())) for _ in range(4)]
+            wait_for(lambda: b"/4 " in os.read(ours, 1000))
             script.send_signal(signal.SIGINT)
-            assert script.stdout.readline() == "interrupted\n"
+            assert script.stdout.readline() == "finished: 0 2\n"  # Seed 2 has overtaken seed 1.
             assert not any(map(is_running, processes))
         finally:
             script.kill()

@@ -8,7 +8,7 @@ import pytest
 
 from quorker_core.errors import InvalidInput
 from quorker_sim import Run, run
-from quorker_sim.cases.scenario import parse
+from quorker_sim.cases.scenario import Found, parse
 from quorker_sim.stories.diagram import read_story
 
 pytestmark = pytest.mark.slow
@@ -17,6 +17,14 @@ CRASH = """
 name = '"><b>crash'
 chaos = "300ms"
 plan = [{ at = "150ms", kind = "crash", target = "leader", for = "50ms" }]
+"""
+
+
+FREEZE = """
+seeds = { count = 3 }
+cluster = { workers = 2 }
+ops = [{ at = "1s", kind = "enqueue", work = "2s" }]
+plan = [{ at = "2s", kind = "freeze", target = "holder", for = "1s" }]
 """
 
 
@@ -101,3 +109,52 @@ def test_controls_of_the_real_stack_offer_what_a_real_cluster_accepts(widgets):
     assert "election timeout of 2 s and a lease of 5 s" in told[0]
     with pytest.raises(InvalidInput, match="from 5000"):
         widgets.explore(real, lease_ms=4_000)
+
+
+@pytest.mark.parametrize("found", [Found(), Found("0.10.0")], ids=["handwritten", "saved"])
+def test_sliders_warn_while_the_fault_strikes_nobody(widgets, found):
+    frozen = run(replace(parse(FREEZE), found=found))
+    panel, verdict, _ = widgets.explore(frozen, lambda _: SimpleNamespace(png=bytes), at_ms=500).children
+    start = next(each for each in panel.children if each.description == "Fault starts at, ms")
+    assert "the freeze at 500ms had no effect: no worker held a job" in verdict.value
+    start.value = 2_000
+    assert verdict.value == "All guarantees hold."
+    start.value = 4_000
+    assert "the freeze at 4s had no effect" in verdict.value
+
+
+def test_original_run_gets_the_warning_too(widgets):
+    early = run(FREEZE.replace('at = "2s"', 'at = "500ms"'))
+    _, verdict, _ = widgets.explore(early, lambda _: SimpleNamespace(png=bytes)).children
+    assert "had no effect" in verdict.value
+
+
+def test_picture_of_a_lease_draws_every_fault_of_the_menu(widgets):
+    drawn = []
+
+    def plot(shown):
+        (axes,) = shown.plot_lease().figure.axes
+        drawn[:] = [each.get_text() for each in axes.texts]
+        return SimpleNamespace(png=bytes)
+
+    panel, _, _ = widgets.explore(run(FREEZE), plot).children
+    controls = {control.description: control for control in panel.children}
+    words = {
+        "freeze": "worker 1 is frozen for 1 s",
+        "partition": "the network separates worker 1 from all others for 1 s",
+        "power-cut": "a power cut strikes worker 1 for 1 s",
+        "sigterm": "worker 1 gets SIGTERM, and may start again after 1 s",
+        "deaf": "member 1 receives nothing from the other members for 1 s",
+        "mute": "nothing from member 1 reaches the other members for 1 s",
+        "kill": "member 1 is killed, and stays down for 1 s",
+        "full-disk": "the disk of member 1 is full for 1 s",
+        "lost-disk": "member 1 loses its disk, and stays down for 1 s",
+        "stalled-disk": "the disk of member 1 finishes no write for 1 s",
+    }
+    assert {*controls["Fault"].options} == {*words}
+    for fault, label in words.items():
+        controls["Fault"].value = fault
+        assert label in drawn
+    controls["Fault starts at, ms"].value = 5_000
+    assert "faults" not in drawn
+    assert drawn[0].endswith("job A; not shown: 1 earlier or later fault")

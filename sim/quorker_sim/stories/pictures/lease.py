@@ -1,22 +1,28 @@
 """Draws the leases of one job or lock: who held it with which token, for how long each holder
-worked, and what the store said to each report."""
+worked, and what the store said to each report. The faults of that time are above them."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 from quorker_core.errors import InvalidInput
+from quorker_sim.cases.fault_words import FaultStart
 from quorker_sim.stories.ledger import Lease, Ledger
 from quorker_sim.stories.pictures import canvas as c
+from quorker_sim.stories.pictures.faults import draw_faults, fault_rows
 from quorker_sim.stories.spans import StorySpan, host_of, spans_of
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.words import shortened
 from quorker_sim.world.kernel import MS
+from quorker_sim.world.phrases import counted
+from quorker_sim.world.text import Tag, Text, rewritten
 
 LEASES_MAX: Final = 8
 TOKEN_DIGITS: Final = 6
+FAULT_ROW: Final = 0.22  # as a share of the row of a lease
 TROUBLES: Final = ("frozen", "down")
 
 
@@ -67,10 +73,18 @@ def draw_lease(figure: c.Drawing, story: Story, title: str, wanted: str | None) 
     window = (max(0, leases[0].from_ns - length_ns // 30), end_ns + length_ns // 5)
     name = f"{'the lock on' if first.kind == 'lock' else 'job'} {c.printable(story.names.job(first.subject), 40)}"
     part = f", the last {LEASES_MAX} of {len(every)} leases" if len(every) > LEASES_MAX else ""
-    axes = c.axes_of(figure, f"{title}: {name}{part}", len(leases), 1.1 if work else 0.95)
+    all_faults = [*c.faults_among(story, spans)]
+    drawn = [*_faults_within(story, all_faults, window)]
+    if len(drawn) < len(all_faults):
+        part += f"; not shown: {counted(len(all_faults) - len(drawn), 'earlier or later fault')}"
+    faults = fault_rows(drawn, window[1] - window[0])
+    top = FAULT_ROW * len(faults)
+    axes = c.axes_of(figure, f"{title}: {name}{part}", top + len(leases), 1.1 if work else 0.95)
     char_ms = c.time_axis(axes, *window)
+    draw_faults(axes, faults, FAULT_ROW)
     tokens = _short_tokens([str(story.names.token(lease.token)) for lease in leases])
-    for row, (lease, token) in enumerate(zip(leases, tokens, strict=True)):
+    for number, (lease, token) in enumerate(zip(leases, tokens, strict=True)):
+        row = top + number
         lane = f"c{ledger.worker(lease.session)}" if story.ledger else ledger.holder(lease.session)
         worker = lane[1:] if story.ledger else lane
         c.write_left(axes, row + 0.4, f"worker {c.printable(worker, 24)}", weight="bold")
@@ -83,6 +97,25 @@ def draw_lease(figure: c.Drawing, story: Story, title: str, wanted: str | None) 
         for span in _troubles(story, spans, story.facts.hosts.get(lane, lane)):
             texts = [f"the worker is {span.kind}", span.kind]
             _draw_span(axes, span, row + (0.82 if work else 0.66), window, char_ms, texts=texts, color=c.RED)
+
+
+def _faults_within(story: Story, faults: Sequence[StorySpan], window: tuple[int, int]) -> Iterator[StorySpan]:
+    """Yield the part of each fault that lies in the window, with words that say whom it strikes."""
+    begin_ns, end_ns = window
+    for span in faults:
+        if span.from_ns > end_ns or span.to_ns < begin_ns:
+            continue
+        start = story[span.number].data
+        if isinstance(start, FaultStart):
+            span.text = c.printable(rewritten(start.words, partial(_process_name, story)))
+        yield replace(span, from_ns=max(span.from_ns, begin_ns), to_ns=min(span.to_ns, end_ns))
+
+
+def _process_name(story: Story, part: Text) -> str | None:
+    """Return what a scenario's story calls a lane, or None to keep the text."""
+    if part.tag is not Tag.LANE or not story.ledger or part[0] not in c.LANES:
+        return None
+    return "the client" if part == story.client_lane else f"{c.LANES[part[0]]} {part[1:]}"
 
 
 def _troubles(story: Story, spans: Sequence[StorySpan], lane: str) -> Iterator[StorySpan]:

@@ -2,20 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from dataclasses import replace
 from typing import Final
 
 from quorker_core.errors import InvalidInput
 from quorker_sim.stories.events import EventKind, StoryEvent
 from quorker_sim.stories.pictures import canvas as c
+from quorker_sim.stories.pictures.faults import draw_faults, fault_rows
 from quorker_sim.stories.spans import StorySpan, spans_of
 from quorker_sim.stories.story import Story
 from quorker_sim.world.kernel import MS
 
 BAR: Final = 0.42  # the height of a member's bar, in rows
 FAULT_ROW: Final = 0.36
-FAULT_ROWS_MAX: Final = 6
 STRENGTHS: Final = {"leader": 1.0, "candidate": 0.5, "pre-candidate": 0.35}
 MESSAGE_COLORS: Final = {"pre-vote": "#7c4dab", "vote": c.GREEN, "other message": "#9ca3af"}
 MESSAGES_MAX: Final = 300  # More arrows cannot be told apart.
@@ -37,12 +37,12 @@ def draw_members(
         for span in spans_of(story)
         if span.from_ns <= end_ns and span.to_ns > begin_ns
     ]
-    faults = _fault_rows(story, spans, (end_ns - begin_ns) / c.WIDTH * c.CHAR_INCHES)
+    faults = fault_rows(c.faults_among(story, spans), end_ns - begin_ns)
     top = FAULT_ROW * len(faults)
     rows = {lane: top + position + 0.5 for position, lane in enumerate(lanes)}
     axes = c.axes_of(figure, title, top + len(lanes), 0.9 if messages else 0.6)
     char_ms = c.time_axis(axes, begin_ns, end_ns)
-    _draw_faults(axes, faults)
+    draw_faults(axes, faults, FAULT_ROW)
     for lane, y in rows.items():
         c.write_left(axes, y, lane, weight="bold")
         if not story.facts.log_changes:  # Users' hosts have no roles.
@@ -56,35 +56,6 @@ def draw_members(
         _draw_messages(axes, events, rows)
     c.legend(axes)
     return axes
-
-
-def _fault_rows(story: Story, spans: Iterable[StorySpan], char_ns: float) -> list[list[StorySpan]]:
-    """Put each fault into the first row in which its label is free, or without a label into the
-    last row."""
-    rows: list[list[StorySpan]] = []
-    free_from: list[float] = []
-    for span in c.faults_among(story, spans):
-        row = next((row for row, at_ns in enumerate(free_from) if at_ns <= span.from_ns), len(rows))
-        if row == len(rows):
-            rows.append([])
-            free_from.append(0)
-        if row == FAULT_ROWS_MAX:
-            span.text = ""
-        else:
-            free_from[row] = max(span.to_ns, span.from_ns + (len(span.text) + 2) * char_ns)
-        rows[row].append(span)
-    return rows
-
-
-def _draw_faults(axes: c.Drawing, rows: list[list[StorySpan]]) -> None:
-    for row, spans in enumerate(rows):
-        y = (row + 0.5) * FAULT_ROW
-        for span in spans:
-            left, right = span.from_ns / MS, span.to_ns / MS
-            c.box(axes, left, right, y, 0.85 * FAULT_ROW, color=c.tint(c.RED, 0.16), linewidth=1)
-            c.write(axes, left, y, span.text, (4, 0), color=c.RED)
-    if rows:
-        c.write_left(axes, FAULT_ROW / 2, "faults", color=c.RED)
 
 
 def _draw_span(axes: c.Drawing, span: StorySpan, y: float, char_ms: float) -> None:

@@ -51,7 +51,7 @@ class Pictures(Questions):
 
     def plot_lease(self, job_id: str | None = None) -> Picture:
         """Draw which workers held a job, its fetch or a lock with which token, for how long they
-        worked, and which reports the store refused.
+        worked, which reports the store refused, and the faults of that time.
 
         Args:
             job_id: The job's id, its name in the story, such as "A", or the resource of a lock. The

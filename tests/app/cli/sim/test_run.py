@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib.util
+import itertools
 import json
 import re
 from pathlib import Path
@@ -285,6 +286,31 @@ def test_bugs_scenarios_and_oracles_are_listed(capsys: Capture) -> None:
     assert document["real_processes"]["partition-leader"] == {"runs": True, "obstacles": {}}
     assert [*document["real_processes"]["crash-at-every-step"]["obstacles"]] == ["the key traps"]
     assert document["mutants"] == {name: mutant.wrong for name, mutant in MUTANTS.items()}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("options", [[], ["--counts"]], ids=["story", "counts"])
+def test_long_replay_shows_its_progress_only_on_a_terminal(
+    options: list[str], capsys: Capture, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    file = tmp_path / "late.toml"
+    file.write_text('cluster = {}\nops = [{ at = "60s", kind = "enqueue" }]')
+    command = ["sim", "replay", str(file), *options]
+    monkeypatch.setattr("quorker.cli.sim.progress.monotonic", itertools.count(step=10).__next__)
+    assert main(command) == EXIT_OK
+    piped = capsys.readouterr()
+    assert not piped.err
+    monkeypatch.setattr("sys.stderr.isatty", lambda: True)
+    assert main(command) == EXIT_OK
+    shown = capsys.readouterr()
+    seconds = [*map(int, re.findall(r"seed 0: (\d+) s simulated; the plan ends at 60 s", shown.err))]
+    assert seconds == sorted(seconds)
+    assert seconds[0] < seconds[-1]
+    assert shown.err.endswith("\r\x1b[K")
+    assert shown.out == piped.out
+    monkeypatch.setattr("quorker.cli.sim.progress.monotonic", lambda: 0)
+    assert main(command) == EXIT_OK
+    assert not capsys.readouterr().err
 
 
 def test_error_for_an_unknown_bug_names_the_command_that_lists_all_bugs(capsys: Capture) -> None:

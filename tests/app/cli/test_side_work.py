@@ -178,6 +178,7 @@ ELSEWHERE = {
     "directory/disk_thread: call": "test_error_of_the_disk_thread_reaches_its_caller",
     "django/first_request: _start": "test_each_failure_is_logged_once_and_only_that_of_a_member_is_an_error",
     "member/request_handler: _send_notices_later": "test_client_whose_notices_cannot_be_sent_is_disconnected",
+    "network/sockets: attempt": "test_unexpected_error_at_one_address_fails_only_its_dial",
     "quorker/connection_context: _run": "test_client_connects_again_and_runs_jobs",
     "quorker_transport/side_work: keep_running_sync": "test_side_thread_starts_again",
     "runtime/exiting: after": "test_second_timer_of_an_exit_outlives_the_first",

@@ -117,6 +117,14 @@ async def test_error_keeps_the_name_and_the_reason_if_all_addresses_refuse(monke
     assert reason_of(raised.value) == "connection refused"
 
 
+async def test_unexpected_error_at_one_address_fails_only_its_dial(autojump_clock, monkeypatch):
+    SlowNames(0, "127.0.0.2", "127.0.0.3")
+    hosts = Hosts(monkeypatch, {"127.0.0.2": math.inf, "127.0.0.3": -1})
+    with pytest.RaisesGroup(ValueError):
+        await dial_tcp(Endpoint("member", 1))
+    assert hosts.streams == {}
+
+
 async def test_other_address_family_is_tried_second_and_an_interface_is_kept():
     SlowNames(0, "fe80::1%1", "::1", "127.0.0.1", "127.0.0.2", "::1")
     assert await look_up(ONE) == ["fe80::1%1", "127.0.0.1", "::1", "127.0.0.2"]

@@ -1,26 +1,7 @@
 """Defines the file system that the disk layer needs, and what it relies on after a crash.
 
 `quorker_transport.directory.disk` implements it with real files, the simulator with files that lose
-unsynced writes. Paths are relative to the data directory and use "/"; "" is the directory itself.
-Handles stay valid until `close`, even if the file is renamed or unlinked. No other process changes
-the directory.
-
-A crash of the process loses nothing. After a crash of the machine:
-
-* Each sector of `SECTOR_BYTES` (aligned to the start of the file) holds what the last `fdatasync`
-  made durable, or what any later `pwrite` or `allocate` left there, independently of all other
-  sectors. A sector is never a mixture. The size of the file is likewise any size since then; bytes
-  that were never written are zero.
-* `fdatasync` makes contents and size durable, but not the file's name.
-* `create`, `rename`, `unlink` and `mkdir` change names. Until an `fsync_dir` of the directory has
-  returned, each change may be lost independently; changes of one name happen in order. The target
-  of a rename is the old file or the new one, never missing; the source may still exist too.
-* A file with a durable name that was never synced has any of its possible contents.
-* After a call has raised, the contents of its file since the last `fdatasync` are in doubt. The
-  disk layer then makes no further call.
-
-Errors: `DiskFull` from `create`, `pwrite`, `allocate` and `mkdir` if the device or quota is full;
-`FileNotFoundError` and `FileExistsError` where stated; any other `OSError` at any time.
+unsynced writes.
 """
 
 from __future__ import annotations
@@ -48,8 +29,29 @@ class OpenFile(NamedTuple):
 
 
 class FileSystem(Protocol):
-    """Gives access to the files of one data directory. Different threads may use different handles
-    at the same time."""
+    """Gives access to the files of one data directory, which no other process changes.
+
+    Paths are relative to that directory and use "/"; "" is the directory itself. Handles stay valid
+    until `close`, even if the file is renamed or unlinked. Different threads may use different
+    handles at the same time.
+
+    A crash of the process loses nothing. A power cut may lose whatever is not synced:
+
+    * Each sector (512 bytes, aligned to the start of the file) holds what the last `fdatasync` made
+      durable, or what any later `pwrite` or `allocate` left there, independently of all other
+      sectors. A sector is never a mixture. The size of the file is likewise any size since then;
+      bytes that were never written are zero.
+    * `fdatasync` makes contents and size durable, but not the file's name.
+    * `create`, `rename`, `unlink` and `mkdir` change names. Until an `fsync_dir` of the directory
+      has returned, each change may be lost independently; changes of one name happen in order. The
+      target of a rename is the old file or the new one, never missing; the source may still exist
+      too.
+    * A file with a durable name that was never synced has any of its possible contents.
+
+    `create`, `pwrite`, `allocate` and `mkdir` raise `DiskFull` if the device or quota is full. Any
+    call may raise an `OSError`. After that, the contents of its file since the last `fdatasync` are
+    in doubt.
+    """
 
     def listdir(self, directory: str) -> list[str]:
         """Return the sorted names in a directory. Raises FileNotFoundError."""

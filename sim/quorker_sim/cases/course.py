@@ -7,15 +7,23 @@ saved failure records its version and its digest, in the table `[found]`.
 
 from __future__ import annotations
 
+import re
 import warnings
 from collections.abc import Sequence
+from typing import Final
 
 from quorker_core.version import VERSION
 from quorker_sim.cases.blame import breach_label
 from quorker_sim.cases.case import RunReport
+from quorker_sim.cases.oracle_names import OF_RAFT
 from quorker_sim.cases.replay import code_hash
 from quorker_sim.cases.scenario import DESCRIPTION_OF_0_4, Found, Scenario
 from quorker_sim.world.violation import plain_name
+
+BEFORE_0_10: Final = re.compile(r"0\.\d\.")
+"""Matches the versions in which the random numbers of hosts did not follow the seed."""
+ONLY_OF_QUORKER: Final = frozenset(map(plain_name, OF_RAFT)) - {"replicas are equal"}
+"""These guarantees judge only quorker's code. A user's state machine can make replicas differ."""
 
 
 class CourseChanged(UserWarning):
@@ -43,19 +51,21 @@ def change_of_course(scenario: Scenario, report: RunReport) -> str:
     quorker's sources as they are. The fix of a bug in quorker changes them, but not their version.
     """
     found, violation = scenario.found, report.violation
-    if report.case.seed != scenario.case.seed or report.digest == found.digest:
+    if report.case.seed != scenario.case.seed:
+        return ""
+    if report.digest == found.digest and not _passes_with_other_numbers(found, report):
         return ""
     if not found.digest:
         if violation is not None or not DESCRIPTION_OF_0_4.match(scenario.description):
             return ""
         change = "was saved by quorker 0.4.0 or earlier, which did not record its execution"
     elif found.version == VERSION and (
-        _is_bug_of_quorker(scenario) or found.sources == code_hash(report.case)
+        _is_bug_of_quorker(scenario) or found.sources in ("", code_hash(report.case))
     ):
         return ""
     else:
         change = (
-            f"was saved by quorker {found.version} (sources {found.sources}), and runs differently "
+            f"was saved by quorker {found.version} (sources {found.sources or 'unknown'}), and runs differently "
             f"with {VERSION} (sources {code_hash(report.case)})"
         )
     if violation is not None and plain_name(violation.oracle) == found.oracle:
@@ -66,15 +76,27 @@ def change_of_course(scenario: Scenario, report: RunReport) -> str:
             f"{scenario.name} {change}. It may no longer reach its bug. Renew the file with `quorker sim shrink "
             f"FILE --to FILE --mutant {mutant}`. If that finds no failure, find the bug again, and replace the file"
         )
-    return (
+    warning = (
         f"{scenario.name} {change}. It may no longer reach its bug. To check, undo the fix and replay it. "
         f"If it fails then, renew the file with `quorker sim shrink FILE --to FILE`. If it passes, find the "
         f"failure again with {_search(scenario)}, and replace the file"
     )
+    if _is_bug_of_quorker(scenario):
+        return warning
+    return f"{warning}. If the fix is in quorker itself, also delete the line `sources` from the new file"
+
+
+def _passes_with_other_numbers(found: Found, report: RunReport) -> bool:
+    """The digest cannot show this, because it leaves out what hosts store and say."""
+    return report.violation is None and report.hosts_drew and bool(BEFORE_0_10.match(found.version))
 
 
 def _is_bug_of_quorker(scenario: Scenario) -> bool:
-    return not scenario.case.simulation and not scenario.expect.mutant
+    """Return whether the bug is certainly in quorker. Another guarantee of a simulation may have
+    found such a bug too, but only the user knows that."""
+    if scenario.expect.mutant:
+        return False
+    return not scenario.case.simulation or scenario.found.oracle in ONLY_OF_QUORKER
 
 
 def warn_of_another_course(scenario: Scenario, report: RunReport) -> None:

@@ -29,6 +29,7 @@ class HostRandomness:
     def __init__(self, seed: int) -> None:
         self.generator = random.Random(key(seed, "random of hosts"))
         self.entropy = random.Random(key(seed, "entropy of hosts"))  # `random.seed` must not repeat uuids.
+        self.has_drawn = False
 
     def in_host(self, act: Callable[[], T]) -> T:
         token = _running.set(self)
@@ -42,18 +43,27 @@ _running: Final = ContextVar[HostRandomness | None]("the randomness of the runni
 _real_bytes, _real_seed = os.urandom, random.Random.seed
 
 
+def _drawing() -> HostRandomness | None:
+    """Return the randomness of the running host, if any, and note that it is used."""
+    host = _running.get()
+    if host is not None:
+        host.has_drawn = True
+    return host
+
+
 def _urandom(size: int, /) -> bytes:
-    return _real_bytes(size) if (host := _running.get()) is None else host.entropy.randbytes(size)
+    return _real_bytes(size) if (host := _drawing()) is None else host.entropy.randbytes(size)
 
 
 def _seed(generator: random.Random, a: Any = None, version: int = 2) -> None:
-    host = _running.get()
-    _real_seed(generator, host.entropy.getrandbits(64) if a is None and host else a, version)
+    if a is None and (host := _drawing()):
+        a = host.entropy.getrandbits(64)
+    _real_seed(generator, a, version)
 
 
 def _switch(name: str, real: Callable[..., Any]) -> Callable[..., Any]:
     def call(*args: Any, **named: Any) -> Any:
-        host = _running.get()
+        host = _drawing()
         return (real if host is None else getattr(host.generator, name))(*args, **named)
 
     return staticmethod(call)  # Like the real function, it is not bound if a class stores it.

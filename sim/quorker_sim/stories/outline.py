@@ -3,6 +3,9 @@
 The outline of a cluster has its faults, leaders, calls and decisions. If it is long, its middle
 keeps only the faults.
 
+The outline of hosts that have failed is the explanation of their violation, because a protocol
+makes no sense without its messages.
+
 The outline of programs has no such limit. Nothing in a run says which statement is at fault, and
 shrinking removes the calls that do not matter. So it keeps all calls, faults and statements,
 and leaves out only the start-up, repeated `polls`, and the middle of a long series of minor lines.
@@ -18,7 +21,7 @@ from typing import Final
 
 from quorker_sim.stories.arrivals import sending_of, with_delay
 from quorker_sim.stories.events import EventKind, StoryEvent, Trait
-from quorker_sim.stories.explain import OUTLINE_MAX, is_fault, outlined
+from quorker_sim.stories.explain import OUTLINE_MAX, explain, is_fault, outlined
 from quorker_sim.stories.folding import folded, is_of_protocol, steps_of
 from quorker_sim.stories.polls import PAUSE_NS, TIMESTAMP, calls_opened, is_printed, repeats
 from quorker_sim.stories.story import Story
@@ -34,6 +37,11 @@ VALUE: Final = re.compile(r"'[^']*'|\b[0-9a-f]{4,}\b|\d+")
 
 def outline(story: Story, remedy: str = "") -> Iterator[str]:
     """Yield the short story. If it leaves out lines, it ends with `remedy`, the way to see all."""
+    if story.is_of_hosts and any(event.kind is K.VIOLATION for event in story.events):
+        yield from explain(story, all_faults=True)
+        if remedy:
+            yield _with_all_lines(remedy)
+        return
     events = outlined(story)
     whole = len(steps_of(_all_events(story, events) if story.is_of_programs else events))
     if story.is_of_programs:
@@ -46,10 +54,10 @@ def outline(story: Story, remedy: str = "") -> Iterator[str]:
         texts = [*map(_text, group)]
         yield from [f"{'':14}… {len(texts)} more"] if is_cut else texts
     if remedy and (missing := whole - len(lines) + len(cut)) > 0:
-        yield f"{counted(missing, 'line is', 'lines are')} left out. {with_all_lines(remedy)}"
+        yield f"{counted(missing, 'line is', 'lines are')} left out. {_with_all_lines(remedy)}"
 
 
-def with_all_lines(remedy: str) -> str:
+def _with_all_lines(remedy: str) -> str:
     return f"To see all lines, {remedy}"
 
 

@@ -68,6 +68,7 @@ class Story:
         self.names = Names()
         self.ledger: Ledger | None = None  # set when a scenario is narrated
         self.is_of_programs = False
+        self.is_of_hosts = False
         self.client_lane = ""  # of the client of a deployment, which is no worker
         self.start_events = 0  # how many events a deployment has before its time zero
         self.sentences: list[tuple[int, str]] = []  # a scenario's story: event numbers and sentences

@@ -177,6 +177,39 @@ def test_remedy_ends_the_warning_about_a_failure_of_quorker_itself(tmp_path, mon
     quorker_sim.run(FILE).check()
 
 
+def test_simulation_that_broke_a_guarantee_of_raft_passes_in_silence_after_the_fix(saved, capsys):
+    Path("cluster_sim.py").write_text(SOURCE.replace(", members=1, faults=[]", "").replace("False", "True"))
+    with before_the_fix():
+        failure = simulation_at("cluster_sim.py").search(50).failure
+        failure.save_scenario(FILE)
+    document = replayed(capsys, EXIT_OK)
+    sys.modules.pop("cluster_sim")
+    assert (document["digest"] != failure.report.digest, document["course"]) == (True, "")
+
+
+@pytest.mark.parametrize("oracle", ["Doubts", "exception", "replicas are equal"])
+def test_other_sources_cause_a_warning_if_the_bug_may_be_the_users(saved, capsys, oracle):
+    save(replace(saved, found=replace(saved.found, sources="other", oracle=oracle)), FILE)
+    fix()
+    assert "may no longer reach its bug" in replayed(capsys, EXIT_OK)["course"]
+
+
+def test_remedy_ends_the_warning_if_a_workload_has_found_a_bug_in_quorker(saved, capsys):
+    age(saved)
+    fix()
+    warning = replayed(capsys, EXIT_OK)["course"]
+    fix(False)
+    with patch("quorker_sim.cases.course.code_hash", return_value="unfixed"):
+        shrink(str(FILE))
+    capsys.readouterr()
+    (key,) = re.findall(r"delete the line `(\w+)`", warning)
+    FILE.write_text(re.sub(rf"(?m)^{key} = .*\n", "", FILE.read_text()))
+    fix()
+    assert replayed(capsys, EXIT_OK)["course"] == ""
+    age(load(FILE))
+    assert "0.4.9 (sources unknown)" in replayed(capsys, EXIT_OK)["course"]
+
+
 def test_path_from_hypothesis_to_a_regression_file_works_as_the_page_says(tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     page, names = "internals/extend-the-simulator.md", {}

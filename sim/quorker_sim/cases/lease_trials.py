@@ -14,7 +14,6 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any, Final
 
-from quorker_sim.cases.application import DISTURBING
 from quorker_sim.cases.case import (
     DRAW_MAX,
     FASTEST_PPM,
@@ -34,7 +33,7 @@ from quorker_sim.cases.case import (
 from quorker_sim.cases.fault_rules import without_idle_faults
 from quorker_sim.cases.fault_table import OF_CLIENTS
 from quorker_sim.cases.lease_situations import BRIEF_HOLDS_MS, CALL_SECONDS, Held, Trouble, situation_of
-from quorker_sim.cases.real_stack import OF_MEMBERSHIP, draw_fault
+from quorker_sim.cases.real_stack import draw_fault
 from quorker_sim.world.kernel import MS, SECOND
 from quorker_sim.world.randomness import MILLION, Stream
 
@@ -46,7 +45,6 @@ SECOND_FAULTS: Final = (
     *2 * (F.CLIENT_ISOLATE, F.CLIENT_PAUSE, F.LINE_RESET), F.LINE_STALL, F.CLIENT_CRASH, F.CLIENT_CLOCK_RATE,
     F.CLIENT_WALL_JUMP, F.CRASH, F.SILENT_CRASH, F.PAUSE, F.DISK_STALL, F.WALL_JUMP,
 )  # fmt: skip
-SLOW_NS: Final = 10 * MS  # On slower networks and disks, an election can outlast a lease.
 TIMINGS: Final = (*3 * (("default", 10_000),), ("fast", 5_000))  # each with its usual lease
 SETTLED_NS: Final = 5 * SECOND  # By then, clients with the default timing have moved to the leader.
 MOMENTS: Final = (1, 16)  # the first and the last moment at which a call is cancelled
@@ -75,15 +73,6 @@ APP_PERCENT: Final = {
     Held.RENEWED: 100,
 }
 """The share of trials with an App. The others send plain commands, and the model judges them."""
-
-
-def has_one_failure_at_most(case: Case) -> bool:
-    """Return whether all members of at least three stay healthy and connected, except for one."""
-    failures = [fault.kind for fault in case.plan if fault.kind is not F.CLIENT_CANCEL]
-    is_disturbed = any(op.kind in OF_MEMBERSHIP or op.action in DISTURBING for op in case.ops)
-    is_slow = max(case.network.median_ns, case.disk.median_ns) > SLOW_NS or case.machine.snapshot_failure_ppm
-    is_single = len(failures) <= 1 and {*failures} <= {*OF_ONE_MEMBER}
-    return case.voters >= 3 and is_single and not is_disturbed and not is_slow
 
 
 def trial(like: Case) -> Case:

@@ -48,6 +48,7 @@ class RealCluster(RealStack):
             await self._recover("the cluster is restored from a backup")
 
     def _watch_time(self) -> None:
+        self._before_jump(lambda _: self.deployment.conditions.observe())
         self._before_jump(self._check_bounds)
         if isinstance(workload := self.deployment.workload, CommandWorkload):
             self._before_jump(Promptness(self.deployment, workload.clients).check)

@@ -10,15 +10,19 @@ from __future__ import annotations
 import math
 from collections.abc import Collection
 from itertools import combinations
-from typing import NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from quorker_core.raft.quorum import is_quorum
 from quorker_sim.cases.case import DiskKnobs, NetworkKnobs
 from quorker_sim.cases.deployments.faults import Link
-from quorker_sim.real.deployment import Deployment
 from quorker_sim.real.devices import Process
 from quorker_sim.world.kernel import SECOND
 from quorker_sim.world.randomness import LATENCIES
+
+if TYPE_CHECKING:
+    from quorker_sim.real.deployment import Deployment
+
+CUT: Final = "cut"
 
 
 class Health(NamedTuple):
@@ -31,9 +35,19 @@ class Health(NamedTuple):
     disk_seconds: float
 
 
+class Failure(NamedTuple):
+    """Describes a trouble that has begun. `culprit` is the one process whose failure explains it,
+    or "" if there is none. A failed link to a client concerns only that `client`."""
+
+    at: float
+    culprit: str
+    client: str = ""
+
+
 class Conditions:
     """Answers for the present moment. Call `observe` before each jump of the clock, so that it also
-    knows since when that has been so. Processes have names such as n1 and c2."""
+    knows since when that has been so, and what has failed before. Processes have names such as n1
+    and c2."""
 
     def __init__(self, deployment: Deployment) -> None:
         self._deployment = deployment
@@ -43,6 +57,10 @@ class Conditions:
         self._health: dict[str, Health] = {}
         self._links: set[tuple[Link, object]] = set()  # the links that are cut or slow, and how
         self._changed_at: dict[str, float] = {}
+        self._members: list[str] = []
+        self._failures: list[Failure] = []
+        self._longest_delays: dict[Link, float] = {}  # of the whole run
+        self._disk_slowness = 1  # the highest of the run
 
     # ------------------------------------------------------------------ who is up
 
@@ -53,18 +71,27 @@ class Conditions:
             return False
         return process not in self._site.frozen or (process.is_syncing and not process.is_paused)
 
+    def can_act(self, name: str) -> bool:
+        """Return whether a process is up, and no stalled disk can hold it for ever."""
+        return self.is_up(name) and not self._deployment.computers[name].is_disk_stalled
+
+    def has_full_disk(self, name: str) -> bool:
+        return self._deployment.processes[name].history.is_full
+
     def disk_seconds(self, name: str) -> float:
         """Return the longest time of a sync, which is infinite on a stalled or full disk."""
-        process = self._deployment.processes[name]
-        if process.computer.is_disk_stalled or process.history.is_full:
+        computer = self._deployment.computers[name]
+        if computer.is_disk_stalled or self.has_full_disk(name):
             return math.inf
-        return self._disk_seconds * process.computer.disk_slowness
+        return self._disk_seconds * computer.disk_slowness
 
     # ------------------------------------------------------------------ who reaches whom
 
-    def are_linked(self, one: str, other: str) -> bool:
-        """Return whether packets pass in both directions."""
-        return not self._site.cuts[one, other] and not self._site.cuts[other, one]
+    def are_linked(self, one: str, other: str, seconds_max: float = math.inf) -> bool:
+        """Return whether packets pass in both directions, in a round trip of at most this time."""
+        if self._site.cuts[one, other] or self._site.cuts[other, one]:
+            return False
+        return self.link_seconds(one, other) + self.link_seconds(other, one) <= seconds_max
 
     def link_seconds(self, sender: str, receiver: str) -> float:
         """Return the longest time of a packet on a link that is not cut. A narrow link has no such
@@ -93,20 +120,29 @@ class Conditions:
         voting = {raft.node_id for raft in rafts if f"n{raft.node_id}" in names and not raft.rejoining}
         return is_quorum(newest.configuration.voters, voting)
 
-    def majority(self) -> list[str]:
+    def majority(self, seconds_max: float = math.inf) -> list[str]:
         """Return the members that can work together, or [] if they would be no majority. They are
-        the leader and all that it reaches, or else the largest group that is fully connected."""
-        members = [name for name in self._deployment.nodes if self.is_up(name)]
+        the leader and all that it reaches, or else the largest group that is fully connected. None
+        of their syncs and round trips takes longer than `seconds_max`."""
+        able = filter(self.can_act, self._deployment.nodes)
+        members = [name for name in able if self.disk_seconds(name) <= seconds_max]
         leader = self._deployment.leader
         if leader is not None and (center := f"n{leader.node_id}") in members:
-            group = [name for name in members if self.are_linked(center, name)]
+            group = [name for name in members if self.are_linked(center, name, seconds_max)]
             if self.is_majority(group):
                 return group
         for size in range(len(members), 0, -1):
-            for each in combinations(members, size):
-                if self.is_majority(each) and all(self.are_linked(*pair) for pair in combinations(each, 2)):
+            for each in filter(self.is_majority, combinations(members, size)):
+                if all(self.are_linked(one, other, seconds_max) for one, other in combinations(each, 2)):
                     return [*each]
         return []
+
+    def is_served(self, name: str, seconds_max: float = math.inf) -> bool:
+        """Return whether a process can act, and is in the majority or reaches a member of it."""
+        members = self.majority(seconds_max)
+        if name.startswith("n"):
+            return name in members
+        return self.can_act(name) and any(self.are_linked(name, each, seconds_max) for each in members)
 
     def reaches_majority(self, name: str) -> bool:
         """Return whether a process is up and connected to a majority. A client inside a member uses
@@ -131,21 +167,81 @@ class Conditions:
                 process.broken_connections,
                 self.disk_seconds(name),
             )
-            if self._health.get(name) != health:
+            if (before := self._health.get(name)) != health:
                 self._health[name] = health
                 self._changed_at[name] = site.seconds()
-        links: set[tuple[Link, object]] = {(link, "cut") for link, faults in site.cuts.items() if faults}
+                self._note_health(name, before, health)
+        links: set[tuple[Link, object]] = {(link, CUT) for link, faults in site.cuts.items() if faults}
         links.update(site.delays.items())
         for link, _ in links ^ self._links:
             if max(link).startswith("n"):  # Clients do not talk to each other.
                 self._changed_at[min(link)] = site.seconds()  # the client, unless both ends are members
+        if new := links - self._links:
+            self._note_cuts({link for link, how in new if how == CUT})
+            self._note_delays()
         self._links = links
+        if self._members != self._deployment.members:
+            if self._members:
+                self._failures.append(Failure(site.seconds(), ""))
+            self._members = [*self._deployment.members]
 
     def steady_seconds(self, name: str) -> float:
         """Return for how long nothing has failed or recovered at this process, at a member, or on
         the links between them."""
         times = (at for each, at in self._changed_at.items() if each == name or each.startswith("n"))
         return self._site.seconds() - max(times, default=0)
+
+    # ------------------------------------------------------------------ what has failed so far
+
+    def failures(self, name: str) -> list[str]:
+        """Return the culprit of each failure of the run that could concern this process. What
+        begins at one instant, such as all effects of a power cut, is one failure of its culprit."""
+        found = {(each.at, each.culprit) for each in self._failures if each.client in ("", name)}
+        return [culprit for _, culprit in sorted(found)]
+
+    def typical_seconds(self, name: str) -> float:
+        """Return the highest median time, in the whole run, of a sync or a packet on which this
+        process may have had to wait."""
+        case = self._site.case
+        ends = {name, *(each for each in self._deployment.computers if each.startswith("n"))}
+        delays = (seconds for link, seconds in self._longest_delays.items() if ends.issuperset(link))
+        network_seconds = case.network.median_ns / SECOND + max(delays, default=0)
+        return max(network_seconds, case.disk.median_ns * self._disk_slowness / SECOND)
+
+    def _note_health(self, name: str, before: Health | None, health: Health) -> None:
+        computer = health.process.computer
+        self._disk_slowness = max(self._disk_slowness, computer.disk_slowness)
+        if before is None:
+            return
+        now = self._site.seconds()
+        client = "" if name.startswith("n") else name
+        is_same_process = health.process is before.process
+        has_stopped = before.is_running and not (health.is_running and is_same_process)
+        is_frozen = before.is_up and health.is_running and not health.is_up
+        is_blocked = health.disk_seconds == math.inf and before.disk_seconds < math.inf
+        if has_stopped or is_frozen or (is_blocked and computer.is_disk_stalled):
+            self._failures.append(Failure(now, name, client))
+        has_lost_connections = is_same_process and health.broken_connections > before.broken_connections
+        if has_lost_connections or (is_blocked and self.has_full_disk(name)):
+            self._failures.append(Failure(now, "", client))
+
+    def _note_cuts(self, links: set[Link]) -> None:
+        """A member has failed if it has lost its links to all others, in at least one direction.
+        One that loses only some can stay the leader. For a client, each lost member has failed."""
+        now = self._site.seconds()
+        members = {*self._deployment.members}
+        for link in links:
+            if min(link).startswith("c") and max(link) in members:
+                self._failures.append(Failure(now, max(link), client=min(link)))
+        if between := [{*link} for link in links if members.issuperset(link)]:
+            in_each = members.intersection(*between)
+            is_total = members == set[str]().union(*between)
+            self._failures.append(Failure(now, min(in_each) if in_each and is_total else ""))
+
+    def _note_delays(self) -> None:
+        for link, (delay, per_byte) in self._site.delays.items():
+            seconds = math.inf if per_byte else delay
+            self._longest_delays[link] = max(seconds, self._longest_delays.get(link, 0))
 
 
 def _longest_seconds(knobs: NetworkKnobs | DiskKnobs) -> float:

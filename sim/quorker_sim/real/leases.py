@@ -18,11 +18,12 @@ from quorker_core.jobs.commands.outcome import ApplyResult, Cancellation, LockGr
 from quorker_core.jobs.records.sessions import Session
 from quorker_core.jobs.store import JobStore
 from quorker_core.timing import TIMINGS
+from quorker_sim.cases.application import DISTURBING
 from quorker_sim.cases.case import Case, FaultKind, JobsKnobs
 from quorker_sim.cases.fault_table import OF_CLIENTS
 from quorker_sim.cases.lease_situations import Stake
-from quorker_sim.cases.lease_trials import has_one_failure_at_most
 from quorker_sim.cluster.oracles.beliefs import TIMED_OUT, Beliefs
+from quorker_sim.real.conditions import Conditions
 from quorker_sim.real.devices import Process, Site
 from quorker_sim.real.lease_bounds import LeaderDelays, LocalDeadlines, fetch_ends, lease_ends
 from quorker_sim.real.leftovers import Leftovers, OpenCalls
@@ -40,6 +41,7 @@ from quorker_transport.member.node import Node
 OVERDUE_MS: Final = 1_000
 OVERDUE_ENTRIES: Final = 8
 LATENCIES_PER_LEASE: Final = 500  # Even the slowest answer of a healthy cluster renews such a lease.
+SLOW_SECONDS: Final = 0.01  # On slower networks and disks, an election can outlast a lease.
 RECONNECT_MS: Final = 400  # After a short outage, TCP and the holder have repeated a renewal by then.
 REPLACE_MS: Final = 250  # In a healthy cluster, a restarted process ends its former session sooner.
 
@@ -47,8 +49,10 @@ REPLACE_MS: Final = 250  # In a healthy cluster, a restarted process ends its fo
 class LeaseChecks:
     """Follows the leases and locks of the committed log, and the processes that hold them."""
 
-    def __init__(self, site: Site, processes: Mapping[str, Process]) -> None:
-        self.beliefs, self.spares_leases = Beliefs(site), _spares_leases(site.case)
+    def __init__(self, site: Site, processes: Mapping[str, Process], conditions: Conditions) -> None:
+        self.beliefs = Beliefs(site)
+        self.conditions = conditions
+        self.spares_leases = _spares_leases(site.case)
         self.holders: dict[int, Holder] = {}
         self.situations = Situations(site, self.holders)
         self.first_token = 0  # Lower tokens are from before a restore, which voids guarantee T3.
@@ -127,13 +131,14 @@ class LeaseChecks:
             and not self.first_token
         )
         is_late = not self._site.is_calm and store.wt - own.opened_wt > REPLACE_MS
-        if is_late and only_crashes and _answers_promptly(case, 2 * REPLACE_MS):
+        if is_late and only_crashes and holder.is_answered_promptly(2 * REPLACE_MS):
             problem = f"{holder.lane} has restarted, but leaves its former session open instead of ending it"
             raise Violation("leases end in time [T5]", problem, session=store.sessions.by_name[own.name])
 
     def check_bounds(self, leader: Node | None, until: float) -> None:
         """Check the holders and the leader before the clock jumps to the time `until`."""
         self.situations.on_leader(exists=leader is not None)
+        self.situations.on_observed()
         if self._local_deadlines.late_holder(until):
             self.catch_up()
             if violation := self._local_deadlines.late_holder(until):
@@ -174,19 +179,6 @@ class LeaseChecks:
         return self._leftovers.check(store, self.holders.values()) or next(soon, "")
 
 
-def _answers_promptly(case: Case, lease_ms: int) -> bool:
-    """Return whether the cluster always answers a healthy client in a small part of this lease."""
-    spares_members = all(fault.kind in OF_CLIENTS for fault in case.plan) and len(case.nodes) == 1
-    return spares_members and _is_fast(case, lease_ms)
-
-
-def _is_fast(case: Case, lease_ms: int) -> bool:
-    """Return whether a member without faults answers in a small part of this lease."""
-    is_fast = max(case.network.median_ns, case.disk.median_ns) * LATENCIES_PER_LEASE <= lease_ms * MS
-    is_alone = case.jobs is not None and not case.jobs.colocated
-    return is_fast and is_alone and not case.machine.snapshot_failure_ppm
-
-
 def _is_short_outage(case: Case, lease_ms: int) -> bool:
     """Return whether the faults leave time to renew this lease. A renewal is due after a third of
     the lease, and more than another third remains until the local deadline."""
@@ -194,23 +186,14 @@ def _is_short_outage(case: Case, lease_ms: int) -> bool:
     return is_outage and sum(fault.for_ns / MS + RECONNECT_MS for fault in case.plan) <= lease_ms / 3
 
 
-def _is_harmless_drop(case: Case, lease_ms: int) -> bool:
-    """Return whether the only fault drops the connections to a lone member, and leaves time to
-    renew this lease. A client dials again by the length of its session, and then has a sixth of it
-    left."""
-    ttl_ms = (case.jobs or JobsKnobs()).ttl_ms
-    kinds = [fault.kind for fault in case.plan if fault.kind is not FaultKind.CLIENT_CANCEL]
-    is_drop = kinds == [FaultKind.LINE_DROP] and len(case.nodes) == 1 and not case.simulation
-    return is_drop and lease_ms >= ttl_ms and _is_fast(case, ttl_ms // 6)
-
-
 def _spares_leases(case: Case) -> bool:
-    """Return whether no healthy process may lose its lease in this case."""
+    """Return whether the settings and the App of this case let a lease outlast one failure."""
     jobs = case.jobs or JobsKnobs()
     is_usual = all(
         jobs.ttl_ms >= each.session_ttl_ms for name, each in TIMINGS.items() if name == jobs.timing
     )
-    return is_usual and has_one_failure_at_most(case)
+    is_disturbed = any(op.action in DISTURBING for op in case.ops) or case.machine.snapshot_failure_ppm
+    return is_usual and case.voters >= 3 and not is_disturbed
 
 
 class Holder:
@@ -245,10 +228,44 @@ class Holder:
         return self.asking.counts.total() > 0
 
     @property
+    def has_met_a_failure(self) -> bool:
+        return bool(self._leases.conditions.failures(self.process.name))
+
+    @property
     def is_spared(self) -> bool:
-        """Return whether this process must keep its lease."""
+        """Return whether this process must keep its lease [A1]. That is so on fast machines, if at
+        most one other member has failed, once, and no fault has struck a further one."""
         leases = self._leases
-        return leases.spares_leases and self.process.name not in self._site.struck and not leases.first_token
+        name = self.process.name
+        if not leases.spares_leases or leases.first_token or name in self._site.struck:
+            return False
+        culprits = leases.conditions.failures(name)
+        struck_members = {each for each in self._site.struck if each.startswith("n")}
+        is_single = len(culprits) <= 1 and {name, ""}.isdisjoint(culprits) and struck_members <= {*culprits}
+        return is_single and leases.conditions.typical_seconds(name) <= SLOW_SECONDS
+
+    def is_answered_promptly(self, lease_ms: int) -> bool:
+        """Return whether the cluster answers a healthy client in a small part of this lease."""
+        case = self._site.case
+        spares_members = all(fault.kind in OF_CLIENTS for fault in case.plan) and len(case.nodes) == 1
+        return spares_members and self._is_fast(lease_ms)
+
+    def _is_fast(self, lease_ms: int) -> bool:
+        """Return whether a member without faults answers in a small part of this lease."""
+        case = self._site.case
+        typical_ns = round(self._leases.conditions.typical_seconds(self.process.name) * SECOND)
+        is_fast = typical_ns * LATENCIES_PER_LEASE <= lease_ms * MS
+        is_alone = case.jobs is not None and not case.jobs.colocated
+        return is_fast and is_alone and not case.machine.snapshot_failure_ppm
+
+    def _is_harmless_drop(self, lease_ms: int) -> bool:
+        """Return whether the only fault drops the connections to a lone member, and leaves time to
+        renew this lease. A client dials again by the length of its session, and then has a sixth of
+        it left."""
+        case = self._site.case
+        kinds = [fault.kind for fault in case.plan if fault.kind is not FaultKind.CLIENT_CANCEL]
+        is_drop = kinds == [FaultKind.LINE_DROP] and len(case.nodes) == 1 and not case.simulation
+        return is_drop and lease_ms >= self._ttl_ms and self._is_fast(self._ttl_ms // 6)
 
     @property
     def paused(self) -> bool:
@@ -305,7 +322,7 @@ class Holder:
         is_struck = self.process.name in self._site.struck and not _is_short_outage(
             case, min(lease_ms, self._ttl_ms)
         )
-        is_served = _answers_promptly(case, lease_ms) or _is_harmless_drop(case, lease_ms)
+        is_served = self.is_answered_promptly(lease_ms) or self._is_harmless_drop(lease_ms)
         return not is_struck and not self._leases.first_token and is_served
 
     def check_session(self, store: JobStore) -> None:

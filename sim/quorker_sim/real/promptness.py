@@ -23,7 +23,6 @@ from quorker_sim.cases.case import QUEUES, OpKind
 from quorker_sim.cases.wait_trials import LATE_WORK
 from quorker_sim.cluster.clients.scripts import OFFERED, resource_of
 from quorker_sim.real.commands import RealClient
-from quorker_sim.real.conditions import Conditions
 from quorker_sim.real.deployment import Deployment
 from quorker_sim.real.phrase import Phrase
 from quorker_sim.real.worker import TaskRunner
@@ -46,14 +45,13 @@ class Promptness:
         self._deployment = deployment
         self._site = deployment.site
         self._clients = clients
-        self._conditions = Conditions(deployment)
+        self._conditions = deployment.conditions
         self._looked_at = 0.0
         self._since: dict[tuple[Phrase, int], float] = {}  # by the wait, and the starts before it
         self._starts: dict[TaskRunner, int] = {}  # of the processes that the last look has judged
 
     def check(self, _: float) -> None:
         """Look at the run before its clock jumps."""
-        self._conditions.observe()
         now = self._site.seconds()
         if now < self._looked_at + LOOK_SECONDS or self._site.violation:
             return

@@ -38,6 +38,7 @@ class Situations:
     def __init__(self, site: Site, holders: dict[int, Holder]) -> None:
         self.unstarted: dict[int, Held] = {}  # the granted jobs that have not started, by token
         self._has_leader = False
+        self._is_fault_new = False
         self._site, self._holders, self._store = site, holders, JobStore()
         self._at_fault: dict[Holder, set[Held]] = {}
         self._at_entry: dict[int, Held] = {}
@@ -61,6 +62,15 @@ class Situations:
             if held := self._held_by(holder):
                 self._at_fault.setdefault(holder, set()).update(held)
                 self._site.note(Stake.T2.value)
+        self._is_fault_new = True
+
+    def on_observed(self) -> None:
+        """Note whether the newest fault has made one member fail beside a healthy holder."""
+        if not self._is_fault_new:
+            return
+        for holder in filter(self._at_fault.get, self._living()):
+            if holder.has_met_a_failure:
+                self._is_fault_new = False
                 if holder.is_spared:
                     self._site.note(Stake.A1.value)
 

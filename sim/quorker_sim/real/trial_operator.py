@@ -24,7 +24,7 @@ from quorker_sim.real.member_changes import (
     is_made,
     voters_asked_for,
 )
-from quorker_sim.real.operator import PATIENCE_SECONDS, POLL_SECONDS, Operator
+from quorker_sim.real.operator import POLL_SECONDS, Operator
 from quorker_sim.world.phrases import format_members
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.violation import Violation
@@ -40,7 +40,6 @@ def is_cut_off(site: Site) -> bool:
 
 
 class TrialOperator(Operator):
-    _change_seconds = PATIENCE_SECONDS
     _draw: Stream  # for the current change
 
     async def _change_members(self, op: Op) -> None:
@@ -52,6 +51,12 @@ class TrialOperator(Operator):
         await self._ask_the_impossible(draw)
         if self._site.case.application:
             await self.back_up()
+
+    async def _ask(self, change: MemberChange) -> bool:
+        """Ask any member, which must forward the request."""
+        async with self.connect(writes=True) as client:
+            await client.change_member(change)
+        return True
 
     async def _add(self, node: int, *, stays_learner: bool) -> None:
         """Add a member. If it starts late, it must get no vote until then."""

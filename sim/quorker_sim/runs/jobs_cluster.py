@@ -308,7 +308,7 @@ class JobsRecovery:
         unfinished = self._cluster.jobs.unfinished(leader.replica.store)
         if unfinished:
             self._open_queues(leader)
-            states = dict(each.split(maxsplit=1) for each in unfinished[:3])
+            states = dict([*unfinished.items()][:3])
             self._stuck = About(job=states)
             return listed([f"{job} ({state})" for job, state in states.items()]) + " to finish"
         locks = sorted(

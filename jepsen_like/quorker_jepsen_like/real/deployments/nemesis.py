@@ -19,7 +19,15 @@ from quorker_jepsen_like.real.workers import job_holder
 from quorker_jepsen_like.report import NO_EFFECT, Injected
 from quorker_jepsen_like.waiting import poll
 from quorker_sim.cases.case import Fault, FaultKind, Op, OpKind, Target
-from quorker_sim.cases.deployments.faults import OF_LIFE, OF_LINKS, OF_RUNNING_PROCESSES, delay_ns, links_of
+from quorker_sim.cases.deployments.faults import (
+    OF_LIFE,
+    OF_LINKS,
+    OF_RUNNING_PROCESSES,
+    delay_ns,
+    has_other_targets,
+    later_members,
+    links_of,
+)
 from quorker_sim.cases.deployments.vocabulary import WORDS
 from quorker_sim.cases.real_stack import OF_MEMBERSHIP
 from quorker_sim.real.operator import POLL_SECONDS, TEMPORARY
@@ -29,6 +37,7 @@ from quorker_transport.client.client import open_client
 K = FaultKind
 LASTING: Final = "not over at the end"
 TARGET_SECONDS: Final = 0.2  # how long a fault may search for its target
+WATCH_SECONDS: Final = 0.5  # how often a waiting operator asks who leads
 
 
 class DeploymentNemesis:
@@ -40,6 +49,7 @@ class DeploymentNemesis:
         self.log: list[Injected] = []
         self._cluster, self._case, self._holds = cluster, cluster.case, holds
         self._of_disks: list[tuple[str, Fault]] = []  # the faults of disks that last now
+        self._joined = {f"n{node}": trio.Event() for node in cluster.case.nodes[cluster.case.voters :]}
 
     def _record(self, word: str, names: Sequence[str], *, is_missed: bool) -> list[Injected]:
         (self.missed if is_missed else self.struck)[word] += 1
@@ -56,12 +66,24 @@ class DeploymentNemesis:
 
     async def strike(self, fault: Fault, began: float) -> None:
         """Perform a fault. It also ends when this task is cancelled."""
-        struck = await self._targets(fault, began + fault.at_ns / SECOND)
+        due = began + fault.at_ns / SECOND
+        end = due + fault.for_ns / SECOND
+        struck = await self._targets(fault, due)
+        is_optional = has_other_targets(fault, self._case, self._cluster.exists)
+        if not struck and (future := self._future_members(fault)):
+            with trio.move_on_at(end):
+                await self._joined[future[0]].wait()
+                struck = [future[0]]
+        if is_optional and not struck:
+            return
         entries = self._record(WORDS[fault.kind], struck, is_missed=not struck)
         with ExitStack() as undo:
             undo.callback(_end, entries)
             await self._begin(fault, struck, undo)
-            await trio.sleep_until(began + (fault.at_ns + fault.for_ns) / SECOND if struck else -math.inf)
+            await trio.sleep_until(end if struck else -math.inf)
+
+    def _future_members(self, fault: Fault) -> list[str]:
+        return [name for name in later_members(fault, self._case) if not self._joined[name].is_set()]
 
     async def _targets(self, fault: Fault, due: float) -> list[str]:
         """Return whom a fault strikes, when it is `due`."""
@@ -94,7 +116,9 @@ class DeploymentNemesis:
             elif fault.kind is K.SLOW_PAIR:
                 way.slow_down(seconds := delay_ns(fault, self._case) / SECOND)
                 undo.callback(way.slow_down, -seconds)
-        for name in struck:
+        if not struck:
+            return
+        for name in (*struck, *self._future_members(fault)):
             if fault.kind in OF_LIFE:
                 cluster.held_down[name] += 1
                 undo.callback(self._release, name)
@@ -159,6 +183,7 @@ class DeploymentNemesis:
         cluster, name, is_added = self._cluster, f"n{op.node}", op.kind is not OpKind.REMOVE
         if is_added:
             cluster.addresses[op.node] = cluster.all_addresses[op.node]
+            self._joined[name].set()
             await cluster.start_process(name)
         change = (
             MemberChange(Action.ADD, op.node, cluster.addresses[op.node])
@@ -173,20 +198,35 @@ class DeploymentNemesis:
         return is_member == is_added
 
     async def _is_member_after(self, change: MemberChange) -> bool | None:
-        """Ask for a change. Return None if it must be repeated."""
-        with suppress(OperationError):
-            async with open_client([*self._cluster.addresses.values()], name="operator") as client:
-                try:
-                    await client.change_member(change)
-                except Rejected as refusal:
-                    status = await client.status()
-                    return (
-                        None
-                        if refusal.reason in TEMPORARY
-                        else change.node_id in (*status.members, *status.learners)
-                    )
-                return change.action is Action.ADD
-        return None
+        """Ask the leader for a change, because a member that is cut off would never answer. Return
+        None if it must be repeated, also if another member has become the leader."""
+        if (leader := await self._cluster.leader()) is None:
+            return None
+
+        async def watch() -> None:
+            await trio.sleep(WATCH_SECONDS)
+            while await self._cluster.leader() in (leader, None):  # noqa: ASYNC110
+                await trio.sleep(WATCH_SECONDS)
+            asking.cancel_scope.cancel()
+
+        is_member = None
+        async with trio.open_nursery() as asking:
+            asking.start_soon(watch)
+            with suppress(OperationError):
+                is_member = await self._ask(leader, change)
+            asking.cancel_scope.cancel()
+        return is_member
+
+    async def _ask(self, node: int, change: MemberChange) -> bool | None:
+        async with open_client([self._cluster.addresses[node]], name="operator") as client:
+            try:
+                await client.change_member(change)
+            except Rejected as refusal:
+                if refusal.reason in TEMPORARY:
+                    return None
+                status = await client.status()
+                return change.node_id in (*status.members, *status.learners)
+            return change.action is Action.ADD
 
 
 def _end(entries: Iterable[Injected], detail: str = "") -> None:

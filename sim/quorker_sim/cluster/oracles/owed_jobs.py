@@ -27,13 +27,13 @@ class OwedJobs:
         self._foreign = foreign
         self._path: list[str] = []  # the chain of waiting jobs that is being followed
 
-    def unfinished(self) -> list[str]:
-        """Return the id and state of each job that must still run."""
-        return [
-            f"{job.id} {job.state}"
+    def unfinished(self) -> dict[str, str]:
+        """Return the state of each job that must still run, by its id."""
+        return {
+            job.id: job.state
             for job in self._store.jobs.values()
             if job.state in WAITING and job.id not in self._foreign and not self._waits_for_good(job)
-        ]
+        }
 
     def _waits_for_good(self, job: Job) -> bool:
         """Return whether the job waits for something that may never finish."""

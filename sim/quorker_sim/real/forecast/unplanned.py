@@ -52,8 +52,11 @@ class UnplannedEvents:
             if not process.is_syncing and not self._is_struck(process.name, *OF_FREEZES):
                 yield process.name, "is frozen"
         for one, other in +site.cuts:
-            if not self._is_struck(one, *OF_LINKS) and not self._is_struck(other, *OF_LINKS):
+            if all(map(self._deployment.exists, (one, other))) and not self._is_cut(one, other):
                 yield one, f"is cut off from {other}"
+
+    def _is_cut(self, one: str, other: str) -> bool:
+        return self._is_struck(one, *OF_LINKS) or self._is_struck(other, *OF_LINKS)
 
     def _life_of(self, name: str) -> Life:
         process = self._deployment.processes.get(name)
@@ -72,7 +75,7 @@ class UnplannedEvents:
     def _is_struck(self, name: str, *kinds: FaultKind) -> bool:
         now_ns = self._site.run_ns()
         return any(
-            name in each.struck
+            name in (*each.struck, *each.later)
             and each.fault.kind in kinds
             and now_ns <= each.fault.at_ns + each.fault.for_ns + 1
             for each in self._faults

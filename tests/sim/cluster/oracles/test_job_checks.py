@@ -200,7 +200,7 @@ def test_oracle_rejects_a_batch_of_which_only_some_jobs_exist(log):
 
 def test_oracle_lists_the_unfinished_jobs_of_a_store(log):
     assert len(log.jobs.unfinished(store_of(b"a"))) == 1
-    assert log.jobs.unfinished(store_of()) == []
+    assert log.jobs.unfinished(store_of()) == {}
 
 
 def test_jobs_that_the_storage_api_moved_need_not_finish(log):
@@ -210,7 +210,7 @@ def test_jobs_that_the_storage_api_moved_need_not_finish(log):
     log.apply(EnqueueJobs((log.order(b"c", parent_id=child, on="any"),)))
     assert len(log.jobs.unfinished(log.store)) == 3
     log.apply(ExpireJob(parent, 50))
-    assert log.jobs.unfinished(log.store) == []
+    assert log.jobs.unfinished(log.store) == {}
     log.jobs.scan(store_of())
 
 
@@ -221,12 +221,12 @@ def test_continuations_of_a_failed_parent_need_not_finish(log):
     )
     log.apply(EnqueueJobs(waiting))
     log.apply(SetJobState(parent, "Failed", "", ()))
-    assert log.jobs.unfinished(log.store) == []
+    assert log.jobs.unfinished(log.store) == {}
 
 
 def test_callback_of_a_failed_batch_need_not_finish(log):
     command = EnqueueBatch("b", (log.order(b"m"),), (log.order(b"c"),))
     _, (member,), (callback,) = log.apply(command)
-    assert log.jobs.unfinished(log.store) == [f"{member} Enqueued", f"{callback} Awaiting"]
+    assert log.jobs.unfinished(log.store) == {member: "Enqueued", callback: "Awaiting"}
     log.apply(SetJobState(member, "Failed", "", ()))
-    assert log.jobs.unfinished(log.store) == []
+    assert log.jobs.unfinished(log.store) == {}

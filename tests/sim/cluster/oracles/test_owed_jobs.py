@@ -15,15 +15,15 @@ def test_jobs_that_wait_for_an_abandoned_fetched_job_need_not_finish() -> None:
     (held,) = lone.do(EnqueueJobs((NewJob("t", start=ONE),)))
     behind = (NewJob("t", start=ONE), NewJob("t", parent_id="#0"), NewJob("t"))
     waiting, child, plain = lone.do(EnqueueJobs(behind))
-    owed = [f"{waiting} Enqueued", f"{child} Awaiting", f"{plain} Enqueued"]
+    owed = {waiting: "Enqueued", child: "Awaiting", plain: "Enqueued"}
     assert OwedJobs(lone.store, {held}).unfinished() == owed
     lone.do(FetchNext(("default",)))
-    assert OwedJobs(lone.store, {held}).unfinished() == [f"{plain} Enqueued"]
+    assert OwedJobs(lone.store, {held}).unfinished() == {plain: "Enqueued"}
 
 
 def test_callbacks_that_wait_for_a_job_in_a_custom_state_need_not_finish() -> None:
     lone = LoneStore()
     _, (member,), (callback,) = lone.do(EnqueueBatch("b", (NewJob("t"),), (NewJob("t", on="any"),)))
-    assert f"{callback} Awaiting" in OwedJobs(lone.store, ()).unfinished()
+    assert OwedJobs(lone.store, ()).unfinished()[callback] == "Awaiting"
     lone.do(SetJobState(member, "Odder", "", ()))
-    assert OwedJobs(lone.store, {member}).unfinished() == []
+    assert OwedJobs(lone.store, {member}).unfinished() == {}

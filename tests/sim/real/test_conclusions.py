@@ -1,0 +1,163 @@
+"""What is said about a deployment comes from its run, and not from the lines of its file."""
+
+from dataclasses import replace
+
+import pytest
+
+from quorker_sim import run
+from quorker_sim.cases.lease_situations import Stake
+from quorker_sim.cases.scenario import parse
+from quorker_sim.real.forecast.ending import Ending
+from quorker_sim.real.operator import Operator
+from tests.sim.cases.test_deployments import file
+from tests.sim.real.test_forecasts import JOB, at
+
+pytestmark = pytest.mark.slow
+
+ZONES = {"zones": ["a", "b", "c"]}
+LONG_JOBS = at(1, "enqueue", work="15s", every="100ms", times=2)
+REPLACE = at(5, "replace-member", member=3)
+
+
+def last_sentence(result):
+    return [line for line in result.tell().splitlines() if " ms  " in line or " s  " in line][-1]
+
+
+def changes_ms(result):
+    return [row["at_ms"] for row in result.table("config") if row["at_ms"]]
+
+
+# ---------------------------------------------------------------------- the ending
+
+
+@pytest.mark.parametrize(
+    ("lines", "cluster", "cause"),
+    [
+        ([JOB, at(2, "kill", member=[1, 2])], {}, "because no majority"),
+        ([at(1, "stalled-disk", member=[2, 3]), at(2, "remove-member", member=3)], {}, "because no majority"),
+        ([at(0, "partition", worker=1), JOB], {}, "no worker is up and connected"),
+        (
+            [at(0, "partition", member=1, from_=[2, 3]), JOB | {"at": "5s"}],
+            {"embedded": True},
+            "no worker is up",
+        ),
+        ([at(1, "enqueue", delay="3s"), at(2, "full-disk", target="members")], {}, "with a full disk"),
+        ([at(0, "slow-link", worker=1, delay="10s"), at(30, "lock")], {}, "with slow links"),
+    ],
+)
+def test_work_that_cannot_go_on_does_not_progress_if_the_run_continues(monkeypatch, lines, cluster, cause):
+    verdict = Ending.verdict
+    endings = []
+
+    def verdict_after_a_minute(ending):
+        now_ms = ending._site.run_ns() / 1e6
+        if not endings and (words := verdict(ending)):
+            endings.append((now_ms, words))
+        if endings and now_ms > endings[0][0] + 60_000:
+            return endings[0][1]
+        return ""
+
+    monkeypatch.setattr(Ending, "verdict", verdict_after_a_minute)
+    result = run(file(*lines, **cluster)).check()
+    ended_ms, words = endings[0]
+    assert "cannot go on" in words
+    assert cause in words
+    progress_ms = [*changes_ms(result), *(each["from_ms"] for each in result.leases())]
+    assert [each for each in progress_ms if each > ended_ms] == []
+
+
+def test_learner_does_not_count_against_the_majority():
+    lines = at(2, "kill", member=3), at(4, "add-member"), at(4.001, "partition", member=4)
+    result = run(file(*lines, at(6, "enqueue", delay="8s"))).check()
+    assert "All work has ended." in last_sentence(result)
+    assert len(result.leases()) == 1
+
+
+@pytest.mark.parametrize(
+    "bystander",
+    [
+        at(0, "slow-link", worker=2, delay="2s"),
+        at(0, "slow-disk", member=3, delay="2s"),
+        at(0, "full-disk", member=3),
+    ],
+)
+def test_fault_of_a_bystander_does_not_excuse_a_stuck_job(monkeypatch, bystander):
+    monkeypatch.setattr("quorker_sim.real.worker.QUEUES", ("default",))
+    case = parse(file(JOB, bystander, workers=2)).case
+    violation = run(replace(case, ops=(replace(case.ops[0], queue="other"),))).violation
+    assert violation.oracle == "liveness"
+    assert "a majority is up and connected" in violation.detail
+
+
+def test_lasting_fault_does_not_excuse_a_stuck_change_of_the_members(monkeypatch):
+    monkeypatch.setattr(Operator, "is_busy", True)
+    violation = run(file(at(2, "partition", member=3))).violation
+    assert violation.oracle == "liveness"
+    assert "a change of the members is not made" in violation.detail
+
+
+# ---------------------------------------------------------------------- the premise of A1
+
+
+@pytest.mark.parametrize(
+    ("line", "cluster"),
+    [
+        (
+            at(3, "partition", zone="a", from_="b", for_="20s"),
+            {"zones": ["a", "a", "b"], "worker_zones": ["a", "b"]},
+        ),
+        (at(3, "partition", zone="a", from_="b", for_="20s"), ZONES),
+        (at(2, "partition", target="members", for_="20s"), {}),
+        (at(2, "partition", member=[1, 2], for_="20s"), {}),
+        (at(2, "partition", member=1, from_=[2], for_="20s"), {"embedded": True}),
+        (at(2.6, "mute", target="leader"), {"round_trip": "450ms"}),
+    ],
+)
+def test_more_than_one_failure_or_a_slow_network_may_cost_a_lease(line, cluster):
+    assert Stake.A1.value not in run(file(LONG_JOBS, line, workers=2, **cluster)).check().sometimes
+
+
+def test_slow_network_without_a_fault_breaks_no_guarantee():
+    assert run(file(LONG_JOBS, members=1, round_trip="5s")).violation is None
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        *(at(2, kind, member=1) for kind in ("kill", "sigterm", "freeze", "power-cut", "stalled-disk")),
+        *(at(2, kind, member=1) for kind in ("partition", "deaf", "mute")),
+        at(2, "partition", member=1, from_="clients"),
+        at(2, "partition", zone="c"),
+    ],
+)
+def test_failure_of_one_member_tests_that_the_workers_keep_their_leases(line):
+    assert Stake.A1.value in run(file(JOB, line, **ZONES, worker_zones=["b"])).check().sometimes
+
+
+# ---------------------------------------------------------------------- zones and the operator
+
+
+@pytest.mark.parametrize("kind", ["partition", "power-cut", "deaf", "stalled-disk"])
+def test_fault_of_a_zone_holds_for_a_member_that_joins_it(kind):
+    result = run(file(at(2, kind, zone="c", for_="10s"), REPLACE, **ZONES)).check()
+    assert "no effect" not in result.tell()
+    assert changes_ms(result)[0] < 6_000
+    votes_ms = [row["at_ms"] for row in result.table("config") if "voters 1 2 4" in row["text"]]
+    assert min(votes_ms) >= 12_000
+
+
+@pytest.mark.parametrize("fault", [at(2, "kill"), at(2, "slow-disk", delay="1s", for_="1s"), at(8, "kill")])
+def test_fault_of_a_zone_is_not_called_idle_for_an_earlier_or_later_member(fault):
+    result = run(file(fault | {"zone": "c"}, REPLACE, **ZONES)).check()
+    assert "no effect" not in result.tell()
+    assert not result.report.missed
+
+
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize(("member", "cut_off_at"), [(3, 2), (1, 2), (1, 4.99)])
+def test_member_that_is_cut_off_can_be_removed(member, cut_off_at, seed):
+    lines = at(cut_off_at, "partition", member=member), at(5, "remove-member", member=member)
+    result = run(file(*lines), seed).check()
+    assert changes_ms(result)[0] < 10_000
+    assert "All work has ended." in last_sentence(result)
+    assert "refuses the request" not in result.tell()

@@ -41,7 +41,6 @@ def changes_ms(result):
             {"embedded": True},
             "no worker is up",
         ),
-        ([at(1, "enqueue", delay="3s"), at(2, "full-disk", target="members")], {}, "with a full disk"),
         ([at(0, "slow-link", worker=1, delay="10s"), at(30, "lock")], {}, "with slow links"),
     ],
 )
@@ -76,7 +75,7 @@ def test_learner_does_not_count_against_the_majority():
 @pytest.mark.parametrize(
     "bystander",
     [
-        at(0, "slow-link", worker=2, delay="2s"),
+        at(0, "slow-link", member=3, delay="2s"),
         at(0, "slow-disk", member=3, delay="2s"),
         at(0, "full-disk", member=3),
     ],

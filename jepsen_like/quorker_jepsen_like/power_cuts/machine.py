@@ -94,8 +94,8 @@ def powered(image: Image, drives: int, variables: Mapping[str, str], kernel_log:
         sockets = [folder / f"{number}.socket" for number in range(drives)]
         listeners = [resources.enter_context(_listen(path)) for path in sockets]
         process = subprocess.Popen(
-            # The guest also ends if this process is killed.
-            ["setpriv", "--pdeathsig", "TERM", *kernel_command(image, folder, sockets, variables)],
+            # The kernel also ends if this process is killed.
+            ["setpriv", "--pdeathsig", "KILL", *kernel_command(image, folder, sockets, variables)],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=resources.enter_context(kernel_log.open("ab")),

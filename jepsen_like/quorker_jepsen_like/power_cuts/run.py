@@ -10,6 +10,7 @@ a round that fails keeps its drives as images.
 from __future__ import annotations
 
 import os
+import signal
 import sys
 import tempfile
 import time
@@ -138,5 +139,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return EXIT_USAGE
 
 
+def _interrupt_at_sigterm() -> None:
+    """Let SIGTERM remove the guests and their files, as Ctrl-C does."""
+    signal.signal(signal.SIGINT, signal.default_int_handler)  # A background job begins without it.
+    signal.signal(signal.SIGTERM, lambda _number, _frame: signal.raise_signal(signal.SIGINT))
+
+
 if __name__ == "__main__":
+    _interrupt_at_sigterm()
     raise SystemExit(main())

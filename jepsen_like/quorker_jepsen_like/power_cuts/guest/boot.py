@@ -7,6 +7,7 @@ import os
 import subprocess
 from collections.abc import Generator
 from contextlib import contextmanager
+from functools import partial
 
 import trio
 
@@ -21,6 +22,7 @@ from quorker_jepsen_like.power_cuts.guest.members import (
 from quorker_jepsen_like.power_cuts.guest.survey import report_jobs
 from quorker_jepsen_like.power_cuts.guest.workload import Workload
 from quorker_jepsen_like.power_cuts.plan import Phase, Round, Trouble
+from quorker_jepsen_like.waiting import until
 
 
 def follow_orders(plan: Round, boot: int) -> None:
@@ -87,5 +89,11 @@ def _mounted(plan: Round) -> Generator[None]:
         mount_point(drive).mkdir(exist_ok=True)
         subprocess.run(["busybox", "mount", *options, _device(drive), mount_point(drive)], check=True)
     yield
+    for drive in range(plan.drives):
+        until(partial(_unmount, drive), f"all files of drive {drive} are closed")
+
+
+def _unmount(drive: int) -> bool:
+    """Return False while a file is open, for example in a thread of a member that has stopped."""
     gc.collect()  # This closes files that only garbage refers to.
-    subprocess.run(["busybox", "umount", *map(mount_point, range(plan.drives))], check=True)
+    return subprocess.run(["busybox", "umount", mount_point(drive)], check=False).returncode == 0

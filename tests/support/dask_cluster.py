@@ -64,10 +64,10 @@ class DaskCluster:
             process.kill()
             process.wait()
 
-    def add_workers(self, *names, setup="", variables=None):
+    def add_workers(self, *names, setup="", variables=None, options=()):
         """Start workers with one thread each. `setup` is code that they run first."""
         for name in names:
-            words = ["worker", self.address, "--name", name, "--nthreads", "1", "--no-nanny"]
+            words = ["worker", self.address, "--name", name, "--nthreads", "1", "--no-nanny", *options]
             self.workers[name] = self._start(name, [*words, "--local-directory", "."], setup, variables)
         wait_for(lambda: all("Registered to" in (self.folder / f"{name}.log").read_text() for name in names))
 

@@ -37,6 +37,7 @@ from quorker_sim.verification.guarantees.fuzz import (
     FuzzCampaign,
     FuzzPlan,
     Totals,
+    chunks_of,
     failure_path,
     load_state,
     save_state,
@@ -133,9 +134,10 @@ def fuzz(
     """
     plan = options.plan()
     totals = options.begin()
+    runs_before = totals.runs
     keeper = run_campaign(options, plan, totals)
-    if not totals.runs and not keeper.is_interrupted:
-        raise InvalidInput(f"--time was over after {options.time:g} s, before the first run: give more")
+    if totals.runs == runs_before and not totals.failures and not keeper.is_interrupted:
+        _require_no_seeds_left(plan, totals)
     missing = never_seen(plan.profiles, totals.sometimes)
     unused = sorted(function_probe().names.difference(totals.functions)) if plan.watches_functions else None
     ran_few = plan.watches_functions and function_probe().is_below_floor(totals.functions)
@@ -154,6 +156,13 @@ def fuzz(
         return EXIT_INTERRUPTED
     is_wrong = totals.failures or keeper.unwritten or ran_few or (missing and options.require_coverage)
     return EXIT_REFUSED if is_wrong else EXIT_OK
+
+
+def _require_no_seeds_left(plan: FuzzPlan, totals: Totals) -> None:
+    """A campaign may pass without a run only if its --state has all its seeds."""
+    if next(chunks_of(plan, totals.done), None) is not None:
+        remedy = "give more" if plan.remote is None else "give more, or wait until the Dask workers are free"
+        raise InvalidInput(f"--time was over after {plan.seconds:g} s, before the first run: {remedy}")
 
 
 def run_campaign(

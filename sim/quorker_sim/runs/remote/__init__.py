@@ -1,9 +1,10 @@
 """Runs the tasks of a search on a Dask cluster. Dask schedules, repeats and transports them.
 
-`client` cuts the tasks into slices, and yields their answers in order. For each slice, `launcher`
-starts a new process on a Dask worker, in a new copy of the user's `project`. That process, in
-`slices`, compares its `versions` with the client's, and then calls the code of a local search. So
-a worker keeps nothing of the user's code, and survives a run that hangs or ends its process.
+`client` cuts the tasks into slices for the `workers` that have its `versions`, and yields their
+answers in order. For each slice, `launcher` starts a new process on a Dask worker, in a new copy of
+the user's `project`. That process, in `slices`, compares the versions again, and then calls the
+code of a local search. So a worker keeps nothing of the user's code, and survives a run that hangs
+or ends its process.
 
 This module has only the options, so that a local search imports none of the others.
 """

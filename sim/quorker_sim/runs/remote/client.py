@@ -3,6 +3,9 @@
 Each slice pays for a process, imports and a first setup. So only the first slices are short, and
 the later ones have as many tasks as fit into `SLICE_SECONDS`. They are submitted in waves, with one
 slice for each thread of the cluster, so that the threads also share the last tasks evenly.
+
+Dask may give a slice only to the `workers` that were usable when it was submitted. When workers
+join or leave, each slice that no worker has in hand is submitted again.
 """
 
 from __future__ import annotations
@@ -14,27 +17,25 @@ from collections import deque
 from collections.abc import Callable, Generator, Iterator
 from concurrent.futures import CancelledError
 from contextlib import contextmanager, suppress
+from dataclasses import dataclass
 from importlib import import_module
 from itertools import islice
 from typing import Any, Final, Generic
 from uuid import uuid4
 
-from quorker_core.errors import ConfigurationError, QuorkerError
-from quorker_core.version import VERSION
-from quorker_sim.runs.processes import POLL_SECONDS, SLOW_SECONDS, Died
+from quorker_core.errors import QuorkerError
+from quorker_sim.runs.processes import SLOW_SECONDS, Died
 from quorker_sim.runs.remote import AnswerT, Remote, TaskT, Work, versions
 from quorker_sim.runs.remote.launcher import SLOW_TOPIC, START_TOPIC, Launch, Outcome, run_slice
 from quorker_sim.runs.remote.project import Project, pack
 from quorker_sim.runs.remote.slices import Setting, order_of, read_records
-from quorker_sim.world.warning import warn
+from quorker_sim.runs.remote.workers import ANSWER_SECONDS, Workers
 
 _dask, _config = map(import_module, ("distributed", "dask.config"))
 SLICE_SECONDS: Final = 30
 SLICE_MIN: Final = 2  # tasks; the first includes the setup, so only the second shows the speed
 COUNT_SECONDS: Final = 1  # between two counts of the workers
-WORKERS_SECONDS: Final = 30  # for a cluster without workers to get one, which may be starting
-ANSWER_SECONDS: Final = 60  # for an answer of Dask, and for all slices to end after a stop
-NAMES_SHOWN: Final = 5
+LOSSES_SETTING: Final = "distributed.scheduler.allowed-failures"
 
 
 def answers_on_cluster(
@@ -49,8 +50,8 @@ def answers_on_cluster(
 def _connected(address: str) -> Generator[Any]:
     """Closing the client cancels its slices. So does the end of this process."""
     try:
-        client = _dask.Client(address, set_as_default=False)
-    except (OSError, ValueError, TypeError) as error:  # Dask raises TypeError for TLS without settings.
+        client = _new_client(address)
+    except Exception as error:  # For example, Dask raises TypeError for TLS without settings.
         raise QuorkerError(
             f"cannot reach the Dask scheduler at {address} ({error}): check the address, and Dask's TLS settings"
         ) from error
@@ -65,6 +66,42 @@ def _connected(address: str) -> Generator[Any]:
             client.close()
 
 
+def _new_client(address: str) -> Any:
+    """After most errors, Dask's constructor leaves its client open, which hangs at the exit."""
+    client = _dask.Client.__new__(_dask.Client)
+    try:
+        client.__init__(address, set_as_default=False)
+    except BaseException:
+        if getattr(client, "status", None) == "connecting":
+            client.close()
+        raise
+    return client
+
+
+def _fetched(future: Any) -> Outcome | None:
+    """Return None if the outcome does not arrive, because its worker may have left with it."""
+    try:
+        outcome: Outcome = future.result(ANSWER_SECONDS)
+    except (OSError, CancelledError) as error:
+        if isinstance(error, TimeoutError) and future.status != "error":
+            return None
+        raise
+    except Exception as error:  # For example, the slice has lost too many workers.
+        raise QuorkerError(
+            f"the Dask cluster cannot run this search ({error!r}): see the logs of its workers, and "
+            "check that its scheduler has the same quorker"
+        ) from error
+    return outcome
+
+
+@dataclass(slots=True)
+class _Slice(Generic[TaskT]):
+    tasks: list[TaskT]
+    future: Any = None
+    workers: frozenset[str] = frozenset()  # the addresses to which Dask may send it
+    losses: int = 0  # the workers that have left with it
+
+
 class _Search(Generic[TaskT, AnswerT]):
     def __init__(
         self,
@@ -74,98 +111,107 @@ class _Search(Generic[TaskT, AnswerT]):
         project: Project,
         is_over: Callable[[], bool],
     ) -> None:
-        self._client, self._address, self._work, self._is_over = client, remote.scheduler, work, is_over
-        self._archive, self._setting = project.archive, Setting(versions.installed(), project.homes)
+        self._client = client
+        self._work = work
+        self._is_over = is_over
+        self._archive = project.archive
+        self._sent_archive: Any = None  # a future
+        self._setting = Setting(versions.installed(), project.homes)
+        self._workers = Workers(client, remote.scheduler, self._setting.versions, work.has_users_code)
+        self._addresses: frozenset[str] = frozenset()  # of the usable workers
         self._launch = Launch(
             f"quorker-stop-{uuid4().hex}", remote.variables, SLOW_SECONDS, work.has_users_code
         )
-        self._running: deque[tuple[list[TaskT], Any]] = deque()
+        self._running: deque[_Slice[TaskT]] = deque()
         self._slow: dict[str, int] = {}  # the number of records, by the key of a slice with a slow run
-        self._started: set[str] = set()  # the keys of the slices that have got a thread
+        self._started: dict[str, str] = {}  # the worker's address, by the key of a slice that got a thread
         self._stopped_at = math.inf
 
     def answers(self, tasks: Iterator[TaskT]) -> Iterator[tuple[TaskT, AnswerT | Died]]:
-        self._count_threads()
-        self._check_workers()
         self._client.subscribe_topic(SLOW_TOPIC, self._note_slow_run)
         self._client.subscribe_topic(START_TOPIC, self._note_start)
-        # Unlike scattered data, the result of a task survives the loss of its worker.
-        with _config.set({"distributed.admin.large-graph-warning-threshold": "1GB"}):
-            archive = self._client.submit(bytes, self._archive, pure=False)
-        self._submit_wave(tasks, SLICE_MIN, archive)
+        self._submit_wave(tasks, SLICE_MIN)
         while self._running:
-            some, future = self._running.popleft()
-            outcome = self._outcome_of(some, future)
+            outcome = self._outcome_of(self._running[0])
+            some = self._running.popleft().tasks
             yield from self._answers_in(some, outcome)
             size = int((len(some) - 1) * SLICE_SECONDS / max(outcome.seconds, 1))
-            self._submit_wave(tasks, max(SLICE_MIN, min(size, self._work.slice_max)), archive)
+            self._submit_wave(tasks, max(SLICE_MIN, min(size, self._work.slice_max)))
 
     def _note_slow_run(self, event: tuple[float, tuple[str, int]]) -> None:
         _, (key, count) = event
         self._slow[key] = count
 
-    def _note_start(self, event: tuple[float, str]) -> None:
-        self._started.add(event[1])
+    def _note_start(self, event: tuple[float, tuple[str, str]]) -> None:
+        _, (key, address) = event
+        self._started[key] = address
 
-    def _count_threads(self) -> int:
-        deadline = time.monotonic() + WORKERS_SECONDS
-        while not (threads := sum(self._client.nthreads(callback_timeout=ANSWER_SECONDS).values())):
-            if time.monotonic() > deadline:
-                raise QuorkerError(
-                    f"the Dask scheduler at {self._address} has no workers: "
-                    f"start one with `dask worker {self._address}`"
-                )
-            time.sleep(POLL_SECONDS)
-        return int(threads)
+    def _follow_workers(self) -> None:
+        """Cancel before waiting, because a worker with other versions may take a free address."""
+        self._workers.look()
+        waiting = [each for each in self._running if self._needs_other_workers(each)]
+        for each in waiting:
+            self._withdraw(each)
+        self._workers.wait_for_one()
+        if self._addresses != self._workers.threads.keys():
+            self._addresses = frozenset(self._workers.threads)
+            self._send_archive()
+        for each in waiting:
+            self._submit(each)
 
-    def _check_workers(self) -> None:
-        """Refuse workers before any run. Each slice checks again, because workers come and go."""
-        ours, problems = self._setting.versions, list[str]()
-        workers = self._client.scheduler_info(n_workers=-1)["workers"]
-        replies = self._client.run(versions.installed, on_error="return", callback_timeout=ANSWER_SECONDS)
-        for address, theirs in replies.items():
-            name = workers.get(address, {}).get("name", address)
-            if isinstance(theirs, OSError):  # The worker has just left.
-                continue
-            if isinstance(theirs, Exception):
-                problems.append(f"worker {name} cannot load quorker {VERSION} ({theirs!r})")
-            elif different := versions.differences(ours, theirs):
-                problems.append(f"worker {name} has {different}")
-            elif self._work.has_users_code and (missing := sorted(ours.keys() - theirs.keys())):
-                shown = ", ".join(missing[:NAMES_SHOWN]) + (", ..." if missing[NAMES_SHOWN:] else "")
-                warn(f"a worker lacks {len(missing)} packages ({shown}): install those that your runs import")
-        if problems:
-            raise ConfigurationError(f"{'; '.join(sorted(problems))}: {versions.REMEDY}")
+    def _needs_other_workers(self, part: _Slice[TaskT]) -> bool:
+        usable = self._workers.threads.keys()
+        is_in_hand = self._started.get(part.future.key) in usable
+        return part.workers != usable and not is_in_hand and part.future.status != "error"
 
-    def _submit_wave(self, tasks: Iterator[TaskT], size: int, archive: Any) -> None:
-        threads, work = self._count_threads(), self._work
+    def _withdraw(self, part: _Slice[TaskT]) -> None:
+        """Dask gives up a task that keeps killing workers, but each submission counts anew."""
+        part.future.cancel()
+        if part.future.key in self._started:
+            part.losses += 1
+        if part.losses > (allowed := _config.get(LOSSES_SETTING)):
+            raise QuorkerError(
+                f"the search has no verdict, because the same runs have lost more than {allowed} workers: "
+                f"see the logs of the workers, or raise Dask's setting {LOSSES_SETTING} here"
+            )
+
+    def _send_archive(self) -> None:
+        """Unlike scattered data, the result of a task survives the loss of its worker."""
+        with _config.set({"distributed.admin.large-graph-warning-threshold": "1GB"}):
+            self._sent_archive = self._client.submit(
+                bytes, self._archive, workers=[*self._addresses], pure=False
+            )
+
+    def _submit_wave(self, tasks: Iterator[TaskT], size: int) -> None:
+        self._follow_workers()
+        threads = sum(self._workers.threads.values())
         if len(self._running) > threads or self._is_over():
             return
         wave = [*islice(tasks, size * threads)]
         size = max(1, math.ceil(len(wave) / threads))
-        for some in (wave[at : at + size] for at in range(0, len(wave), size)):
-            order = order_of(self._setting, work.prepare, work.run, some)
-            future = self._client.submit(run_slice, self._launch, archive, order, pure=False)
-            self._running.append((some, future))
+        for at in range(0, len(wave), size):
+            part = _Slice(wave[at : at + size])
+            self._submit(part)
+            self._running.append(part)
 
-    def _outcome_of(self, some: list[TaskT], future: Any) -> Outcome:
-        while not self._is_done(future):
-            if self._stopped_at < time.monotonic() - COUNT_SECONDS and future.key not in self._started:
-                future.cancel()  # It would wait for the slices of other searches, and then do nothing.
+    def _submit(self, part: _Slice[TaskT]) -> None:
+        assert self._addresses, "to Dask, an empty list means any worker"
+        order = order_of(self._setting, self._work.prepare, self._work.run, part.tasks)
+        part.workers = self._addresses
+        part.future = self._client.submit(
+            run_slice, self._launch, self._sent_archive, order, workers=[*part.workers], pure=False
+        )
+
+    def _outcome_of(self, part: _Slice[TaskT]) -> Outcome:
+        while True:
+            if self._is_done(part.future) and (outcome := _fetched(part.future)) is not None:
+                return outcome
+            if self._stopped_at < time.monotonic() - COUNT_SECONDS and part.future.key not in self._started:
+                part.future.cancel()  # It would wait for the slices of other searches, and then do nothing.
                 return Outcome("")
-            self._count_threads()
-            if (count := self._slow.pop(future.key, None)) is not None:
-                sys.stderr.write(f"{self._slow_words(some, count)}\n")
-        try:
-            outcome: Outcome = future.result()
-        except (OSError, CancelledError):
-            raise
-        except Exception as error:  # For example, the slice has lost too many workers.
-            raise QuorkerError(
-                f"the Dask cluster cannot run this search ({error!r}): see the logs of its workers, and "
-                "check that its scheduler has the same quorker"
-            ) from error
-        return outcome
+            self._follow_workers()
+            if (count := self._slow.pop(part.future.key, None)) is not None:
+                sys.stderr.write(f"{self._slow_words(part.tasks, count)}\n")
 
     def _is_done(self, future: Any) -> bool:
         """Wait a while for a slice. Tell the launchers if the search is over."""

@@ -5,7 +5,6 @@ Dask cannot interrupt a task, so the launcher looks itself whether its search ha
 
 from __future__ import annotations
 
-import io
 import os
 import subprocess
 import sys
@@ -16,14 +15,14 @@ from importlib import import_module
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import IO, Any, Final, NamedTuple
-from zipfile import ZipFile
 
 from quorker_sim.runs.processes import EXIT_SECONDS
 from quorker_sim.runs.remote import slices
+from quorker_sim.runs.remote.project import unpack
 
 _dask = import_module("distributed")  # Much of Dask has no type annotations.
 SLOW_TOPIC: Final = "quorker-slow-runs"  # Its events have the key of a slice, and its number of records.
-START_TOPIC: Final = "quorker-started-slices"  # Its events have the key of a slice.
+START_TOPIC: Final = "quorker-slice-starts"  # Its events have the key of a slice, and its worker's address.
 # Dask fixes the hash seed, but each local process has another. Optimizing drops asserts.
 NOT_INHERITED: Final = ("PYTHONHASHSEED", "PYTHONOPTIMIZE")
 PROJECT: Final = "project"
@@ -56,14 +55,14 @@ class Outcome(NamedTuple):
 
 def run_slice(launch: Launch, archive: bytes, order: bytes) -> Outcome:
     worker = _dask.get_worker()
-    worker.log_event(START_TOPIC, worker.get_current_task())
+    worker.log_event(START_TOPIC, [worker.get_current_task(), worker.contact_address])
     if _dask.Event(launch.stop_event).is_set():
         return Outcome(str(worker.name))
     with TemporaryDirectory(dir=worker.local_directory, ignore_cleanup_errors=True) as name:
         folder = Path(name).resolve()
         (folder / PROJECT).mkdir()
         if archive:
-            ZipFile(io.BytesIO(archive)).extractall(folder / PROJECT)
+            unpack(archive, folder / PROJECT)
         for file, data in ((slices.ORDER, order), (slices.RECORDS, b""), (slices.TALLY, b"")):
             (folder / file).write_bytes(data)
         with (folder / "output").open("a+b") as output:

@@ -18,6 +18,7 @@ from quorker_sim.runs.remote.versions import library_folders
 from quorker_sim.world.warning import warn
 
 BYTES_MAX: Final = 50_000_000
+EXECUTE_BITS: Final = 0o111
 GENERATED: Final = ("__pycache__", "node_modules")
 OF_THIS_PROCESS: Final = ("__main__", "__mp_main__", "sitecustomize", "usercustomize")
 
@@ -53,6 +54,15 @@ def pack(modules: Iterable[object]) -> Project:
     places = {name: _place_of(name) for name in sorted(names) if name.isidentifier()}
     homes = {name: sent[place].parent.as_posix() for name, place in places.items() if place in sent}
     return Project(packed.getvalue(), homes)
+
+
+def unpack(archive: bytes, folder: Path) -> None:
+    """`ZipFile` records the mode of each file, but does not restore it."""
+    with ZipFile(io.BytesIO(archive)) as packed:
+        for member in packed.infolist():
+            path = Path(packed.extract(member, folder))
+            mode = member.external_attr >> 16
+            path.chmod(path.stat().st_mode | (mode & EXECUTE_BITS))
 
 
 def _visible_paths() -> Iterator[Path]:

@@ -205,6 +205,21 @@ def test_time_too_short_for_a_run_is_refused(capsys: Capture, monkeypatch: pytes
 
 
 @pytest.mark.parametrize(
+    ("seeds", "code"), [("--seeds 3", EXIT_OK), ("--seeds 4", EXIT_USAGE), ("", EXIT_USAGE)]
+)
+def test_continued_campaign_passes_without_a_run_only_if_no_seed_is_left(
+    capsys: Capture, monkeypatch: pytest.MonkeyPatch, seeds: str, code: int
+) -> None:
+    def run_nothing(_: FuzzCampaign) -> None:
+        pass
+
+    save_state(Path("night.json"), Totals(runs=3, done=[Chunk("short", 0, 3)]))
+    monkeypatch.setattr(FuzzCampaign, "run", run_nothing)
+    assert main(f"sim fuzz --profile short --state night.json --time 1s {seeds}".split()) == code
+    assert ("before the first run" in capsys.readouterr().err) == (code == EXIT_USAGE)
+
+
+@pytest.mark.parametrize(
     ("line", "complaint"),
     [
         ("--profile short,huge", "--profile 'huge' does not exist. Known: short,churn,long,jobs"),

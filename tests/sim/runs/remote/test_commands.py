@@ -60,7 +60,7 @@ def before(seed):
 """
 FAILS_AT_60 = "'wrong' if seed >= 60 else 'right'"
 IMPATIENT = {"DASK_DISTRIBUTED__COMM__TIMEOUTS__CONNECT": "2s"}
-SOON_EMPTY = "import quorker_sim.runs.remote.client as c; c.WORKERS_SECONDS = 1"
+SOON_EMPTY = "import quorker_sim.runs.remote.workers as w; w.WORKERS_SECONDS = 1"
 ENDLESS_CHUNKS = "import quorker_sim.verification.guarantees.fuzz as f; f.CHUNKS['short'] = 10**9"
 STARTED = []
 SOON_SLOW = "import quorker_sim.runs.processes as p; p.SLOW_SECONDS = 1"
@@ -321,12 +321,92 @@ def test_worker_with_other_versions_is_refused_by_name(bare_cluster):
 
 
 def test_each_slice_checks_the_versions_again(bare_cluster):
-    """Only the slices of this worker differ, like those of a worker that joins later."""
+    """Only the slices of this worker differ, as after an upgrade without a restart."""
     other = other_trio(bare_cluster.folder / "other")
     bare_cluster.add_workers("late", setup=f"import os; os.environ['PYTHONPATH'] = {other!r}")
     done = sim("fuzz --seeds 1", bare_cluster)
     assert (done.returncode, done.stdout) == (1, "")
     assert "worker late has trio 0.1 instead of 0." in done.stderr
+
+
+def hold_seed_1(tmp_path_factory):
+    """Return a file that seed 1 creates. The seed then waits for a file `go` beside it."""
+    notes = tmp_path_factory.mktemp("notes")
+    waiting = f"while seed == 1 and not os.path.exists({str(notes / 'go')!r})"
+    set_rule(before=f"{waiting}: pathlib.Path({str(notes / 'held')!r}).touch(); time.sleep(0.1)")
+    return notes / "held"
+
+
+def test_late_workers_with_other_versions_are_named_and_get_no_slice(bare_cluster, tmp_path_factory):
+    bare_cluster.add_workers("good")
+    held = hold_seed_1(tmp_path_factory)
+    search = start("test echo_sim.py --seeds 12 -o json", bare_cluster)
+    wait_for(held.exists)
+    bare_cluster.add_workers("bare", setup="import sys; sys.modules['quorker_sim'] = None")
+    bare_cluster.add_workers("library", variables={"PYTHONPATH": other_trio(bare_cluster.folder / "other")})
+    held.with_name("go").touch()
+    done = finish(search)
+    assert (done.returncode, json.loads(done.stdout)["runs"]) == (0, 12)
+    assert done.stderr.count("warning: worker bare cannot load quorker") == 1
+    assert done.stderr.count("warning: worker library has trio 0.1 instead of 0.") == 1
+    assert [each.poll() for each in bare_cluster.workers.values()] == [None] * 3
+
+
+def test_slice_waits_for_a_usable_worker_even_if_another_takes_its_address(bare_cluster, tmp_path_factory):
+    with socket.create_server((HOST, 0)) as free:
+        port = ["--worker-port", str(free.getsockname()[1])]
+    bare_cluster.add_workers("first", options=port)
+    held = hold_seed_1(tmp_path_factory)
+    withdrawn = held.with_name("withdrawn")
+    setup = f"""
+import pathlib, quorker_sim.runs.remote.workers as w
+w.WORKERS_SECONDS = {WAIT_SECONDS}
+wait = w.Workers.wait_for_one
+def note(self):
+    if not self.threads:
+        pathlib.Path({str(withdrawn)!r}).touch()
+    wait(self)
+w.Workers.wait_for_one = note
+"""
+    search = start("test echo_sim.py --seeds 4 -o json", bare_cluster, setup=setup)
+    wait_for(held.exists)
+    bare_cluster.workers["first"].kill()
+    wait_for(withdrawn.exists)
+    bare_cluster.add_workers("bare", setup="import sys; sys.modules['quorker_sim'] = None", options=port)
+    held.with_name("go").touch()
+    bare_cluster.add_workers("second")
+    done = finish(search)
+    assert (done.returncode, json.loads(done.stdout)["runs"]) == (0, 4)
+    assert "warning: worker bare cannot load quorker" in done.stderr
+    assert bare_cluster.workers["bare"].poll() is None
+
+
+def test_late_worker_takes_the_slice_that_waits_for_a_busy_one(bare_cluster):
+    bare_cluster.add_workers("busy")
+    set_rule(before="seed and time.sleep(10_000)")
+    start("test echo_sim.py", bare_cluster)
+    wait_for(bare_cluster.descendants)
+    setup = """
+import pathlib, quorker_sim.runs.remote.client as c
+submit = c._Search._submit
+c._Search._submit = lambda *args: (submit(*args), pathlib.Path("submitted").touch())
+"""
+    search = start("fuzz --profile short --seeds 1 -o json", bare_cluster, setup=setup)
+    wait_for(Path("submitted").exists)
+    bare_cluster.add_workers("late")
+    assert json.loads(finish(search).stdout)["runs"] == 1
+
+
+def test_slice_that_loses_too_many_workers_ends_the_search(bare_cluster, tmp_path_factory):
+    bare_cluster.add_workers("one")
+    held = hold_seed_1(tmp_path_factory)
+    strict = {"DASK_DISTRIBUTED__SCHEDULER__ALLOWED_FAILURES": "0"}
+    search = start("test echo_sim.py --seeds 2", bare_cluster, variables=strict)
+    wait_for(held.exists)
+    bare_cluster.workers["one"].kill()
+    done = finish(search)
+    assert (done.returncode, done.stdout) == (1, "")
+    assert "have lost more than 0 workers" in done.stderr
 
 
 @pytest.mark.parametrize("line", ["test echo_sim.py --seeds 1", "verify --time 1s"])
@@ -343,6 +423,19 @@ def test_unreachable_scheduler_is_an_error():
         done = sim(f"test echo_sim.py --scheduler {address}", variables=IMPATIENT)
     assert (done.returncode, done.stdout) == (1, "")
     assert f"cannot reach the Dask scheduler at {address}" in done.stderr
+
+
+@pytest.mark.parametrize(
+    ("scheme", "variables"),
+    [("tls", {}), ("tpc", {}), ("tcp", {"DASK_DISTRIBUTED__COMM__REQUIRE_ENCRYPTION": "True"})],
+)
+def test_address_that_dask_refuses_gives_only_an_error(scheme, variables):
+    with socket.create_server((HOST, 0)) as own:
+        address = f"{scheme}://{HOST}:{own.getsockname()[1]}"
+        done = sim(f"fuzz --seeds 1 --scheduler {address}", variables=variables)
+    assert (done.returncode, done.stdout) == (1, "")
+    (line,) = done.stderr.splitlines()
+    assert f"cannot reach the Dask scheduler at {address}" in line
 
 
 @pytest.mark.parametrize("lost", ["scheduler", "worker"])

@@ -49,6 +49,23 @@ def test_link_cannot_carry_a_hidden_file():
         assert sent_files() == []
 
 
+@pytest.mark.linux
+def test_copy_keeps_execute_bits(tmp_path_factory):
+    write("tools/build.sh", "tools/data")
+    Path("tools/build.sh").chmod(0o4750)
+    Path("empty").mkdir()
+    copy = tmp_path_factory.mktemp("copy")
+    project.unpack(project.pack([]).archive, copy)
+    assert (copy / "tools/build.sh").stat().st_mode & 0o7111 == 0o110
+    assert (copy / "tools/data").stat().st_mode & 0o7111 == 0
+    assert (copy / "empty").is_dir()
+
+
+def test_guide_states_the_limit_of_the_folder():
+    guide = Path(__file__).parents[4] / "docs/simulate/search.md"
+    assert f"up to {project.BYTES_MAX // 10**6} MB" in guide.read_text(encoding="utf-8")
+
+
 def test_folder_is_sent_up_to_the_limit(monkeypatch):
     monkeypatch.setattr(project, "BYTES_MAX", 10)
     write("data/big", text="x" * 10)

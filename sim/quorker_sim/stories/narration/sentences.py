@@ -3,6 +3,7 @@ of the messages in flight."""
 
 from __future__ import annotations
 
+import math
 from collections.abc import Container
 from itertools import takewhile
 from typing import Final, NamedTuple, Unpack
@@ -67,6 +68,7 @@ class Sentence(NamedTuple):
     about: frozenset[Reference] = frozenset()
     is_trouble: bool = False  # Its subject has lost a lease, or has suffered in another way.
     is_write: bool = False  # Several equal writes may commit at one instant.
+    omitted_before: int = 0  # how many earlier steps of other jobs and locks a summary leaves out
 
 
 class Narration:
@@ -311,13 +313,18 @@ class Narration:
         self._restarted = lanes
 
     def _on_let_go(self, event: StoryEvent) -> None:
-        """Add a sentence if a worker gives up a job or a lock that it still wanted."""
+        """Add a sentence if a worker lets go of a job or a lock whose lease may be over."""
+        facts = self._story.facts
         lease = self.ledger.leases.get(event.number_in("token"))
-        if lease and lease.token in self._story.facts.given_up:
-            what = "using the lock on {name}" if lease.kind == "lock" else "{name}"
-            self.board.tell(
-                lease, f"{{worker}} stops {what}, because its lease may be over.", "warn", is_trouble=True
-            )
+        if lease is None or lease.token not in facts.given_up:
+            return
+        if lease.kind == "lock":
+            words = "{worker} stops using the lock on {name}, because its lease may be over."
+        elif event.at_ns >= facts.work_ends_ns.get(lease.token, math.inf):
+            words = "{worker} finishes the work of {name}, although its lease may be over."
+        else:
+            words = "{worker} stops {name}, because its lease may be over."
+        self.board.tell(lease, words, "warn", is_trouble=True)
 
     def _on_role(self, event: StoryEvent) -> None:
         role, term, who = str(event.details["role"]), event.details["term"], lane(event.lane)

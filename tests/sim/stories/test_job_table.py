@@ -1,0 +1,73 @@
+"""The table of jobs accounts for every job, and the summary of a story comes from it."""
+
+import re
+
+import pytest
+
+from quorker_sim import run
+from tests.sim.cases.test_deployments import file
+from tests.sim.real.test_forecasts import at
+
+pytestmark = pytest.mark.slow
+
+DEPLOY = at(3, "sigterm", target="workers", for_="1s")
+
+
+def jobs(count, work="8s"):
+    return at(1, "enqueue", work=work, every="100ms", times=count)
+
+
+def test_story_counts_the_jobs_that_a_deploy_repeats_and_marks_those_that_it_leaves_out():
+    result = run(file(jobs(12), DEPLOY, workers=2, shutdown_timeout="1s")).check()
+    story = result.tell()
+    assert [(each["state"], each["runs"]) for each in result.jobs()] == 12 * [("Succeeded", 2)]
+    assert "12 jobs ran twice, because a worker gave the job back." in story
+    assert re.search(r"The story follows only job \w and job \w\.", story)
+    assert "\n…" in story
+    assert story.count("back, so it must run again") == 2
+
+
+def test_story_of_many_jobs_without_trouble_marks_the_gap():
+    story = run(file(jobs(12, work="1s"))).tell()
+    assert "36 of 38 events are left out" in story
+    assert re.search(r"….* All work has ended", story)
+    assert "The story follows no single job or lock." in story
+    assert " ran " not in story
+
+
+def test_numbers_of_the_summary_agree_with_the_tables():
+    lines = jobs(5), at(2, "kill", worker=1), at(3, "sigterm", worker=2, for_="1s")
+    result = run(file(*lines, workers=2, slots=2, shutdown_timeout="1s")).check()
+    story = result.tell()
+    for job in result.jobs():
+        leases = [each for each in result.leases() if each["story_what"] == job["story_job"]]
+        assert job["starts_ms"] == [each["from_ms"] for each in leases]
+        assert len(job["reasons"]) + 1 == job["runs"] == len(leases)
+    assert [each["runs"] for each in result.jobs()] == [2, 2, 2, 2, 1]
+    assert "4 jobs ran twice: 2 because a lease expired and 2 because a worker gave the job back." in story
+    last = result.jobs()[-1]
+    assert last["wait_ms"] == pytest.approx(last["starts_ms"][0] - result.calls()[-1]["returned_ms"], abs=5)
+    told = re.search(r"The longest wait for a first start was ([\d.]+) s \(job E\)\.", story)
+    assert float(told[1]) == pytest.approx(last["wait_ms"] / 1000, rel=0.01)
+
+
+def test_delay_is_no_wait():
+    (job,) = run(file(at(1, "enqueue", delay="3s"))).jobs()
+    assert job["starts_ms"][0] > 4_000
+    assert job["wait_ms"] < 100
+
+
+def test_grant_to_a_dead_worker_is_no_run():
+    result = run(file(at(1, "power-cut", worker=1), at(2, "enqueue"))).check()
+    assert "Job A is leased to worker 1" in result.tell()
+    assert [(each["state"], each["runs"], each["wait_ms"]) for each in result.jobs()] == [
+        ("Enqueued", 0, None)
+    ]
+    assert "1 job never started." in result.tell()
+
+
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize(("work", "verb"), [("5s", "finishes the work of"), ("15s", "stops")])
+def test_story_says_that_a_job_is_stopped_only_if_work_was_left(work, verb, seed):
+    story = run(file(jobs(1, work), at(2, "freeze", worker=1, for_="11s"), members=1), seed).tell()
+    assert re.findall(r"Worker 1 (.*) job A, \w+ its lease may be over", story) == [verb]

@@ -173,12 +173,14 @@ class Deliveries(Generic[ClientT]):
         for session_id, group in groupby(outcome.replies, _SESSION):
             if not session_id:
                 self._reply_to_openings(group)
-            elif session_id in by_session:
-                replies = [*group]
-                for client in by_session[session_id]:
-                    self._replies_to(client).extend(replies)
-                    if by_session[session_id][client].awaits_grants:
-                        self._answered.append((session_id, client))
+                continue
+            if session_id not in by_session:
+                continue
+            replies = [*group]
+            for client in by_session[session_id]:
+                self._replies_to(client).extend(replies)
+                if by_session[session_id][client].awaits_grants:
+                    self._answered.append((session_id, client))
         for session_id, alike in groupby(outcome.notices, _SESSION):
             if session_id in by_session:
                 notices = [*alike]

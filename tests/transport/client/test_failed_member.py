@@ -141,12 +141,15 @@ async def test_calls_that_fail_while_a_frozen_member_is_asked_why_all_end(autoju
         await trio.sleep(seconds)
         await client.driver.explain(KeepAlive(), NotApplied("no leader"))
 
+    async def fail_in_turns():
+        async with trio.open_nursery() as nursery:
+            for turn in [0, 1, 2] * 50:
+                nursery.start_soon(fail_after, turn * REASON_SECONDS)
+
     async with virtual_members() as (members, network), open_client(members.addresses) as client:
         freeze(members, network)
         with trio.fail_after(5 * REASON_SECONDS):
-            async with trio.open_nursery() as nursery:
-                for turn in [0, 1, 2] * 50:
-                    nursery.start_soon(fail_after, turn * REASON_SECONDS)
+            await fail_in_turns()
 
 
 async def test_client_returns_to_the_member_that_it_gave_up_if_no_other_answers(autojump_clock):

@@ -82,6 +82,11 @@ async def test_history_is_durable_before_the_snapshot_that_no_longer_has_its_job
                 cuts.append(without([(1, last + 1)], left.covered()))
         return finish(writer)
 
+    async def work_until_three_cuts():
+        while len(cuts) < 3:
+            await enqueue(node)
+            worker.complete_nowait(*await receive(worker, 1), b"")
+
     async with open_node(replace(QUICK, data_dir=data, snapshot_after_entries=20)) as node:
         await reads.run(node, history.set_limits("test", memory_jobs=1))
         on_begun = node.replica.snapshots.on_begun
@@ -94,7 +99,5 @@ async def test_history_is_durable_before_the_snapshot_that_no_longer_has_its_job
         monkeypatch.setattr(SnapshotWriter, "finish", cut_power)
         async with node.worker((QUEUE,), 1, ignore_cancel) as worker:
             with trio.fail_after(PATIENCE_SECONDS):
-                while len(cuts) < 3:
-                    await enqueue(node)
-                    worker.complete_nowait(*await receive(worker, 1), b"")
+                await work_until_three_cuts()
     assert not any(cuts), "these records were lost"

@@ -62,16 +62,23 @@ def restoring(directory: Path, *, is_piped: bool = False) -> Generator[Path]:
             yield aside
         except Exception as error:
             keeps_mark = was_marked or (is_piped and isinstance(error, CorruptionError))
-            with suppress(OSError):  # The next restore removes what is left.
-                _remove(*(aside.iterdir() if keeps_mark else [aside]))
-                if is_new and not keeps_mark:
-                    directory.rmdir()
+            _clean_up(directory, is_new=is_new, keeps_mark=keeps_mark)
             raise
         for names in ({*os.listdir(aside)} - {IDENT}, {IDENT}):
             for name in names:
                 (aside / name).rename(directory / name)
             sync_directory(str(directory))
         aside.rmdir()
+
+
+def _clean_up(directory: Path, *, is_new: bool, keeps_mark: bool) -> None:
+    """Remove the files of a failed restore, as far as possible. The next restore removes the
+    rest."""
+    aside = directory / UNFINISHED
+    with suppress(OSError):
+        _remove(*(aside.iterdir() if keeps_mark else [aside]))
+        if is_new and not keeps_mark:
+            directory.rmdir()
 
 
 def _leftovers(directory: Path) -> list[Path]:

@@ -266,13 +266,16 @@ async def _first_to_answer(endpoint: Endpoint, hosts: Sequence[str]) -> trio.Soc
         else:
             nursery.cancel_scope.cancel()
 
+    async def begin_attempts() -> None:
+        for host in hosts:
+            failed = trio.Event()
+            nursery.start_soon(attempt, host, failed)
+            with trio.move_on_after(NEXT_HOST_SECONDS):
+                await failed.wait()
+
     try:
         async with trio.open_nursery() as nursery:
-            for host in hosts:
-                failed = trio.Event()
-                nursery.start_soon(attempt, host, failed)
-                with trio.move_on_after(NEXT_HOST_SECONDS):
-                    await failed.wait()
+            await begin_attempts()
         if streams:
             return streams.pop(0)
     finally:

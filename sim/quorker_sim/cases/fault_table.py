@@ -241,7 +241,7 @@ RULES: Final[Mapping[FaultKind, FaultRule]] = {
     K.WALL_JUMP: FaultRule(
         "the wall clock jumps by `amount`, and keeps that offset",
         "the wall clock of {who} jumps {way} by {ms}",
-        on=On.FAST | On.MACHINE | On.APP | On.PROGRAMS | On.PROCESSES,
+        on=EVERYWHERE,
         lasts=False,
         bounds=(-HOUR_MS, HOUR_MS),
         unit=MILLISECONDS,
@@ -259,7 +259,7 @@ RULES: Final[Mapping[FaultKind, FaultRule]] = {
     K.WALL_STEP: FaultRule(
         "like wall-jump, but so small that other members accept the time",
         "the wall clock of {who} jumps {way} by {ms}",
-        on=On.FAST | On.MACHINE | On.APP | On.PROGRAMS | On.PROCESSES,
+        on=EVERYWHERE,
         lasts=False,
         bounds=(-5_000, 5_000),
         unit=MILLISECONDS,

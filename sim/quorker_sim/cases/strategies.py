@@ -88,6 +88,7 @@ def custom_cases(
         jobs=jobs,
         real=like.real,
         resets_clocks=like.resets_clocks,
+        monotonic_restarts=like.monotonic_restarts,
         waits_for_servers=like.waits_for_servers,
         simulation=like.simulation,
         custom=by_time(steps),

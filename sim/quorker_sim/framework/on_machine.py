@@ -71,7 +71,7 @@ class MachineSubject(Subject):
 
     def run(self, case: Case, trace: Trace, parts: Mapping[str, Part]) -> tuple[RunReport, SimulatedCluster]:
         if case.network.outlive_ppm:
-            raise InvalidInput(ONLY_OF_HOSTS)
+            raise InvalidInput(ONLY_OF_HOSTS.format("network.outlive"))
         run = MachineRun(case, trace, self._machine, parts, self.resolved)
         return run.timeline.concluded(report_of(run))
 

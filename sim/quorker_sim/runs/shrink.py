@@ -59,7 +59,14 @@ STRIDE: Final = 2  # Shrinking tries durations that grow by a factor of 2 ** STR
 SHIFTS: Final = (16, 8, 4, 2, 1)
 """To shrink a number, it is shifted right by each of these bit counts, the smallest result
 first."""
-FLAGS: Final = {"dead_in_calm": 0, "thorough": False, "steady": False, "restores": False, "prompt": False}
+FLAGS: Final = {
+    "dead_in_calm": 0,
+    "thorough": False,
+    "steady": False,
+    "restores": False,
+    "prompt": False,
+    "monotonic_restarts": False,
+}
 COUNTED: Final = ("clients", "colocated")
 """These job store settings count clients, so the shrinker lowers them instead of resetting them to
 their defaults."""

@@ -102,6 +102,7 @@ OTHERS: Final = {
     "simulation",
     "cold_start",
     "resets_clocks",
+    "monotonic_restarts",
     "waits_for_servers",
     "fast_periods",
     "keep_going",

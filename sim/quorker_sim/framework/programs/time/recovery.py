@@ -9,18 +9,13 @@ from quorker_sim.cases.case import Fault, FaultKind
 from quorker_sim.framework.programs.processes.hosts import ProgramDeployment
 from quorker_sim.framework.programs.processes.process import ProgramProcess
 from quorker_sim.stories.events import EventKind
-from quorker_sim.world.kernel import MS
-from quorker_sim.world.phrases import format_duration
 
 
 def tell_wrong_clocks(deployment: ProgramDeployment) -> None:
     """Tell which clocks are wrong from the start, because no fault announces them."""
     for name, computer in deployment.computers.items():
-        offset_ms, rate_ppm = computer.clock.wall_offset_ms, computer.clock.rate_ppm
-        offset = f"is {format_duration(abs(offset_ms) * MS)} {'ahead' if offset_ms > 0 else 'behind'}"
-        rate = f"runs {abs(rate_ppm) / 10_000:.2g}% too {'fast' if rate_ppm > 0 else 'slowly'}"
-        if errors := [words for words, error in ((offset, offset_ms), (rate, rate_ppm)) if error]:
-            deployment.site.tell(name, EventKind.NOTE, f"has a clock that {' and '.join(errors)}", outlined=1)
+        if errors := computer.clock.errors():
+            deployment.site.tell(name, EventKind.NOTE, f"has a clock that {errors}", outlined=1)
 
 
 def reset_clocks(deployment: ProgramDeployment, injected: Iterable[Fault]) -> None:

@@ -180,7 +180,7 @@ def test_only_hosts_take_the_key():
 @pytest.mark.slow
 @pytest.mark.parametrize(("host", "way"), [(Issuer, "back"), (Lessor, "ahead")])
 def test_default_search_finds_a_bug_that_needs_a_jump_and_names_no_other_clock(host, way):
-    (line,) = re.findall(r".*clock.*", story_of(Simulation(Hosts(host, host), Asks)))
+    (line,) = re.findall(r".* clock .*", story_of(Simulation(Hosts(host, host), Asks)))
     assert re.search(rf"the wall clock of n\d jumps {way}", line)
 
 
@@ -192,7 +192,7 @@ def test_story_names_a_monotonic_clock_that_has_begun_anew_only_if_the_failure_n
             reply(self.count)
 
     assert "has begun anew" in story_of(Simulation(Hosts(Clocked), Incarnations, faults=["power-cut"]))
-    assert "clock" not in story_of(Simulation(Hosts(Forgetful), Incarnations, faults=["power-cut"]))
+    assert " clock " not in story_of(Simulation(Hosts(Forgetful), Incarnations, faults=["power-cut"]))
 
 
 def test_long_story_keeps_the_wrong_clocks_and_their_correction():

@@ -62,7 +62,7 @@ class Incarnations(Workload):
 
 
 def in_check(case, *parts):
-    """Return by how much each wall clock is wrong in `check`, and the monotonic time of each boot."""
+    """Return the error of each wall clock in `check`, and the monotonic time of each boot."""
     errors, boots = {}, {}
 
     class Looking(Oracle):

@@ -13,7 +13,7 @@ CODE = "".join(re.findall(r"```python\n(.*?)```", PAGE, re.DOTALL))
 
 def example(name, without=""):
     names = {}
-    exec(CODE.replace(without, ""), names)
+    exec(CODE.replace(without, ""), names)  # noqa: S102
     return names[name]
 
 

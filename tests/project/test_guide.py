@@ -46,6 +46,7 @@ RUN_ELSEWHERE = {
     "simulate/databases.md",
     "simulate/measure.md",
     "simulate/programs.md",
+    "simulate/protocols.md",  # by test_protocols_page.py
     "simulate/races.md",
     "simulate/scenarios.md",  # by test_first_tests.py
     "simulate/search.md",

@@ -129,13 +129,19 @@ async def test_cluster_whose_logs_are_all_blocked_blames_no_missing_member(opera
         assert await enqueue(await operator.cluster.wait_leader())
 
 
+async def keep_enqueueing(node):
+    while True:
+        await enqueue(node, args=bytes(SEGMENT_BYTES // 16))
+
+
 async def test_leader_without_inodes_is_called_full_and_hands_over(operator, volume, tmp_path):
     async with local_cluster(tmp_path, segment_bytes=SEGMENT_BYTES) as operator.cluster:
         node = await operator.cluster.elect(1)
         volume.full, volume.inodes = [node.config.data_dir], (1000, 0)
-        with trio.fail_after(PATIENCE_SECONDS):
-            while node.replica.has_space:
-                await enqueue(node, args=bytes(SEGMENT_BYTES // 16))
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(keep_enqueueing, node)
+            await wait_until(lambda: not node.replica.has_space, "the disk counts as full")
+            nursery.cancel_scope.cancel()  # A call gets no answer if the log was blocked first.
         await operator.cluster.wait_leader(1)
         finding = await operator.sees("disk_full")
         assert "the disk of member 1 is full (no inode is free)" in finding["summary"]

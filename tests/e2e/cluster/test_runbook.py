@@ -753,6 +753,7 @@ async def test_worker_whose_keeper_renews_its_lease_is_reported_and_gets_no_jobs
             await keeper.submit(c.KeepAlive())
 
         await hung.submit(c.KeepAlive())
+        hung._on_failed = lambda _: None  # A hung worker does not answer the request to renew.
         await keeper.submit(c.KeepAlive())
         await leader.submit(c.SuspendSessions((hung.session_id,)))
         assert store_health.store_findings(leader.replica.store, 0) == [], "it is only disconnected"

@@ -27,6 +27,7 @@ from quorker_sim.real.member_changes import (
 from quorker_sim.real.operator import POLL_SECONDS, Operator
 from quorker_sim.world.phrases import format_members
 from quorker_sim.world.randomness import Stream
+from quorker_sim.world.text import fill
 from quorker_sim.world.violation import Violation
 
 CUT_SECONDS: Final = 1.2  # A leader is isolated for this long, which is longer than an election takes.
@@ -57,6 +58,10 @@ class TrialOperator(Operator):
         async with self.connect(writes=True) as client:
             await client.change_member(change)
         return True
+
+    async def _ask_once(self, change: MemberChange) -> None:
+        self._begin(fill("makes {}", change_words(change)))
+        await self._ask(change)
 
     async def _add(self, node: int, *, stays_learner: bool) -> None:
         """Add a member. If it starts late, it must get no vote until then."""
@@ -91,8 +96,7 @@ class TrialOperator(Operator):
     async def _ask_the_impossible(self, draw: Stream) -> None:
         for change in draw.sample([*impossible_changes(self._deployment)], 3):
             with suppress(OperationError):
-                async with self.connect(writes=True) as client:
-                    await client.change_member(change)
+                await self._ask_once(change)
                 problem = f"{change_words(change)} is accepted, although the cluster must refuse it"
                 raise Violation(AS_ASKED, problem, who=f"n{change.node_id}")
         if len(voters_asked_for(self._deployment)) == len(self._deployment.members) == 3 and draw.below(3):
@@ -114,8 +118,7 @@ class TrialOperator(Operator):
             for each in running
         ):
             with suppress(OperationError):
-                async with self.connect(writes=True) as client:
-                    await client.change_member(MemberChange(Action.REMOVE, node))
+                await self._ask_once(MemberChange(Action.REMOVE, node))
             has_begun = any(len(each.membership.members) == 2 for each in deployment.nodes.values())
             if has_begun and deployment.processes[down] is process:
                 problem = f"{healthy} is removed while {down} is down, so no majority is left"
@@ -128,8 +131,7 @@ class TrialOperator(Operator):
         members = self._deployment.members
         change = MemberChange(Action.LEAD, int(members[choice % len(members)][1:]))
         with suppress(OperationError):
-            async with self.connect(writes=True) as client:
-                await client.change_member(change)
+            await self._ask_once(change)
             self._check_made(change)
         if choice % 3:
             await self._move(change.node_id)

@@ -67,6 +67,8 @@ class Trait(Flag):
     PLANNED = auto()  # The case asks a process to perform an operation.
     READ = auto()
     MEMBERSHIP = auto()
+    OPERATOR_BEGINS = auto()  # a backup, a restore or a change of the members
+    RESTORE = auto()
     ENQUEUE = auto()
     ANSWER = auto()  # A client's command returns.
     JOB_START = auto()

@@ -28,7 +28,8 @@ _VALUES: Final = {
     Tag.NUMBER: r"(?<![\w.])(?P<number>\d{15,}\b|\d{5,}\b(?![.]\d| bytes\b))",
 }
 _OF_NUMBERS: Final = (Tag.SESSION, Tag.TOKEN, Tag.ENTRY, Tag.TERM, Tag.NUMBER)
-_ANY_VALUE: Final = "|".join([r"\bits session (?P<own>\d+)", *_VALUES.values()])
+_NOUN: Final = r"\b(?P<noun>(?:member|node) (?=n\d+\b)|(?:worker|client) (?=c\d+\b))"
+_ANY_VALUE: Final = "|".join([r"\bits session (?P<own>\d+)", _NOUN, *_VALUES.values()])
 _LABELS: Final = {
     "key": r"(?<=key )|(?<=counter )|(?<=queue )|(?<=[`'])",
     "lock": r"(?<=lock )|(?<=lock on )|(?<=[`'])",
@@ -62,6 +63,8 @@ def _part_for(found: re.Match[str], names: list[Reference]) -> Text:
     group = found.lastgroup or ""
     if group == "own":
         return Text("its session", aside(tagged(Tag.SESSION, int(found[group]), " ")))
+    if group == "noun":  # A sentence names the process with a noun of its own.
+        return aside(found[0])
     if group.startswith("name"):
         kind, name = names[int(group.removeprefix("name"))]
         return Text(found[0], tag=Tag(kind), value=name)

@@ -50,6 +50,7 @@ class About(TypedDict, total=False):
     session: int | Iterable[int]
     call: str | Iterable[str]  # see `call_of`
     read: str | Iterable[str]  # the lane of the process that asks or answers
+    operation: str | Iterable[str]  # the lane of the operator whose latest operation is meant
     entry: int | Iterable[int]  # its index
     term: int | Iterable[int]  # with its election and its votes
     file: str | Iterable[str]  # the lane of the member whose files are meant

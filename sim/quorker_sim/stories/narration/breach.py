@@ -1,10 +1,11 @@
 """Chooses the lines that tell how a run has broken a guarantee. One rule serves all oracles.
 
-The steps of the violation's subjects come first, and then the faults. A run with few faults, such
-as a shrunk one, tells all of them, and any other run those that have touched the subjects. If the
-cluster is stuck, the story tells what it keeps trying. The remaining lines show the last steps of
-the blamed process, changes of the leader in that time, and what belongs to the subjects, such as
-the job and the session of a token.
+The beginning of the failed operation and the steps of the violation's subjects come first, and then
+the faults. A run with few faults, such as a shrunk one, tells all of them, and any other run those
+that have touched the subjects. If the cluster is stuck, the story tells what it keeps trying. The
+remaining lines show the `origins` of the breach, the last steps of the blamed process, changes of
+the leader in that time, and what belongs to the subjects, such as the job and the session of a
+token.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from quorker_sim.stories.events import LOG, NEMESIS, EventKind, StoryEvent, Trai
 from quorker_sim.stories.explain import is_fault, violation_of
 from quorker_sim.stories.foreign_text import clause_of
 from quorker_sim.stories.narration.attempts import attempts, is_news
+from quorker_sim.stories.narration.origins import Origins
 from quorker_sim.stories.narration.process_steps import step_of, steps_of_clients
 from quorker_sim.stories.narration.sentences import Sentence
 from quorker_sim.stories.narration.store_steps import FailureNarration
@@ -46,24 +48,32 @@ class Breach:
         self._usual = {each.event: each for each in narration.sentences if not each.about}
         of_store = [each for each in narration.sentences if each.about]
         self._steps = _in_order([*of_store, *steps_of_clients(story, narration), *narration.last_renewals()])
+        self._origins = Origins(story, narration.ledger, self._steps, self._subjects)
         last = Sentence(
             max(self._end.at_ns, violation.at_ns), Text(detail, "."), "bad", event=self._end.number
         )
-        self.sentences = [self._with_entries(each) for each in (*self._chosen(), last)]
+        self.sentences = [*map(self._with_entries, (*self._origins.with_earlier_terms(self._chosen()), last))]
 
     def _chosen(self) -> list[Sentence]:
         """Let each group in turn add its latest sentences, until the story is full."""
         own, blamed = self._own_steps(), self._end.lane
+        operations = self._origins.operations()
         related, since_ns = self._related_steps(own), own[0].at_ns if own else 0
-        faults = self._faults(self._lanes_in([*own, *related]), since_ns)
+        faults = self._faults(self._lanes_in([*operations, *own, *related]), since_ns)
         leaders = [each for each in self._usual.values() if each.tone == "lead" and each.at_ns > since_ns]
         struck = [each for each in self._usual.values() if has_struck(self._story[each.event])]
+        fates = self._origins.shared_fates(self._lanes_in(own), since_ns)
         kept: dict[tuple[int, str], Sentence] = {}
         for group, count in (
+            (operations, 2),
             (own[:2], 2),  # the promise
-            (own, 6),  # the steps before the breach
             (struck if len(struck) <= FAULTS_TOLD else [], FAULTS_TOLD),
+            (own, 6),  # the steps before the breach
+            (self._origins.grants(), 2),
             (attempts(self._story, self._lanes_in([])) if self._is_stuck else [], 4),
+            (fates, 2),
+            ([self._usual[each] for each in self._origins.reign() if each in self._usual], 1),
+            (self._origins.earlier_leases(), 2),
             ([each for each in own if _actor_of(each.text) == blamed], 2),
             ([each for each in faults if _is_damage(self._story[each.event])], 2),
             (self._faults({blamed}, since_ns), 2),
@@ -78,9 +88,9 @@ class Breach:
         ):
             latest = [each for each in reversed(group) if _identity(each) not in kept]
             kept |= {_identity(each): each for each in latest[: min(count, LINES_MAX - 1 - len(kept))]}
-        keys = {each.event for each in (*own, *related) if _identity(each) in kept}
+        keys = {each.event for each in (*operations, *own, *related) if _identity(each) in kept}
         self._story.key_events = sorted(keys - {self._end.number})
-        positions = {_identity(each): position for position, each in enumerate(self._steps)}
+        positions = {_identity(each): position for position, each in enumerate([*self._steps, *fates])}
         return _in_order(kept[each] for each in sorted(kept, key=lambda each: positions.get(each, -1)))
 
     def _own_steps(self) -> list[Sentence]:

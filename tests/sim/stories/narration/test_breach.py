@@ -17,11 +17,14 @@ from quorker_sim.cases.blame import breach_label
 from quorker_sim.cases.case import Case, JobsKnobs
 from quorker_sim.cases.disk_trials import Trial, trial
 from quorker_sim.cluster.clients.client import SimClient
+from quorker_sim.real.operator import Operator
 from quorker_sim.runs.narrated import narrated
 from quorker_sim.runs.shrink import shrink
 from quorker_sim.stories.diagram import content_of
-from quorker_sim.stories.foreign_text import JOB
+from quorker_sim.stories.events import Trait
+from quorker_sim.stories.foreign_text import JOB, recognized
 from quorker_sim.stories.narration.breach import FAULTS_TOLD, LINES_MAX, has_struck
+from quorker_sim.stories.narration.sentences import Narration
 from quorker_sim.stories.narration.summary import failure_lines
 from quorker_sim.stories.story import Story
 from quorker_sim.verification.mutants.cases import diverging, store_alone
@@ -33,6 +36,7 @@ from quorker_transport.directory.snapshot_receiver import SnapshotReceiver
 from tests.support.application_cases import using
 
 RAW = re.compile(rf"{JOB.pattern}|\b(?:token \d{{5}}|session \d|[nc]\d+\b|1152921\d{{12}})")
+DOUBLED = re.compile(r"\b(?:member|node|worker|client) (?:member|worker) \d", re.IGNORECASE)
 # For these oracles, the estimated cost would choose a bug that takes much longer to find.
 CHEAPEST = {
     "calls keep their order [F3]": "places-are-lent-at-any-time",
@@ -97,6 +101,10 @@ def failure_of(name, oracle=""):
     return report.violation, story, failure_lines(story, report, narration)
 
 
+def text_of(name):
+    return "\n".join(failure_of(name)[2])
+
+
 def names_of(violation, story):
     """Return how a story may name the subjects. A call has its command in backticks."""
     names = []
@@ -114,6 +122,7 @@ def names_of(violation, story):
                     "term": f"term {value}",
                     "session": "session",
                     "call": "`",
+                    "operation": "operator",
                 }.get(kind, value)
             )
     return names
@@ -147,6 +156,7 @@ def test_story_has_its_subject_and_its_faults_and_ends_with_the_breach(oracle, n
     assert lines[-1].endswith(f"{story.breach[1:].removesuffix('.')}.   <- {breach_label(violation.oracle)}")
     assert text.count("   <- ") == 1
     assert RAW.findall(text) == []
+    assert DOUBLED.findall(text) == []
     is_named = any(each.lower() in text.lower() for each in names_of(violation, story))
     assert is_named or violation.oracle == "event budget", text
     assert_shrunk_story_has_each_fault(name, oracle)
@@ -173,9 +183,89 @@ def test_story_has_its_subject_and_its_faults_and_ends_with_the_breach(oracle, n
     ],
 )
 def test_story_of_a_lease_leads_from_its_grant_to_the_breach(name, steps):
-    text = "\n".join(failure_of(name)[2])
+    text = text_of(name)
     assert re.search("(?s:.*)".join(steps), text), text
     assert not re.search(r" 0 ms  Worker \d logs", text)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("name", "beginning"),
+    [
+        ("backup-loses-a-recalled-job", r"The operator begins a backup, and is answered by member \d\."),
+        ("real-restore-reuses-tokens", r"The operator begins a backup, and is answered by member \d\."),
+        ("real-client-ignores-a-restore", r"The operator restores the backup as of entry \d+\."),
+        ("removal-leaves-no-majority", r"The operator makes the request to remove member \d"),
+    ],
+)
+def test_story_has_the_beginning_of_the_operators_operation(name, beginning):
+    _, story, lines = failure_of(name)
+    assert len(re.findall(beginning, "\n".join(lines))) == 1, lines
+    assert any(Trait.OPERATOR_BEGINS in story[each].traits for each in story.key_events)
+
+
+@pytest.mark.slow
+def test_story_leaves_out_the_backups_that_have_no_part_in_the_breach(monkeypatch):
+    back_up = Operator.back_up
+
+    async def fail_in_other_work():
+        raise Violation("acknowledged is not lost [J1]", "an audit fails")
+
+    async def back_up_and_plan(operator):
+        await back_up(operator)
+        operator.plan(fail_in_other_work)
+
+    monkeypatch.setattr(Operator, "back_up", back_up_and_plan)
+    story = Story()
+    report, narration = narrated(using("burst", "back-up", seed=0), story)
+    assert report.violation.detail == "an audit fails"
+    assert any(Trait.OPERATOR_BEGINS in each.traits for each in story.events)
+    assert "begins a backup" not in "\n".join(failure_lines(story, report, narration))
+
+
+@pytest.mark.parametrize("name", ["acknowledgements-of-former-terms-count", "commit-old-terms-by-counting"])
+def test_story_says_that_the_new_leader_has_led_before(name):
+    _, story, lines = failure_of(name)
+    words = r"Member (\d) wins the election, and leads term (\d+)\. It has led before: it won term (\d+) at"
+    [(member, term, earlier)] = re.findall(words, "\n".join(lines))
+    wins = (each for each in story.events if each.details.get("role") == "leader")
+    assert [each.details["term"] for each in wins if each.lane == f"n{member}"][-2:] == [
+        int(earlier),
+        int(term),
+    ]
+
+
+def test_story_has_the_election_of_a_blamed_leader():
+    text = text_of("leaders-are-always-new")
+    assert re.search(r"(?s)(Member \d) wins the election.*\1 answers a read", text), text
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["real-fetch-outlives-its-limit", "real-timeout-hides-a-stale-fetch"])
+def test_story_has_the_earlier_fetch_of_the_holder(name):
+    violation, story, lines = failure_of(name)
+    [token] = (story.names.token(value) for kind, value in violation.subjects if kind == "token")
+    fetches = rf"(?s)(Worker \d) fetches job .*\1 fetches job \w+ with token {token}\."
+    assert re.search(fetches, "\n".join(lines)), lines
+
+
+def test_story_says_that_a_worker_dies_with_its_member():
+    text = text_of("dead-members-get-new-jobs")
+    steps = r"(?s)Member (\d) is killed.*Worker \1 dies with member \1,.*its member \1 is disconnected"
+    assert re.search(steps, text), text
+
+
+@pytest.mark.parametrize(
+    ("detail", "words"),
+    [
+        ("member n1 and node n2 fail", "members 1 and 2 fail"),
+        ("worker c1 waits for client c2", "worker 1 waits for worker 2"),
+        ("a member needs the client c10x", "a member needs the client c10x"),
+    ],
+)
+def test_process_keeps_one_noun_in_a_sentence_and_its_own_in_the_trace(detail, words):
+    assert recognized(detail) == detail
+    assert Narration(Case(), Story()).in_story_names(recognized(detail)) == words
 
 
 def test_story_and_timeline_have_only_the_election_that_went_wrong():

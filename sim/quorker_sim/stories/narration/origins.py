@@ -124,7 +124,7 @@ class Origins:
         return changed
 
     def _wins(self, member: str) -> list[StoryEvent]:
-        """Return the events in which a member becomes the leader. A real member repeats its role."""
+        """Return the events in which a member wins an election. A real member repeats its role."""
         by_term: dict[int, StoryEvent] = {}
         for event in self._events:
             if (event.lane, event.kind, event.details.get("role")) == (member, K.ROLE, "leader"):

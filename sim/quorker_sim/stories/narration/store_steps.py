@@ -109,6 +109,7 @@ class FailureNarration(Narration):
             changes = self.ledger.apply_next()
             self._on_unanswered(entry, of_clients=False)
             self._on_changes(changes)
+            self._on_postponed(entry)
         except Exception:  # noqa: BLE001  # A store with a bug may raise, or give a malformed answer.
             del self.sentences[first:]
             self._on_unanswered(entry, of_clients=True)
@@ -121,6 +122,12 @@ class FailureNarration(Narration):
         """Tell the members' own commands, which have no answer, and on request those of clients."""
         for session, seq, command in commands_in(entry) if self._story.facts.stores else ():
             if of_clients or not (session or seq):
+                self._on_command(Answered(session, command, None, "", seq), "gets", is_minor=True)
+
+    def _on_postponed(self, entry: Entry) -> None:
+        """Tell the commands that get their answer later, because they wait for the history."""
+        for session, seq, command in commands_in(entry) if self._story.facts.stores else ():
+            if session and call_of(session, seq) not in self.calls:
                 self._on_command(Answered(session, command, None, "", seq), "gets", is_minor=True)
 
     def _sender(self, session: int, seq: int) -> str:

@@ -24,6 +24,7 @@ from quorker_sim.stories.diagram import content_of
 from quorker_sim.stories.events import Trait
 from quorker_sim.stories.foreign_text import JOB, recognized
 from quorker_sim.stories.narration.breach import FAULTS_TOLD, LINES_MAX, has_struck
+from quorker_sim.stories.narration.process_steps import UNAPPLIED
 from quorker_sim.stories.narration.sentences import Narration
 from quorker_sim.stories.narration.summary import failure_lines
 from quorker_sim.stories.story import Story
@@ -233,6 +234,13 @@ def test_story_says_that_the_new_leader_has_led_before(name):
         int(earlier),
         int(term),
     ]
+
+
+@pytest.mark.slow
+def test_story_does_not_call_a_command_unapplied_that_waited_for_the_history():
+    text = text_of("backup-loses-a-recalled-job")
+    assert "is now Enqueued" in text
+    assert UNAPPLIED not in text
 
 
 def test_story_has_the_election_of_a_blamed_leader():

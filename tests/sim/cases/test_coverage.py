@@ -84,7 +84,7 @@ def test_missing_situation_is_reported_with_its_meaning() -> None:
 
 @pytest.mark.slow
 def test_short_campaign_reaches_most_coverage_situations() -> None:
-    seeds = {"short": 150, "churn": 40, "long-jobs": 20, "damage": 60, "files": 40}
+    seeds = {"short": 150, "churn": 40, "long-jobs": 40, "damage": 60, "files": 40}
     seen: Counter[str] = Counter()
     for profile, count in seeds.items():
         for seed in range(3_000, 3_000 + count):

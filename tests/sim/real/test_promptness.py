@@ -61,7 +61,7 @@ def test_default_verify_finds_the_bug(bug):
     (runs,) = (each for each in runs_of_verify() if each.source == f"case {bug.case.__name__}")
     with planted(bug):
         failed = next(report for seed in runs.seeds if (report := run_case(bug.case(seed))).violation)
-    assert failed.violation.oracle == promptness.ORACLE
+    assert failed.violation.oracle == "nobody is left waiting [A4]"
     assert_plain(str(failed.violation))
     assert run_case(failed.case).violation is None
 

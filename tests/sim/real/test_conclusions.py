@@ -7,9 +7,9 @@ import pytest
 from quorker_sim import run
 from quorker_sim.cases.lease_situations import Stake
 from quorker_sim.cases.scenario import parse
-from quorker_sim.real.forecast.ending import Ending
 from quorker_sim.real.operator import Operator
 from tests.sim.cases.test_deployments import file
+from tests.sim.real.conclusion_checks import checked
 from tests.sim.real.test_forecasts import JOB, at
 
 pytestmark = pytest.mark.slow
@@ -44,25 +44,11 @@ def changes_ms(result):
         ([at(0, "slow-link", worker=1, delay="10s"), at(30, "lock")], {}, "with slow links"),
     ],
 )
-def test_work_that_cannot_go_on_does_not_progress_if_the_run_continues(monkeypatch, lines, cluster, cause):
-    verdict = Ending.verdict
-    endings = []
-
-    def verdict_after_a_minute(ending):
-        now_ms = ending._site.run_ns() / 1e6
-        if not endings and (words := verdict(ending)):
-            endings.append((now_ms, words))
-        if endings and now_ms > endings[0][0] + 60_000:
-            return endings[0][1]
-        return ""
-
-    monkeypatch.setattr(Ending, "verdict", verdict_after_a_minute)
-    result = run(file(*lines, **cluster)).check()
-    ended_ms, words = endings[0]
-    assert "cannot go on" in words
-    assert cause in words
-    progress_ms = [*changes_ms(result), *(each["from_ms"] for each in result.leases())]
-    assert [each for each in progress_ms if each > ended_ms] == []
+def test_work_that_cannot_go_on_does_not_progress_if_the_run_continues(lines, cluster, cause):
+    ending, problems, story = checked(file(*lines, **cluster))
+    assert problems == [], story
+    assert "cannot go on" in ending
+    assert cause in ending
 
 
 def test_learner_does_not_count_against_the_majority():

@@ -41,12 +41,12 @@ def run_deployment(scenario: Scenario, seed: int, say: Say, reports: Path | None
     there. A disagreement is printed, but only a broken guarantee or an idle fault is wrong."""
     simulated, title = simulate(scenario, seed), f"{scenario.name}, seed {seed}, on real processes"
     forecast, plans = conclusions_of(simulated), list[DeploymentPlan]()
-    say(f"{title} for at least {forecast.end:.0f} s")
+    say(f"{title}; the simulated run takes {forecast.end:.0f} s")
 
     async def run(directory: Path, seen: Observations | None = None) -> RealVerdict:
         if reports is None:
             say(f"  if the run fails, its logs and data stay in {directory}")
-        plans.append(plan := DeploymentPlan(directory, simulated.case, forecast.end, seen))
+        plans.append(plan := DeploymentPlan(directory, simulated.case, seen))
         verdict = await run_plan(plan)
         say_story(plan.story, say)
         for line in experience(plan.calls):

@@ -17,6 +17,7 @@ from quorker_sim.real.forecast.ending import Ending
 from quorker_sim.stories.narration.summary import tell
 
 CONTINUED_MS = 60_000
+ENDLESS_MS = 600_000  # Two of the longest leases, and all work, take less.
 ALL_ENDED = "all work has ended"
 NO_MAJORITY = "no majority"
 UNFINISHED = ("Scheduled", "Enqueued", "Processing")
@@ -61,7 +62,7 @@ def checked(file):
 
 @contextmanager
 def continuing():
-    """Let one run continue with its faults, unless all work has ended. Yields a list for its end."""
+    """Let one run continue with its faults, unless all work has ended. Yields a list of ends."""
     verdict = Ending.verdict
     ends = []
 
@@ -69,6 +70,8 @@ def continuing():
         now_ms = ending._site.run_ns() / 1e6
         if not ends and (words := verdict(ending)):
             ends.append(End(now_ms, words))
+        if not ends and now_ms > ENDLESS_MS:
+            raise AssertionError(f"the run has no ending after {ENDLESS_MS} ms")
         if ends and (ends[0].words == ALL_ENDED or now_ms > ends[0].at_ms + CONTINUED_MS):
             return ends[0].words
         return ""

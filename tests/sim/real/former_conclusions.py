@@ -6,6 +6,7 @@ from unittest.mock import patch
 from quorker_core.timing import CALL_SECONDS
 from quorker_sim.cases.deployments.faults import links_of
 from quorker_sim.real.conditions import Conditions
+from quorker_sim.real.leases import Holder
 from quorker_sim.real.operator import Operator
 
 
@@ -14,10 +15,12 @@ def summary_hides_repeats():
 
 
 def each_line_is_one_failure():
-    def failures(conditions, _):
-        return ["n1" for _ in conditions._site.case.plan]
+    def is_spared(holder):
+        site = holder._site
+        is_single = len(site.case.plan) <= 1
+        return holder._leases.spares_leases and is_single and holder.process.name not in site.struck
 
-    return patch.object(Conditions, "failures", failures)
+    return patch.object(Holder, "is_spared", property(is_spared))
 
 
 def learners_count_as_voters():

@@ -21,7 +21,7 @@ def test_drawn_files_are_valid_and_use_the_whole_vocabulary():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("number", range(3))
+@pytest.mark.parametrize("number", [0, 2, 27])  # In file 27, leaders come and go without a commit.
 def test_all_that_is_said_about_a_drawn_file_is_true(number):
     _, problems, story = checked(drawn_file(number))
     assert problems == [], story
@@ -38,8 +38,8 @@ def test_all_that_is_said_about_a_drawn_file_is_true(number):
         ),
         (
             former.each_line_is_one_failure,
-            file(at(1, "enqueue", work="6s"), at(2, "partition", target="members", for_="8s"), lease="5s"),
-            "alarm: ",
+            file(at(1, "enqueue", work="10s"), at(2, "partition", target="members", for_="11s")),
+            "healthy and reaches a majority",
         ),
         (
             former.learners_count_as_voters,

@@ -89,6 +89,9 @@ class DeploymentCluster(LinkedCluster):
     def is_alive(self, name: str) -> bool:
         return name in self._newest and self._newest[name].is_running
 
+    def is_starting(self, name: str) -> bool:
+        return self._turns[name].locked()
+
     def trouble_of(self, name: str) -> str:
         if not self.is_alive(name) or self._newest[name] in self._stopping:
             return "down"

@@ -62,7 +62,8 @@ class ObservedEnding:
         with trio.move_on_after(LONGEST_WORK_NS / SECOND):
             while True:
                 await trio.sleep(POLL_SECONDS)
-                left = [*self._in_store(await self._states()), *self._in_processes()]
+                in_processes = [*self._in_processes()]  # first, because a call may still add a job
+                left = [*self._in_store(await self._states()), *in_processes]
                 if not left:
                     return ALL_ENDED
                 # What was seen before is no progress, as when leaders come and go.
@@ -108,6 +109,8 @@ class ObservedEnding:
         for name in self._case.process_names:
             if cluster.is_alive(name) and cluster.trouble_of(name) == "down":
                 yield Left("a process does not stop", self._knobs.grace_ms)
+            elif cluster.is_starting(name):
+                yield Left("a process does not start")
         if self._runs_a_job():
             yield Left("a job still runs", max(op.work_ms for op in ops))
         for op in self._workload.under_way:

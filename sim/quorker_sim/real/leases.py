@@ -60,8 +60,16 @@ class LeaseChecks:
         self._held: dict[int, tuple[int, int]] = {}  # the session and the own deadline of each token
         self._asked_ms: dict[int, int] = {}  # the `ttl` for which each ticket has asked
         self._overdue = Counter[Phrase]()  # for how many entries each lease has been overdue
+        self._term = 0
         self._leftovers = Leftovers(site, self.situations)
         self._local_deadlines, self._leader_delays = LocalDeadlines(site, self.holders), LeaderDelays(site)
+
+    def on_term(self, term: int) -> None:
+        """Note the term of a committed entry. Each leader gets its own time to end a lease, because
+        the entries of many leaders who could commit nothing may be committed at once."""
+        if term != self._term:
+            self._term = term
+            self._overdue.clear()
 
     def on_applied(self, store: JobStore, outcome: ApplyResult) -> None:
         """Check the holders and the leases after a committed entry."""

@@ -21,7 +21,7 @@ def test_drawn_files_are_valid_and_use_the_whole_vocabulary():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("number", [0, 2, 27])  # In file 27, leaders come and go without a commit.
+@pytest.mark.parametrize("number", [0, 2, 37])  # In file 37, leaders come and go without a commit.
 def test_all_that_is_said_about_a_drawn_file_is_true(number):
     _, problems, story = checked(drawn_file(number))
     assert problems == [], story

@@ -37,6 +37,12 @@ def test_job_of_a_restarted_worker_waits_for_the_old_lease():
     assert (leases(result), starts(result)) == ([(1, 1, 2), (2, 10, 18)], [("c1", 3)])
 
 
+def test_second_sigterm_ends_a_worker_at_once():
+    signals = at(2, "sigterm", worker=1), at(3, "sigterm", worker=1)
+    result = run(file(JOB, *signals, members=1, lease="5s")).check()
+    assert leases(result) == [(1, 1, 3)]
+
+
 def test_seeds_cover_the_moments_of_the_last_renewal():
     scenario = file({"kind": "enqueue", "work": "2s"}, at(2, "kill", worker=1), members=1, workers=2)
     waits = [run(scenario, seed).leases()[1]["from_ms"] / 1000 - 2 for seed in range(8)]

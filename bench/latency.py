@@ -30,7 +30,7 @@ from quorker_sim.real.deployment import DATA_DIR, address_of
 from quorker_sim.real.devices import SECRET, Computer, Process, Site
 from quorker_sim.real.loop import JumpingClock, run_loop
 from quorker_sim.stories.trace import Trace
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.units import MS
 from quorker_transport.client.client import Client, open_client
 from quorker_transport.machine import running_on, this_machine
 from quorker_transport.member.config import NodeConfig

@@ -53,8 +53,8 @@ from quorker_sim.verification.mutants.mutant import (
     instead,
     planted,
 )
-from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import MILLION
+from quorker_sim.world.units import MS
 from quorker_sim.world.violation import plain_name
 
 # Seeds drew these plans, and the files must keep their exact execution.

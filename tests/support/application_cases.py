@@ -4,7 +4,7 @@ from dataclasses import replace
 
 from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind, by_time
 from quorker_sim.cases.limits import check_case
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.units import MS
 
 
 def using(*actions, seed=0, voters=1, every_ms=60, **more):

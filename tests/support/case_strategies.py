@@ -39,7 +39,7 @@ from quorker_sim.cases.limits import OF_BARE_MEMBERS, VOTERS_MIN
 from quorker_sim.cases.numbered_ops import parts_of
 from quorker_sim.cases.real_stack import OF_MEMBERSHIP
 from quorker_sim.cases.strategies import DURATIONS, FAULTS_MAX, SEED_MAX, faults, instants, kinds_of_faults
-from quorker_sim.world.kernel import MS, SECOND, US
+from quorker_sim.world.units import MS, SECOND, US
 
 TRAPS_MAX: Final = 3
 _TRAPS: Final = st.builds(Trap, st.sampled_from(tuple(Point)), st.integers(1, 60), DURATIONS)

@@ -39,7 +39,7 @@ from quorker_sim.cases.real_stack import OF_MEMBERSHIP, timing_of
 from quorker_sim.cluster.clients.ordering import RETRIES
 from quorker_sim.framework.linearizability.histories import HistoryLine, LineKind
 from quorker_sim.stories.calls import FAILED, OK, SKIPPED, UNKNOWN, CallRecord
-from quorker_sim.world.kernel import MS, SECOND
+from quorker_sim.world.units import MS, SECOND
 from quorker_transport.client.client import open_client
 from quorker_transport.connection import Connection
 from quorker_transport.machine import REAL, running_on

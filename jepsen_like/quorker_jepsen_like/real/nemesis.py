@@ -34,8 +34,8 @@ from quorker_sim.cluster.faults.damage import DAMAGE
 from quorker_sim.cluster.faults.network import PARTITIONS, links_cut_by, swizzled
 from quorker_sim.real.faults import SYNC_WAIT_SECONDS
 from quorker_sim.world.clock import STOPPED_PPM
-from quorker_sim.world.kernel import MS, US
 from quorker_sim.world.randomness import Stream
+from quorker_sim.world.units import MS, US
 
 K = FaultKind
 Strike: TypeAlias = Callable[[int, Fault], Awaitable[bool | None]]

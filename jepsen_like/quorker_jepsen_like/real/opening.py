@@ -13,7 +13,7 @@ from quorker_sim.cases.case import Case, Op, OpKind, with_jobs
 from quorker_sim.cases.real_stack import timing_of
 from quorker_sim.cases.scenario import Scenario
 from quorker_sim.experiments.experiment import run as simulate
-from quorker_sim.world.kernel import MS, SECOND
+from quorker_sim.world.units import MS, SECOND
 
 ELECTIONS: Final = 3  # After this many timeouts, most clusters have a leader.
 SEEDS: Final = 1 << 63

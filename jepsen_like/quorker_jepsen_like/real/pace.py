@@ -13,7 +13,7 @@ import trio
 from quorker_core.timing import TIMINGS
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.real_stack import timing_of
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.units import MS
 
 CHAOS_SECONDS_MAX: Final = 10.0
 TIMING: Final = TIMINGS["fast"]

@@ -20,8 +20,8 @@ from quorker_jepsen_like.real.pace import Stopwatch, TimeScale
 from quorker_sim.cases.case import HOUR_MS, Case, Op, OpKind
 from quorker_sim.cluster.clients.job_requests import BRIEF_MS, KEPT, STRANGE
 from quorker_sim.cluster.model.strange import MALFORMED
-from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
+from quorker_sim.world.units import MS
 from quorker_transport.clock import wall_ms
 from quorker_transport.connection import Connection
 

@@ -29,8 +29,8 @@ from quorker_sim.cases.real_stack import (
     with_changes_of_members,
 )
 from quorker_sim.cases.real_stack import drawn as drawn_for_commands
-from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
+from quorker_sim.world.units import MS
 
 F, K = FaultKind, OpKind
 OF_TRIALS: Final = ACTIONS[ACTIONS.index("lock") :]

@@ -25,8 +25,8 @@ from quorker_sim.cases.case import (
 from quorker_sim.cases.fault_table import OF_CLIENTS
 from quorker_sim.cases.lease_situations import FETCH_EVENTS
 from quorker_sim.cases.real_stack import CALM_NS
-from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import MILLION, Stream
+from quorker_sim.world.units import MS
 
 F, K = FaultKind, OpKind
 START_MS: Final = 1_000  # By then, the cluster works. The times below count from here.

@@ -23,8 +23,8 @@ from quorker_sim.cases.case import (
     by_time,
 )
 from quorker_sim.cases.fault_table import UNNOTICED, WORD, rule_of
-from quorker_sim.world.kernel import MS, SECOND
 from quorker_sim.world.randomness import Stream
+from quorker_sim.world.units import MS, SECOND
 
 F, K = FaultKind, OpKind
 LEADER, FOLLOWER = Target.LEADER, Target.FOLLOWER

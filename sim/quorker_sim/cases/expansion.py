@@ -56,8 +56,8 @@ from quorker_sim.cases.fault_rules import without_idle_faults
 from quorker_sim.cases.limits import obstacle
 from quorker_sim.cases.numbered_ops import op_from_number
 from quorker_sim.cases.store_moves import store_case
-from quorker_sim.world.kernel import MS, SECOND, US
 from quorker_sim.world.randomness import MILLION, Stream
+from quorker_sim.world.units import MS, SECOND, US
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,9 +15,9 @@ from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind
 from quorker_sim.cases.expansion_faults import with_plan
 from quorker_sim.cases.numbered_ops import op_from_number
 from quorker_sim.cases.real_stack import OF_MEMBERSHIP
-from quorker_sim.world.kernel import MS, US
 from quorker_sim.world.naming import FILTERED
 from quorker_sim.world.randomness import Stream
+from quorker_sim.world.units import MS, US
 
 K = OpKind
 WORD: Final = 1 << 16

@@ -13,8 +13,8 @@ from quorker_sim.cases.case import Case, Fault, FaultKind, Op, OpKind, Target, b
 from quorker_sim.cases.expansion_faults import with_plan
 from quorker_sim.cases.fault_table import rule_of
 from quorker_sim.cases.numbered_ops import op_from_number
-from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
+from quorker_sim.world.units import MS
 
 K = OpKind
 WORD: Final = 1 << 16

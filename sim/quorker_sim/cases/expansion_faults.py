@@ -25,8 +25,8 @@ from quorker_sim.cases.case import (
 )
 from quorker_sim.cases.fault_rules import without_idle_faults
 from quorker_sim.cases.fault_table import rule_of
-from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
+from quorker_sim.world.units import MS
 
 K = FaultKind
 OF_NETWORKS: Final = (

@@ -24,7 +24,7 @@ from quorker_sim.cases.units import (
     WHOLE,
     Unit,
 )
-from quorker_sim.world.kernel import MS, US
+from quorker_sim.world.units import MS, US
 
 ANY: Final = (0, 1 << 16)
 WORD: Final = (1, (1 << 32) - 1)

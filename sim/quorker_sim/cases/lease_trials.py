@@ -34,8 +34,8 @@ from quorker_sim.cases.fault_rules import without_idle_faults
 from quorker_sim.cases.fault_table import OF_CLIENTS
 from quorker_sim.cases.lease_situations import BRIEF_HOLDS_MS, CALL_SECONDS, Held, Trouble, situation_of
 from quorker_sim.cases.real_stack import draw_fault
-from quorker_sim.world.kernel import MS, SECOND
 from quorker_sim.world.randomness import MILLION, Stream
+from quorker_sim.world.units import MS, SECOND
 
 F, K = FaultKind, OpKind
 OF_ONE_MEMBER: Final = (

@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Final
 
 from quorker_sim.cases.case import EVENTS_LIMIT, HOUR_NS, Case, OpKind
-from quorker_sim.world.kernel import MS, SECOND
+from quorker_sim.world.units import MS, SECOND
 
 SHORT_WORK_MS: Final = 5_000
 LONGEST_WORK_NS: Final = 2 * HOUR_NS  # A deployment is followed for this long after its last line.

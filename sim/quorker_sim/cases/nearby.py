@@ -15,8 +15,8 @@ from typing import Final, TypeVar
 from quorker_sim.cases.case import DRAW_MAX, Case, Fault, TimedT, Trap
 from quorker_sim.cases.fault_table import rule_of
 from quorker_sim.cases.limits import is_meaningful
-from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
+from quorker_sim.world.units import MS
 
 SCHEDULES: Final = 20
 DELAYS_MS: Final = (0, 2, 8, 32, 128)  # In turn, each is the most by which a gap grows.

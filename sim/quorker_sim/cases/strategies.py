@@ -30,7 +30,7 @@ from quorker_sim.cases.fault_rules import DAMAGE, without_idle_faults
 from quorker_sim.cases.fault_table import On, kinds_on, rule_of
 from quorker_sim.cases.lease_trials import MOMENTS
 from quorker_sim.cases.limits import UNNOTICED
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.units import MS
 
 SEED_MAX: Final = 15
 FAULTS_MAX: Final = 12

@@ -11,7 +11,7 @@ from quorker_sim.cases.case import HOUR_NS, Case, Op, with_jobs
 from quorker_sim.cases.data import Table, slots_of
 from quorker_sim.cases.limits import ELECTIONS_IN_RECOVERY
 from quorker_sim.cases.units import duration_text
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.units import MS
 
 BARE: Final = {"at", "kind", "node"}
 OF_REAL_STACK: Final = ("ttl", "timing")

@@ -34,8 +34,8 @@ from quorker_sim.cases.case import (
 from quorker_sim.cases.fault_rules import without_idle_faults
 from quorker_sim.cases.fault_table import OF_CLIENTS
 from quorker_sim.cases.real_stack import CALM_NS
-from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import MILLION, Stream
+from quorker_sim.world.units import MS
 
 F, K = FaultKind, OpKind
 OF_ANY_CLUSTER: Final = (

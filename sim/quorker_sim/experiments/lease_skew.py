@@ -41,7 +41,7 @@ from quorker_sim.runs.reports import collection_paused
 from quorker_sim.stories.trace import Trace
 from quorker_sim.verification.mutants.mutant import Original, around
 from quorker_sim.world.clock import EPOCH_MS
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.units import MS
 
 LEASE_MS: Final = 1_000
 LEASE_MAX_MS: Final = 60_000

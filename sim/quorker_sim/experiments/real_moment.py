@@ -21,7 +21,7 @@ from quorker_sim.experiments.views import ClusterAtInstant, NodeView, view_of_co
 from quorker_sim.real.cluster import RealCluster
 from quorker_sim.real.forecast.run import ForecastCluster
 from quorker_sim.stories.trace import Trace
-from quorker_sim.world.kernel import SECOND
+from quorker_sim.world.units import SECOND
 
 
 def real_view(case: Case, at_ns: int) -> ClusterAtInstant:

@@ -33,7 +33,7 @@ from quorker_sim.cases.scenario import Found, Scenario, is_saved_failure
 from quorker_sim.experiments.experiment import Run, recorded_run, warn_of_idle_faults
 from quorker_sim.stories.diagram import page_of
 from quorker_sim.stories.pictures.canvas import Picture
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.units import MS
 from quorker_sim.world.warning import SimulationWarning
 
 Widget: TypeAlias = Any  # ipywidgets has no type annotations.

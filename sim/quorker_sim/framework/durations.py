@@ -8,8 +8,8 @@ from typing import Final
 from quorker_sim.cases.case import Case, Fault, FaultKind, TimedT, by_time
 from quorker_sim.cases.fault_rules import length_of, struck_client
 from quorker_sim.cases.fault_table import OF_CLIENTS
-from quorker_sim.world.kernel import MS, SECOND
 from quorker_sim.world.randomness import Stream
+from quorker_sim.world.units import MS, SECOND
 
 DURATION_MIN_NS: Final = 100 * MS
 K = FaultKind

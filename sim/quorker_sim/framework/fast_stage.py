@@ -10,7 +10,7 @@ from quorker_sim.cases.case import Fault
 from quorker_sim.cluster.members.host import HostT
 from quorker_sim.framework.timeline import Timeline
 from quorker_sim.runs.phases import Phases
-from quorker_sim.world.kernel import SECOND
+from quorker_sim.world.units import SECOND
 from quorker_sim.world.violation import budget_spent
 
 

@@ -23,8 +23,9 @@ from quorker_sim.stories.events import NO_TRAIT, NOTHING, RUN, Detail, EventKind
 from quorker_sim.stories.foreign_text import recognized
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.words import format_value
-from quorker_sim.world.kernel import MS, SimKernel
+from quorker_sim.world.kernel import SimKernel
 from quorker_sim.world.text import Tag, fill, tagged
+from quorker_sim.world.units import MS
 from quorker_sim.world.warning import warn
 
 TIMEOUT_MS: Final = 1_000

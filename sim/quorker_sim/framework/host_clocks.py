@@ -16,9 +16,9 @@ from quorker_sim.cases.fault_table import HOUR_MS
 from quorker_sim.stories.events import NEMESIS, EventKind
 from quorker_sim.stories.story import Story
 from quorker_sim.world.clock import NodeClock
-from quorker_sim.world.kernel import MS
 from quorker_sim.world.phrases import format_duration
 from quorker_sim.world.randomness import Stream
+from quorker_sim.world.units import MS
 
 JUMPS: Final = (FaultKind.WALL_JUMP, FaultKind.WALL_STEP)
 JUMPS_MAX: Final = 6

@@ -15,7 +15,7 @@ from quorker_sim.cases.doubts import doubts_of_amount
 from quorker_sim.cases.fault_table import OF_CLIENTS, OF_SIDES, advice_on_kind, rule_of
 from quorker_sim.cases.limits import check_fault
 from quorker_sim.cases.units import FRACTION, NODES, BadValue, duration_ns
-from quorker_sim.world.kernel import MS, SECOND
+from quorker_sim.world.units import MS, SECOND
 
 Duration: TypeAlias = float | str | timedelta
 """Seconds, a `timedelta`, or a text such as "400ms", "10s" or "2m"."""

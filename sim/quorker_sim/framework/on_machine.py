@@ -28,7 +28,7 @@ from quorker_sim.framework.timeline import Resolve, Timeline
 from quorker_sim.runs.machine_cluster import MachineCluster
 from quorker_sim.runs.reports import report_of
 from quorker_sim.stories.trace import Trace
-from quorker_sim.world.kernel import MS, SECOND
+from quorker_sim.world.units import MS, SECOND
 
 CALM_NS: Final = 15 * SECOND
 RESTART_MS: Final = 100

@@ -22,7 +22,7 @@ from quorker_sim.cases.scenario import load
 from quorker_sim.cases.simulation_files import split
 from quorker_sim.framework.injection import Duration, read_duration
 from quorker_sim.framework.races.saved import read_saved
-from quorker_sim.world.kernel import SECOND
+from quorker_sim.world.units import SECOND
 from quorker_sim.world.violation import Violation
 
 if TYPE_CHECKING:

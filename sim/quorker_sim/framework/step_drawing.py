@@ -9,8 +9,8 @@ from typing import Final
 
 from quorker_sim.cases.case import Case, Fault, FaultKind, Step, Target, by_time
 from quorker_sim.cases.fault_rules import AT_STEPS
-from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
+from quorker_sim.world.units import MS
 
 K = FaultKind
 GAPS: Final = (0, 2, 8)  # The requests of a burst are up to this many packets' times apart.

@@ -13,7 +13,7 @@ from quorker_sim.real.loop import JumpingClock
 from quorker_sim.real.promptness import Promptness
 from quorker_sim.real.stack import RealStack
 from quorker_sim.real.trial_operator import TrialOperator
-from quorker_sim.world.kernel import SECOND
+from quorker_sim.world.units import SECOND
 from quorker_sim.world.violation import Violation
 
 

@@ -16,8 +16,8 @@ from quorker_core.raft.quorum import is_quorum
 from quorker_sim.cases.case import DiskKnobs, NetworkKnobs
 from quorker_sim.cases.deployments.faults import Link
 from quorker_sim.real.devices import Process
-from quorker_sim.world.kernel import SECOND
 from quorker_sim.world.randomness import LATENCIES
+from quorker_sim.world.units import SECOND
 
 if TYPE_CHECKING:
     from quorker_sim.real.deployment import Deployment

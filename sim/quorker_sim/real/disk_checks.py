@@ -26,7 +26,7 @@ from quorker_sim.real.loop import JumpingClock
 from quorker_sim.real.member_process import MemberProcess
 from quorker_sim.real.small_limits import CLAIM_ENTRIES
 from quorker_sim.stories.words import format_message
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.units import MS
 from quorker_sim.world.violation import About, Violation
 from quorker_transport.directory import snapshot_sender
 from quorker_transport.member.identity import announced

@@ -26,8 +26,8 @@ from quorker_sim.real.disk_checks import is_receiving
 from quorker_sim.real.repairs import RESTART_SECONDS, DirectoryCopy, damage_files
 from quorker_sim.stories.events import NEMESIS, NOTHING, EventKind
 from quorker_sim.world.clock import STOPPED_PPM
-from quorker_sim.world.kernel import MS, SECOND
 from quorker_sim.world.randomness import MILLION, mix
+from quorker_sim.world.units import MS, SECOND
 from quorker_transport.member.identity import announced
 
 K = FaultKind

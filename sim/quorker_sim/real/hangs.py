@@ -19,7 +19,7 @@ from trio.lowlevel import Task
 from quorker_sim.cases.case import DURATION_MAX_NS
 from quorker_sim.cases.long_work import waiting_ns
 from quorker_sim.real.devices import Site
-from quorker_sim.world.kernel import SECOND
+from quorker_sim.world.units import SECOND
 from quorker_sim.world.violation import Violation
 from quorker_transport.assumptions import assumption
 

@@ -21,9 +21,9 @@ from quorker_sim.cluster.oracles.lease_times import ROUNDING_MS, fastest_ppm
 from quorker_sim.real.devices import Site
 from quorker_sim.real.phrase import Phrase
 from quorker_sim.stories.ledger import fetch_of
-from quorker_sim.world.kernel import SECOND
 from quorker_sim.world.phrases import format_instant
 from quorker_sim.world.randomness import MILLION
+from quorker_sim.world.units import SECOND
 from quorker_sim.world.violation import Violation
 from quorker_transport.member.driver import BUSY_PUMPS
 from quorker_transport.member.node import Node

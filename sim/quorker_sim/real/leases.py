@@ -30,8 +30,8 @@ from quorker_sim.real.leftovers import Leftovers, OpenCalls
 from quorker_sim.real.phrase import Phrase
 from quorker_sim.real.situations import Situations
 from quorker_sim.stories.events import LOG
-from quorker_sim.world.kernel import MS, SECOND
 from quorker_sim.world.randomness import MILLION
+from quorker_sim.world.units import MS, SECOND
 from quorker_sim.world.violation import About, Violation
 from quorker_transport.connection import Connection
 from quorker_transport.member.node import Node

@@ -26,7 +26,7 @@ from quorker_sim.cases.real_stack import timing_of
 from quorker_sim.real.devices import Site
 from quorker_sim.real.phrase import Phrase
 from quorker_sim.real.situations import Situations
-from quorker_sim.world.kernel import SECOND
+from quorker_sim.world.units import SECOND
 from quorker_sim.world.violation import Violation
 from quorker_transport.client.route import NEXT_DIAL_SECONDS
 from quorker_transport.network.peers import PAUSE_MAX

@@ -29,8 +29,8 @@ from quorker_sim.real.troubles import stretched
 from quorker_sim.stories.events import RUN, EventKind
 from quorker_sim.stories.recordings.replay import replay
 from quorker_sim.stories.trace import Trace
-from quorker_sim.world.kernel import SECOND
 from quorker_sim.world.phrases import listed
+from quorker_sim.world.units import SECOND
 from quorker_sim.world.violation import About, Violation
 
 POLL_SECONDS: Final = 0.07

@@ -35,9 +35,9 @@ from quorker_sim.runs.client_cluster import ClientCluster
 from quorker_sim.runs.phases import Recovery
 from quorker_sim.runs.upgrades import Builds, UpgradableNode, has_upgrades, install_version, owed_raise
 from quorker_sim.world.clock import EPOCH_MS, NodeClock
-from quorker_sim.world.kernel import MS
 from quorker_sim.world.phrases import format_members, listed
 from quorker_sim.world.randomness import Stream
+from quorker_sim.world.units import MS
 from quorker_sim.world.violation import About, Violation
 
 POLL_MS = 50

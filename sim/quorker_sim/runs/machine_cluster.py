@@ -26,7 +26,7 @@ from quorker_sim.runs.client_cluster import ClientCluster
 from quorker_sim.runs.phases import Recovery
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.clock import NodeClock
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.units import MS
 from quorker_sim.world.violation import Violation
 
 POLL_NS: Final = 50 * MS

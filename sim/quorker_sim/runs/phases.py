@@ -32,10 +32,11 @@ from quorker_sim.runs.steady import Steadiness
 from quorker_sim.stories.events import NEMESIS, RUN, EventKind
 from quorker_sim.stories.trace import Trace, What
 from quorker_sim.world.clock import NodeClock
-from quorker_sim.world.kernel import US, Callback, SimKernel
+from quorker_sim.world.kernel import Callback, SimKernel
 from quorker_sim.world.phrases import format_instant
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.text import fill, member
+from quorker_sim.world.units import US
 from quorker_sim.world.violation import Violation, budget_spent
 
 DELIVERED: Final = int(What.DELIVERED)

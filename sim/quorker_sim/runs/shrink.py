@@ -34,9 +34,9 @@ from quorker_sim.cases.fault_table import OF_NO_MEMBER
 from quorker_sim.cases.fault_words import network_troubles
 from quorker_sim.cases.limits import is_meaningful
 from quorker_sim.cases.real_stack import OF_MEMBERSHIP
-from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import key
 from quorker_sim.world.stuck import Hang
+from quorker_sim.world.units import MS
 
 T = TypeVar("T")
 Candidates: TypeAlias = Iterator[tuple[T, str]]

@@ -21,10 +21,10 @@ from quorker_sim.cases.case import NetworkKnobs
 from quorker_sim.cluster.members.host import MemberHost, leader_of
 from quorker_sim.cluster.members.world import SimWorld
 from quorker_sim.stories.events import NEMESIS, EventKind
-from quorker_sim.world.kernel import MS
 from quorker_sim.world.phrases import counted, format_duration
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.text import fill, member
+from quorker_sim.world.units import MS
 from quorker_sim.world.violation import Violation
 
 AWAY: Final = 4  # This and the next three constants are numbers of election timeouts.

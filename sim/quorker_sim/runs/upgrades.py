@@ -35,7 +35,8 @@ from quorker_sim.cluster.oracles.job_checks import JobOracles
 from quorker_sim.cluster.oracles.levels import Levels
 from quorker_sim.stories.words import Forwarded
 from quorker_sim.world.clock import NodeClock
-from quorker_sim.world.kernel import MS, Callback
+from quorker_sim.world.kernel import Callback
+from quorker_sim.world.units import MS
 
 RAISE_AFTER_MS: Final = 100
 FIRST_ENTRY: Final = 2  # the first snapshot of a cluster is at index 1

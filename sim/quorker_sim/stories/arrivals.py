@@ -11,9 +11,9 @@ from typing import Final
 
 from quorker_sim.stories.events import EventKind, StoryEvent
 from quorker_sim.stories.story import Story
-from quorker_sim.world.kernel import MS
 from quorker_sim.world.phrases import format_duration
 from quorker_sim.world.text import fill
+from quorker_sim.world.units import MS
 
 LATE_NS: Final = 50 * MS
 

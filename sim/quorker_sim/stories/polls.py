@@ -21,8 +21,8 @@ from typing import Final, NamedTuple
 
 from quorker_sim.stories.arrivals import words_of
 from quorker_sim.stories.events import EventKind, StoryEvent, Trait
-from quorker_sim.world.kernel import MS
 from quorker_sim.world.text import Tag
+from quorker_sim.world.units import MS
 
 K = EventKind
 POLLS_MIN: Final = 3

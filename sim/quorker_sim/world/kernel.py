@@ -22,9 +22,6 @@ import simpy
 from simpy.core import SimTime
 from simpy.events import NORMAL, EventPriority
 
-US: Final = 1_000
-MS: Final = 1_000_000
-SECOND: Final = 1_000_000_000
 BEFORE_ALL: Final = EventPriority(-1)
 
 

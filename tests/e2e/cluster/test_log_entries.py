@@ -25,7 +25,7 @@ from quorker_jepsen_like.waiting import wait_until
 from quorker_sim.cases.case import Case, JobsKnobs
 from quorker_sim.runs.jobs_cluster import JobsCluster
 from quorker_sim.stories.trace import Trace
-from quorker_sim.world.kernel import SECOND
+from quorker_sim.world.units import SECOND
 from quorker_transport.member.node import Node
 
 pytestmark = pytest.mark.slow

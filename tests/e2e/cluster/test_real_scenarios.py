@@ -43,7 +43,7 @@ from quorker_sim.cases.scenario import Scenario, load, shipped
 from quorker_sim.cluster.faults.network import links_across, links_cut_by
 from quorker_sim.framework.linearizability.histories import HistoryLine, LineKind
 from quorker_sim.stories.calls import CallRecord
-from quorker_sim.world.kernel import SECOND
+from quorker_sim.world.units import SECOND
 from quorker_transport.directory.disk import lock_directory
 from quorker_transport.machine import REAL
 

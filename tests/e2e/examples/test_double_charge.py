@@ -13,7 +13,7 @@ from quorker import App
 from quorker_sim import Programs, Simulation, Workload
 from quorker_sim.cases.case import CustomStep
 from quorker_sim.framework.simulation import simulation_at
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.units import MS
 from tests.sim.framework.programs.planted import count, tally
 
 pytestmark = pytest.mark.slow

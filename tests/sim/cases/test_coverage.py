@@ -22,8 +22,8 @@ from quorker_sim.cluster.disks.file_disk import MachineDied, Trouble
 from quorker_sim.cluster.oracles.elections import Elections
 from quorker_sim.cluster.oracles.lease_times import LeaseGaps
 from quorker_sim.runs.cluster import run_case
-from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import MILLION
+from quorker_sim.world.units import MS
 
 ROOT = Path(__file__).resolve().parents[3]
 RARE = {

@@ -6,7 +6,7 @@ from quorker_core.errors import InvalidInput
 from quorker_sim import run
 from quorker_sim.cases.case import Case, Fault, FaultKind
 from quorker_sim.cases.scenario import Scenario, dump, parse
-from quorker_sim.world.kernel import SECOND
+from quorker_sim.world.units import SECOND
 from quorker_sim.world.warning import SimulationWarning
 
 pytestmark = pytest.mark.slow

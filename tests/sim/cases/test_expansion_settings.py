@@ -15,7 +15,7 @@ from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.sizes import CONSTANTS, resized
 from quorker_sim.runs.cluster import build
 from quorker_sim.stories.trace import Trace
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.units import MS
 from quorker_transport.member.config import NodeConfig
 from quorker_transport.member.start import replica_config
 

@@ -30,7 +30,7 @@ from quorker_sim.cases.numbered_ops import op_from_number
 from quorker_sim.cases.real_stack import OF_REAL_PROCESSES
 from quorker_sim.framework.simulation import simulation_at
 from quorker_sim.runs.cluster import run_case
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.units import MS
 
 FITTING = {"voters", "spares", "dead_in_calm", "colocated"}
 """The allowed values of these settings depend on each other."""

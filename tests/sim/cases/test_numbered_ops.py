@@ -15,8 +15,8 @@ from quorker_sim.cluster.clients.ordering import POISON
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.runs.jobs_cluster import JobsCluster
 from quorker_sim.stories.trace import Trace
-from quorker_sim.world.kernel import MS
 from quorker_sim.world.naming import FILTERED, NAMES, kind_of
+from quorker_sim.world.units import MS
 
 
 def asked(kind: OpKind, monkeypatch: pytest.MonkeyPatch, **options: Any) -> tuple[Any, int]:

@@ -26,7 +26,7 @@ from quorker_sim.runs.cluster import Cluster
 from quorker_sim.stories.events import EventKind
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.mutant import planted
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.units import MS
 from quorker_sim.world.violation import Violation
 
 pytestmark = pytest.mark.slow

@@ -11,7 +11,7 @@ from quorker_sim.cases.case import Case, ClockKnobs, Fault, FaultKind, JobsKnobs
 from quorker_sim.cases.scenario import parse
 from quorker_sim.framework import on_hosts
 from quorker_sim.world.clock import EPOCH_MS
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.units import MS
 from tests.sim.framework.targets import KeyValue
 
 K = FaultKind

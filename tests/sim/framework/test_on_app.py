@@ -14,7 +14,7 @@ from quorker import App, current_job
 from quorker_core.errors import InvalidInput
 from quorker_sim import CustomFault, ExactlyOnce, Simulation, Workload
 from quorker_sim.cases.case import CustomStep
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.units import MS
 
 pytestmark = pytest.mark.slow
 

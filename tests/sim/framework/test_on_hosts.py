@@ -17,7 +17,7 @@ from quorker_sim import (
     Workload,
 )
 from quorker_sim.cases.case import CustomStep
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.units import MS
 from tests.support.plain_words import assert_plain
 
 

@@ -24,7 +24,7 @@ from quorker_sim.cases.case import ClockKnobs, CustomStep, Fault, FaultKind
 from quorker_sim.cluster.disks.crash_states import ForgetfulFileSystem
 from quorker_sim.framework.host_randomness import replacing
 from quorker_sim.stories.events import EventKind
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.units import MS
 
 
 class Silent(Host):

@@ -12,7 +12,7 @@ from quorker_sim import CourseChanged, Host, Hosts, Simulation, Violation, Workl
 from quorker_sim.cases.case import Case, CustomStep, Fault, FaultKind, JobsKnobs, Point, Step, Trap
 from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.nearby import SCHEDULES, nearby
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.units import MS
 from tests.sim.framework.targets import TARGETS
 
 pytestmark = pytest.mark.slow

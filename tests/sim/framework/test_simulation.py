@@ -27,7 +27,7 @@ from quorker_sim.cases.replay import token_of
 from quorker_sim.cases.scenario import parse
 from quorker_sim.framework.evidence import Evidence
 from quorker_sim.stories.diagram import read_story
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.units import MS
 
 KeyValue = runpy.run_path(str(Path(__file__).parents[3] / "examples/key_value/key_value.py"))["KeyValue"]
 

@@ -9,7 +9,7 @@ from hypothesis import Phase, find, settings
 from quorker_core.errors import InvalidInput
 from quorker_sim import Host, Hosts, Programs, Simulation, SimulationWarning, Workload
 from quorker_sim.cases.scenario import parse
-from quorker_sim.world.kernel import SECOND
+from quorker_sim.world.units import SECOND
 from tests.sim.framework.programs.running import idle
 from tests.sim.framework.targets import KeyValue, app
 

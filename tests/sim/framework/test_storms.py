@@ -7,7 +7,7 @@ import pytest
 
 from quorker_sim import Host, Hosts, Programs, Simulation, Workload
 from quorker_sim.cases.limits import check_case
-from quorker_sim.world.kernel import MS, SECOND
+from quorker_sim.world.units import MS, SECOND
 from tests.sim.framework.programs.running import idle
 from tests.sim.framework.targets import app
 

@@ -13,7 +13,7 @@ from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.scenario import parse
 from quorker_sim.framework.simulation import simulation_at
 from quorker_sim.runs.shrink import shrink
-from quorker_sim.world.kernel import MS, SECOND
+from quorker_sim.world.units import MS, SECOND
 from quorker_sim.world.violation import Violation
 from quorker_sim.world.warning import SimulationWarning
 from tests.sim.framework.targets import TARGETS

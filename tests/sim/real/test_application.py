@@ -32,8 +32,8 @@ from quorker_sim.real.application.workload import SLOTS_MAX, AppWorkload, surplu
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.mutant import around, bug, planted
-from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
+from quorker_sim.world.units import MS
 from tests.support.application_cases import using
 from tests.support.lone_store import LoneStore
 

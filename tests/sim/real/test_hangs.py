@@ -19,7 +19,7 @@ from quorker_sim.real.loop import JumpingClock, run_loop
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.stories.trace import Trace
 from quorker_sim.verification.guarantees import fuzz
-from quorker_sim.world.kernel import MS, SECOND
+from quorker_sim.world.units import MS, SECOND
 from quorker_transport.machine import this_machine
 from quorker_transport.member.request_handler import RequestHandler
 from quorker_transport.side_work import SideWork

@@ -39,7 +39,7 @@ from quorker_sim.runs.cluster import run_case
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.hunt import hunt
 from quorker_sim.verification.mutants.mutant import after, always, around, bug, instead, planted
-from quorker_sim.world.kernel import MS, SECOND
+from quorker_sim.world.units import MS, SECOND
 from quorker_transport.client.client import Client
 from quorker_transport.client.session_driver import JobReceiver
 from quorker_transport.member import driver

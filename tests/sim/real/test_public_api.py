@@ -12,7 +12,7 @@ from quorker_sim.real.application.answers import ANSWERS, Having, InAnyOrder, di
 from quorker_sim.real.application.effects import CHECKS
 from quorker_sim.real.application.public_api import NOT_SIMULATED, OPERATIONS, OWNERS, public_methods
 from quorker_sim.runs.cluster import run_case
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.units import MS
 
 
 def using(*actions, seed=0):

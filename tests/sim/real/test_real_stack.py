@@ -26,7 +26,7 @@ from quorker_sim.stories.explain import explain
 from quorker_sim.stories.story import Story
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.mutant import planted
-from quorker_sim.world.kernel import MS, SECOND
+from quorker_sim.world.units import MS, SECOND
 from quorker_transport.member import start
 
 ALONE = Case(

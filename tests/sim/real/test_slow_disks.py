@@ -6,7 +6,7 @@ import pytest
 
 from quorker_sim.cases.case import Case, DiskKnobs, Fault, FaultKind, JobsKnobs, Op, OpKind
 from quorker_sim.runs.cluster import run_case
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.units import MS
 from quorker_transport.directory.disk_thread import DiskThread
 
 CASE = Case(

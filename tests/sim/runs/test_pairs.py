@@ -13,7 +13,7 @@ from quorker_sim.runs.pairs import (
     features_of,
     possible_pairs,
 )
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.units import MS
 
 PAIR = ("priority", "delay_ms")
 

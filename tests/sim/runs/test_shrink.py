@@ -24,7 +24,7 @@ from quorker_sim.cases.expansion import expand
 from quorker_sim.cluster.disks.disk import DurableLog
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.runs.shrink import NothingToShrink, ShrinkStep, describe, shrink, size_of
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.units import MS
 from quorker_sim.world.violation import Violation
 
 pytestmark = pytest.mark.slow

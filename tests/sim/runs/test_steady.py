@@ -14,7 +14,7 @@ from quorker_sim.cases.expansion import PROFILES, expand
 from quorker_sim.cases.limits import obstacle
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.verification.mutants.mutant import always
-from quorker_sim.world.kernel import MS, SECOND
+from quorker_sim.world.units import MS, SECOND
 
 CASE = Case(seed=1, chaos_ns=300 * MS, steady=True)
 JOBS_CASE = replace(

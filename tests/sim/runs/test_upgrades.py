@@ -18,7 +18,7 @@ from quorker_sim.runs.cluster import run_case
 from quorker_sim.runs.jobs_cluster import JobsCluster
 from quorker_sim.runs.upgrades import wait_before_raise_ms
 from quorker_sim.stories.trace import Trace
-from quorker_sim.world.kernel import MS, SECOND
+from quorker_sim.world.units import MS, SECOND
 from quorker_sim.world.violation import Violation
 
 OLD, NEW = FIRST_LEVEL, NEWEST

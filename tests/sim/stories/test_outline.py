@@ -8,8 +8,8 @@ from quorker_sim.stories.events import NO_TRAIT, EventKind, Note, Trait
 from quorker_sim.stories.explain import OUTLINE_MAX, explain
 from quorker_sim.stories.outline import full_outline, outline
 from quorker_sim.stories.story import Story
-from quorker_sim.world.kernel import MS
 from quorker_sim.world.text import Tag, Text, tagged
+from quorker_sim.world.units import MS
 
 K = EventKind
 CALL, RETURN, FAULT, CALM = "calls f()", "gets None for f()", "crash: web is killed", "all faults end"

@@ -18,7 +18,8 @@ from quorker_sim.runs.cluster import Cluster, run_case
 from quorker_sim.stories.events import NEMESIS, EventKind, StoryEvent
 from quorker_sim.stories.story import Story, line_of
 from quorker_sim.stories.trace import Trace
-from quorker_sim.world.kernel import MS, SimKernel
+from quorker_sim.world.kernel import SimKernel
+from quorker_sim.world.units import MS
 
 pytestmark = pytest.mark.slow
 

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorker_sim.world.clock import EPOCH_MS, STOPPED_PPM, NodeClock
-from quorker_sim.world.kernel import MS, SECOND
+from quorker_sim.world.units import MS, SECOND
 
 RATES = st.integers(-100_000, 100_000)
 

@@ -12,7 +12,8 @@ from quorker_sim.cases.expansion import expand
 from quorker_sim.runs.cluster import build, run_case
 from quorker_sim.stories.events import RUN, EventKind
 from quorker_sim.stories.story import Story
-from quorker_sim.world.kernel import MS, SimKernel
+from quorker_sim.world.kernel import SimKernel
+from quorker_sim.world.units import MS
 
 
 class Picky(Exception):

@@ -9,7 +9,7 @@ from time import monotonic
 from typing import Final
 
 from quorker_sim.cases.case import Case
-from quorker_sim.world.kernel import SECOND
+from quorker_sim.world.units import SECOND
 
 QUIET_SECONDS: Final = 2.0  # A shorter run shows nothing.
 REDRAW_SECONDS: Final = 0.25

@@ -21,8 +21,8 @@ from quorker_sim.experiments.experiment import Run
 from quorker_sim.experiments.experiment import run as simulate
 from quorker_sim.stories.calls import OK, CallRecord, longest_outage
 from quorker_sim.stories.events import EventKind
-from quorker_sim.world.kernel import SECOND
 from quorker_sim.world.phrases import listed
+from quorker_sim.world.units import SECOND
 
 OTHER_SEEDS: Final = 15
 BUSY_SECONDS: Final = 0.5  # Real processes need time to compute, and share this machine.

@@ -25,7 +25,7 @@ from quorker_sim.cases.case import FaultKind, JobsKnobs
 from quorker_sim.cases.deployments.faults import ENDLESS_WAIT_MS
 from quorker_sim.cases.long_work import LONGEST_WORK_NS
 from quorker_sim.cases.real_stack import timing_of
-from quorker_sim.world.kernel import SECOND
+from quorker_sim.world.units import SECOND
 from quorker_transport.client.client import open_client
 
 POLL_SECONDS: Final = 0.5

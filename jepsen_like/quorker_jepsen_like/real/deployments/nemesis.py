@@ -31,7 +31,7 @@ from quorker_sim.cases.deployments.faults import (
 from quorker_sim.cases.deployments.vocabulary import WORDS
 from quorker_sim.cases.real_stack import OF_MEMBERSHIP
 from quorker_sim.real.operator import POLL_SECONDS, TEMPORARY
-from quorker_sim.world.kernel import SECOND
+from quorker_sim.world.units import SECOND
 from quorker_transport.client.client import open_client
 
 K = FaultKind

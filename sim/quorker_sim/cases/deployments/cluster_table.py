@@ -21,7 +21,7 @@ from quorker_sim.cases.case import (
 from quorker_sim.cases.deployments.values import Values, table_at
 from quorker_sim.cases.deployments.vocabulary import CLUSTER, Key
 from quorker_sim.cases.units import is_list
-from quorker_sim.world.kernel import SECOND, US
+from quorker_sim.world.units import SECOND, US
 
 WORKERS_MAX: Final = 15
 ROUND_TRIP_MAX_NS: Final = 10 * SECOND

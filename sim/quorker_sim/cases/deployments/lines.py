@@ -41,7 +41,7 @@ from quorker_sim.cases.deployments.vocabulary import (
 )
 from quorker_sim.cases.fault_table import YEAR_MS
 from quorker_sim.cases.units import duration_text
-from quorker_sim.world.kernel import MS, SECOND, US
+from quorker_sim.world.units import MS, SECOND, US
 
 F, K = FaultKind, OpKind
 OF_ALL_LINES: Final = dict.fromkeys(("at", "kind"), Key(None, ""))

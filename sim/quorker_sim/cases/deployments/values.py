@@ -11,7 +11,7 @@ from quorker_sim.cases.case import HOUR_NS
 from quorker_sim.cases.data import Table
 from quorker_sim.cases.deployments.vocabulary import Key
 from quorker_sim.cases.units import MILLISECONDS, BadValue, duration_ns, duration_text, is_list
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.units import MS
 
 NAME_CHARS_MAX: Final = 40
 

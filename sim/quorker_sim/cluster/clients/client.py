@@ -40,9 +40,10 @@ from quorker_sim.stories.ledger import lock_on
 from quorker_sim.stories.trace import What
 from quorker_sim.stories.words import asked_to
 from quorker_sim.world.clock import NodeClock
-from quorker_sim.world.kernel import MS, Callback
+from quorker_sim.world.kernel import Callback
 from quorker_sim.world.randomness import key, mix
 from quorker_sim.world.text import Tag, fill, tagged
+from quorker_sim.world.units import MS
 
 IDLE_MS: Final = 100
 SHUTDOWN_NS: Final = 500 * MS

@@ -22,9 +22,9 @@ from quorker_sim.cluster.clients.client import SimClient
 from quorker_sim.cluster.clients.requests import OUTCOME_MS, PATIENCE_MS
 from quorker_sim.cluster.store_fuzzer.values import DURABLE
 from quorker_sim.stories.facts import EDITED, name_in
-from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.text import fill, job_id
+from quorker_sim.world.units import MS
 
 OUTDATED: Final = 2  # the client that runs an older version of the task
 # The first signal name is listed three times, so that a job often gets several signals of one name.

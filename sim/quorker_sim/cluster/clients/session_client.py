@@ -25,9 +25,10 @@ from quorker_sim.cluster.oracles.prompt.sessions import WatchedSession
 from quorker_sim.stories.events import CRASHES, EventKind, Note
 from quorker_sim.stories.names import later_name
 from quorker_sim.world.clock import NodeClock
-from quorker_sim.world.kernel import MS, Callback
+from quorker_sim.world.kernel import Callback
 from quorker_sim.world.randomness import Stream, key
 from quorker_sim.world.text import fill, session
+from quorker_sim.world.units import MS
 
 TICK_MS_MIN: Final = 5
 TICK_MS_MAX: Final = 250

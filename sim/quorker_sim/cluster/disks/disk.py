@@ -22,8 +22,9 @@ from quorker_core.raft.messages import NOBODY, DataLoss, Entry, HardState, Snaps
 from quorker_sim.cases.case import DiskKnobs
 from quorker_sim.cluster.disks.crash_states import Image
 from quorker_sim.cluster.disks.record_files import RecordFiles, recover_hard_state
-from quorker_sim.world.kernel import SECOND, Callback, SimKernel
+from quorker_sim.world.kernel import Callback, SimKernel
 from quorker_sim.world.randomness import LATENCIES, key, latency_ns, mix
+from quorker_sim.world.units import SECOND
 from quorker_sim.world.violation import Violation
 
 SnapshotState: TypeAlias = Any

@@ -40,9 +40,10 @@ from quorker_sim.cluster.disks.disk import DurableLog, SimDisk, SnapshotState
 from quorker_sim.cluster.disks.storage_ledger import NO_SNAPSHOT, StorageLedger, StoredData, held_by
 from quorker_sim.stories.facts import Facts
 from quorker_sim.stories.words import format_record
-from quorker_sim.world.kernel import MS, Callback, SimKernel, ignore
+from quorker_sim.world.kernel import Callback, SimKernel, ignore
 from quorker_sim.world.phrases import listed
 from quorker_sim.world.randomness import key, mix
+from quorker_sim.world.units import MS
 from quorker_sim.world.violation import Violation
 
 SEAL_AFTER_NS: Final = 50 * MS

@@ -22,8 +22,8 @@ from quorker_sim.cluster.members.world import SimWorld
 from quorker_sim.stories.events import NEMESIS, NOTHING, EventKind
 from quorker_sim.stories.trace import What
 from quorker_sim.world.clock import STOPPED_PPM
-from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
+from quorker_sim.world.units import MS
 
 K = FaultKind
 STRIKE_LATE: Final = frozenset({K.ROLL_BACK})

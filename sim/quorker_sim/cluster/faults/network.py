@@ -13,9 +13,9 @@ from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.case import Fault, FaultKind, Target
 from quorker_sim.cluster.members.host import MemberHost, leader_of
 from quorker_sim.cluster.members.world import SimWorld
-from quorker_sim.world.kernel import MS
 from quorker_sim.world.naming import FILTERED
 from quorker_sim.world.randomness import Stream
+from quorker_sim.world.units import MS
 
 Pairs: TypeAlias = list[tuple[NodeId, NodeId]]
 End: TypeAlias = Callable[[], None]

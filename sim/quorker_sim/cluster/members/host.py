@@ -27,8 +27,9 @@ from quorker_sim.cluster.network.links import Delivery
 from quorker_sim.cluster.network.recording import inbox_for
 from quorker_sim.stories.events import CRASHES, EventKind, Note
 from quorker_sim.world.clock import NodeClock
-from quorker_sim.world.kernel import MS, Callback, ignore
+from quorker_sim.world.kernel import Callback, ignore
 from quorker_sim.world.naming import name_of
+from quorker_sim.world.units import MS
 
 NO_TIMER: Final = 1 << 62  # later than any deadline
 ANNOUNCING: Final = 1 << 62  # higher than any commit index

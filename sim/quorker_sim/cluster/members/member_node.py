@@ -44,9 +44,10 @@ from quorker_sim.stories.events import STOPS, EventKind, Note, Trait
 from quorker_sim.stories.trace import What
 from quorker_sim.stories.words import Forwarded
 from quorker_sim.world.clock import NodeClock
-from quorker_sim.world.kernel import MS, ignore
+from quorker_sim.world.kernel import ignore
 from quorker_sim.world.naming import BETWEEN_MEMBERS
 from quorker_sim.world.randomness import Stream, key
+from quorker_sim.world.units import MS
 from quorker_sim.world.violation import Violation
 
 NEVER: Final = 1 << 40

@@ -20,8 +20,8 @@ from quorker_sim.stories.events import EventKind, Note, Trait
 from quorker_sim.stories.foreign_text import recognized
 from quorker_sim.stories.trace import What
 from quorker_sim.stories.words import describe_write, format_configuration, message_details
-from quorker_sim.world.kernel import MS
 from quorker_sim.world.text import Tag, Text, entry, fill, member
+from quorker_sim.world.units import MS
 from quorker_sim.world.violation import Violation
 
 FLUSHED: Final = int(What.DURABLE)

@@ -14,8 +14,9 @@ from typing import Any, Final, TypeAlias
 
 from quorker_sim.cases.case import NetworkKnobs
 from quorker_sim.cluster.network.wire import Wire, size_of
-from quorker_sim.world.kernel import SECOND, Callback, SimKernel, ignore
+from quorker_sim.world.kernel import Callback, SimKernel, ignore
 from quorker_sim.world.randomness import LATENCIES, MILLION, key, latency_ns, mix
+from quorker_sim.world.units import SECOND
 
 Delivery: TypeAlias = tuple[Any, Any]
 """Pairs a message with the content of the snapshot that it carries, or with None. The message

@@ -45,8 +45,9 @@ from quorker_core.raft.messages import NOBODY, Entry, EntryKind, NodeId
 from quorker_core.raft.roles import Leader
 from quorker_sim.cases.case import Case
 from quorker_sim.stories.events import LOG
-from quorker_sim.world.kernel import MS, ignore
+from quorker_sim.world.kernel import ignore
 from quorker_sim.world.phrases import format_duration, format_instant
+from quorker_sim.world.units import MS
 from quorker_sim.world.violation import Violation
 
 PPM: Final = 1_000_000

@@ -38,9 +38,9 @@ from quorker_sim.stories.facts import CommittedEntry
 from quorker_sim.stories.trace import Trace, What
 from quorker_sim.stories.words import format_record, format_result
 from quorker_sim.world import text
-from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.text import Tag, fill
+from quorker_sim.world.units import MS
 from quorker_sim.world.violation import call_of
 
 CLIENTS: Final = "c1"  # the row of all clients in a diagram

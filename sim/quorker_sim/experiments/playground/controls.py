@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 from quorker_sim.cases.case import HOUR_MS, HOUR_NS, Fault, FaultKind, Op, OpKind
 from quorker_sim.runs.jobs_cluster import JobsCluster
 from quorker_sim.runs.phases import AnyPhases
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.units import MS
 
 K = FaultKind
 NEVER_NS: Final = 24 * HOUR_NS

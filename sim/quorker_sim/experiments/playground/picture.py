@@ -22,8 +22,8 @@ from quorker_sim.stories.narration.jobs import ShownJob
 from quorker_sim.stories.narration.sentences import Narration
 from quorker_sim.stories.words import shortened
 from quorker_sim.world.clock import EPOCH_MS
-from quorker_sim.world.kernel import MS
 from quorker_sim.world.text import Tag, without
+from quorker_sim.world.units import MS
 
 Data: TypeAlias = dict[str, Any]
 Can: TypeAlias = Callable[..., bool]

@@ -25,7 +25,7 @@ from quorker_sim.stories.story import Story
 from quorker_sim.stories.trace import Trace
 from quorker_sim.verification.mutants.catalogue import mutant_named
 from quorker_sim.verification.mutants.mutant import planted
-from quorker_sim.world.kernel import MS, SECOND
+from quorker_sim.world.units import MS, SECOND
 from quorker_sim.world.violation import Violation, violation_of
 
 SESSION_MS: Final = 300_000

@@ -21,8 +21,8 @@ from quorker_sim.framework.hosts import CLIENT, Host, send
 from quorker_sim.framework.on_hosts import FAULTS, POLL_NS, SIMULATOR, HostHandle, violation_of
 from quorker_sim.framework.parts import Workload
 from quorker_sim.stories.events import EventKind
-from quorker_sim.world.kernel import MS, SECOND
 from quorker_sim.world.randomness import Stream
+from quorker_sim.world.units import MS, SECOND
 from quorker_sim.world.violation import Violation
 
 

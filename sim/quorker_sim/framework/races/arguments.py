@@ -12,7 +12,7 @@ from quorker_sim.cases.units import duration_text
 from quorker_sim.framework.injection import Duration, read_duration
 from quorker_sim.framework.on_programs import Programs
 from quorker_sim.framework.programs.processes.named import named_function
-from quorker_sim.world.kernel import MS, SECOND
+from quorker_sim.world.units import MS, SECOND
 
 SETTLE_MIN_NS, SETTLE_MAX_NS = 10 * MS, 120 * SECOND
 BY_NAME: Final = 'pass a dict with a name for each call, as in {"redeem": function}'

@@ -13,7 +13,7 @@ from quorker_core.jobs.records.lifecycle import ENQUEUED, PROCESSING, SCHEDULED
 from quorker_sim.cases.units import duration_text
 from quorker_sim.framework.on_programs import ProgramRun
 from quorker_sim.framework.races.state import bridges_of
-from quorker_sim.world.kernel import MS, SECOND
+from quorker_sim.world.units import MS, SECOND
 
 T = TypeVar("T")
 Script: TypeAlias = Generator[simpy.Event, Any, T]

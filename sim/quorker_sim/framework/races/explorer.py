@@ -21,7 +21,7 @@ from quorker_sim.framework.races.state import JOBS
 from quorker_sim.framework.races.statements import SqlStep, numbered, with_other_rows, without_long_loops
 from quorker_sim.framework.races.tally import Alone, Tally
 from quorker_sim.framework.races.trials import Habits, Trial, Trials
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.units import MS
 
 HOLD_MARGIN_NS: Final = 30 * MS
 SHORT_TOPIC: Final = 10  # So many disturbances of a topic are tried even if the time is over.

@@ -14,7 +14,7 @@ from quorker_sim.framework.races.plan import Origin, Plan, Topic
 from quorker_sim.framework.races.state import JOBS
 from quorker_sim.framework.races.tally import Tally
 from quorker_sim.framework.races.trials import ChangedByRestart, FailsAlone, Trial, Trials
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.units import MS
 
 LATER_NS: Final = 1_117 * MS  # for each repetition; both the seconds and their fraction change
 PROMPT_NS: Final = 10 * MS

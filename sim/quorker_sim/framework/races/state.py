@@ -11,7 +11,7 @@ from quorker_sim.framework.programs.processes.hosts import ProgramDeployment
 from quorker_sim.framework.programs.services.postgres.bridge import Bridge
 from quorker_sim.framework.races.change_log import ChangeLog
 from quorker_sim.framework.races.comparison import Change
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.units import MS
 
 JOBS: Final = "jobs of "
 

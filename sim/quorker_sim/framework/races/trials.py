@@ -22,7 +22,7 @@ from quorker_sim.framework.races.plan import Disturbance, Origin, Plan, Spot, To
 from quorker_sim.framework.races.state import State, bridges_of
 from quorker_sim.framework.races.statements import SqlStep, StatementWatch
 from quorker_sim.framework.races.tally import Tally
-from quorker_sim.world.kernel import MS, SECOND
+from quorker_sim.world.units import MS, SECOND
 
 CALL_MS: Final = 60_000
 SHORT_QUIET_NS: Final = 50 * MS

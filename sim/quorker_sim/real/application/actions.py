@@ -53,8 +53,8 @@ from quorker_sim.real.application.storage_api import (
 from quorker_sim.real.application.timeline import ENDED
 from quorker_sim.real.application.workflows import SentSignal
 from quorker_sim.real.threads import run_in_thread
-from quorker_sim.world.kernel import SECOND
 from quorker_sim.world.randomness import Stream
+from quorker_sim.world.units import SECOND
 from quorker_transport.client.client import Client
 
 ACTOR: Final = "simulation"

@@ -27,9 +27,9 @@ from quorker_sim.stories.narration.naming import (
     with_process_names,
 )
 from quorker_sim.stories.story import Story
-from quorker_sim.world.kernel import MS
 from quorker_sim.world.phrases import counted, listed
 from quorker_sim.world.text import Tag, Text, entry, fill, lane, rewritten, without
+from quorker_sim.world.units import MS
 from quorker_sim.world.violation import Reference, Violation
 
 ROLES: Final = {

@@ -19,9 +19,9 @@ from quorker_sim.stories.narration.sentences import Narration, Sentence
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.subjects import only
 from quorker_sim.stories.words import NO_OPTIONS, format_fields, format_record, keys_in
-from quorker_sim.world.kernel import MS
 from quorker_sim.world.phrases import format_duration, format_instant, listed
 from quorker_sim.world.text import Tag, Text, client, clipped, fill, lane, tagged, tagged_parts, token
+from quorker_sim.world.units import MS
 from quorker_sim.world.violation import Reference, call_of, session_in, subjects_of
 
 SMALLEST_TOKEN: Final = 10_000  # A malformed command may have any number as its token.

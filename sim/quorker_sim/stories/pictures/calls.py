@@ -12,8 +12,8 @@ from quorker_sim.stories.events import RUN, EventKind, StoryEvent
 from quorker_sim.stories.pictures import canvas as c
 from quorker_sim.stories.spans import spans_of
 from quorker_sim.stories.story import Story
-from quorker_sim.world.kernel import MS
 from quorker_sim.world.phrases import format_duration
+from quorker_sim.world.units import MS
 
 ROWS_MAX: Final = 40
 NAME_CHARS_MAX: Final = 48

@@ -15,8 +15,8 @@ from quorker_core.errors import InvalidInput
 from quorker_sim.stories.events import EventKind, StoryEvent
 from quorker_sim.stories.spans import StorySpan, host_of
 from quorker_sim.stories.story import Story
-from quorker_sim.world.kernel import MS
 from quorker_sim.world.phrases import LONG_RUN_NS
+from quorker_sim.world.units import MS
 
 Drawing: TypeAlias = Any
 """A figure or its axes. The annotations of matplotlib are incomplete."""

@@ -7,7 +7,7 @@ from typing import Final
 
 from quorker_sim.stories.pictures import canvas as c
 from quorker_sim.stories.spans import StorySpan
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.units import MS
 
 FAULT_ROWS_MAX: Final = 6
 

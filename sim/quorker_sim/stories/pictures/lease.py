@@ -16,9 +16,9 @@ from quorker_sim.stories.pictures.faults import draw_faults, fault_rows
 from quorker_sim.stories.spans import StorySpan, host_of, spans_of
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.words import shortened
-from quorker_sim.world.kernel import MS
 from quorker_sim.world.phrases import counted
 from quorker_sim.world.text import Tag, Text, rewritten
+from quorker_sim.world.units import MS
 
 LEASES_MAX: Final = 8
 TOKEN_DIGITS: Final = 6

@@ -12,7 +12,7 @@ from quorker_sim.stories.pictures import canvas as c
 from quorker_sim.stories.pictures.faults import draw_faults, fault_rows
 from quorker_sim.stories.spans import StorySpan, spans_of
 from quorker_sim.stories.story import Story
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.units import MS
 
 BAR: Final = 0.42  # the height of a member's bar, in rows
 FAULT_ROW: Final = 0.36

@@ -28,7 +28,7 @@ from quorker_sim.cases.expansion import API, HISTORY, PRODUCT, STEPS, WORKFLOWS,
 from quorker_sim.cluster.oracles.general.steps import CANCELLED, RECEIVED, RECORDED, UNDONE, WOKEN
 from quorker_sim.verification.mutants.cases import store_alone
 from quorker_sim.verification.mutants.mutant import Original, always, around, before, bug, instead
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.units import MS
 
 # pyright: reportPrivateUsage=false
 

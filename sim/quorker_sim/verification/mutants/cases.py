@@ -47,8 +47,8 @@ from quorker_sim.cases.fault_table import HOUR_MS, YEAR_MS
 from quorker_sim.cases.limits import obstacle
 from quorker_sim.cases.numbered_ops import op_from_number
 from quorker_sim.cases.store_moves import store_case
-from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import MILLION, Stream
+from quorker_sim.world.units import MS
 
 TRIO: Final = Profile("trio", (3,), (300, 900), 1, 40, 0)
 FIVE: Final = replace(TRIO, name="five", sizes=(5,))

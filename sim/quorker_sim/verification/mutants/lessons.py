@@ -25,7 +25,7 @@ from quorker_sim.verification.mutants import cases
 from quorker_sim.verification.mutants.disks import FORGOTTEN
 from quorker_sim.verification.mutants.drivers import stamp_with_wall_time
 from quorker_sim.verification.mutants.mutant import after, always, around, before, bug, instead
-from quorker_sim.world.kernel import MS, SECOND
+from quorker_sim.world.units import MS, SECOND
 
 
 def _accept_from_ended_session(

@@ -71,7 +71,7 @@ from quorker_sim.verification.mutants.mutant import (
     keeping,
     when_restored,
 )
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.units import MS
 
 # ------------------------------------------------------------ real settings, small sizes and bounds
 

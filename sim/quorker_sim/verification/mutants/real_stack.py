@@ -37,7 +37,7 @@ from quorker_sim.verification.mutants.mutant import (
     bug,
     instead,
 )
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.units import MS
 
 if TYPE_CHECKING:
     from quorker.worker.reports import Reports

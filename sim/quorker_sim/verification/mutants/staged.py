@@ -19,8 +19,8 @@ from quorker_sim.cases.case import (
     RaftKnobs,
     by_time,
 )
-from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
+from quorker_sim.world.units import MS
 
 _CHANGED_NS: Final = 100 * MS
 _APPENDS: Final = 0  # the `amount` with which a filter fault drops AppendEntries

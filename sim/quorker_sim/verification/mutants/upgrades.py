@@ -36,8 +36,8 @@ from quorker_sim.verification.mutants.mutant import (
     instead,
     when_restored,
 )
-from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
+from quorker_sim.world.units import MS
 
 # ---------------------------------------------------------------------- runs
 

@@ -28,7 +28,8 @@ from quorker_sim.cluster.model.strange import EXTREME, MALFORMED
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.runs.jobs_cluster import JobsCluster
 from quorker_sim.stories.trace import Trace
-from quorker_sim.world.kernel import MS, SECOND, ignore
+from quorker_sim.world.kernel import ignore
+from quorker_sim.world.units import MS, SECOND
 from quorker_sim.world.violation import Violation
 
 CANCELLING = replace(load("cancel-during-fetch").case, plan=(), chaos_ns=700 * MS, calm_ns=SECOND)

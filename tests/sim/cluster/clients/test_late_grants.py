@@ -4,7 +4,7 @@ import pytest
 
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind
 from quorker_sim.runs.cluster import run_case
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.units import MS
 
 
 @pytest.mark.parametrize("seed", range(3))

@@ -8,7 +8,8 @@ from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import ConfState, Entry, HardState, SnapshotMeta
 from quorker_sim.cases.case import DiskKnobs
 from quorker_sim.cluster.disks.disk import WRITE_MAX_NS, DurableLog, SimDisk
-from quorker_sim.world.kernel import MS, SECOND, SimKernel
+from quorker_sim.world.kernel import SimKernel
+from quorker_sim.world.units import MS, SECOND
 
 BASE = SnapshotMeta(1, 1, ConfState((1,)))
 

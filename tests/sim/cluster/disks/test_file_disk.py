@@ -20,7 +20,8 @@ from quorker_sim.cluster.disks.disk import DurableLog
 from quorker_sim.cluster.disks.file_disk import FileDisk
 from quorker_sim.cluster.faults.damage import make_stale, misdirect, proven, rot, spoil_snapshot
 from quorker_sim.runs.cluster import run_case
-from quorker_sim.world.kernel import MS, SECOND, SimKernel
+from quorker_sim.world.kernel import SimKernel
+from quorker_sim.world.units import MS, SECOND
 from quorker_sim.world.violation import Violation
 
 BASE = SnapshotMeta(1, 1, ConfState((1,)))

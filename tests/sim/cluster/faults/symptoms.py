@@ -16,7 +16,7 @@ from quorker_sim import Host, Hosts, Programs
 from quorker_sim.cluster.disks.crash_states import UNLIMITED
 from quorker_sim.framework.programs.processes.process import here
 from quorker_sim.real.devices import Harm
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.units import MS
 
 TICK_MS, LATENCY_MS, LATE_MS = 10, 12, 25
 NODES = (1, 2, 3)

@@ -29,7 +29,7 @@ from quorker_sim.runs.cluster import Cluster, run_case
 from quorker_sim.stories.trace import Trace
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.mutant import always, around, instead
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.units import MS
 
 BASE = SnapshotMeta(1, 1, ConfState((1, 2, 3)))
 

@@ -11,7 +11,7 @@ import pytest
 from quorker_sim import Oracle, Simulation
 from quorker_sim.cases.case import Case, DiskKnobs, JobsKnobs, NetworkKnobs
 from quorker_sim.cases.fault_table import RULES, On
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.units import MS
 from quorker_transport.machine import this_machine
 from tests.sim.cluster.faults import symptoms
 from tests.sim.cluster.faults.symptoms import LATENCY_MS, NAMES, NODES, TICK_MS, Symptoms

@@ -19,7 +19,7 @@ from quorker_sim.runs.cluster import Cluster, run_case
 from quorker_sim.runs.jobs_cluster import JobsCluster
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.clock import EPOCH_MS
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.units import MS
 
 OF_WALL_CLOCKS = {kind for kind in FaultKind if rule_of(kind).of == "wall clocks"}
 

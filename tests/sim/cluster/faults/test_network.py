@@ -15,8 +15,8 @@ from quorker_sim.cluster.members.node import SimNode
 from quorker_sim.cluster.network.links import Link
 from quorker_sim.runs.cluster import Cluster
 from quorker_sim.stories.trace import Trace
-from quorker_sim.world.kernel import MS
 from quorker_sim.world.naming import FILTERED
+from quorker_sim.world.units import MS
 
 
 class Struck:

@@ -14,7 +14,7 @@ from quorker_sim.cluster.members.host import leader_of
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.runs.jobs_cluster import JobsCluster
 from quorker_sim.stories.trace import Trace
-from quorker_sim.world.kernel import MS, SECOND
+from quorker_sim.world.units import MS, SECOND
 
 CASE = Case(
     seed=1,

@@ -7,8 +7,9 @@ from dataclasses import dataclass, field
 
 from quorker_sim.cases.case import NetworkKnobs
 from quorker_sim.cluster.network.links import BURST_BYTES, KIND_SHIFT, Network
-from quorker_sim.world.kernel import MS, SECOND, Callback, SimKernel
+from quorker_sim.world.kernel import Callback, SimKernel
 from quorker_sim.world.randomness import LATENCIES, MILLION, latency_ns
+from quorker_sim.world.units import MS, SECOND
 
 
 @dataclass

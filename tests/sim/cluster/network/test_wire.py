@@ -23,7 +23,8 @@ from quorker_sim.cluster.network.wire import FLIPPED_EVERY, LIMITS, Wire, pieces
 from quorker_sim.runs.cluster import Cluster, run_case
 from quorker_sim.stories.trace import Trace
 from quorker_sim.stories.words import Forwarded
-from quorker_sim.world.kernel import MS, Callback, SimKernel
+from quorker_sim.world.kernel import Callback, SimKernel
+from quorker_sim.world.units import MS
 from quorker_sim.world.violation import Violation
 
 pytestmark = pytest.mark.slow

@@ -11,7 +11,7 @@ from quorker_sim.cases.expansion import LONG_JOBS, expand
 from quorker_sim.cluster.oracles.answers import Ages
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.verification.mutants.cases import asking
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.units import MS
 from quorker_sim.world.violation import Violation
 
 TOO_NEW = re.escape("as new as it says")

@@ -13,7 +13,7 @@ from quorker_sim.cases.expansion import AIMED, CHURN, FILES, SHORT, expand
 from quorker_sim.cluster.disks.crash_states import ForgetfulFileSystem
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.verification.mutants.mutant import always, around, bug, instead, planted
-from quorker_sim.world.kernel import MS, SECOND
+from quorker_sim.world.units import MS, SECOND
 
 BUGS = {
     "but its parts have": (AIMED, instead(transitions, "spec_size", always(0))),

@@ -8,7 +8,7 @@ from quorker_sim.cases.case import Case, JobsKnobs
 from quorker_sim.cluster.oracles import expiry
 from quorker_sim.runs.jobs_cluster import JobsCluster
 from quorker_sim.stories.trace import Trace
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.units import MS
 from quorker_sim.world.violation import Violation
 
 

@@ -21,7 +21,8 @@ from quorker_sim.cluster.oracles.checks import Oracles
 from quorker_sim.runs.cluster import Cluster, run_case
 from quorker_sim.runs.jobs_cluster import JobsCluster
 from quorker_sim.stories.trace import Trace
-from quorker_sim.world.kernel import MS, SimKernel
+from quorker_sim.world.kernel import SimKernel
+from quorker_sim.world.units import MS
 from quorker_sim.world.violation import Violation, plain_name
 
 CASE = Case(seed=1, chaos_ns=200 * MS)

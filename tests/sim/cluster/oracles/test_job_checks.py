@@ -25,7 +25,7 @@ from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import Entry
 from quorker_sim.cluster.oracles.checks import Oracles
 from quorker_sim.cluster.oracles.job_checks import JobOracles, Order
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.units import MS
 from quorker_sim.world.violation import Violation, plain_name
 
 

@@ -13,7 +13,7 @@ from quorker_core.raft.messages import Entry
 from quorker_sim.cases.case import Case, ClockKnobs, Fault, FaultKind, JobsKnobs, RaftKnobs
 from quorker_sim.cluster.model.state import ModelSession
 from quorker_sim.cluster.oracles.lease_times import LateEnds, Pace, WatchedLeader, pace_of, slowest_ppm
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.units import MS
 from quorker_sim.world.violation import Violation
 
 PACE = Pace(slow_ppm=100_000, interval_ms=10, heartbeat_ms=20, rounds=2)

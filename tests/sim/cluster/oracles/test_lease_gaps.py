@@ -7,7 +7,7 @@ import pytest
 from quorker_core.jobs.commands.outcome import Reply
 from quorker_sim.cases.case import Case, ClockKnobs, Fault, FaultKind
 from quorker_sim.cluster.oracles.lease_times import LeaseGaps, fastest_ppm
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.units import MS
 from quorker_sim.world.violation import Violation
 
 DONE: Reply = (0, None)

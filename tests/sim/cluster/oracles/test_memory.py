@@ -24,7 +24,7 @@ from quorker_sim.cluster.members.host import leader_of
 from quorker_sim.cluster.oracles.memory import AT_REST, LogShare, weigh, weigh_at_rest, weigh_client
 from quorker_sim.runs.jobs_cluster import JobsCluster
 from quorker_sim.stories.trace import Trace
-from quorker_sim.world.kernel import MS, SECOND
+from quorker_sim.world.units import MS, SECOND
 from quorker_sim.world.violation import Violation
 
 CONFIG = ReplicaConfig(

@@ -11,7 +11,7 @@ from quorker_sim.cluster.oracles.schedules import LAG_MS, Punctual, ScheduleChec
 from quorker_sim.runs.jobs_cluster import JobsCluster
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.clock import EPOCH_MS
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.units import MS
 from quorker_sim.world.violation import Violation
 from tests.support.lone_store import FIRST_WT, LoneStore
 

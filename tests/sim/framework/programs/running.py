@@ -5,7 +5,7 @@ from dataclasses import replace
 
 from quorker_sim import Programs, Simulation, Workload
 from quorker_sim.cases.case import CustomStep
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.units import MS
 
 
 async def idle():

@@ -12,7 +12,7 @@ import trio
 
 from quorker import App
 from quorker_sim import Programs, Simulation, Workload
-from quorker_sim.world.kernel import MS, SECOND
+from quorker_sim.world.units import MS, SECOND
 from tests.sim.framework.programs.running import idle, run_script
 
 pytestmark = pytest.mark.slow

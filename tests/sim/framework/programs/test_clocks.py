@@ -11,7 +11,7 @@ from quorker_sim import Programs, Simulation, Workload
 from quorker_sim.cases.case import ClockKnobs, Fault, FaultKind
 from quorker_sim.framework.programs.processes.process import here
 from quorker_sim.world.clock import EPOCH_MS
-from quorker_sim.world.kernel import MS, SECOND
+from quorker_sim.world.units import MS, SECOND
 
 pytestmark = pytest.mark.slow
 

@@ -16,7 +16,7 @@ from quorker import InvalidInput
 from quorker.cli import main
 from quorker_sim import Postgres, Programs, Simulation, SimulationRun, SimulationWarning, Violation, Workload
 from quorker_sim.cases.case import CustomStep, Fault, FaultKind
-from quorker_sim.world.kernel import MS, SECOND
+from quorker_sim.world.units import MS, SECOND
 
 
 def web(after=2):

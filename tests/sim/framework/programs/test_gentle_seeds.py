@@ -12,7 +12,7 @@ from quorker import App
 from quorker_sim import Postgres, Programs, Redis, Simulation, SimulationWarning, Workload
 from quorker_sim.framework.programs.faults.fault_drawing import DRAWN, LIKELY
 from quorker_sim.framework.steering import STEERING
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.units import MS
 from tests.support.postgres import needs_postgres
 
 ROUND_TRIPS = 300

@@ -15,7 +15,7 @@ from quorker_core.errors import InvalidInput
 from quorker_sim import Linearizable, Programs, Simulation, SimulationWarning, Violation, Workload
 from quorker_sim.cases.case import Fault
 from quorker_sim.cases.fault_table import OF_PAIRS, On, kinds_on
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.units import MS
 from tests.sim.framework.programs import two_phase_commit
 from tests.sim.framework.programs.campaign import digests, digests_elsewhere
 from tests.sim.framework.programs.planted import BUGS, FIXED, Writes, count, tallies, tally

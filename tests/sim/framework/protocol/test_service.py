@@ -11,7 +11,7 @@ from quorker_sim.cases.replay import token_of
 from quorker_sim.framework.on_hosts import FAULTS
 from quorker_sim.framework.protocol import Host, Service, find, run
 from quorker_sim.framework.protocol.search import drawn
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.units import MS
 
 COUNTER = """
 from quorker_sim.framework.protocol import Host, Service, check

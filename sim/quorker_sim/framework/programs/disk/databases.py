@@ -41,8 +41,8 @@ from quorker_sim.framework.programs.threading.switching import crash_point, die,
 from quorker_sim.framework.programs.time.timeouts import duration_of
 from quorker_sim.real.threads import in_loop
 from quorker_sim.stories.events import EventKind, Note, Trait
-from quorker_sim.world.kernel import SECOND
 from quorker_sim.world.text import Tag, tagged
+from quorker_sim.world.units import SECOND
 from quorker_transport.machine import REAL, running_on
 
 T = TypeVar("T")

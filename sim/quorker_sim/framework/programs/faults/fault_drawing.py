@@ -10,8 +10,8 @@ from quorker_sim.cases.case import Case, Fault, FaultKind, Target, by_time
 from quorker_sim.cases.fault_table import OF_CLIENTS, OF_PAIRS, On, kinds_on
 from quorker_sim.cases.real_stack import disturbs_clients, draw_fault
 from quorker_sim.framework.programs.faults.host_faults import OF_ONE_HOST
-from quorker_sim.world.kernel import MS, US
 from quorker_sim.world.randomness import Stream
+from quorker_sim.world.units import MS, US
 
 K = FaultKind
 CLIENTS: Final = 2

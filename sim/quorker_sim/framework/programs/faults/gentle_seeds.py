@@ -33,8 +33,8 @@ from quorker_sim.framework.step_drawing import (
     with_late_commits,
     with_lost_replies,
 )
-from quorker_sim.world.kernel import MS, SECOND, US
 from quorker_sim.world.randomness import Stream
+from quorker_sim.world.units import MS, SECOND, US
 
 LONG_HOLD_NS: Final = 6 * SECOND  # Many libraries give up after 5 seconds.
 FAST_NS: Final = (50 * US, 200 * US)  # With these latencies, 400 SQL statements fit into a second.

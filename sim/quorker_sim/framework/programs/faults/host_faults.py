@@ -18,7 +18,7 @@ from quorker_sim.framework.programs.processes.hosts import ProgramDeployment
 from quorker_sim.framework.programs.processes.process import ProgramProcess
 from quorker_sim.real.devices import Socket
 from quorker_sim.real.faults import Strike
-from quorker_sim.world.kernel import SECOND
+from quorker_sim.world.units import SECOND
 
 OF_ONE_HOST: Final = tuple(
     kind for kind in kinds_on(On.PROGRAMS) if rule_of(kind).strikes is Strikes.NODE and kind not in OF_SIDES

@@ -47,7 +47,7 @@ from quorker_sim.framework.programs.time.timeouts import duration_of
 from quorker_sim.framework.programs.verdict.waits import place_of, stack_of
 from quorker_sim.real.cancellation import as_subtask
 from quorker_sim.real.threads import in_loop, is_simulated_thread
-from quorker_sim.world.kernel import SECOND
+from quorker_sim.world.units import SECOND
 from quorker_sim.world.violation import Violation
 from quorker_transport.assumptions import assumption
 from quorker_transport.machine import running_on

@@ -14,7 +14,7 @@ import trio
 
 from quorker_sim.framework.handles import SimulatedCluster
 from quorker_sim.stories.events import EventKind
-from quorker_sim.world.kernel import SECOND
+from quorker_sim.world.units import SECOND
 
 if TYPE_CHECKING:
     from quorker_sim.framework.programs.processes.process import ProgramProcess

@@ -29,7 +29,7 @@ from quorker_sim.real.devices import PARTIAL_WRITES, RETRANSMIT_SECONDS, Sent, S
 from quorker_sim.real.threads import in_loop
 from quorker_sim.stories.events import EventKind, Message
 from quorker_sim.stories.trace import What
-from quorker_sim.world.kernel import SECOND
+from quorker_sim.world.units import SECOND
 from quorker_sim.world.violation import budget_spent
 
 WINDOW_BYTES: Final = 256 << 10  # A sender waits while its peer has this much to read.

@@ -35,8 +35,8 @@ from quorker_sim.framework.summary import harmless
 from quorker_sim.real.devices import Computer, Directory, Process, Site
 from quorker_sim.real.threads import SimulatedThread, call_in_loop, has_turn, in_loop, is_simulated_thread
 from quorker_sim.stories.events import NEMESIS, NOTHING, EventData, EventKind, Note, Trait
-from quorker_sim.world.kernel import SECOND
 from quorker_sim.world.randomness import key
+from quorker_sim.world.units import SECOND
 from quorker_sim.world.violation import Violation
 from quorker_transport.machine import running_on, this_machine
 

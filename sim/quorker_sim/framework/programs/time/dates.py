@@ -12,7 +12,7 @@ from typing import Any, Final
 from quorker_sim.framework.programs.immutable_types import replaced_methods
 from quorker_sim.framework.programs.processes.process import count_call, current, here
 from quorker_sim.framework.programs.time.standstill import LOOKS
-from quorker_sim.world.kernel import SECOND
+from quorker_sim.world.units import SECOND
 
 OF_WALL: Final = [getattr(time, name) for name in ("CLOCK_REALTIME", "CLOCK_TAI") if hasattr(time, name)]
 

@@ -21,7 +21,7 @@ import sqlalchemy
 from quorker_sim import Postgres, Programs, Redis, Simulation, Workload
 from quorker_sim.cases.case import CustomStep
 from quorker_sim.framework.programs.verdict.outages import is_of_outage
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.units import MS
 from tests.sim.framework.programs.running import idle
 from tests.support.postgres import needs_postgres
 

@@ -37,8 +37,8 @@ from quorker_sim.framework.programs.services.postgres.timeouts import TIMEOUTS, 
 from quorker_sim.framework.programs.services.postgres.values import encoded
 from quorker_sim.framework.programs.services.postgres.wire import Message, Reader
 from quorker_sim.framework.programs.services.service import Engine
-from quorker_sim.world.kernel import SECOND, US
 from quorker_sim.world.text import Tag, Text, joined, tagged
+from quorker_sim.world.units import SECOND, US
 
 DELAY_CHANCE, DELAY_SECONDS_MIN, DELAY_SECONDS_MAX = 1 / 4, 1e-4, 2e-2
 COMMIT: Final = re.compile(r"\s*(commit|end)\b", re.IGNORECASE)

@@ -46,7 +46,7 @@ class PowerCutVerdict(RunVerdict):
     completions: int = counted("acknowledged completions")
     copy_checks: int = counted("checks of a backup or a restored directory")
     torn_writes: int = counted("starts that found a torn write")
-    old_levels: int = counted("starts that stayed at an old level")
+    old_levels: int = counted("starts that stayed at an old level", wrong=True)
     kills: int = counted("members killed between cuts")
     failed_requests: int = counted("writes and flushes that failed")
     storage_exits: int = counted("exits because of a failed or full disk")

@@ -24,8 +24,8 @@ from operator import itemgetter
 from typing import Final, Generic, TypeAlias, TypeVar
 
 from quorker_core.frozen import record
-from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.jobs.commands.outcome import ApplyResult, Notice, Reply
+from quorker_core.jobs.kernel.dispatch import held_grants
 from quorker_core.jobs.kernel.sessions import missed_by
 from quorker_core.member.hung_workers import KEEPER_SEQUENCE
 from quorker_core.member.missed_notices import jobs_of, missed_cancellations, missed_lock_grants
@@ -280,7 +280,7 @@ class Deliveries(Generic[ClientT]):
         missed = missed_by(store, session_id)
         if missed.replies:
             self._replies_to(client).extend(missed.replies)
-        notices = _without_grants(missed.notices)
+        notices = [*missed.notices]
         if session := store.sessions.get(session_id):
             notices += missed_cancellations(store, session, self._by_session[session_id][client].named)
         self._send_notices(client, notices)
@@ -293,12 +293,10 @@ class Deliveries(Generic[ClientT]):
         """Send the grants of the session, except those that the client has named."""
         attachment = self._by_session[session_id][client]
         attachment.awaits_grants = False
-        grants = [
-            notice
-            for notice in missed_by(self._replica.store, session_id).notices
-            if type(notice.payload) is JobGrant and notice.payload.token not in attachment.named
-        ]
-        self._send_notices(client, grants)
+        store = self._replica.store
+        if session := store.sessions.get(session_id):
+            grants = [grant for grant in held_grants(store, session) if grant.token not in attachment.named]
+            self._send_notices(client, [Notice(session_id, "job", grant) for grant in grants])
 
     def _tell_if_suspended(self, session_id: int) -> None:
         """Ask the client of a suspended session to renew it, unless it has yet to answer the last

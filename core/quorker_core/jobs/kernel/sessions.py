@@ -18,7 +18,7 @@ from quorker_core.jobs.commands.basic import (
     SuspendSessions,
 )
 from quorker_core.jobs.commands.outcome import NO, OK, YES, ApplyResult, Notice, Reply, done, rejected
-from quorker_core.jobs.kernel.dispatch import held_grants, offer_slots, withdraw_slots
+from quorker_core.jobs.kernel.dispatch import offer_slots, withdraw_slots
 from quorker_core.jobs.kernel.enqueue import check_queue_capacity
 from quorker_core.jobs.kernel.handlers import handles
 from quorker_core.jobs.kernel.leases import lose, release
@@ -160,8 +160,8 @@ def _shares(kernel: Kernel, session: Session, command: Subscribe) -> Shares | No
 
 
 def missed_by(kernel: Kernel, session_id: int) -> ApplyResult:
-    """Return what a client may have missed: its unacknowledged replies and granted jobs, or the
-    notice that its session has ended.
+    """Return what a client may have missed: its unacknowledged replies, or the notice that its
+    session has ended. `held_grants` returns the jobs that it may have missed.
 
     The result is empty if this member has not yet applied the entry that opened the session.
     Reporting that session as ended would make the client open a new session, which would take all
@@ -169,10 +169,7 @@ def missed_by(kernel: Kernel, session_id: int) -> ApplyResult:
     """
     session = kernel.sessions.get(session_id)
     if session is not None:
-        replies = [(session_id, seq, reply) for seq, reply in session.replies.items()]
-        return ApplyResult(
-            replies, [Notice(session_id, "job", grant) for grant in held_grants(kernel, session)]
-        )
+        return ApplyResult([(session_id, seq, reply) for seq, reply in session.replies.items()])
     if kernel.has_come_to(session_id):
         return ApplyResult(notices=[Notice(session_id, "session_closed", "the session has ended")])
     return ApplyResult()

@@ -154,6 +154,7 @@ REPLICA: Final = (
         oracles=("monotonic apply", *LOADED_WRONGLY), case=cases.lagging, known="camunda 3573"),
     bug("missed-news-are-not-repeated", "Notices that a client may have missed are not repeated.",
         instead(deliveries, "missed_by", always(ApplyResult())),
+        instead(deliveries, "held_grants", always([])),
         oracles=("liveness",), budget=40, case=cases.busy),
     bug("lost-connections-are-called-refusals", "What was forwarded to a leader that is lost counts as refused.",
         before(Member, "submit", _remember_group),

@@ -7,6 +7,7 @@ import pytest
 from quorker_core.jobs.commands.catalogue import CloseSession, EnqueueJobs, FetchJobs, OpenSession, Subscribe
 from quorker_core.jobs.commands.new_job import JobGrant, NewJob
 from quorker_core.jobs.commands.outcome import ApplyResult, Notice
+from quorker_core.jobs.kernel.dispatch import held_grants
 from quorker_core.jobs.kernel.sessions import missed_by
 from quorker_core.jobs.store import JobStore
 from tests.support.lone_store import LoneStore
@@ -32,8 +33,9 @@ def test_reconnecting_session_gets_its_replies_and_grants_again(lone: LoneStore)
     )
     missed = missed_by(lone.store, session)
     assert missed.replies == [(session, 1, replies[0]), (session, 2, replies[1])]
-    assert missed.notices == lone.outcome.notices
-    assert [type(notice.payload) for notice in missed.notices] == [JobGrant, JobGrant]
+    grants = held_grants(lone.store, lone.store.sessions[session])
+    assert grants == [notice.payload for notice in lone.outcome.notices]
+    assert [type(grant) for grant in grants] == [JobGrant, JobGrant]
 
 
 def test_closed_session_is_reported_as_closed(lone: LoneStore) -> None:
@@ -64,4 +66,4 @@ def test_jobs_that_a_session_has_fetched_itself_are_not_granted_again(lone: Lone
     session = opened(lone, 1)
     lone.enqueue()
     assert lone.do(FetchJobs(("default",), 1), session)
-    assert missed_by(lone.store, session).notices == []
+    assert held_grants(lone.store, lone.store.sessions[session]) == []

@@ -6,7 +6,7 @@ import pytest
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.new_job import STEPS_HEADER, steps_in
 from quorker_core.jobs.history import moving as history
-from quorker_core.jobs.kernel.sessions import missed_by
+from quorker_core.jobs.kernel.dispatch import held_grants
 from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.jobs.steps import commands as steps
 from quorker_core.jobs.store import JobStore
@@ -461,8 +461,8 @@ def test_grant_that_is_sent_again_after_a_cancel_still_describes_an_ordinary_run
     flow = Flow()
     flow.write("a#1", has_undo=True)
     flow.do(c.CancelJob(flow.id))
-    (notice,) = missed_by(flow.store, flow.session).notices
-    assert notice.payload.steps.closing == ""
+    (grant,) = held_grants(flow.store, flow.store.sessions[flow.session])
+    assert grant.steps.closing == ""
 
 
 def test_restore_brings_back_only_the_children_that_were_deleted_with_the_job_and_still_can():

@@ -6,7 +6,7 @@ import pytest
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.bounds import UNTIL_START
-from quorker_core.jobs.kernel.sessions import missed_by
+from quorker_core.jobs.kernel.dispatch import held_grants
 from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.jobs.records.ordered import CHUNK_ITEMS_MAX
 from quorker_core.jobs.store import JobStore
@@ -35,7 +35,7 @@ def test_prefetch_request_grants_jobs_to_the_session_only_once(lone):
     lone.do(THREE, worker)
     grants = lone.take_grants()
     assert ([grant.job_id for grant in grants], marks(grants)) == ([*ids[:4]], [False, True, True, True])
-    assert [notice.payload for notice in missed_by(lone.twin, worker).notices] == grants
+    assert held_grants(lone.twin, lone.twin.sessions[worker]) == grants
     assert [c.grant_from_wire(c.grant_to_wire(grant)) for grant in grants] == grants
     for grant in grants:
         assert lone.take_grants() == []

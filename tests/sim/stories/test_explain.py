@@ -286,3 +286,11 @@ def test_explanation_shows_the_events_of_the_job_lock_or_command_in_the_violatio
     shown, _ = chosen(story, story.violation("applied once [C2]", named, ["c1"]), 20)
     assert {sent, last} <= {*shown}
     assert len(shown) == 20
+
+
+def test_assertion_of_several_lines_is_told_in_full_once_and_keeps_its_row_in_one_line():
+    story = small()
+    story.violation("News", "a value is lost\nassert not ['news-10']", ["n2"])
+    lines = "\n".join(explain(story)).splitlines()
+    assert lines[1] == "assert not ['news-10']"
+    assert re.fullmatch(r"#8 .* a value is lost +\(after #\d\)", lines[-1])

@@ -45,10 +45,11 @@ def page_for_theme(name: str, markdown: str, navigation: list[str]) -> str:
     settings = [] if name in navigation and not name.startswith(NOT_SEARCHED) else ["search: {exclude: true}"]
     if MERMAID.exists() and "```mermaid" in markdown:
         markdown += f'\n\n<script src="{"../" * name.count("/")}site/mermaid.js"></script>\n'
-    if name == "simulate/playground.md" and not PLAYGROUND["PYODIDE"].exists():
-        markdown = FRAME.sub(NO_PLAYGROUND, markdown)
-    if FRAME.search(markdown):
+    if name == "simulate/playground.md":
         settings.append("hide: [toc]")
+        if not PLAYGROUND["PYODIDE"].exists():
+            markdown = FRAME.sub(NO_PLAYGROUND, markdown)
+    if FRAME.search(markdown):
         title = markdown.partition("\n")[0].removeprefix("# ")
         frame = rf'[Open it in the whole window.](\1)\n\n<iframe src="\1" title="{title}"></iframe>'
         markdown = FRAME.sub(frame, markdown)
@@ -68,8 +69,8 @@ def write_pages() -> None:
 def write_other_files() -> None:
     unused = shutil.ignore_patterns("*.md", "*.py", "__pycache__", "runtime", "search.html", INDEX_TERMS.name)
     shutil.copytree(DOCS, PAGES, ignore=unused)
-    timeline = page_of(run("partition-leader", seed=3).check().story, "partition-leader", "seed 3")
-    (PAGES / "partition-leader.html").write_text(timeline, encoding="utf-8")
+    timeline = page_of(run("leader-is-cut-off").check().story, "leader-is-cut-off", "seed 0")
+    (PAGES / "leader-is-cut-off.html").write_text(timeline, encoding="utf-8")
     if MERMAID.exists():
         shutil.copy(MERMAID, PAGES / "site/mermaid.js")
     if PLAYGROUND["PYODIDE"].exists():

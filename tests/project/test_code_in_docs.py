@@ -94,7 +94,7 @@ def test_three_members_of_the_readme_run_as_written(tmp_path):
 
 def test_code_of_the_simulation_page_runs() -> None:
     """The comments in the code show what the calls return."""
-    text = blocks(ROOT / "docs/simulate/search.md", "python")[-1]
+    text = blocks(ROOT / "docs/internals/testing.md", "python")[-1]
     names: dict[str, Any] = {}
     exec(text, names)  # noqa: S102  # the code comes from our own docs
     assert repr(names["r"].at("430ms").leader) in text

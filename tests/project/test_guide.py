@@ -42,6 +42,7 @@ RUN_ELSEWHERE = {
     "frameworks/fastapi-flask.md",
     "frameworks/outbox.md",
     "internals/extend-the-simulator.md",
+    "internals/testing.md",
     "simulate/bugs-found.md",  # by the campaign `published-bugs`, which installs its library
     "simulate/databases.md",
     "simulate/measure.md",
@@ -49,7 +50,6 @@ RUN_ELSEWHERE = {
     "simulate/protocols.md",  # by test_protocols_page.py
     "simulate/races.md",
     "simulate/scenarios.md",  # by test_first_tests.py
-    "simulate/search.md",
     "simulate/state-machines.md",
     "simulate/tutorial-web.md",
     "simulate/tutorial.md",

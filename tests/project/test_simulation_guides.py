@@ -21,9 +21,9 @@ GUIDES = (
     "internals/reading-guide.md",
     "internals/testing.md",
     "reference/guarantees.md",
+    "simulate/measure.md",
     "simulate/programs.md",
     "simulate/scenarios.md",
-    "simulate/simulated-run.md",
     "simulate/workloads.md",
 )
 PREPARED_GUIDES = (
@@ -146,12 +146,12 @@ def test_listed_command_that_is_parsed_but_refused_is_noticed(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-@needs_postgres
 def test_guide_to_databases_runs_as_printed_and_its_fix_passes(tmp_path):
     session = run_guide("simulate/databases.md", tmp_path)
-    likes = tmp_path / "likes.py"
-    likes.write_text(likes.read_text().replace("FROM post", "FROM post FOR UPDATE", 1))
-    session.run("quorker sim replay shrunk.toml", "...")
+    tickets = tmp_path / "tickets_sim.py"
+    without_search, _, _ = tickets.read_text().partition("print(")
+    tickets.write_text(without_search.replace("durable=False", ""))
+    session.run("quorker sim test tickets_sim.py --seeds 20", "...every guarantee held...")
 
 
 @pytest.mark.slow

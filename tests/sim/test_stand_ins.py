@@ -1,19 +1,20 @@
-"""The docs list the simulator's stand-ins for the transport, and their files exist."""
+"""The docstring of `quorker_sim.cluster` lists the stand-ins, and their files exist."""
 
 from __future__ import annotations
 
 import re
 from pathlib import Path
 
+from quorker_sim import cluster
+
 ROOT = Path(__file__).resolve().parents[2]
-HEADER = "| in `sim/quorker_sim` | in `transport/quorker_transport` | |\n|---|---|---|\n"
 FILE = re.compile(r"`([\w/]+\.py)`")
 
 
 def rows() -> list[list[list[str]]]:
-    """Return the simulated and the real files of each row of the table."""
-    table = (ROOT / "docs/internals/extend-the-simulator.md").read_text().split(HEADER)[1].split("\n\n")[0]
-    return [[FILE.findall(cell) for cell in line.split("|")[1:3]] for line in table.splitlines()]
+    """Return the simulated and the real files of each item of the list."""
+    items = cluster.__doc__.split("\n* ")[1:]
+    return [[FILE.findall(side) for side in item.split(" for ", 1)] for item in items]
 
 
 def test_each_simulated_file_and_its_real_counterpart_exist() -> None:
@@ -24,7 +25,7 @@ def test_each_simulated_file_and_its_real_counterpart_exist() -> None:
             assert [file for file in files if not (folder / file).is_file()] == []
 
 
-def test_every_simulated_counterpart_is_in_the_table() -> None:
+def test_every_simulated_counterpart_is_in_the_list() -> None:
     named = {file for ours, _ in rows() for file in ours}
     sources = ROOT / "sim/quorker_sim"
     stand_ins = {

@@ -485,7 +485,7 @@ RULES: Final[Mapping[FaultKind, FaultRule]] = {
         of="clients",
     ),
     K.CLIENT_CANCEL: FaultRule(
-        "each async call that a client begins is cancelled at its moment number `amount`",
+        "each async call of a client is cancelled when it has begun or ended a wait `amount` times",
         "the calls of {who} are cancelled at their moment {amount}, for {time}",
         on=On.APP | On.PROGRAMS,
         strikes=Strikes.CLIENT,

@@ -52,7 +52,7 @@ def documented_rates():
 
 
 def test_page_and_table_of_rates_list_each_bug(gallery):
-    shown = {":".join(row) for row in ROW.findall((ROOT / "docs/simulate/bugs-found.md").read_text())}
+    shown = {":".join(row) for row in ROW.findall((GALLERY / "README.md").read_text())}
     assert shown == {*documented_rates()} == {name for name in gallery if ":correct" not in name}
 
 
@@ -88,7 +88,7 @@ def test_story_of_the_cache_race_has_the_fill_after_the_invalidation(gallery):
 def test_story_of_the_forgotten_promise_has_the_promise_the_restart_and_the_lower_ballot(gallery):
     story = story_of(gallery["paxos:promise_not_stored"])
     without_times_and_causes = re.sub(r"(?m)^.*? ms  | +\(after .*", "", story)
-    assert_excerpt(outputs_of("simulate/bugs-found.md")[1], without_times_and_causes)
+    assert_excerpt(outputs_of(GALLERY / "README.md")[0], without_times_and_causes)
     promise = r"ms  (n\d) [^\n]*-> [^\n]*\('promise', '\w', (\d+)(?=.*?ms  \1 +starts(.*))"
     assert any(
         int(accepted) < int(promised)

@@ -91,7 +91,7 @@ def run_tests(
     ] = None,
     output: Output = "table",
 ) -> int:
-    """Test your state machine, App or programs under faults. Exit code 1 means a broken guarantee.
+    """Test your protocol, state machine, App, programs or Races. Exit code 1 means a failure.
 
     The first failing run is shrunk, printed as a story, and saved as a scenario file. A run that
     fails before its first request and its first fault is not shrunk. A terminal also shows the

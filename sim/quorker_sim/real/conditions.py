@@ -113,7 +113,8 @@ class Conditions:
 
     def is_majority(self, names: Collection[str]) -> bool:
         """Return whether these members may decide, by the living members' newest configuration."""
-        rafts = [node.replica.raft for node in self._deployment.nodes.values()]
+        living = [node.replica.raft for node in self._deployment.nodes.values()]
+        rafts = [raft for raft in living if raft.configuration.members()]  # A new member knows none.
         if not rafts:
             return False
         newest = max(rafts, key=lambda raft: raft.applied_index)

@@ -51,6 +51,12 @@ def test_work_that_cannot_go_on_does_not_progress_if_the_run_continues(lines, cl
     assert cause in ending
 
 
+def test_new_member_that_knows_no_voters_is_no_majority():
+    ending, problems, story = checked(file(JOB, at(2, "kill", member=[1, 2, 3]), at(3, "add-member")))
+    assert problems == [], story
+    assert "because no majority" in ending
+
+
 def test_learner_does_not_count_against_the_majority():
     lines = at(2, "kill", member=3), at(4, "add-member"), at(4.001, "partition", member=4)
     result = run(file(*lines, at(6, "enqueue", delay="8s"))).check()

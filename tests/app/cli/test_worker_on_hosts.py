@@ -81,7 +81,9 @@ def read_until(process, line):
 
 @pytest.mark.slow
 def test_sighup_stops_the_worker_after_its_jobs_however_often_it_comes(app, start_worker, tmp_path):
-    worker, job = start_worker("--shutdown-timeout", "60"), app.tasks["wait_for"].enqueue("the end")
+    worker = start_worker("--shutdown-timeout", "60")
+    assert "is up" in worker.stdout.readline()  # An earlier job could print into this line.
+    job = app.tasks["wait_for"].enqueue("the end")
     read_until(worker, "started")
     worker.send_signal(signal.SIGHUP)
     read_until(worker, "the worker stops on SIGHUP")

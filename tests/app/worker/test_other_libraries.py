@@ -93,10 +93,11 @@ async def stuck():
 def test_sigterm_ends_a_worker_whose_task_has_left_threads(app, tmp_path):
     (tmp_path / "shop.py").write_text(LEAVES_THREADS)
     with app.node(tmp_path / "data", workers=0) as node:
-        app.task(name="stuck")(lambda: None).enqueue()
         command = [*COMMAND, "worker", "shop:app", "--address", node.address, "--shutdown-timeout", "0.1"]
         with subprocess.Popen(command, cwd=tmp_path, stdout=subprocess.PIPE, text=True) as worker:
             try:
+                assert "is up" in worker.stdout.readline()  # An earlier job could print into this line.
+                app.task(name="stuck")(lambda: None).enqueue()
                 assert "started\n" in worker.stdout
                 worker.send_signal(signal.SIGTERM)
                 assert worker.wait(60) == 0

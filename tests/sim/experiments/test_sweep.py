@@ -188,7 +188,7 @@ import os, time
 from quorker_sim import sweep
 
 def measure(run):
-    print(os.getpid(), flush=True)
+    os.write(1, b"%d\\n" % os.getpid())  # `print` can write twice, and so mix the lines of two processes.
     time.sleep(600 * (run.case.seed % 2))
     return {}
 

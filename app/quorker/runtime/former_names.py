@@ -83,9 +83,10 @@ MODULES: Final = {
     "quorker_sim.recordings": "quorker_sim.stories.recordings",
     "quorker_sim.score": "quorker_sim.verification.score",
     "quorker_sim.selftest": "quorker_sim.verification",
-    "quorker_sim.selftest.model": "quorker_sim.cluster.model",
-    "quorker_sim.selftest.store": "quorker_sim.cluster.store_fuzzer",
     "quorker_sim.store": "quorker_sim.cluster.store_fuzzer",
+    # `from quorker_sim.selftest import model` looks below the new name of `selftest`.
+    "quorker_sim.verification.model": "quorker_sim.cluster.model",
+    "quorker_sim.verification.store": "quorker_sim.cluster.store_fuzzer",
     **{
         f"{_PROGRAMS}.{name}": f"{_PROGRAMS}.{folder}.{name}"
         for folder, names in _FOLDERS_OF_PROGRAMS.items()

@@ -15,6 +15,8 @@ FORMER = (
     "quorker.app.plans.job_facts",
     "quorker.core.jobs.commands.bounds",
     "quorker.transport.network.tls",
+    "quorker_sim.selftest.model",
+    "quorker_sim.selftest.store.traffic",
 )
 
 
@@ -32,6 +34,21 @@ def test_former_import_paths_give_the_same_classes():
 
     assert FormerApp is App
     assert JobFailed is errors.JobFailed
+
+
+@pytest.mark.slow
+def test_former_packages_of_the_simulator_need_no_import_of_their_own():
+    """This needs a new process, because each import by a former name sets the attribute."""
+    packages = [name for name in MODULES if name.rpartition(".")[0] == "quorker_sim"]
+    lines = (
+        "import quorker_sim",
+        *packages,
+        "from quorker_sim.selftest import model, store",
+        "assert not hasattr(quorker_sim, 'missing')",
+        "print(model.__name__, store.__name__, quorker_sim.pictures.canvas.Picture.__name__)",
+    )
+    printed = subprocess.check_output([sys.executable, "-c", "\n".join(lines)], text=True)
+    assert printed == "quorker_sim.cluster.model quorker_sim.cluster.store_fuzzer Picture\n"
 
 
 def test_folder_that_a_move_has_left_behind_hides_no_former_name(tmp_path):

@@ -1,9 +1,10 @@
 """Does what docs/operate/plan.md promises for this system, and exits with 1 if a step fails.
 
-    python tests/platforms/tour.py [ADDRESS]
+    python tests/platforms/tour.py [ADDRESS | --without-trio]
 
 It needs the extras celery, cli, dashboard, dramatiq and sim. On Windows, ADDRESS is a member of a
 cluster named `tour` that runs the task `double`. Without it, no connection is tried there.
+`--without-trio` leaves out the steps that start trio, which Wine cannot do.
 """
 
 import asyncio
@@ -123,6 +124,27 @@ def simulation_finds_the_bug_of_the_ticket_example():
     assert "seed 1 breaks ExactlyOnce" in printed, printed
 
 
+def failure_of_hosts_is_told():
+    from quorker_sim import Host, Hosts, Simulation, Workload
+
+    class Echo(Host):
+        def on_request(self, request, reply):
+            reply(request)
+
+        def on_message(self, source, message):
+            pass
+
+    class Greeting(Workload):
+        requests = 1
+
+        def request(self, client, draw):
+            call = yield client.ask(1, "hello")
+            assert call.value == "welcome", "nobody is welcome"
+
+    run = Simulation(Hosts(Echo), Greeting, faults=[]).run(0)
+    assert "nobody is welcome" in str(run.violation), run.violation
+
+
 def first_jobs_run():
     with app.node("data", workers=1):
         assert double.enqueue(4).result(timeout=20) == 8
@@ -175,11 +197,19 @@ def clients_connect():
 def steps():
     if IS_WINDOWS:
         yield from (clients_load_without_server_code, all_modules_load, the_rest_is_refused_in_one_line)
+        yield scenario_passes
+    yield from (large_value_is_stored, failure_of_hosts_is_told)
+    if "--without-trio" not in sys.argv:
+        yield from steps_with_trio()
+
+
+def steps_with_trio():
+    if IS_WINDOWS:
         yield from [clients_connect] if sys.argv[1:] else []
-        yield from (jobs_run_in_a_test, scenario_passes)
+        yield jobs_run_in_a_test
     else:
         yield first_jobs_run
-    yield from (large_value_is_stored, simulation_finds_the_bug_of_the_ticket_example)
+    yield simulation_finds_the_bug_of_the_ticket_example
 
 
 def passes(step):

@@ -63,7 +63,8 @@ def raise_callers_error(error: BaseException) -> None:
     or one that a signal handler has raised. trio and simpy may have wrapped the latter."""
     if isinstance(error, Warning):
         raise error
-    handlers = [getattr(signal.getsignal(number), "__code__", None) for number in signal.Signals]
+    numbers = range(1, signal.NSIG)  # On Windows, `signal.Signals` also has 0, which `getsignal` refuses.
+    handlers = [getattr(signal.getsignal(number), "__code__", None) for number in numbers]
     errors, seen = [error], set[int]()
     while errors:
         seen.add(id(each := errors.pop()))

@@ -1,22 +1,24 @@
 """Does what docs/operate/plan.md promises for this system, and exits with 1 if a step fails.
 
-    python tests/platforms/tour.py [ADDRESS | --without-trio]
+    python tests/platforms/tour.py [ADDRESS]
 
 It needs the extras celery, cli, dashboard, dramatiq and sim. On Windows, ADDRESS is a member of a
 cluster named `tour` that runs the task `double`. Without it, no connection is tried there.
-`--without-trio` leaves out the steps that start trio, which Wine cannot do.
 """
 
 import asyncio
 import io
 import pkgutil
 import re
+import subprocess
 import sys
 import tempfile
 import traceback
 from contextlib import chdir, redirect_stderr, redirect_stdout
 from importlib import import_module
 from pathlib import Path
+from queue import SimpleQueue
+from urllib.request import urlopen
 
 from quorker import App
 from quorker.cli import main
@@ -117,6 +119,10 @@ def scenario_passes():
     succeeds("sim", "run", "figure-8")
 
 
+def scenario_with_real_members_passes():
+    succeeds("sim", "replay", "frozen-worker")
+
+
 def simulation_finds_the_bug_of_the_ticket_example():
     file = str(ROOT / "examples/tickets/tickets.py")
     code, printed = quorker("sim", "test", file, "--first", "1", "--runs", "1")
@@ -194,21 +200,63 @@ def clients_connect():
     succeeds("backup", "copy", "--verify", *options)
 
 
+def celery_runs_a_task():
+    from celery import Celery
+    from celery.contrib.testing.worker import start_worker
+
+    url = f"quorker://{sys.argv[1]}?cluster=tour"
+    with Celery(broker=url, backend=url) as celery:
+
+        @celery.task
+        def greet(name):
+            return f"hello, {name}"
+
+        with start_worker(celery, perform_ping_check=False, shutdown_timeout=60):
+            assert greet.delay("Ada").get(timeout=60) == "hello, Ada"
+
+
+def dramatiq_runs_an_actor():
+    import dramatiq
+
+    from quorker.contrib.dramatiq import QuorkerBroker
+
+    broker = QuorkerBroker(f"quorker://{sys.argv[1]}?cluster=tour")
+    heard = SimpleQueue()
+
+    @dramatiq.actor(queue_name="words", broker=broker)
+    def hear(word):
+        heard.put(word)
+
+    worker = dramatiq.Worker(broker, worker_threads=1)
+    worker.start()
+    try:
+        hear.send("hello")
+        assert heard.get(timeout=60) == "hello"
+    finally:
+        worker.stop()
+        broker.close()
+
+
+def dashboard_serves_a_page():
+    command = [sys.executable, "-m", "quorker", "dashboard", "--address", sys.argv[1], "--cluster", "tour"]
+    with subprocess.Popen([*command, "--listen", "127.0.0.1:0"], stdout=subprocess.PIPE, text=True) as server:
+        try:
+            (url,) = re.findall(r"http://\S+", server.stdout.readline())
+            with urlopen(f"{url}/cluster", timeout=60) as page:
+                assert "Survives no loss" in page.read().decode()
+        finally:
+            server.kill()
+
+
 def steps():
     if IS_WINDOWS:
         yield from (clients_load_without_server_code, all_modules_load, the_rest_is_refused_in_one_line)
-        yield scenario_passes
-    yield from (large_value_is_stored, failure_of_hosts_is_told)
-    if "--without-trio" not in sys.argv:
-        yield from steps_with_trio()
-
-
-def steps_with_trio():
-    if IS_WINDOWS:
-        yield from [clients_connect] if sys.argv[1:] else []
-        yield jobs_run_in_a_test
+        if sys.argv[1:]:
+            yield from (clients_connect, celery_runs_a_task, dramatiq_runs_an_actor, dashboard_serves_a_page)
+        yield from (jobs_run_in_a_test, scenario_passes, scenario_with_real_members_passes)
     else:
         yield first_jobs_run
+    yield from (large_value_is_stored, failure_of_hosts_is_told)
     yield simulation_finds_the_bug_of_the_ticket_example
 
 

@@ -15,6 +15,8 @@ from collections.abc import Generator, Iterable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
+from quorker_transport.systems import IS_WINDOWS
+
 # Young objects are collected rarely. All members collect at about the same log entry, so a caller
 # waits for both the leader's and a follower's collection.
 YOUNG_THRESHOLD: Final = 5_000
@@ -57,6 +59,8 @@ def freeze_along(chunks: Iterable[bytes]) -> Iterator[bytes]:
 def return_free_memory() -> None:
     """Return freed memory to the system. By itself, glibc keeps freed memory that has a lower
     address than a block still in use."""
+    if IS_WINDOWS:  # It has no `CDLL(None)`, and simulated members come here too.
+        return
     trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
     if trim is not None:
         trim(0)

@@ -6,6 +6,7 @@ so this shows nothing about another kernel.
 """
 
 import builtins
+import ctypes
 import enum
 import errno
 import fcntl
@@ -124,9 +125,15 @@ def imitate_windows():
         is_read_only = fcntl.fcntl(handle, fcntl.F_GETFL) & os.O_ACCMODE == os.O_RDONLY
         return refuse(errno.EBADF) if is_read_only else os.fsync(handle)
 
+    def load_library(name):
+        if name is None:  # Elsewhere, this means the running program.
+            raise TypeError("argument of type 'NoneType' is not iterable")
+        return ctypes.CDLL(name)
+
     kept = {each.name: each for each in signal.Signals if each.name not in SETTINGS["names"]["signal"]}
     added = {"CTRL_C_EVENT": 0, "CTRL_BREAK_EVENT": 1, "SIGBREAK": 21}  # The first two are no signals.
     show(signal, {"Signals": enum.IntEnum("Signals", kept | added), **added})
+    show(ctypes, {"CDLL": load_library})
     show(os, {"name": "nt", "read": read, "open": open_file, "fsync": sync})
     show(platform, {"system": lambda: "Windows"})
     show(selectors, {"DefaultSelector": selectors.SelectSelector})

@@ -31,12 +31,14 @@ SERVERS = ("quorker.worker", "quorker.members", "quorker_transport.directory")
 NOT_LOADED = r"__main__|django|figures|flask|opentelemetry|pictures|sqlalchemy|tracing"
 """These modules run when they are imported, or only adapt a library that is slow to import."""
 OF_OTHER_EXTRAS = (
+    "distributed",
     "greenback",
     "greenlet",
     "ipywidgets",
     "IPython",
     "matplotlib",
     "prometheus_client",
+    "redis",
     "watchfiles",
 )
 ONLY_ELSEWHERE = ("node", "worker tasks:app", "dev tasks:app", "demo", "wal data", "restore file data",

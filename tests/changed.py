@@ -34,6 +34,7 @@ SIMULATED_CLUSTER = [
     "sim/stories/narration/*",
 ]
 REAL_CLUSTER = ["e2e/cluster/*", "e2e/upgrades/*", "jepsen_like/*", "limits/*"]
+INSTALLATIONS = "project/installations/*"
 FAULT_MATRIX = "sim/cluster/faults/test_matrix.py"
 REMOTE_SEARCHES = ("sim/runs/remote/*",)
 USERS_OF_DASK = (
@@ -46,10 +47,10 @@ USERS_OF_DASK = (
 ALSO = {
     "*.py": ["project/test_tidy.py", "project/test_names.py", "project/test_private_apis.py"],
     "*.md": ["project/test_names.py", "project/test_docs.py", "project/test_code_in_docs.py"],
-    "Makefile": ["project/test_nightly.py", "project/test_run_listed.py"],
+    "Makefile": ["project/test_nightly.py", "project/test_run_listed.py", INSTALLATIONS],
     "tests/cost*": ["project/test_costs.py", "project/test_changed.py"],
     "docs/internals/*": ["project/test_simulation_guides.py"],
-    "pyproject.toml": ["project/test_installed.py"],
+    "pyproject.toml": ["project/test_installed.py", INSTALLATIONS],
     "docs/*": ["project/test_site.py"],
     "docs/*.md": ["project/test_guide.py"],
     "docs/operate/*": ["project/test_command_guide.py", "jepsen_like/test_rehearsal.py"],
@@ -57,7 +58,7 @@ ALSO = {
     "notebooks/*": ["project/test_notebooks.py", "project/test_jupyter.py"],
     "bench/*": ["project/test_bench.py"],
     "deploy/*": ["deploy/*"],
-    "examples/*": ["e2e/examples/*"],
+    "examples/*": ["e2e/examples/*", "project/installations/test_make_targets.py"],
     "core/*": [*SIMULATED_CLUSTER, *REAL_CLUSTER, "sim/runs/*"],
     "core/quorker_core/jobs/*": ["sim/cluster/store_fuzzer/*", "sim/cluster/model/*"],
     "core/quorker_core/raft/*": ["sim/verification/exhaustive/*"],

@@ -18,6 +18,7 @@ import pytest
 from nbclient import NotebookClient
 from PIL import Image, ImageChops, ImageDraw
 
+from tests.support.installations import environment_with, requirements_of
 from tests.support.postgres import needs_postgres
 
 pytestmark = pytest.mark.slow
@@ -143,7 +144,9 @@ def test_logic_in_a_notebook_cell_is_detected(source: str, found: list[str]) -> 
 
 @pytest.fixture(scope="module")
 def client(tmp_path_factory):
-    """All notebooks share one kernel, because its start and the imports take most of the time."""
+    """All notebooks share one kernel, because its start and the imports take most of the time.
+    The kernel has only the packages that `make notebooks` installs."""
+    home = environment_with(requirements_of("notebooks"), tmp_path_factory)
     settings = {
         "MPLBACKEND": "module://matplotlib_inline.backend_inline",
         "IPYTHONDIR": str(tmp_path_factory.mktemp("ipython")),
@@ -151,6 +154,8 @@ def client(tmp_path_factory):
     client = NotebookClient(
         nbformat.v4.new_notebook(), timeout=CELL_SECONDS, kernel_name="python3", coalesce_streams=True
     )
+    client.km = client.create_kernel_manager()
+    client.km.kernel_spec.argv[0] = str(home / "bin/python")
     with client.setup_kernel(env=os.environ | settings, cwd=FOLDER):
         yield client
 

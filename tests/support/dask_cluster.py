@@ -44,9 +44,10 @@ def is_running(process):
 class DaskCluster:
     """Its processes run in `folder`, which has none of the user's files."""
 
-    def __init__(self, folder, *options):
+    def __init__(self, folder, *options, python=sys.executable):
         self.folder, self.processes, self.workers = folder, [], {}
         self._options = options
+        self._python = python
 
     def __enter__(self):
         file = self.folder / "scheduler.json"
@@ -77,7 +78,7 @@ class DaskCluster:
         return [each for worker in workers for each in worker.children(recursive=True)]
 
     def _start(self, name, words, setup="", variables=None):
-        command = [sys.executable, "-c", setup + DASK, *words, *LISTENING, *self._options]
+        command = [self._python, "-c", setup + DASK, *words, *LISTENING, *self._options]
         with (self.folder / f"{name}.log").open("w") as log:
             process = subprocess.Popen(
                 command, cwd=self.folder, env=os.environ | (variables or {}), stdout=log, stderr=log

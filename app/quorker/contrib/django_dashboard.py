@@ -4,16 +4,18 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from django.core.handlers.asgi import ASGIRequest
-from django.http import HttpRequest, HttpResponse, StreamingHttpResponse
-from django.http.response import HttpResponseBase
-from django.urls import URLPattern, path
-from django.views.decorators.csrf import csrf_exempt
-
 from quorker.application import App
 from quorker.connection_context import ConnectionContext
 from quorker.contrib.per_process_connection import PerProcessConnection
 from quorker.dashboard import needing_extra
+from quorker_core.optional import installed_by
+
+with installed_by("quorker[django]"):
+    from django.core.handlers.asgi import ASGIRequest
+    from django.http import HttpRequest, HttpResponse, StreamingHttpResponse
+    from django.http.response import HttpResponseBase
+    from django.urls import URLPattern, path
+    from django.views.decorators.csrf import csrf_exempt
 
 if TYPE_CHECKING:
     from quorker.dashboard.sync_views import SyncAllow

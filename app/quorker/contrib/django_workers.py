@@ -20,16 +20,18 @@ import sys
 from importlib import import_module
 from typing import Final
 
-import django
-from django.apps import AppConfig, apps
-from django.conf import ENVIRONMENT_VARIABLE, settings
-from django.utils.log import RequireDebugTrue
-from django.utils.module_loading import module_has_submodule
-
 from quorker.runtime.importing import import_or_explain
 from quorker.telemetry.task_logging import enable_own_loggers, is_console
 from quorker_core.errors import ConfigurationError
+from quorker_core.optional import installed_by
 from quorker_transport.loggers import get_logger
+
+with installed_by("quorker[django]"):
+    import django
+    from django.apps import AppConfig, apps
+    from django.conf import ENVIRONMENT_VARIABLE, settings
+    from django.utils.log import RequireDebugTrue
+    from django.utils.module_loading import module_has_submodule
 
 logger = get_logger("quorker.worker")
 

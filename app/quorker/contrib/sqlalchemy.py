@@ -15,16 +15,18 @@ from functools import cache, partial
 from typing import Any, Final, ParamSpec, TypeAlias, overload
 from weakref import WeakKeyDictionary
 
-from sqlalchemy import Connection, RootTransaction, event
-from sqlalchemy.orm import Session, SessionTransaction, scoped_session
-
 from quorker.client.gateway import refuse_blocking
 from quorker.contrib.commits import AfterCommits, capture
 from quorker.contrib.sqlalchemy_outbox import Outbox
 from quorker.jobs import Call
 from quorker.tasks import Task
 from quorker_core.errors import InvalidInput
+from quorker_core.optional import installed_by
 from quorker_transport.assumptions import assumption
+
+with installed_by("sqlalchemy"):
+    from sqlalchemy import Connection, RootTransaction, event
+    from sqlalchemy.orm import Session, SessionTransaction, scoped_session
 
 __all__ = ["Outbox", "enqueue_on_commit"]
 

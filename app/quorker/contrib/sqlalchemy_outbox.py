@@ -9,9 +9,6 @@ from contextlib import contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeAlias, overload
 
-import sqlalchemy as sa
-from sqlalchemy.orm import Session, scoped_session
-
 from quorker.contrib.commits import as_call
 from quorker.jobs import Call
 from quorker.outbox import (
@@ -28,6 +25,11 @@ from quorker.runtime.frameworks import is_sqlite_in_memory
 from quorker.tasks import AppHost, Task
 from quorker.values.checks import Duration
 from quorker_core.errors import InvalidInput
+from quorker_core.optional import installed_by
+
+with installed_by("sqlalchemy"):
+    import sqlalchemy as sa
+    from sqlalchemy.orm import Session, scoped_session
 
 if TYPE_CHECKING:  # SQLAlchemy's asyncio extension needs greenlet, which sync programs may lack.
     from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, AsyncSession, async_scoped_session

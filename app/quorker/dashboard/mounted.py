@@ -11,20 +11,23 @@ from functools import partial
 from inspect import isawaitable
 from typing import Final, Literal, TypeAlias, TypeVar
 
-from anyio.from_thread import BlockingPortal
-from starlette.authentication import BaseUser
-from starlette.requests import Request
-from starlette.responses import PlainTextResponse, Response
-from starlette.types import ASGIApp, Receive, Scope, Send
-from starlette.websockets import WebSocketClose
-
 from quorker.application import App
 from quorker.client.gateway import LoopGateway, RunThere, wait_for
-from quorker.dashboard.guard import ROLE, ROLES, USER, Access, refuse_unless_local, refused
-from quorker.dashboard.proxies import is_below
-from quorker.dashboard.site import make_site
 from quorker.errors import NotConnected
 from quorker_core.errors import InvalidInput
+from quorker_core.optional import installed_by
+
+with installed_by("quorker[dashboard]"):
+    from anyio.from_thread import BlockingPortal
+    from starlette.authentication import BaseUser
+    from starlette.requests import Request
+    from starlette.responses import PlainTextResponse, Response
+    from starlette.types import ASGIApp, Receive, Scope, Send
+    from starlette.websockets import WebSocketClose
+
+    from quorker.dashboard.guard import ROLE, ROLES, USER, Access, refuse_unless_local, refused
+    from quorker.dashboard.proxies import is_below
+    from quorker.dashboard.site import make_site
 
 Role: TypeAlias = Literal["read", "act", "administer"]
 T = TypeVar("T")

@@ -14,12 +14,15 @@ from functools import partial
 from typing import Any, Final, TypeAlias
 
 import trio
-from starlette.types import Message, Receive, Scope, Send
 
 from quorker.application import App
 from quorker.client.gateway import LoopGateway, RunThere
 from quorker.dashboard.mounted import Allowed, Sites, admit, refuse_strangers, unavailable
 from quorker.errors import NotConnected
+from quorker_core.optional import installed_by
+
+with installed_by("quorker[dashboard]"):
+    from starlette.types import Message, Receive, Scope, Send
 
 SyncAllow: TypeAlias = Callable[[Any], Allowed]
 """An `allow` function, which gets the request object of the framework."""

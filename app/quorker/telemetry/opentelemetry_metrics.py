@@ -17,15 +17,19 @@ from time import monotonic
 from typing import Final, Protocol, TypeAlias
 
 import trio
-from opentelemetry.metrics import CallbackOptions, Meter, MeterProvider, Observation, get_meter
 
 from quorker.telemetry import messaging, metrics
 from quorker.telemetry.metrics import Metric, Registry, Sample, Work, run_in_turns
-from quorker.telemetry.monitor import Monitor
 from quorker_core.counts import Histogram
 from quorker_core.errors import ConfigurationError
+from quorker_core.optional import installed_by
 from quorker_transport.loggers import get_logger
 from quorker_transport.side_work import SideWork
+
+with installed_by("quorker[metrics,otel]"):
+    from opentelemetry.metrics import CallbackOptions, Meter, MeterProvider, Observation, get_meter
+
+    from quorker.telemetry.monitor import Monitor
 
 UNITS: Final = {"seconds": "s", "bytes": "By", "ratio": "1"}
 log = get_logger("quorker.http")

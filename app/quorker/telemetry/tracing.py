@@ -8,17 +8,19 @@ from functools import partial
 from secrets import randbits
 from typing import Any, Final, NamedTuple
 
-from opentelemetry import context, trace
-from opentelemetry.trace import Link, NonRecordingSpan, Span, SpanContext, SpanKind, StatusCode
-from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
-
 from quorker.body_scope import StepTry, step_observers
 from quorker.context import current_job
 from quorker.filters import Enqueued, Enqueuing, Filter, Performed, Performing
 from quorker.values.failure import qualified_name
 from quorker_core.errors import InvalidInput
+from quorker_core.optional import installed_by
 from quorker_transport.assumptions import assumption
 from quorker_transport.loggers import get_logger
+
+with installed_by("quorker[otel]"):
+    from opentelemetry import context, trace
+    from opentelemetry.trace import Link, NonRecordingSpan, Span, SpanContext, SpanKind, StatusCode
+    from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
 logger = get_logger("quorker.filters")
 

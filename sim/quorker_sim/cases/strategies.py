@@ -11,8 +11,7 @@ from dataclasses import replace
 from functools import cache
 from typing import Final
 
-from hypothesis import strategies as st
-
+from quorker_core.optional import installed_by
 from quorker_sim.cases import real_stack
 from quorker_sim.cases.case import (
     Case,
@@ -31,6 +30,9 @@ from quorker_sim.cases.fault_table import On, kinds_on, rule_of
 from quorker_sim.cases.lease_trials import MOMENTS
 from quorker_sim.cases.limits import UNNOTICED
 from quorker_sim.world.units import MS
+
+with installed_by("quorker[sim]"):
+    from hypothesis import strategies as st
 
 SEED_MAX: Final = 15
 FAULTS_MAX: Final = 12

@@ -10,34 +10,38 @@ from importlib import import_module
 from typing import Any, Final, TypeAlias
 
 from quorker_core.errors import InvalidInput
+from quorker_core.optional import installed_by
 from quorker_core.timing import TIMINGS, election_range_ms
-from quorker_sim.cases.blame import breach_words
-from quorker_sim.cases.case import (
-    FOREVER_NS,
-    HOUR_NS,
-    Case,
-    Fault,
-    FaultKind,
-    FieldValues,
-    Target,
-    by_time,
-    with_jobs,
-)
-from quorker_sim.cases.deployments.faults import kind_of, planned_ns, usual_side
-from quorker_sim.cases.deployments.vocabulary import FAULTS as WORDS_OF_DEPLOYMENTS
-from quorker_sim.cases.deployments.vocabulary import WORDS
-from quorker_sim.cases.fault_table import OF_CLIENTS
-from quorker_sim.cases.limits import check_case
-from quorker_sim.cases.real_stack import profile_of, timing_of
-from quorker_sim.cases.scenario import Found, Scenario, is_saved_failure
-from quorker_sim.experiments.experiment import Run, recorded_run, warn_of_idle_faults
-from quorker_sim.stories.diagram import page_of
-from quorker_sim.stories.pictures.canvas import Picture
-from quorker_sim.world.units import MS
-from quorker_sim.world.warning import SimulationWarning
+
+with installed_by("quorker[notebooks]"):
+    from quorker_sim.cases.blame import breach_words
+    from quorker_sim.cases.case import (
+        FOREVER_NS,
+        HOUR_NS,
+        Case,
+        Fault,
+        FaultKind,
+        FieldValues,
+        Target,
+        by_time,
+        with_jobs,
+    )
+    from quorker_sim.cases.deployments.faults import kind_of, planned_ns, usual_side
+    from quorker_sim.cases.deployments.vocabulary import FAULTS as WORDS_OF_DEPLOYMENTS
+    from quorker_sim.cases.deployments.vocabulary import WORDS
+    from quorker_sim.cases.fault_table import OF_CLIENTS
+    from quorker_sim.cases.limits import check_case
+    from quorker_sim.cases.real_stack import profile_of, timing_of
+    from quorker_sim.cases.scenario import Found, Scenario, is_saved_failure
+    from quorker_sim.experiments.experiment import Run, recorded_run, warn_of_idle_faults
+    from quorker_sim.stories.diagram import page_of
+    from quorker_sim.stories.pictures.canvas import Picture
+    from quorker_sim.world.units import MS
+    from quorker_sim.world.warning import SimulationWarning
+
+    _widgets = import_module("ipywidgets")
 
 Widget: TypeAlias = Any  # ipywidgets has no type annotations.
-_widgets = import_module("ipywidgets")
 FAULTS: Final = ("crash", "pause", "isolate", "deaf", "mute", "disk-stall", "fsync-error", "power-cut")
 """The faults that need no setting besides their target and their duration."""
 OF_WORKERS: Final = ("client-crash", "client-pause")

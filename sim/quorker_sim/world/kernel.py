@@ -18,9 +18,12 @@ from inspect import unwrap
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final, cast
 
-import simpy
-from simpy.core import SimTime
-from simpy.events import NORMAL, EventPriority
+from quorker_core.optional import installed_by
+
+with installed_by("quorker[sim]"):
+    import simpy
+    from simpy.core import SimTime
+    from simpy.events import NORMAL, EventPriority
 
 BEFORE_ALL: Final = EventPriority(-1)
 

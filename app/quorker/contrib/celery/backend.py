@@ -12,24 +12,27 @@ from inspect import getmembers, isfunction
 from secrets import token_hex
 from typing import Final
 
-import celery.backends.asynchronous  # type: ignore[import-untyped]
-import celery.backends.base  # type: ignore[import-untyped]
-import kombu.exceptions
-from celery.states import FAILURE, READY_STATES  # type: ignore[import-untyped]
-
 from quorker.contrib.broker.client import ClusterClient, client_of, patiently, read_urls, without_secret
 from quorker.contrib.broker.messages import shortened, whole_ms
 from quorker.contrib.broker.parts import TEXT_CHARS_MAX, Parts, read_parts, store_parts
 from quorker.contrib.broker.results import BYTES_AS_TEXT, VALUE, Stored, read_values, store_value
-from quorker.contrib.celery import Untyped, running_tasks
-from quorker.contrib.celery.chords import Chord
-from quorker.contrib.celery.options import check_backend_settings, refuse_pools
-from quorker.contrib.celery.results import ResultConsumer
 from quorker_core.errors import NotApplied, Unknown
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import ExpireHash, PersistHash, RemoveHash, Transaction
+from quorker_core.optional import installed_by
 from quorker_transport.assumptions import assumption
 from quorker_transport.loggers import get_logger
+
+with installed_by("quorker[celery]"):
+    import celery.backends.asynchronous  # type: ignore[import-untyped]
+    import celery.backends.base  # type: ignore[import-untyped]
+    import kombu.exceptions
+    from celery.states import FAILURE, READY_STATES  # type: ignore[import-untyped]
+
+    from quorker.contrib.celery import Untyped, running_tasks
+    from quorker.contrib.celery.chords import Chord
+    from quorker.contrib.celery.options import check_backend_settings, refuse_pools
+    from quorker.contrib.celery.results import ResultConsumer
 
 log = get_logger("quorker.broker")
 _base: Untyped = celery.backends.base

@@ -13,16 +13,19 @@ from contextlib import suppress
 from importlib import import_module
 from typing import Final, TypeAlias
 
-import kombu.exceptions
-import kombu.transport.virtual
-
 from quorker.contrib.broker.client import ClusterClient, client_of, read_urls, without_secret
-from quorker.contrib.celery import Untyped
-from quorker.contrib.celery.channel import QuorkerChannel
-from quorker.contrib.celery.options import check_broker_settings, name_prefix, queue_order, refuse_pools
 from quorker_core.errors import NotApplied
+from quorker_core.optional import installed_by
 from quorker_core.version import VERSION
 from quorker_transport.assumptions import assumption
+
+with installed_by("quorker[celery]"):
+    import kombu.exceptions
+    import kombu.transport.virtual
+
+    from quorker.contrib.celery import Untyped
+    from quorker.contrib.celery.channel import QuorkerChannel
+    from quorker.contrib.celery.options import check_broker_settings, name_prefix, queue_order, refuse_pools
 
 _virtual: Untyped = kombu.transport.virtual
 _errors: Untyped = kombu.exceptions

@@ -7,7 +7,10 @@ turns each acknowledgement into the job's outcome (`messages.py`).
 
 from __future__ import annotations
 
-from quorker.contrib.dramatiq.backends import QuorkerRateLimits, QuorkerResults
-from quorker.contrib.dramatiq.broker import QuorkerBroker
+from quorker_core.optional import installed_by
+
+with installed_by("quorker[dramatiq]"):
+    from quorker.contrib.dramatiq.backends import QuorkerRateLimits, QuorkerResults
+    from quorker.contrib.dramatiq.broker import QuorkerBroker
 
 __all__ = ["QuorkerBroker", "QuorkerRateLimits", "QuorkerResults"]

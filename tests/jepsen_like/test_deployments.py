@@ -5,6 +5,8 @@ import math
 import pytest
 import tomli_w
 
+from quorker.demo.ledger import Execution
+from quorker_jepsen_like.real.clients import CallLog
 from quorker_jepsen_like.real.deployments.conclusions import (
     Conclusions,
     Tolerance,
@@ -14,7 +16,8 @@ from quorker_jepsen_like.real.deployments.conclusions import (
 )
 from quorker_jepsen_like.real.deployments.run import run_deployment
 from quorker_jepsen_like.real.run import main
-from quorker_jepsen_like.report import HeldLease
+from quorker_jepsen_like.real.story import story_of
+from quorker_jepsen_like.report import HeldLease, Observations
 from quorker_sim import run
 from quorker_sim.cases.scenario import load, parse
 from quorker_sim.stories.calls import CallRecord
@@ -42,6 +45,18 @@ SHOWN_BY = dict(
 def test_counts_must_be_equal_and_times_within_the_tolerance(changes, differing):
     rows = findings(FORECAST, FORECAST._replace(**changes), Tolerance.of(parse(file()).case))
     assert [row.name for row in rows if not row.agrees] == differing
+
+
+@pytest.mark.trio
+async def test_real_story_says_that_it_leaves_jobs_out_and_names_the_others_among_all():
+    runs = [Execution(f"{number:02}", number, 1, 1, 0, 0, "") for number in range(1, 29)]
+    runs.append(runs[-1]._replace(fence=29))
+    note, *lines = story_of(Observations(), CallLog(), runs)
+    assert "leaves out 27 jobs that began only once" in note
+    assert [line.partition(" gets ")[2] for line in lines] == [
+        "job B1 with token 28.",
+        "job B1 with token 29.",
+    ]
 
 
 def test_read_ends_no_outage_of_writes():

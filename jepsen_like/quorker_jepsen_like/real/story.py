@@ -6,7 +6,6 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from itertools import groupby
-from string import ascii_uppercase
 from typing import Final
 
 import trio
@@ -16,8 +15,9 @@ from quorker_jepsen_like.real.clients import CallLog
 from quorker_jepsen_like.real.workers import LEDGER_OFFSET
 from quorker_jepsen_like.report import Observations
 from quorker_jepsen_like.runner import Say
-from quorker_sim.stories.names import Names
+from quorker_sim.stories.names import Names, job_letter
 from quorker_sim.stories.narration.naming import capitalized, with_process_names
+from quorker_sim.world.phrases import counted
 from quorker_sim.world.text import client, fill, job, rewritten, token
 
 LINES_TOLD: Final = 60
@@ -35,14 +35,18 @@ def story_of(
     runs: Sequence[Execution],
     name_of: Callable[[str], str] = _client_name,
 ) -> list[str]:
-    """Return lines that each begin with the time since the start of the scenario. `name_of` returns
-    the name for the lane of a client."""
+    """Return lines that begin with the time since the start of the scenario, after a note if jobs
+    are left out. `name_of` returns the name for the lane of a client."""
     counts = Counter(run.job_id for run in runs)
     told = [run for run in runs if counts[run.job_id] > 1 or len(counts) <= JOBS_TOLD]
-    leases = sorted([*told, *record.holds.values()], key=lambda each: each.fence)
-    names, events = names_of(leases), sorted([*_of_cluster(seen), *_of_leases(leases), *record.told])
+    holds = record.holds.values()
+    names = names_of([*runs, *holds])
+    events = sorted([*_of_cluster(seen), *_of_leases([*told, *holds]), *record.told])
     texts = ((at, with_process_names(rewritten(text, names.name_for), name_of)) for at, text in events)
-    return [f"{(at - seen.began) * 1000:8.0f} ms  {capitalized(text)}" for at, text in texts]
+    lines = [f"{(at - seen.began) * 1000:8.0f} ms  {capitalized(text)}" for at, text in texts]
+    if untold := len(runs) - len(told):
+        lines.insert(0, f"  This story leaves out {counted(untold, 'job')} that began only once.")
+    return lines
 
 
 def held_in(lease: Execution) -> str:
@@ -52,8 +56,8 @@ def held_in(lease: Execution) -> str:
 
 def names_of(leases: Sequence[Execution]) -> Names:
     jobs = sorted({each.job_id for each in leases if not each.job_id.startswith("lock ")})
-    tokens = {each.fence: number for number, each in enumerate(leases, 1)}
-    return Names(dict(zip(jobs, ascii_uppercase, strict=False)), tokens)
+    tokens = {fence: number for number, fence in enumerate(sorted(each.fence for each in leases), 1)}
+    return Names({job_id: job_letter(number) for number, job_id in enumerate(jobs)}, tokens)
 
 
 def say_story(story: Sequence[str], say: Say) -> None:

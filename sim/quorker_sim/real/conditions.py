@@ -121,6 +121,14 @@ class Conditions:
         voting = {raft.node_id for raft in rafts if f"n{raft.node_id}" in names and not raft.rejoining}
         return is_quorum(newest.configuration.voters, voting)
 
+    def lacks_vote(self, name: str) -> bool:
+        """Return whether a living member is a learner, or rejoins after the loss of its disk."""
+        node = self._deployment.nodes.get(name)
+        if node is None:  # It waits for the cluster, in order to join.
+            return True
+        raft = node.replica.raft
+        return bool(raft.rejoining) or node.node_id not in raft.conf_state.voters
+
     def majority(self, seconds_max: float = math.inf) -> list[str]:
         """Return the members that can work together, or [] if they would be no majority. They are
         the leader and all that it reaches, or else the largest group that is fully connected. None

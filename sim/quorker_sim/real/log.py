@@ -101,7 +101,8 @@ class CommittedLog:
         elif change and change.dropped:
             site.tell(lane, EventKind.PERSIST, f"cuts its log from {change.kept + 1}", cut=change.kept + 1)
         if raft.conf_state != conf_state:
-            site.tell(lane, EventKind.CONFIG, fill("has {}", format_configuration(raft.conf_state)))
+            words = fill("has {}", format_configuration(raft.conf_state))
+            site.tell(lane, EventKind.CONFIG, words, voters=[f"n{node}" for node in raft.conf_state.voters])
 
     def _check(self, replica: Replica, has_diverged: bool) -> None:
         node, raft, store = replica.node_id, replica.raft, replica.store

@@ -22,7 +22,15 @@ from quorker_sim.stories.subjects import events_about
 
 ASSETS: Final = "space_time"
 SCRIPTS: Final = ("story.js", "view.js", "looks.js", "draw.js", "panel.js", "page.js")
-SHOWN_ELSEWHERE: Final = ("to", "sent", "message", "lost", "ends", "verdict")  # in a column or in a text
+SHOWN_ELSEWHERE: Final = (
+    "to",
+    "sent",
+    "message",
+    "lost",
+    "ends",
+    "verdict",
+    "voters",
+)  # in a column or in a text
 _NUMBERED: Final = re.compile(r"([a-z])(\d+)$")
 
 

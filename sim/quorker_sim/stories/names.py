@@ -6,6 +6,7 @@ from __future__ import annotations
 import re
 from collections import Counter
 from dataclasses import dataclass, field
+from string import ascii_uppercase
 from typing import Final
 
 from quorker_sim.world.phrases import listed
@@ -18,6 +19,12 @@ _ID: Final = re.compile(r"\btoken …?\d+|\b\w{13}\b")  # A job id has 13 charac
 def shortened_number(number: int) -> str:
     """Keep only the last digits of a long token or session, which may have 19."""
     return f"…{str(number)[-7:]}" if number >= LONG_NUMBER else str(number)
+
+
+def job_letter(number: int) -> str:
+    """Return the name of the job with this number from 0: A to Z, then A1, and so on."""
+    rounds, letter = divmod(number, len(ascii_uppercase))
+    return f"{ascii_uppercase[letter]}{rounds or ''}"
 
 
 def later_name(lane: str, start: int) -> str:

@@ -86,7 +86,9 @@ def test_random_playground_session_keeps_the_guarantees_and_can_be_replayed(seed
 
     for job in view["jobs"]:
         causes = [
-            each for each in told(playground) if re.search(rf"job {job['name']} .*must run again", each)
+            each
+            for each in told(playground)
+            if re.search(rf"job {job['name']} .*(must run|is enqueued) again", each)
         ]
         assert job["deliveries"] - 1 <= len(causes)
     assert not [each for each in told(playground) if re.search(r"\b[nc]\d|\d{5}|nemesis", each)]

@@ -57,6 +57,17 @@ def test_new_member_that_knows_no_voters_is_no_majority():
     assert "because no majority" in ending
 
 
+def test_ending_names_the_members_that_are_up_but_do_not_count():
+    lines = at(2, "lost-disk", member=2, for_="1s"), at(2.5, "stalled-disk", member=3)
+    ending = last_sentence(run(file(*lines)))
+    assert "connected without member 2 (no vote yet) and member 3 (stalled disk)" in ending
+
+
+def test_leader_steps_down_for_the_majority_of_its_present_voters():
+    lines = at(1, "add-member"), at(3, "kill", member=[2, 3])
+    assert "Member 1 steps down as the leader, because it hears no majority." in run(file(*lines)).tell()
+
+
 def test_learner_does_not_count_against_the_majority():
     lines = at(2, "kill", member=3), at(4, "add-member"), at(4.001, "partition", member=4)
     result = run(file(*lines, at(6, "enqueue", delay="8s"))).check()
@@ -135,6 +146,7 @@ def test_fault_of_a_zone_holds_for_a_member_that_joins_it(kind):
     assert changes_ms(result)[0] < 6_000
     votes_ms = [row["at_ms"] for row in result.table("config") if "voters 1 2 4" in row["text"]]
     assert min(votes_ms) >= 12_000
+    assert result.tell().count("the future member 4") == 1  # It has joined when the fault ends.
 
 
 @pytest.mark.parametrize("fault", [at(2, "kill"), at(2, "slow-disk", delay="1s", for_="1s"), at(8, "kill")])

@@ -66,6 +66,27 @@ def test_grant_to_a_dead_worker_is_no_run():
     assert "1 job never started." in result.tell()
 
 
+def test_job_that_was_not_begun_is_not_said_to_run_again():
+    lines = at(1, "power-cut", worker=1), at(2, "enqueue", every="100ms", times=2)
+    story = run(file(*lines, members=1, workers=2, lease="5s")).tell()
+    assert re.search(r"The lease of worker 1 has expired before it began job \w, so", story)
+    assert "run again" not in story
+    assert " ran " not in story
+
+
+def test_grant_that_is_given_back_unused_is_not_said_to_run_again():
+    lines = at(1, "slow-link", worker=1, delay="3s", for_="12s"), at(8, "enqueue")
+    result = run(file(*lines, members=1, lease="5s"))
+    assert [each["runs"] for each in result.jobs()] == [1]
+    assert "Worker 1 gives job A back without having begun it." in result.tell()
+
+
+def test_quarantined_job_is_not_said_to_run_again():
+    story = run(file(jobs(1), at(2, "kill", worker=1), members=1, lease="5s", max_lost=1)).tell()
+    assert "The lease of worker 1 has expired, so it loses job A." in story
+    assert "Job A ends in the state Quarantined." in story
+
+
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize(("work", "verb"), [("5s", "finishes the work of"), ("15s", "stops")])
 def test_story_says_that_a_job_is_stopped_only_if_work_was_left(work, verb, seed):

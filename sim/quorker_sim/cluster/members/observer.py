@@ -16,7 +16,7 @@ from quorker_sim.cluster.disks.disk import SimDisk
 from quorker_sim.cluster.disks.file_disk import FileDisk
 from quorker_sim.cluster.members.world import SimWorld
 from quorker_sim.cluster.oracles.bookkeeping import check_windows
-from quorker_sim.stories.events import EventKind, Note, Trait
+from quorker_sim.stories.events import Detail, EventKind, Note, Trait
 from quorker_sim.stories.foreign_text import recognized
 from quorker_sim.stories.trace import What
 from quorker_sim.stories.words import describe_write, format_configuration, message_details
@@ -59,10 +59,10 @@ class Observer:
             add = partial(self._story.add, f"d{node_id}", EventKind.NOTE)
             disk.tell = lambda words: add(recognized(words))
 
-    def tell(self, kind: EventKind, what: str | Note) -> None:
+    def tell(self, kind: EventKind, what: str | Note, **details: Detail) -> None:
         """Add a rare event to the story, which is the run's list of events."""
         if self._story is not None:
-            self._story.begin(self._lane, kind, what)
+            self._story.begin(self._lane, kind, what, **details)
 
     # ------------------------------------------------------------------ the process
 
@@ -169,7 +169,8 @@ class Observer:
             )
         self._world.elections.on_config(self._id, effect.conf_state)
         since = Text(" since ", entry(effect.index), tag=Tag.SINCE)
-        self.tell(EventKind.CONFIG, fill("has {}{}", format_configuration(effect.conf_state), since))
+        words = fill("has {}{}", format_configuration(effect.conf_state), since)
+        self.tell(EventKind.CONFIG, words, voters=[f"n{node}" for node in effect.conf_state.voters])
 
     def on_disk_went_back(self, effect: e.DiskWentBack) -> None:
         if effect.node == self._id and not self._disk.may_have_lost:

@@ -4,7 +4,7 @@ of the messages in flight."""
 from __future__ import annotations
 
 import math
-from collections.abc import Container
+from collections.abc import Container, Sequence
 from itertools import takewhile
 from typing import Final, NamedTuple, Unpack
 
@@ -137,6 +137,8 @@ class Narration:
                 self._roles.pop(event.lane, None)
                 self._ended.add(event.lane)
                 self.clients.on_crash(event.lane)
+            if event.kind is EventKind.HOLD:
+                self.board.begun.add(event.number_in("token"))
             if event.kind in (EventKind.SEND, EventKind.DELIVER):
                 self._follow_message(event)
             elif event.kind is EventKind.COMMIT:
@@ -349,4 +351,11 @@ class Narration:
         is_newer = (term.lane, term.at_ns) == (event.lane, event.at_ns) and term is not event
         if is_newer:
             return fill(", because it hears of term {}", event.details["term"])
-        return ", because it hears no majority" if len(heard) < self._case.voters // 2 else ""
+        voters = self._voters_known_to(event.lane, earlier)
+        return ", because it hears no majority" if len(heard & voters) < len(voters) // 2 else ""
+
+    def _voters_known_to(self, member: str, earlier: Sequence[StoryEvent]) -> set[str]:
+        for event in reversed(earlier):
+            if event.lane == member and isinstance(voters := event.details.get("voters"), list):
+                return {*voters}
+        return {f"n{node}" for node in range(1, self._case.voters + 1)}

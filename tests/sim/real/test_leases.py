@@ -34,6 +34,8 @@ from quorker_sim.cases.lease_trials import TIMINGS as DRAWN_TIMINGS
 from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.oracle_names import LOSSES
 from quorker_sim.cases.real_stack import AROUND_CLIENTS
+from quorker_sim.cases.scenario import parse
+from quorker_sim.real.lease_bounds import LeaderDelays
 from quorker_sim.real.leftovers import OpenCalls
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.verification.mutants.catalogue import MUTANTS
@@ -44,6 +46,8 @@ from quorker_transport.client.client import Client
 from quorker_transport.client.session_driver import JobReceiver
 from quorker_transport.member import driver
 from quorker_transport.member.config import TIMINGS
+from tests.sim.cases.test_deployments import file
+from tests.sim.real.test_forecasts import at
 
 pytestmark = pytest.mark.slow
 
@@ -265,6 +269,14 @@ def test_new_leader_that_prolongs_a_session_is_noticed():
     case = replace(ALONE, plan=(CUT_OFF, Fault(1_500 * MS, FaultKind.CRASH, 100 * MS)))
     found = verdict(with_jobs(case, clients=2), *MUTANTS["real-new-leader-extends-sessions"].changes)
     assert found.oracle == "leases end in time [T5]"
+
+
+def test_busy_new_leader_that_does_not_end_an_inherited_lease_is_noticed(monkeypatch):
+    monkeypatch.setattr(LeaderDelays, "check", lambda *_: None)  # It excuses a leader that is never idle.
+    writes = at(6, "write", every="100ms", times=30)
+    lines = at(1, "enqueue", work="9s"), at(2, "kill", worker=1), at(6, "sigterm", member=1), writes
+    found = verdict(parse(file(*lines, lease="5s")).case, instead(JobStore, "due", always([])))
+    assert "the leader has not ended session" in found.detail
 
 
 def test_leader_may_be_only_25_ms_later_after_a_burst_of_commands():

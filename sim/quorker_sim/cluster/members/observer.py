@@ -62,7 +62,7 @@ class Observer:
     def tell(self, kind: EventKind, what: str | Note, **details: Detail) -> None:
         """Add a rare event to the story, which is the run's list of events."""
         if self._story is not None:
-            self._story.begin(self._lane, kind, what, **details)
+            self._story.begin(self._lane, kind, what, (), **details)
 
     # ------------------------------------------------------------------ the process
 

@@ -258,6 +258,7 @@ class Reserve:
         try:
             self._fs.reserve(handle, self._size)
             self._fs.fdatasync(handle)
+            self._fs.fsync_dir("")  # After a crash, a start on a full disk needs this file.
             self.is_held = True
         except DiskFull:
             self._fs.unlink(RESERVE)

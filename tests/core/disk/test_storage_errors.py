@@ -259,6 +259,18 @@ def test_reserve_file_is_deleted_on_a_full_disk_and_recreated_when_there_is_spac
     assert "RESERVE" in fs.listdir("")
 
 
+def test_reserve_file_outlasts_a_power_cut_and_lets_a_member_start_on_a_full_disk(
+    fs: ForgetfulFileSystem, identity: Identity
+) -> None:
+    settings = StorageSettings(segment_bytes=2048, reserve_bytes=3000)
+    witness = Witness(LogStorage(fs, identity, settings))
+    witness.bootstrap(SnapshotMeta(1, 1, MEMBERS))
+    witness.append(1, b"x")
+    fs.power_cut(lambda _: 0)  # All that is not synced is lost.
+    fs.capacity = fs.used_bytes
+    assert LogStorage(fs, identity, settings).last_index == 2
+
+
 def test_reserve_file_of_another_size_is_replaced(fs: ForgetfulFileSystem, identity: Identity) -> None:
     for size in (3000, 1000):
         LogStorage(fs, identity, StorageSettings(2048, size)).close()

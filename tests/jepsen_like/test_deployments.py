@@ -23,6 +23,7 @@ from quorker_sim.cases.scenario import load, parse
 from quorker_sim.stories.calls import CallRecord
 from tests.jepsen_like.forecasts import FORMER_FAULTS, generated, is_noticed
 from tests.sim.cases.test_deployments import file
+from tests.sim.real.test_forecasts import at
 
 LEASES = [HeldLease("job A", 1, 1, 2), HeldLease("job A", 2, 10, 18)]
 FORECAST = Conclusions(acknowledged=5, starts=1, outage=1, leases=LEASES, end=20)
@@ -99,3 +100,31 @@ def test_generated_file_keeps_the_guarantees_and_the_counts_on_real_processes(nu
     assert outcome.comparison.seed is not None or all(row.agrees for row in outcome.comparison.rows[:3]), (
         message
     )
+
+
+@pytest.mark.slow
+def test_dead_worker_is_not_struck_as_the_holder():
+    jobs = at(1, "enqueue", work="8s", every="100ms", times=2)
+    kills = at(3, "kill", target="holder"), at(4, "kill", target="holder")
+    real = run_deployment(parse(file(jobs, *kills, members=1, workers=2, slots=1, lease="5s")), 0, print).real
+    assert len(real.leases) == 2
+    assert all(lease.ended < lease.began + 8 for lease in real.leases)
+
+
+@pytest.mark.slow
+def test_job_of_a_real_worker_ends_with_its_second_sigterm():
+    signals = at(2, "sigterm", worker=1), at(3, "sigterm", worker=1)
+    scenario = parse(file(at(1, "enqueue", work="8s"), *signals, members=1, lease="5s"))
+    real = run_deployment(scenario, 0, print).real
+    (lease,) = real.leases
+    assert 3 <= lease.ended < real.end
+
+
+@pytest.mark.slow
+def test_call_waits_for_a_real_process_that_is_still_starting():
+    slow_start = (
+        at(1, "slow-disk", member=1, delay="400ms", for_="2s"),
+        at(1.5, "kill", member=1, for_="500ms"),
+    )
+    scenario = parse(file(*slow_start, at(2.5, "lock", worker=1), members=1, embedded=True))
+    assert run_deployment(scenario, 0, print).real.acknowledged == 1

@@ -155,6 +155,14 @@ class RemoteAgent:
     async def query(self, name: str, arguments: dict[str, Any], *, consistency: Consistency) -> QueryResult:
         return QueryResult(*await self.call("query", name, arguments, consistency))
 
+    async def takes_calls(self) -> bool:
+        try:
+            stream = await trio.open_unix_socket(self._path)
+        except OSError:
+            return False
+        await stream.aclose()
+        return True
+
     async def call(self, *request: object, watcher: object = None) -> Any:
         try:
             stream = await trio.open_unix_socket(self._path)

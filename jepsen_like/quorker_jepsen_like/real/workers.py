@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import math
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Final
 
@@ -33,13 +33,15 @@ def separate_workers(case: Case) -> range:
     return range(case.jobs.colocated + 1, case.jobs.clients + 1)
 
 
-def job_holder(ledger: Path, holds: Iterable[Execution] = ()) -> int | None:
+def job_holder(
+    ledger: Path, holds: Iterable[Execution] = (), has_died: Callable[[Execution], bool] = lambda _: False
+) -> int | None:
     """Return the client that has last started or fetched a job which has neither ended nor been
-    taken over, or else the holder of a lock. A client inside a member has that member's number."""
+    taken over, or else the holder of a lock. A client inside a member has that member's number.
+    `has_died` says whether the process of a run has ended without reporting it."""
     newest = {run.job_id: run for run in (*read_ledger(ledger), *holds)}
-    running = [
-        (not what.startswith("lock "), run.fence, run.node) for what, run in newest.items() if not run.ended
-    ]
+    held = (run for run in newest.values() if not (run.ended or has_died(run)))
+    running = [(not run.job_id.startswith("lock "), run.fence, run.node) for run in held]
     return max(running)[2] % LEDGER_OFFSET if running else None
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import time
 from collections import Counter, defaultdict
 from collections.abc import AsyncGenerator, Generator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager
@@ -11,11 +12,12 @@ from typing import Final
 
 import trio
 
+from quorker.demo.ledger import Execution
 from quorker_jepsen_like.real.cluster import LinkedCluster
 from quorker_jepsen_like.real.deployments.standby import Standby
 from quorker_jepsen_like.real.deployments.wires import Way, Wire
 from quorker_jepsen_like.real.machine import Controls
-from quorker_jepsen_like.real.workers import worker_command
+from quorker_jepsen_like.real.workers import LEDGER_OFFSET, worker_command
 from quorker_jepsen_like.waiting import wait_until
 from quorker_sim.cases.case import FOREVER_NS, Case
 from quorker_sim.cases.deployments.faults import OF_LIFE, Link
@@ -97,6 +99,15 @@ class DeploymentCluster(LinkedCluster):
             return "down"
         return "frozen" if self.freezes[name] else ""
 
+    def died_at(self, run: Execution) -> float:
+        """Return when a fault ended the process of this run, or infinity."""
+        host = self.case.hosts_of_clients[run.node % LEDGER_OFFSET - 1]
+        began = run.started + trio.current_time() - time.time()
+        return next((at for at, name in self.ends if name == host and at > began), math.inf)
+
+    def has_died(self, run: Execution) -> bool:
+        return self.died_at(run) < math.inf
+
     def controls_of(self, name: str) -> Controls:
         return (self.controls if name[0] == "n" else self.client_controls)[int(name[1:])]
 
@@ -142,8 +153,15 @@ class DeploymentCluster(LinkedCluster):
             await wait_until(lambda: not process.is_running, f"{name} has ended")
 
     def terminate(self, name: str) -> None:
-        self._stopping.add(self._newest[name])
-        self._newest[name].terminate()
+        process = self._newest[name]
+        self._stopping.add(process)
+        process.terminate()
+        self.background.start_soon(self._note_end, name, process)
+
+    async def _note_end(self, name: str, process: Standby) -> None:
+        """Date the end of a process. After a second SIGTERM, it does not report its jobs."""
+        await wait_until(lambda: not process.is_running, f"{name} has ended", math.inf)
+        self.ends.append((trio.current_time(), name))
 
     @contextmanager
     def frozen(self, name: str) -> Generator[None]:

@@ -105,7 +105,7 @@ class DeploymentNemesis:
         return [name for name in names if cluster.exists(name) and (cluster.is_alive(name) or not must_run)]
 
     async def _holder(self) -> int | None:
-        return job_holder(self._cluster.ledger, [*self._holds])
+        return job_holder(self._cluster.ledger, [*self._holds], self._cluster.has_died)
 
     async def _begin(self, fault: Fault, struck: Sequence[str], undo: ExitStack) -> None:
         cluster = self._cluster
@@ -143,7 +143,7 @@ class DeploymentNemesis:
             case K.DISK_SLOW | K.DISK_STALL | K.FILE_FULL:
                 self._of_disks.append((name, fault))
                 self._set_disk(name)
-                if fault.kind is K.FILE_FULL:  # A member cannot start on a full disk.
+                if fault.kind is K.FILE_FULL:  # A start may have failed for lack of space.
                     undo.callback(self._start_soon, name)
                 undo.callback(self._set_disk, name)
                 undo.callback(self._of_disks.remove, (name, fault))

@@ -2,7 +2,8 @@
 
 The premise of a guarantee on availability is a fact of the run. The lines of a file do not give it:
 a fault may miss, strike a member that was removed, or overlap with another. So this class looks
-only at the simulated machines and at the members' configuration, and never at the plan.
+only at the simulated machines, at the members' configuration and at the faults that have struck,
+and never at the plan.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from itertools import combinations
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from quorker_core.raft.quorum import is_quorum
-from quorker_sim.cases.case import DiskKnobs, NetworkKnobs
+from quorker_sim.cases.case import DiskKnobs, FaultKind, NetworkKnobs
 from quorker_sim.cases.deployments.faults import Link
 from quorker_sim.real.devices import Process
 from quorker_sim.world.randomness import LATENCIES
@@ -59,6 +60,9 @@ class Conditions:
         self._changed_at: dict[str, float] = {}
         self._members: list[str] = []
         self._failures: list[Failure] = []
+        self._strikes: list[tuple[str, FaultKind]] = []
+        self._cut_since: dict[str, float] = {}  # for each process that has a cut link now
+        self._outages: list[tuple[str, float]] = []  # the seconds of each outage that has ended
         self._longest_delays: dict[Link, float] = {}  # of the whole run
         self._disk_slowness = 1  # the highest of the run
 
@@ -188,6 +192,8 @@ class Conditions:
         if new := links - self._links:
             self._note_cuts({link for link, how in new if how == CUT})
             self._note_delays()
+        if links != self._links:
+            self._note_outages()
         self._links = links
         if self._members != self._deployment.members:
             if self._members:
@@ -207,6 +213,30 @@ class Conditions:
         begins at one instant, such as all effects of a power cut, is one failure of its culprit."""
         found = {(each.at, each.culprit) for each in self._failures if each.client in ("", name)}
         return [culprit for _, culprit in sorted(found)]
+
+    def on_strike(self, name: str, kind: FaultKind) -> None:
+        self._strikes.append((name, kind))
+
+    def strikes(self, name: str) -> list[FaultKind]:
+        """Return the faults that have struck this process or a member. Some of them, such as a
+        wrong clock, are no failure."""
+        return [kind for each, kind in self._strikes if each == name or each.startswith("n")]
+
+    def has_one_member(self) -> bool:
+        """Return whether clients have the address of only one member."""
+        return sum(name.startswith("n") for name in self._deployment.computers) == 1
+
+    def are_members_unharmed(self) -> bool:
+        """Return whether no member has failed or met a fault, and no member has come or gone."""
+        is_struck = any(name.startswith("n") for name, _ in self._strikes)
+        return not is_struck and all(each.client for each in self._failures)
+
+    def outages(self, name: str) -> list[float]:
+        """Return the seconds of each period in which a link of this process to a member was cut."""
+        seconds = [length for each, length in self._outages if each == name]
+        if name in self._cut_since:
+            seconds.append(self._site.seconds() - self._cut_since[name])
+        return seconds
 
     def typical_seconds(self, name: str) -> float:
         """Return the highest median time, in the whole run, of a sync or a packet on which this
@@ -246,6 +276,14 @@ class Conditions:
             in_each = members.intersection(*between)
             is_total = members == set[str]().union(*between)
             self._failures.append(Failure(now, min(in_each) if in_each and is_total else ""))
+
+    def _note_outages(self) -> None:
+        now = self._site.seconds()
+        cut = {name for link in +self._site.cuts if max(link).startswith("n") for name in link}
+        for name in sorted(self._cut_since.keys() - cut):
+            self._outages.append((name, now - self._cut_since.pop(name)))
+        for name in cut:
+            self._cut_since.setdefault(name, now)
 
     def _note_delays(self) -> None:
         for link, (delay, per_byte) in self._site.delays.items():

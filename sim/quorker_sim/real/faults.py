@@ -94,6 +94,7 @@ class Strike:
         if self._fault.kind is not K.CLIENT_CANCEL:  # That fault counts when it cancels a call.
             self._site.note(f"fault {self._fault.kind}")
             self._site.struck.add(name)
+            self._deployment.conditions.on_strike(name, self._fault.kind)
             self._deployment.leases.situations.on_fault(self._fault.kind, self._process)
 
     def _misses(self) -> bool:

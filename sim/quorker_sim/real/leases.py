@@ -20,7 +20,6 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.timing import TIMINGS
 from quorker_sim.cases.application import DISTURBING
 from quorker_sim.cases.case import Case, FaultKind, JobsKnobs
-from quorker_sim.cases.fault_table import OF_CLIENTS
 from quorker_sim.cases.lease_situations import Stake
 from quorker_sim.cluster.oracles.beliefs import TIMED_OUT, Beliefs
 from quorker_sim.real.conditions import Conditions
@@ -131,13 +130,11 @@ class LeaseChecks:
 
     def _check_replaced(self, store: JobStore, holder: Holder) -> None:
         """Check that a restarted process does not leave its former session to expire."""
-        case, own = self._site.case, store.sessions.get(holder.session_id)
+        own = store.sessions.get(holder.session_id)
         if own is None or min(store.sessions.by_name[own.name]) == own.id or not holder.process.is_running:
             return
-        only_crashes = (
-            all(fault.kind in (FaultKind.CLIENT_CRASH, FaultKind.CLIENT_CANCEL) for fault in case.plan)
-            and not self.first_token
-        )
+        strikes = {*self.conditions.strikes(holder.process.name)}
+        only_crashes = strikes <= {FaultKind.CLIENT_CRASH} and not self.first_token
         is_late = not self._site.is_calm and store.wt - own.opened_wt > REPLACE_MS
         if is_late and only_crashes and holder.is_answered_promptly(2 * REPLACE_MS):
             problem = f"{holder.lane} has restarted, but leaves its former session open instead of ending it"
@@ -185,13 +182,6 @@ class LeaseChecks:
             if end_lt < store.lt + OVERDUE_MS
         )
         return self._leftovers.check(store, self.holders.values()) or next(soon, "")
-
-
-def _is_short_outage(case: Case, lease_ms: int) -> bool:
-    """Return whether the faults leave time to renew this lease. A renewal is due after a third of
-    the lease, and more than another third remains until the local deadline."""
-    is_outage = all(fault.kind is FaultKind.CLIENT_ISOLATE for fault in case.plan) and not case.simulation
-    return is_outage and sum(fault.for_ns / MS + RECONNECT_MS for fault in case.plan) <= lease_ms / 3
 
 
 def _spares_leases(case: Case) -> bool:
@@ -254,9 +244,8 @@ class Holder:
 
     def is_answered_promptly(self, lease_ms: int) -> bool:
         """Return whether the cluster answers a healthy client in a small part of this lease."""
-        case = self._site.case
-        spares_members = all(fault.kind in OF_CLIENTS for fault in case.plan) and len(case.nodes) == 1
-        return spares_members and self._is_fast(lease_ms)
+        conditions = self._leases.conditions
+        return conditions.has_one_member() and conditions.are_members_unharmed() and self._is_fast(lease_ms)
 
     def _is_fast(self, lease_ms: int) -> bool:
         """Return whether a member without faults answers in a small part of this lease."""
@@ -270,10 +259,23 @@ class Holder:
         """Return whether the only fault drops the connections to a lone member, and leaves time to
         renew this lease. A client dials again by the length of its session, and then has a sixth of
         it left."""
-        case = self._site.case
-        kinds = [fault.kind for fault in case.plan if fault.kind is not FaultKind.CLIENT_CANCEL]
-        is_drop = kinds == [FaultKind.LINE_DROP] and len(case.nodes) == 1 and not case.simulation
+        conditions = self._leases.conditions
+        name = self.process.name
+        if self._site.case.simulation or not conditions.has_one_member():
+            return False
+        is_drop = conditions.strikes(name) == [FaultKind.LINE_DROP] and not any(conditions.failures(name))
         return is_drop and lease_ms >= self._ttl_ms and self._is_fast(self._ttl_ms // 6)
+
+    def _is_short_outage(self, lease_ms: int) -> bool:
+        """Return whether this process was only cut off, and had time to renew this lease. A renewal
+        is due after a third of the lease, and over another third remains until the deadline."""
+        conditions = self._leases.conditions
+        name = self.process.name
+        if self._site.case.simulation or name in conditions.failures(name):
+            return False
+        outages_ms = [1000 * seconds + RECONNECT_MS for seconds in conditions.outages(name)]
+        is_outage = {*conditions.strikes(name)} == {FaultKind.CLIENT_ISOLATE}
+        return is_outage and 0 < sum(outages_ms) <= lease_ms / 3
 
     @property
     def paused(self) -> bool:
@@ -326,10 +328,8 @@ class Holder:
             self._site.fail(Violation("renewals keep a fetch", detail, token=token))
 
     def _is_undisturbed(self, lease_ms: int) -> bool:
-        case = self._site.case
-        is_struck = self.process.name in self._site.struck and not _is_short_outage(
-            case, min(lease_ms, self._ttl_ms)
-        )
+        shortest_ms = min(lease_ms, self._ttl_ms)
+        is_struck = self.process.name in self._site.struck and not self._is_short_outage(shortest_ms)
         is_served = self.is_answered_promptly(lease_ms) or self._is_harmless_drop(lease_ms)
         return not is_struck and not self._leases.first_token and is_served
 

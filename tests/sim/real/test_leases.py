@@ -59,6 +59,7 @@ ALONE = Case(
     real=True,
 )
 CUT_OFF = Fault(SECOND, FaultKind.CLIENT_ISOLATE, 1_800 * MS, client=1)
+LATE_CRASH = Fault(2_900 * MS, FaultKind.CRASH, 50 * MS, node=1)  # It excuses nothing before it.
 JOB, LOCK = Op(800 * MS, OpKind.ENQUEUE, 1), Op(800 * MS, OpKind.LOCK, 1, hold_ms=2_000)
 
 
@@ -303,13 +304,24 @@ def test_session_that_outlasts_the_shutdown_of_its_process_is_noticed():
     assert "has shut down" in verdict(case, instead(Client, "close", AsyncMock())).detail
 
 
-def test_session_that_is_closed_as_idle_while_it_has_a_fetch_is_noticed():
+@pytest.mark.parametrize("plan", [(), (LATE_CRASH,)])
+def test_session_that_is_closed_as_idle_while_it_has_a_fetch_is_noticed(plan):
     ops = (Op(800 * MS, OpKind.USE, 1, action=action) for action in ("stop-worker", "fetch"))
-    case = with_jobs(replace(ALONE, application=True, ops=tuple(ops)), idle_ms=100, audit=False)
+    case = with_jobs(replace(ALONE, application=True, ops=tuple(ops), plan=plan), idle_ms=100, audit=False)
     unused = around(
         ClientSession, "_on_renewed", lambda handle, session, _, error: handle(session, False, error)
     )
     assert verdict(case, unused).oracle == "leases last [T2]"
+
+
+@pytest.mark.parametrize(("second_at_ms", "is_short"), [(1_000, True), (2_000, False)])
+def test_outage_excuses_a_lost_lease_by_how_long_the_holder_was_really_cut_off(second_at_ms, is_short):
+    """Two outages of 200 ms are short for a lease of 3 s only if they overlap."""
+    first = replace(CUT_OFF, for_ns=200 * MS)
+    case = replace(ALONE, ops=(JOB,), plan=(first, replace(first, at_ns=second_at_ms * MS)))
+    case = with_jobs(replace(case, chaos_ns=5 * SECOND), ttl_ms=3_000)
+    violation = verdict(case, instead(ClientSession, "_renew", always(None)))
+    assert (violation is not None and violation.oracle == "leases last [T2]") == is_short
 
 
 def test_fetch_that_nobody_takes_back_is_noticed():

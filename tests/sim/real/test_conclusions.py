@@ -68,6 +68,21 @@ def test_leader_steps_down_for_the_majority_of_its_present_voters():
     assert "Member 1 steps down as the leader, because it hears no majority." in run(file(*lines)).tell()
 
 
+@pytest.mark.parametrize(
+    ("fault", "excuse"),
+    [
+        (at(0, "full-disk", member=3), "a full disk"),
+        (at(0, "slow-disk", member=3, delay="60s"), "a slow disk"),
+    ],
+)
+def test_member_that_does_not_catch_up_is_excused_by_its_own_disk(monkeypatch, fault, excuse):
+    monkeypatch.setattr("quorker_sim.real.troubles.SPACE_SCALE", 8_192)  # A few writes fill the log.
+    ending, problems, story = checked(file(fault, at(1, "write", every="10ms", times=150), lease="5s"))
+    assert problems == [], story
+    assert f"cannot go on with {excuse}" in ending
+    assert "does not catch up" in ending
+
+
 def test_learner_does_not_count_against_the_majority():
     lines = at(2, "kill", member=3), at(4, "add-member"), at(4.001, "partition", member=4)
     result = run(file(*lines, at(6, "enqueue", delay="8s"))).check()

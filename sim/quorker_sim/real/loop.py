@@ -92,7 +92,8 @@ class _StoryHandler(logging.Handler):
     def emit(self, record: logging.LogRecord) -> None:
         process = this_machine().devices
         if isinstance(process, Process) and not process.is_dead:
-            logged = Note(recognized(record.getMessage()), Trait.LOGGED, "logs: ")
+            message = record.getMessage().replace(f"{process.site.scratch}/", "")  # It differs between runs.
+            logged = Note(recognized(message), Trait.LOGGED, "logs: ")
             process.site.tell(process.name, EventKind.NOTE, logged)
 
 

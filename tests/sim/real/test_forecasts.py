@@ -8,6 +8,7 @@ from hypothesis import Phase, given, settings
 from quorker_sim import SimulationWarning, deployments, run
 from quorker_sim.cases.scenario import parse
 from quorker_sim.real import deployment, troubles
+from quorker_sim.real.deployment import RECORD_EVERY
 from quorker_sim.real.forecast.faults import PlannedFault
 from tests.sim.cases.test_deployments import file
 
@@ -41,6 +42,13 @@ def test_second_sigterm_ends_a_worker_at_once():
     signals = at(2, "sigterm", worker=1), at(3, "sigterm", worker=1)
     result = run(file(JOB, *signals, members=1, lease="5s")).check()
     assert leases(result) == [(1, 1, 3)]
+    assert "3000 ms  Worker 1 ends at once at its second SIGTERM." in result.tell()
+
+
+@pytest.mark.parametrize("seed", range(RECORD_EVERY))
+def test_table_has_nothing_that_differs_between_runs_of_one_seed(seed):
+    scenario = file(at(1, "write"), members=1)
+    assert run(scenario, seed).table() == run(scenario, seed).table()
 
 
 def test_seeds_cover_the_moments_of_the_last_renewal():
@@ -79,8 +87,16 @@ def test_overlapping_faults_end_with_the_last():
     assert (starts(result), round(result.longest_outage_ms() / 500)) == ([("c1", 5)], 5)
 
 
+@pytest.mark.parametrize("seed", range(4))
+def test_reserved_space_lets_a_member_restart_once_on_a_full_disk(seed):
+    lines = at(1, "full-disk", member=1), at(2, "kill", member=1, for_="1s")
+    result = run(file(*lines, at(6, "read"), members=1), seed).check()
+    assert [each["outcome"] for each in result.calls()] == ["ok"]
+
+
 def test_disk_stays_full_when_its_member_restarts():
-    lines = at(1, "full-disk", member=1, for_="9s"), at(2, "kill", member=1, for_="1s")
+    lines = [at(1, "full-disk", member=1, for_="9s")]
+    lines += [at(seconds, "kill", member=1, for_="1s") for seconds in (2, 4)]
     result = run(file(*lines, at(6, "write", wait_for="2s"), at(12, "write"), members=1)).check()
     assert [each["outcome"] for each in result.calls()] == ["failed", "ok"]
     assert "Member 1 cannot start, because its disk is full." in result.tell()

@@ -92,3 +92,18 @@ def test_quarantined_job_is_not_said_to_run_again():
 def test_story_says_that_a_job_is_stopped_only_if_work_was_left(work, verb, seed):
     story = run(file(jobs(1, work), at(2, "freeze", worker=1, for_="11s"), members=1), seed).tell()
     assert re.findall(r"Worker 1 (.*) job A, \w+ its lease may be over", story) == [verb]
+
+
+@pytest.mark.parametrize("order", ["enqueue", "fetch"])
+@pytest.mark.parametrize(("work", "verb"), [("3s", "finishes the work of"), ("15s", "stops")])
+def test_story_of_stand_ins_says_that_work_is_stopped_only_if_some_was_left(order, work, verb):
+    ops = [at(1, "enqueue", node=1)]
+    if order == "fetch":
+        ops = [at(0.5, "offer", node=1), at(1, "fetch", node=1, renew=True)]
+    scenario = {
+        "chaos": "10s",
+        "jobs": {"clients": 1, "colocated": 0, "work": work, "reliable": True, "invisibility": "2s"},
+        "ops": ops,
+        "plan": [at(1.2, "client-pause", client=1, **{"for": "5s"})],
+    }
+    assert re.search(rf"Worker 1 {verb} .*job A, \w+ its lease may be over", run(scenario).tell())

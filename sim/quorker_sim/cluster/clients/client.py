@@ -255,6 +255,7 @@ class SimClient(SessionClient, EnqueuingClient):
             self.note(CUT_SHORT)
         if grant.timeout_ms:  # The job stops in time, even with a wrong clock.
             work_ns = min(work_ns, grant.timeout_ms * MS * 8 // 10)
+        self.recorder.on_work(grant.token, work_ns)
         self._after(work_ns, lambda: self._worked(grant, word))
         if self._prefetches and len(self._executing) == self._knobs.slots and not self.calm:
             self._after(work_ns // 2, partial(self._prefetch, 2))

@@ -51,6 +51,11 @@ class CallRecorder:
         if self._story is not None:
             self._story.facts.probes.append(order.ids)
 
+    def on_work(self, token: int, work_ns: int) -> None:
+        """Record when this work is done. If that is during a freeze, nothing is left to stop."""
+        if self._story is not None:
+            self._story.facts.work_ends_ns[token] = self._story.now() + work_ns
+
     def on_given_up(self, token: int) -> None:
         """Record that the client has stopped by itself, because this lease may be over."""
         if self._story is not None and not self._is_dead():

@@ -20,6 +20,7 @@ from quorker_sim.cluster.clients.requests import OUTCOME_MS
 from quorker_sim.cluster.clients.scripts import OFFERED, POLL_MS, settlement
 from quorker_sim.cluster.oracles.beliefs import Beliefs
 from quorker_sim.stories.ledger import fetch_of
+from quorker_sim.world.units import MS
 
 if TYPE_CHECKING:
     from quorker_sim.cluster.clients.client import SimClient
@@ -62,7 +63,9 @@ class ScriptedFetch:
     def _work(self) -> None:
         self.has_deadline = self._op.renew
         self._beliefs.hold(fetch_of(self._job_id), self._token, self._client, may_overlap=self._may_overlap)
-        self._client.later(self._op.work_ms or self._knobs.work_ms, partial(self._end, self._op.then))
+        work_ms = self._op.work_ms or self._knobs.work_ms
+        self._client.recorder.on_work(self._token, work_ms * MS)
+        self._client.later(work_ms, partial(self._end, self._op.then))
 
     def _renew(self) -> None:
         if not self._is_over:

@@ -42,9 +42,13 @@ def _words(story: Story, event: StoryEvent) -> str:
             return fill("{} begins to write: {}", who, event.words)
         case K.DURABLE if event.causes and story[event.causes[0]].kind is K.PERSIST:
             return fill("{} takes this write to be durable: {}", who, story[event.causes[0]].words)
-        case K.HOLD | K.LET_GO:
-            verb, what = "starts" if event.kind is K.HOLD else "stops", event.text_in("what")
-            return fill("{} {} {} with {}", who, verb, _format_held(what), token(event.number_in("token")))
+        case K.HOLD:
+            what = _format_held(event.text_in("what"))
+            return fill("{} starts {} with {}", who, what, token(event.number_in("token")))
+        case K.LET_GO:
+            return fill(
+                "{} {} with {}", who, _format_end(event.text_in("what")), token(event.number_in("token"))
+            )
         case K.OPERATION if Trait.ANSWER in event.traits:
             return fill("{} sees that {}", who, event.tagged_text)
         case K.COMMIT:
@@ -60,6 +64,13 @@ def _actor(story: Story, event: StoryEvent) -> str:
         return "the store" if event.lane == LOG else event.lane
     is_of_program = _is_notice(event) or (event.kind is K.OPERATION and Trait.PLANNED not in event.traits)
     return lane(_client_in(story, process) if is_of_program else process)
+
+
+def _format_end(what: str) -> str:
+    """A job is not said to stop, because its work may have been done."""
+    if isinstance(what, Text) and what.tag is Tag.JOB:
+        return fill("no longer runs {}", what)
+    return fill("stops {}", _format_held(what))
 
 
 def _format_held(what: str) -> str:

@@ -284,7 +284,9 @@ class Narration:
     def _on_crash(self, event: StoryEvent) -> None:
         """Tell of a crash, unless its fault has just done so."""
         fault = self._kills.pop(event.lane, None)
-        if fault is None:
+        if Trait.EXIT | Trait.DEATH in event.traits:
+            self._say(fill("{} {}.", lane(event.lane), event.words), "warn")
+        elif fault is None:
             self._say(
                 fill("{} stops." if Trait.EXIT in event.traits else "{} crashes.", lane(event.lane)), "warn"
             )

@@ -17,7 +17,7 @@ from quorker_jepsen_like.real.deployments.conclusions import (
 from quorker_jepsen_like.real.deployments.run import run_deployment
 from quorker_jepsen_like.real.run import main
 from quorker_jepsen_like.real.story import story_of
-from quorker_jepsen_like.report import HeldLease, Observations
+from quorker_jepsen_like.report import HeldLease, Injected, Observations
 from quorker_sim import run
 from quorker_sim.cases.scenario import load, parse
 from quorker_sim.stories.calls import CallRecord
@@ -58,6 +58,13 @@ async def test_real_story_says_that_it_leaves_jobs_out_and_names_the_others_amon
         "job B1 with token 28.",
         "job B1 with token 29.",
     ]
+
+
+@pytest.mark.trio
+async def test_real_story_names_the_client_in_a_fault_as_in_its_other_lines():
+    seen = Observations(faults=[Injected("partition", [4], 0, 1, "", "client")])
+    (line,) = story_of(seen, CallLog(), [], {"c4": "the client"}.get)
+    assert line.endswith("Fault `partition` on the client, for 1.0 s.")
 
 
 def test_read_ends_no_outage_of_writes():

@@ -17,7 +17,7 @@ from quorker_jepsen_like.report import Observations
 from quorker_jepsen_like.runner import Say
 from quorker_sim.stories.names import Names, job_letter
 from quorker_sim.stories.narration.naming import capitalized, with_process_names
-from quorker_sim.world.phrases import counted
+from quorker_sim.world.phrases import counted, listed
 from quorker_sim.world.text import client, fill, job, rewritten, token
 
 LINES_TOLD: Final = 60
@@ -72,7 +72,8 @@ def _of_cluster(seen: Observations) -> Iterator[tuple[float, str]]:
         yield next(samples)[0], f"Member {member} is seen to lead."
     for fault in seen.faults:
         length = fault.detail or f"for {fault.ended - fault.began:.1f} s"
-        yield fault.began, f"Fault `{fault.kind}` on {', '.join(fault.targets) or 'nobody'}, {length}."
+        targets = listed([*map(client, fault.nodes)]) if fault.role == "client" else ", ".join(fault.targets)
+        yield fault.began, fill("Fault `{}` on {}, {}.", fault.kind, targets or "nobody", length)
 
 
 def _of_leases(leases: Sequence[Execution]) -> Iterator[tuple[float, str]]:

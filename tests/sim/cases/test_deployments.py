@@ -115,6 +115,7 @@ def test_replacement_removes_first_and_joins_the_same_zone():
         (file() | {"jobs": {"ttl": "5s"}}, "`workers`, `slots` and `lease` in"),
         (file() | {"steady": True}, "only what a deployment can do"),
         (file() | {"opps": []}, "unknown key 'opps'; did you mean 'ops'"),
+        ({"members": 3}, r"unknown key 'members'; write it below a line `\[cluster\]`"),
         ({"Cluster": {}}, r"'Cluster'; did you mean 'cluster'\? allowed: .*found, cluster, seed, plan, ops$"),
         ({"clsuter": {}}, r"'clsuter'; did you mean 'cluster'\? allowed: .*found, cluster, seed, plan, ops$"),
         ({"cluster": 3}, "3 is not a table"),

@@ -89,7 +89,9 @@ class OpenConnection:
 
     def follow(self, newer: OpenConnection) -> None:
         """Represent `newer` from now on, because this client has failed."""
-        self.monitor, self._worker, self._gateway = newer.monitor, newer._worker, newer._gateway
+        self.monitor = newer.monitor
+        self._worker = newer._worker
+        self._gateway = newer._gateway
 
     def report_to(self, monitor: Monitor, plan: WorkerSettings) -> None:
         """Let `monitor` serve the metrics of this connection's worker, if there is one."""
@@ -654,9 +656,11 @@ class LoopThread:
 
     def _publish(self, opened: OpenConnection) -> bool:
         """Hand a connection to the program. Return False if nobody waits for it any more."""
-        self._began_ms, opened.gateway.closing = monotonic_ms(), self._stopping
+        self._began_ms = monotonic_ms()
+        opened.gateway.closing = self._stopping
         if self._failures:
-            self._error, self._first_gateway.is_down = None, False
+            self._error = None
+            self._first_gateway.is_down = False
             self._opened.result().follow(opened)
         elif self._opened.set_running_or_notify_cancel():
             self._first_gateway = opened.gateway
@@ -674,7 +678,8 @@ class LoopThread:
             self._closed.set_result(None)
 
     def _fail(self, error: BaseException) -> None:
-        error, is_final = sole_member(error), self._reopen is None
+        error = sole_member(error)
+        is_final = self._reopen is None
         is_closing = self._stopping.done() or self._opened.cancelled()
         is_down = is_final or not self._began_ms
         if is_down or is_closing:
@@ -682,7 +687,8 @@ class LoopThread:
         if is_closing:
             return
         was_stable = self._began_ms and monotonic_ms() - self._began_ms >= STABLE_MS
-        self._failures, self._began_ms = 1 if was_stable else self._failures + 1, 0
+        self._failures = 1 if was_stable else self._failures + 1
+        self._began_ms = 0
         what = (
             "the member of this process has stopped, and calls will fail until you restart the process"
             if is_final
@@ -693,7 +699,8 @@ class LoopThread:
         failure = NotConnected(f"{what}: {why}")
         failure.__cause__ = error
         for gateway in (self._first_gateway, self._opened.result().gateway):
-            gateway.failure, gateway.is_down = failure, is_down
+            gateway.failure = failure
+            gateway.is_down = is_down
         self._on_failure(failure, self._failures)
         _log_failure(failure)
 

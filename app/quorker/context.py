@@ -171,7 +171,8 @@ class SoleJob:
     thread: threading.Thread | None = None
 
     def of_caller(self) -> JobContext | Callable[[], JobContext] | None:
-        job, thread = self.job, threading.current_thread()
+        job = self.job
+        thread = threading.current_thread()
         return job if thread is self.thread or jobs_of_threads.get(thread) is job else None
 
 
@@ -299,7 +300,8 @@ class CurrentJob(DurableCalls):
         If this is true because of a timeout, a deadline or a shutdown, the outcome of the step is
         dropped.
         """
-        stopping, step = self._running.stopping, current_step.get()
+        stopping = self._running.stopping
+        step = current_step.get()
         if self.seconds_left() == 0:
             stopping.on_time_up()
         elif not stopping.is_cancelled:
@@ -425,7 +427,9 @@ class JobLogWriter:
             if not self.has_notes:
                 return None
             notes = Notes(self._progress, tuple(self._lines), self._dropped)
-            self._progress, self._chars, self._dropped = None, 0, 0
+            self._progress = None
+            self._chars = 0
+            self._dropped = 0
             self._lines.clear()
         return notes
 

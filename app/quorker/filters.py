@@ -360,7 +360,8 @@ class RetryDelays(Filter):
         self.function = function
 
     def electing(self, election: Election) -> None:
-        outcome, retry = election.outcome, election.job.attempt
+        outcome = election.outcome
+        retry = election.job.attempt
         if not isinstance(outcome, Fail) or not outcome.may_retry or outcome.delay_ms is not None:
             return
         if retry > int(dict(election.all_headers).get(RETRIES_ASKED_FOR, 0)):

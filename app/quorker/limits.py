@@ -204,7 +204,8 @@ class StartPlan:
 def _one_of(task: str, what: str, limit: Limit | Ordered | None, rate: Rate | None) -> UserValue:
     """Return the `key` or the `group` (as `what` selects) of a task's limit and rate. They must not
     differ, because a job has only one limit key."""
-    of_limit, of_rate = getattr(limit, what, None), getattr(rate, what, None)
+    of_limit = getattr(limit, what, None)
+    of_rate = getattr(rate, what, None)
     if of_limit and of_rate and of_limit != of_rate:
         option = "order" if isinstance(limit, Ordered) else "concurrency"
         raise InvalidInput(
@@ -294,7 +295,10 @@ class KeyMaker:
     errors. Raises `InvalidInput` for a format string with an unknown argument."""
 
     def __init__(self, what: str, task: str, key: ArgumentKey, signature: inspect.Signature) -> None:
-        self.what, self.task, self.key, self.signature = what, task, key, signature
+        self.what = what
+        self.task = task
+        self.key = key
+        self.signature = signature
         # Equal unique keys drop a job, whereas equal limit keys only make it wait.
         self._for_key = partial(in_fixed_order, salt=task) if what == "unique key" else in_fixed_order
         parameters = signature.parameters.values()

@@ -113,7 +113,8 @@ class Lock:
 
     def _take_on_loop(self, gateway: LoopGateway) -> Operation[HeldLock]:
         """Take the lock, and let the event loop of the connection watch it."""
-        hold, name = Hold(self._request, self._on_lost), self._request.resource
+        hold = Hold(self._request, self._on_lost)
+        name = self._request.resource
         # A simulated crash also cancels the connection's tasks, and must run no code of the holder.
         hold.outlives_loop = this_machine() is REAL and not gateway.is_loop_of_caller()
         hold.closing = gateway.closing

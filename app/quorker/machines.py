@@ -95,7 +95,8 @@ class MachineConnection:
             linearizable: If False, the member answers without a leader, and may have an old state.
             timeout: The seconds to wait. The default is that of the connection.
         """
-        packed, seconds = pack_value(query, "the query"), _seconds(timeout, self._timeout)
+        packed = pack_value(query, "the query")
+        seconds = _seconds(timeout, self._timeout)
         read = partial(self._read, packed, seconds, linearizable=linearizable, asks_time=linearizable)
         answer, _ = await self._run(read)
         return answer
@@ -115,7 +116,8 @@ class MachineConnection:
             seen: The answer that the caller already has.
             timeout: The seconds after which `TimeoutError` is raised. The default is no limit.
         """
-        packed, seen = pack_value(query, "the query"), unpack_value(pack_value(seen, "the answer", None))
+        packed = pack_value(query, "the query")
+        seen = unpack_value(pack_value(seen, "the answer", None))
         return await self._run(partial(self._wait_for_change, packed, seen, _seconds(timeout, math.inf)))
 
     async def wait_for_leadership(self, *, leads: bool = True) -> None:
@@ -281,7 +283,8 @@ class MachineContext:
                 vars(self._for_sync).update(vars(for_sync))
                 vars(self._for_asyncio).update(vars(for_asyncio))
             else:
-                self._for_sync, self._for_asyncio = for_sync, for_asyncio
+                self._for_sync = for_sync
+                self._for_asyncio = for_asyncio
             yield OpenConnection(gateway, "", 0)
             nursery.cancel_scope.cancel()
 

@@ -306,8 +306,11 @@ class Monitoring:
 
 
 def _search(given: SearchOptions, now_wt: int) -> JobSearch:
-    text, states, longer = given.get("search", ""), given.get("state", ()), given.get("longer")
-    created, changed = given.get("created", (None, None)), given.get("changed", (None, None))
+    text = given.get("search", "")
+    states = given.get("state", ())
+    longer = given.get("longer")
+    created = given.get("created", (None, None))
+    changed = given.get("changed", (None, None))
     options = {
         "state": ",".join(searched_states(states)).lower(),
         "task": given.get("task"),

@@ -198,7 +198,8 @@ def users_key(unique_key: str) -> str:
 
 
 def job_details(row: JobDetailRow, blockers: Sequence[Blocker] = ()) -> JobDetails:
-    lease, parent = row.lease, row.parent
+    lease = row.lease
+    parent = row.parent
     history = [
         StateEntry(each.name, each.reason, instant(each.at_wt), each.data, each.log_index)
         for each in row.history
@@ -241,7 +242,8 @@ def result_value(packed: bytes | None) -> UserValue:
 def _retry(policy: RetryRow | None, headers: Mapping[str, str]) -> Retry:
     if policy is None:
         return Retry()
-    base_ms, cap_ms = policy.base_ms, policy.cap_ms
+    base_ms = policy.base_ms
+    cap_ms = policy.cap_ms
     has_waits = bool(base_ms or policy.delays_ms)
     return Retry(
         max=policy.attempts,
@@ -462,7 +464,8 @@ class TaskStats:
 
 
 def task_stats(row: TaskStatsRow) -> TaskStats:
-    latency, duration = _percentiles(row.latency_ms), _percentiles(row.duration_ms)
+    latency = _percentiles(row.latency_ms)
+    duration = _percentiles(row.duration_ms)
     return TaskStats(row.task, row.total, row.sampled, row.states, latency, duration)
 
 

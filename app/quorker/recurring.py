@@ -287,7 +287,8 @@ def coming_slots(row: RecurringRow, count: int, now_wt: int) -> list[datetime]:
 
 
 def _first_interval(row: RecurringRow, now_wt: int) -> int:
-    anchor, every = row.anchor_wt, row.every_ms
+    anchor = row.anchor_wt
+    every = row.every_ms
     passed_ms = now_wt - anchor if row.start_wt else max(0, now_wt - anchor)
     return anchor + (passed_ms // every + 1) * every
 

@@ -154,7 +154,8 @@ class Retry:
         """Return the retry settings that the worker applies, as headers of the job: the names of
         exception types, and whether a function computes the delays."""
         requested = "" if self.function is None else str(self.max)
-        on, not_on = _names("Retry(on)", self.on), _names("Retry(not_on)", self.not_on)
+        on = _names("Retry(on)", self.on)
+        not_on = _names("Retry(not_on)", self.not_on)
         found = ((RETRY_ON, on), (RETRY_NOT_ON, not_on), (RETRIES_ASKED_FOR, requested))
         headers = tuple((name, value) for name, value in found if value)
         checked_option("Retry(on, not_on)", headers, bounds.HEADERS)

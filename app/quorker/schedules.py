@@ -272,7 +272,8 @@ def _declared_row(command: SetRecurring) -> RecurringRow:
     from quorker_core.jobs.schedules.queries import recurring_row
     from quorker_core.jobs.schedules.table import Recurring
 
-    now_wt, (start_wt, end_wt) = wall_ms(), dates_of(command)
+    now_wt = wall_ms()
+    (start_wt, end_wt) = dates_of(command)
     timing = command.cron, command.zone, command.every_ms, command.misfire, command.grace_ms
     entry = Recurring(command.recurring_id, command.job, *timing, start_wt=start_wt, end_wt=end_wt)
     return recurring_row(entry._replace(created_wt=now_wt, anchor_wt=start_wt or now_wt))

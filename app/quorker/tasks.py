@@ -202,7 +202,8 @@ class Task(Generic[P, R]):
     def call(self, *args: P.args, **kwargs: P.kwargs) -> Call[R]:
         """Return a call that is not enqueued yet, for a chain, a batch or `app.enqueue_many`.
         Raises `BadPayload`."""
-        job, batch = self.new_job(*args, **kwargs), self.options.batch
+        job = self.new_job(*args, **kwargs)
+        batch = self.options.batch
         if batch is None:
             return Call(job, None, self.host, self.options.enqueue_seconds)
         if batch.is_open:

@@ -51,7 +51,9 @@ def record(cls: type[T]) -> type[T]:
         values = ", ".join([f"{name}={getattr(self, name)!r}" for name in names])
         return f"{made.__qualname__}({values})"
 
-    made.__eq__, made.__hash__, made.__repr__ = is_equal, hashed, shown
+    made.__eq__ = is_equal
+    made.__hash__ = hashed
+    made.__repr__ = shown
     return cast(type[T], made)
 
 

@@ -80,7 +80,8 @@ def stem_for(branch: str, name: str) -> str:
 def _overtaken(recorded: Sequence[str], turns: Mapping[str, int]) -> Iterator[str]:
     """Yield the calls that have moved: the calls before them in this run are not the calls that
     were recorded before them. `turns` has each call's position in this run."""
-    ordered, latest = sorted(recorded, key=turns.__getitem__), -1
+    ordered = sorted(recorded, key=turns.__getitem__)
+    latest = -1
     for call, now in zip(recorded, ordered, strict=True):
         latest = max(latest, turns[call])
         if call != now or latest != turns[call]:
@@ -172,7 +173,8 @@ class Matcher:
         the other calls, or that it is in `changed`: something other than its arguments differs,
         such as its duration.
         """
-        found, turns = list[str](), {place: turn for turn, place in enumerate(self._in_order)}
+        found = list[str]()
+        turns = {place: turn for turn, place in enumerate(self._in_order)}
         for calls in self._recorded.values():
             reached = [call for call in dict.fromkeys(calls) if call in turns]
             moved = {*changed, *_overtaken(reached, turns)}

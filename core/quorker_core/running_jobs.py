@@ -43,7 +43,9 @@ class RunningJobs:
         """Forget the tokens of the session. The jobs that still run are not reported any more,
         because their tokens are void, or belong to other jobs."""
         self._of_ended_sessions = set(self.running)
-        self._seen, self._arrivals, self._seen_to = set(), deque(), 0
+        self._seen = set()
+        self._arrivals = deque()
+        self._seen_to = 0
 
     def on_granted(self, grants: Iterable[JobGrant]) -> list[JobGrant]:
         """Return the granted jobs that should start now. A job grant that arrives twice is returned
@@ -53,7 +55,8 @@ class RunningJobs:
         grants after newer ones.
         """
         started: list[JobGrant] = []
-        seen, arrivals = self._seen, self._arrivals
+        seen = self._seen
+        arrivals = self._arrivals
         for grant in grants:
             token = grant.token
             if token <= self._seen_to or token in seen:

@@ -9,12 +9,15 @@ from register import ReadsAndWrites, Register
 
 from quorker_sim import Hosts, Linearizable, Simulation
 
-REPLICAS, MAJORITY = (1, 2, 3), 2
+REPLICAS = (1, 2, 3)
+MAJORITY = 2
 
 
 class Operation:
     def __init__(self, number, request, reply):
-        self.number, self.request, self.reply = number, request, reply
+        self.number = number
+        self.request = request
+        self.reply = reply
         self.cells = {}  # the answers of the first phase, by replica
         self.stored_by = set()
         self.result = "ok"

@@ -9,7 +9,9 @@ from register import ReadsAndWrites, Register
 
 from quorker_sim import Hosts, Linearizable, Simulation
 
-CLIENT, HEAD, TAIL = 0, 1, 3
+CLIENT = 0
+HEAD = 1
+TAIL = 3
 TIMEOUT_MS = 50
 
 
@@ -63,7 +65,8 @@ class HearsRemovedNode(Node):
 
 
 class HeadAndTail(ReadsAndWrites):
-    writers, readers = (HEAD,), (TAIL,)
+    writers = (HEAD,)
+    readers = (TAIL,)
 
 
 def simulate(node):

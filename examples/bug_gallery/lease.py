@@ -69,7 +69,8 @@ async def add(item):
 
 class Adding(Workload):
     def setup(self, client):
-        self.count, self.added = 0, set()
+        self.count = 0
+        self.added = set()
 
     def request(self, client, draw):
         self.count = item = self.count + 1

@@ -9,12 +9,14 @@ from durable_host import DurableHost
 
 from quorker_sim import Hosts, Simulation, Workload
 
-NODES, MAJORITY = (1, 2, 3), 2
+NODES = (1, 2, 3)
+MAJORITY = 2
 
 
 class Proposal:
     def __init__(self, value, reply):
-        self.value, self.reply = value, reply
+        self.value = value
+        self.reply = reply
         self.promises = {}  # for each acceptor, the ballot and value that it has accepted, or None
         self.accepted_by = set()
 
@@ -106,7 +108,8 @@ class AdoptsFirstValue(Node):
 
 class Proposals(Workload):
     def setup(self, client):
-        self.count, self.chosen = 0, {}
+        self.count = 0
+        self.chosen = {}
 
     def request(self, client, draw):
         name = "abcde"[self.count // 4 % 5]  # Four requests in a row compete for a name.

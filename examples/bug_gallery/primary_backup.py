@@ -9,7 +9,8 @@ from register import ReadsAndWrites, Register
 
 from quorker_sim import Hosts, Linearizable, Simulation
 
-PRIMARY, BACKUP = 1, 2
+PRIMARY = 1
+BACKUP = 2
 
 
 class Primary(DurableHost):

@@ -12,11 +12,14 @@ from register import ReadsAndWrites, Register
 
 from quorker_sim import Hosts, Linearizable, Simulation
 
-MEMBERS, NOBODY = (1, 2, 3), 0
+MEMBERS = (1, 2, 3)
+NOBODY = 0
 READ = -1  # the value of an entry that changes nothing
-HEARTBEAT_MS, ELECTION_MS = 20, (50, 100)
+HEARTBEAT_MS = 20
+ELECTION_MS = (50, 100)
 # All members share these records. Only assertions read them.
-leader_of_term, committed_at = {}, {}
+leader_of_term = {}
+committed_at = {}
 
 
 class Member(DurableHost):
@@ -24,7 +27,8 @@ class Member(DurableHost):
         self.load({"term": 0, "vote": NOBODY, "log": [[0, 0]]})
         self.log = self.state["log"]
         self.peers = [each for each in MEMBERS if each != self.id]
-        self.role, self.leader = "follower", NOBODY
+        self.role = "follower"
+        self.leader = NOBODY
         self.commit_index = self.value = 0
         self.replies = {}  # for the requests of this member's clients, by a random number
         self.askers = {}  # for the leader's entries, by index: the member that waits, and its number
@@ -50,7 +54,9 @@ class Member(DurableHost):
     def on_message(self, source, message):
         name, term, *arguments = message
         if term > self.term:
-            self.role, self.leader, self.askers = "follower", NOBODY, {}
+            self.role = "follower"
+            self.leader = NOBODY
+            self.askers = {}
             self.state.update(term=term, vote=NOBODY)
             self.save()
         if term == self.term:
@@ -85,7 +91,8 @@ class Member(DurableHost):
         if self.role == "candidate":
             first = leader_of_term.setdefault(self.term, self.id)
             assert first == self.id, f"two leaders in term {self.term}"
-            self.role, self.leader = "leader", self.id
+            self.role = "leader"
+            self.leader = self.id
             self.next_index = dict.fromkeys(self.peers, len(self.log))
             self.replicate(*self.peers)
 
@@ -94,11 +101,13 @@ class Member(DurableHost):
     def replicate(self, *peers):
         for peer in peers:
             index = self.next_index[peer]
-            previous_term, entries = self.term_at(index - 1), self.log[index:]
+            previous_term = self.term_at(index - 1)
+            entries = self.log[index:]
             self.send(peer, ("append", self.term, index, previous_term, entries, self.commit_index))
 
     def on_append(self, source, index, previous_term, entries, commit_index):
-        self.role, self.leader = "follower", source
+        self.role = "follower"
+        self.leader = source
         self.postpone_election()
         if index > len(self.log) or self.term_at(index - 1) != previous_term:
             self.send(source, ("lacks", self.term, min(index - 1, len(self.log))))

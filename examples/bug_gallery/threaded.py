@@ -85,7 +85,8 @@ def main(server_class, seats_class):
 
 class Booking(Workload):
     def setup(self, client):
-        self.count, self.tickets = 0, set()
+        self.count = 0
+        self.tickets = set()
 
     def request(self, client, draw):
         self.count += 1  # Four requests in a row want the same seat.

@@ -8,7 +8,8 @@ from durable_host import DurableHost
 
 from quorker_sim import Hosts, Simulation, Workload
 
-COORDINATOR, PARTICIPANTS = 1, (2, 3)
+COORDINATOR = 1
+PARTICIPANTS = (2, 3)
 
 
 class Coordinator(DurableHost):

@@ -13,7 +13,9 @@ from json_calls import rpc, serve
 
 from quorker_sim import Programs, Simulation, Workload
 
-LOG, CHECKPOINT, DRAFT = Path("/data/log"), Path("/data/checkpoint"), Path("/data/new")
+LOG = Path("/data/log")
+CHECKPOINT = Path("/data/checkpoint")
+DRAFT = Path("/data/new")
 
 
 def sync_directory():
@@ -74,7 +76,8 @@ class EmptiesLogFirst(Store):
 
 class Adding(Workload):
     def setup(self, client):
-        self.count, self.added = 0, set()
+        self.count = 0
+        self.added = set()
 
     def request(self, client, draw):
         self.count = item = self.count + 1

@@ -34,7 +34,8 @@ class Web:
         return FACTS[question]
 
 
-model, web = Model(), Web()
+model = Model()
+web = Web()
 
 
 @app.step(retry=Retry(max=5, base=2), timeout=120)

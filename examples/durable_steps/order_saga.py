@@ -43,7 +43,9 @@ class Bank(Ledger):
         return f"paid {cents} cents"
 
 
-stock, bank, post = Ledger(), Bank(), Ledger()
+stock = Ledger()
+bank = Bank()
+post = Ledger()
 
 
 @app.step

@@ -13,7 +13,8 @@ class Guests(Workload):
         room = 100 + draw.below(900)
         ann = client.call(book, "book", room, "Ann")
         bob = client.call(book, "book", room, "Bob")
-        ann, bob = (yield ann), (yield bob)
+        ann = yield ann
+        bob = yield bob
         if ann.ok and bob.ok:
             assert not (ann.value and bob.value), f"room {room} is booked twice"
 

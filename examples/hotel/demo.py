@@ -6,7 +6,8 @@ from bookings_sim import double_booking, lost_job, with_constraint, with_outbox
 
 from quorker import InvalidInput
 
-SHRINK_RUNS, SEEDS = 30, 8
+SHRINK_RUNS = 30
+SEEDS = 8
 
 
 def show(title, broken, remedy, fixed):

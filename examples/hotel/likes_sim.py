@@ -9,7 +9,8 @@ class Likes(Workload):
     requests = 6
 
     def __init__(self, view):
-        self.view, self.confirmed = view, 0
+        self.view = view
+        self.confirmed = 0
 
     def request(self, client, draw):
         for each in [client.call(post, self.view) for _ in range(2)]:
@@ -31,7 +32,8 @@ class Readers(Workload):
         self.view = view
 
     def request(self, client, draw):
-        like, count = client.call(post, "like_and_invalidate"), client.call(post, self.view)
+        like = client.call(post, "like_and_invalidate")
+        count = client.call(post, self.view)
         yield like
         yield count
 

@@ -10,7 +10,8 @@ class KeyValue(StateMachine):
     def apply(self, command):
         match command:
             case ["put", str(key), value]:
-                previous, self.values[key] = self.values.get(key), value
+                previous = self.values.get(key)
+                self.values[key] = value
                 return previous
             case ["cas", str(key), expected, value]:
                 matches = self.values.get(key) == expected

@@ -91,7 +91,8 @@ class Orders(Workload):
     requests = 16
 
     def setup(self, client):
-        self.parcels, self.confirmed = {}, set()
+        self.parcels = {}
+        self.confirmed = set()
         assert (yield client.call(set_quota)).ok
 
     def request(self, client, draw):
@@ -99,9 +100,11 @@ class Orders(Workload):
         kinds = [{}] * 7 + [{"tenant": "small", "delay": 0.5}] * 3 + [{"after": NO_SUCH_JOB}]
         if draw.chance(0.4) and (batch := (yield client.call(open_batch, timeout_ms=200))).ok:
             kinds += [{"batch": batch.value}] * 20
-        order, notifies = {}, draw.chance(0.2)
+        order = {}
+        notifies = draw.chance(0.2)
         for _ in range(draw.between(1, 3)):
-            name, options = f"parcel-{len(self.parcels):03}", draw.choice(kinds)
+            name = f"parcel-{len(self.parcels):03}"
+            options = draw.choice(kinds)
             self.parcels[name] = Parcel(name, options, notifies, {*self.confirmed, *order})
             order[name] = options
         seconds = draw.choice([0, 0, 0, 0.4])  # A slow transaction commits its low ids after higher ones.
@@ -169,9 +172,11 @@ class InterruptRelays(CustomFault):
     def strike(self, draw):
         yield from next_commit(self.cluster)
         kind, ms = draw.choice([("crash", 100), ("connection-reset", 0), ("hold", draw.between(200, 1500))])
-        step, nth = "before-statement", draw.choice([1, 2, 2, 2, 3])
+        step = "before-statement"
+        nth = draw.choice([1, 2, 2, 2, 3])
         if kind != "hold" and draw.chance(0.3):
-            step, nth = "after-commit", 1
+            step = "after-commit"
+            nth = 1
         for host in draw.choice([WORKERS, WORKERS, [draw.choice(WORKERS)], ["db"]]):
             self.cluster.inject(kind, host, step=step, nth=nth, ms=ms)
 
@@ -195,7 +200,8 @@ class LongOutage(CustomFault):
     """Outlasts the relays' timeout. It comes once and late, so that it hides no other fault."""
 
     def setup(self, client):
-        self.late, self.has_struck = self.cluster.sleep(DURATION_MS - 1200), False
+        self.late = self.cluster.sleep(DURATION_MS - 1200)
+        self.has_struck = False
 
     def strike(self, draw):
         yield self.late

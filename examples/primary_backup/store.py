@@ -14,7 +14,8 @@ from simpy.events import ProcessGenerator
 from quorker_core.disk.filesystem import SECTOR_BYTES, FileSystem
 from quorker_sim import CustomFault, Host, Hosts, SimulatedClient, Simulation, Stream, Workload
 
-PRIMARY, BACKUP = 1, 2
+PRIMARY = 1
+BACKUP = 2
 REPEAT_MS = 50
 
 

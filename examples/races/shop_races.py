@@ -26,7 +26,8 @@ def take_four_seats():
 
 
 def races_of(variables):
-    web, db = f"{variables} uvicorn racy_shop:api --host 0.0.0.0", Postgres(f"{variables} racy_shop:migrate")
+    web = f"{variables} uvicorn racy_shop:api --host 0.0.0.0"
+    db = Postgres(f"{variables} racy_shop:migrate")
     calls = {path: partial(post, path) for path in PATHS.split()}
     return Races(
         Programs({"web": web, "db": db}), calls, setup=take_four_seats, accept=["customer.last_device"]

@@ -65,7 +65,8 @@ async def drive(member, inbox, network, applied):
 
 
 async def main():
-    network, applied = {}, {member: trio.Event() for member in MEMBERS}
+    network = {}
+    applied = {member: trio.Event() for member in MEMBERS}
     async with trio.open_nursery() as nursery:
         for member in MEMBERS:
             network[member], inbox = trio.open_memory_channel(math.inf)

@@ -37,7 +37,8 @@ def compute(seconds: float) -> None:
 @app.task
 async def watch_loop(seconds: float) -> float:
     """Return the maximum delay of this member's event loop, in ms."""
-    latest, end = 0.0, trio.current_time() + seconds
+    latest = 0.0
+    end = trio.current_time() + seconds
     while (before := trio.current_time()) < end:
         await trio.sleep(TICK_SECONDS)
         latest = max(latest, trio.current_time() - before - TICK_SECONDS)

@@ -38,7 +38,8 @@ class LiveRegister:
         self._past: list[int | None] = [None]
 
     def act(self, random: Random, number: int) -> tuple[str, object, object]:
-        function, now = random.choice(("read", "write", "cas")), self._past[-1]
+        function = random.choice(("read", "write", "cas"))
+        now = self._past[-1]
         new = random.randrange(self._values) if self._values else number
         if function == "read":
             return function, None, now
@@ -84,7 +85,8 @@ THINGS: Final[dict[str, tuple[Callable[[], Thing], Model]]] = {
 def busy_history(thing: Thing, seed: int, order: str, clients: int = 50, size: int = 1000) -> list[Operation]:
     """Return a linearizable history in which each client calls again as soon as it has its
     answer."""
-    random, free = Random(seed), [0] * clients
+    random = Random(seed)
+    free = [0] * clients
     spans: list[tuple[float, int, int, int]] = []
     for number in range(size):
         client = number % clients
@@ -105,6 +107,7 @@ def with_old_answer(history: Sequence[Operation]) -> list[Operation]:
         for position, each in enumerate(history)
         if each.function in ("read", "get", "acquire") and each.result
     ]
-    spoiled, late = list(history), positions[len(positions) * 8 // 10]
+    spoiled = list(history)
+    late = positions[len(positions) * 8 // 10]
     spoiled[late] = replace(history[late], result=history[positions[len(positions) // 10]].result)
     return spoiled

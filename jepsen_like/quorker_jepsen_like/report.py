@@ -274,10 +274,13 @@ def _add_legend(axes: Any) -> None:
 def _draw(seen: Observations, calls: Sequence[TimedCall]) -> Any:
     figure = import_module("matplotlib.figure").Figure(figsize=(12, 5.5), layout="constrained")
     members, latency = figure.subplots(2, sharex=True, height_ratios=(2, 3))
-    lanes, kinds = _lanes(seen), sorted({fault.kind for fault in seen.faults})
+    lanes = _lanes(seen)
+    kinds = sorted({fault.kind for fault in seen.faults})
     for fault in seen.faults:
-        left, width = fault.began - seen.began, fault.ended - fault.began
-        color, rows = f"C{kinds.index(fault.kind) + 1}", [*map(lanes.index, fault.targets)]
+        left = fault.began - seen.began
+        width = fault.ended - fault.began
+        color = f"C{kinds.index(fault.kind) + 1}"
+        rows = [*map(lanes.index, fault.targets)]
         # The edge shows a fault that takes no time.
         members.barh(rows, width, left=left, color=color, edgecolor=color, alpha=0.6, label=fault.kind)
         latency.axvspan(left, left + width, color=color, alpha=0.12, linewidth=0)

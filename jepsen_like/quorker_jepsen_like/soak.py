@@ -215,7 +215,8 @@ class SoakPlan:
             os.kill(self._draw.choice(found), signal.SIGKILL)
 
     async def _set_clock_wrong(self, until: float) -> None:
-        node, ahead = self._draw.choice([*self.cluster.clocks]), self._draw.choice(AHEAD_SECONDS)
+        node = self._draw.choice([*self.cluster.clocks])
+        ahead = self._draw.choice(AHEAD_SECONDS)
         self._say(f"the clock of member {node} is {ahead:+,.0f} s wrong for {WRONG_SECONDS:.0f} s")
         self.cluster.clocks[node].set(ahead)
         await trio.sleep_until(min(until, trio.current_time() + WRONG_SECONDS))
@@ -230,7 +231,8 @@ class SoakPlan:
             await trio.sleep(1)
 
     async def _read_ended(self, connection: Connection, ahead_seconds: float = 0.0) -> None:
-        now, due = trio.current_time(), list[str]()
+        now = trio.current_time()
+        due = list[str]()
         while self._waiting and self._waiting[0][0] <= now + ahead_seconds:
             due.append(self._waiting.popleft()[1])
         for job_id, record in (await read_jobs(connection, due)).items():

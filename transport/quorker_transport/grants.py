@@ -86,7 +86,8 @@ class _Request:
             self._loop.run_sync_soon(copy_context().run, self._give_back)
 
     def _give_back(self) -> None:
-        asked, token = self._command, self._grant.value[-1]
+        asked = self._command
+        token = self._grant.value[-1]
         back = RequeueFetched(token) if isinstance(asked, FetchNext) else ReleaseLock(asked.resource, token)
         give_back_nowait(self._connection, back, self._end)
 

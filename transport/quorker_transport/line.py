@@ -70,7 +70,8 @@ class Line(Generic[T]):
             self._set_timer()
             if not place.is_woken:
                 await until()
-        is_due, place.is_woken = place.scope.cancelled_caught and not place.is_woken, False
+        is_due = place.scope.cancelled_caught and not place.is_woken
+        place.is_woken = False
         if is_due:
             self._check_at = trio.current_time() + self._check_seconds
         return is_due

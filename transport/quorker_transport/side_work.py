@@ -63,7 +63,8 @@ class SideWork:
     def log_error(self, error: BaseException) -> None:
         # The message is no part of the key, because a caller can vary it without end.
         places = [(frame.f_code.co_filename, line) for frame, line in walk_tb(error.__traceback__)]
-        key, now_ms = (type(error), *places[-1:]), monotonic_ms()
+        key = (type(error), *places[-1:])
+        now_ms = monotonic_ms()
         self._counts[key] += 1
         if now_ms < self._due_ms.get(key, now_ms):
             return

@@ -27,7 +27,8 @@ def tasks_ordered_by(generator: object) -> AbstractContextManager[None]:
 def _replacing(generator: object) -> Generator[None]:
     scheduler: Any = import_module("trio._core._run")
     before = scheduler._ALLOW_DETERMINISTIC_SCHEDULING, scheduler._r
-    scheduler._ALLOW_DETERMINISTIC_SCHEDULING, scheduler._r = True, generator
+    scheduler._ALLOW_DETERMINISTIC_SCHEDULING = True
+    scheduler._r = generator
     try:
         yield
     finally:

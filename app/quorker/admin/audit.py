@@ -50,7 +50,8 @@ def entries(
     if cursor is None:
         raise unknown_page(after)
     offsets = {AUDIT_KEY: int(cursor[1])} | ({ROUTINE_AUDIT_KEY: int(cursor[2] or 0)} if routine else {})
-    limit, lists = limit or 2 * AUDIT_ENTRIES_MAX, list[list[tuple[str, AuditEntry]]]()
+    limit = limit or 2 * AUDIT_ENTRIES_MAX
+    lists = list[list[tuple[str, AuditEntry]]]()
     for key, first in offsets.items():
         last = first + min(limit, AUDIT_ENTRIES_MAX)
         texts = yield QueryRequest("list_range", {"key": key, "first": first, "last": last})

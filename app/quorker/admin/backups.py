@@ -86,7 +86,8 @@ async def _copy(
     connection: Client, send: Send, warn: Warn, *, stale: bool, history: bool | SendPart
 ) -> Saved:
     status = await connection.status()
-    origin, size = Origin(status.cluster_id, wall_ms()), 0
+    origin = Origin(status.cluster_id, wall_ms())
+    size = 0
 
     async def write(data: bytes) -> None:
         nonlocal size

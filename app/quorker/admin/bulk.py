@@ -64,7 +64,8 @@ async def change_all(
     """Make a change for each id, many at a time. Once the cluster stops answering, the remaining
     ids are not tried. After an interruption, the changes that were under way are reported with the
     error `Unknown`."""
-    left, begun = iter(ids), set[str]()
+    left = iter(ids)
+    begun = set[str]()
 
     async def work() -> None:
         for each in left:
@@ -117,7 +118,8 @@ def _next_matches(
     job that has one, and the cursor of the next page. If a job on the page has an ordered key, all
     remaining matches are added, because older jobs of the same key may be on later pages."""
     rows, after = yield from search_page(search, count, after, is_over=is_over)
-    expected, keys = found_states(rows), keys_of(rows)
+    expected = found_states(rows)
+    keys = keys_of(rows)
     while keys and after:
         rows, after = yield from search_page(search, count, after)
         expected |= found_states(rows)
@@ -342,7 +344,8 @@ async def change_step(
 ) -> BulkStep:
     """Change matching jobs for about a second, starting at the cursor `after`. If one of the jobs
     has an ordered key, all remaining matches are changed, however long that takes."""
-    is_over, results = time_limit(STEP_SECONDS), list[ChangeResult]()
+    is_over = time_limit(STEP_SECONDS)
+    results = list[ChangeResult]()
     try:
         while True:
             expected, keys, following = await run(
@@ -401,7 +404,9 @@ def _change_pages(
     actor: str, verb: JobVerb, search: JobSearch, on_progress: Callable[[int], None]
 ) -> Operation[int]:
     change_page = {DELETE: _delete_page, RESTORE: _restore_page}[verb]
-    changed, after, is_recorded = 0, "", False
+    changed = 0
+    after = ""
+    is_recorded = False
     pending: deque[dict[str, States]] = deque()
     while True:
         if not pending:

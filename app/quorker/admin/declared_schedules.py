@@ -61,7 +61,8 @@ async def declaring(app: AppHost, connection: Connection) -> AsyncGenerator[None
     """Keep the app's recurring jobs stored in the cluster while the block runs, and publish the
     descriptions of the app's tasks. The block starts without waiting for either, because the
     cluster may not have a leader yet."""
-    outer, stored = app.stored_schedules, set[str]()
+    outer = app.stored_schedules
+    stored = set[str]()
     app.stored_schedules = stored
     try:
         async with trio.open_nursery() as nursery:
@@ -96,7 +97,8 @@ async def _declare_in_each_cluster(app: AppHost, connection: Connection, stored:
 async def _declare(app: AppHost, connection: Connection, stored: set[str]) -> None:
     """Keep the app's recurring jobs stored, and add their ids to `stored`. Return when another
     cluster has taken this one's place."""
-    declarer, at_start = Declarer(app, connection), [*app.declared]
+    declarer = Declarer(app, connection)
+    at_start = [*app.declared]
     try:
         if app.declared:
             await _until_answered(declarer.start)

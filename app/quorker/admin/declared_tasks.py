@@ -151,7 +151,8 @@ def _parse(name: str, found: Mapping[str, Json]) -> DeclaredTask:
         if option in JobSettings._fields
     }
     newer = [option for option in found["options"] if option not in options]
-    unknown, order = (*found["unknown"], *newer), _from_json(found.get("order"))
+    unknown = (*found["unknown"], *newer)
+    order = _from_json(found.get("order"))
     return DeclaredTask(name, Signature(parameters), JobSettings(**options), unknown, order)
 
 

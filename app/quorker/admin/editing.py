@@ -77,7 +77,8 @@ class StoredArguments:
                     f"{field} is missing, and an edit replaces all arguments: "
                     f"send the {field} that the job should have, or {empty} to remove them"
                 )
-        args, kwargs = args or [], kwargs or {}
+        args = args or []
+        kwargs = kwargs or {}
         positions = _by_position(args, kwargs)
         for position in self._inexact:
             if position not in positions:
@@ -115,10 +116,8 @@ def _with_marks_of(stored: Decoded, edited: Decoded, position: Position) -> Deco
     entries = {key: _with_marks_of(stored.get(key), each, position) for key, each in edited.items()}
     if not isinstance(stored, Marked):
         return entries
-    mark, changed = (
-        stored.mark,
-        {key for key in {*stored, *edited} if stored.get(key, ()) != edited.get(key, ())},
-    )
+    mark = stored.mark
+    changed = {key for key in {*stored, *edited} if stored.get(key, ()) != edited.get(key, ())}
     # A mark has the names of fields, which may differ from their keys.
     is_corrected = any(name in changed or name not in stored for name in mark.fields)
     if is_corrected or stored.data != stored:

@@ -188,11 +188,13 @@ def submit_prepared(actor: str, jobs: Sequence[NewJob], is_idempotent: bool) -> 
     if any(job.unique_key for job in jobs):
         ids, existed = yield from submit_unique(tuple(jobs), None)
     else:
-        ids, existed = (yield SubmitOne(EnqueueJobs(tuple(jobs)))), [False] * len(jobs)
+        ids = yield SubmitOne(EnqueueJobs(tuple(jobs)))
+        existed = [False] * len(jobs)
     if new := {
         job_id: job.task for job_id, job, is_old in zip(ids, jobs, existed, strict=True) if not is_old
     }:
-        first, tasks = next(iter(new)), ", ".join(sorted(set(new.values())))
+        first = next(iter(new))
+        tasks = ", ".join(sorted(set(new.values())))
         more = f" and {len(new) - 1} more" if len(new) > 1 else ""
         yield from audit.write(
             actor, f"Enqueue: job {first}{more} of {tasks}", f"/jobs/{first}", routine=True

@@ -65,7 +65,8 @@ class JobChanges:
             found, seen[state], is_last = await _since(self._connection, state, after)
             rows += found
             is_whole &= is_last
-        self._seen, self._index = seen, index if is_whole else 0
+        self._seen = seen
+        self._index = index if is_whole else 0
         return sorted(rows, key=lambda row: row.state_wt)
 
 

@@ -155,7 +155,8 @@ async def _ask_others(
 
 async def read_reports(connection: Connection, clients: OpensClients) -> Mapping[int, MemberReport]:
     """Return the reports of the members that answer in time, by member id."""
-    own, found = await connection.status(), dict[int, MemberReport]()
+    own = await connection.status()
+    found = dict[int, MemberReport]()
 
     async def read(node: int, member: Connection) -> None:
         report = await _read_report(member)

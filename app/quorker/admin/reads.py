@@ -114,7 +114,8 @@ def by_rank(
 
     Each reply is converted before the next query, so that a long list does not hold the event loop.
     """
-    start, found = position(after), list[T]()
+    start = position(after)
+    found = list[T]()
     while count := at_a_time if limit is None else min(at_a_time, limit + 1 - len(found)):
         reply = yield QueryRequest(query, {**args, "start": start + len(found), "count": count})
         rows = reply["rows"] if hasattr(reply, "keys") else reply
@@ -160,7 +161,8 @@ def job(job_id: str, consistency: Consistency = "local") -> Operation[JobView]:
     found = (yield from find_job(job_id, consistency)) or (yield from find_job(job_id))
     if found is None:
         raise kinds.JOB.not_found([job_id])
-    log, blockers = (yield from job_log(job_id)), (yield from read_blockers(found))
+    log = yield from job_log(job_id)
+    blockers = yield from read_blockers(found)
     return JobView(**found, progress=log.progress, log=log.lines, blockers=blockers)
 
 
@@ -337,7 +339,8 @@ def jobs_of_batch(
     batch_id: str, states: Collection[str], limit: int | None = None, after: str = ""
 ) -> Operation[Page[JobSummaryRow]]:
     """Return the jobs of a batch in these states, or in any, in the order of their creation."""
-    start, found = position(after), list[JobSummaryRow]()
+    start = position(after)
+    found = list[JobSummaryRow]()
     args = {"batch_id": _batch_id(batch_id), "count": PAGE_ROWS, "newest_first": False}
     cursor: int | None = 0
     while cursor is not None and (limit is None or len(found) <= start + limit):

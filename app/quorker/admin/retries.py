@@ -55,7 +55,8 @@ def retry_groups(*, exact: bool = False) -> Operation[RetryGroups]:
     indexed = (yield from reads.statistics())["retries"]
     is_exact = exact or indexed <= EXAMINED_MAX
     step = ROWS_AT_A_TIME if is_exact else -(-indexed * ROWS_AT_A_TIME // EXAMINED_MAX)
-    counts, messages = defaultdict[tuple[str, str], float](float), dict[tuple[str, str], str]()
+    counts = defaultdict[tuple[str, str], float](float)
+    messages = dict[tuple[str, str], str]()
     for start in range(0, indexed, step):
         reply = yield from reads.if_supported("retry_jobs", start=start, count=ROWS_AT_A_TIME)
         for row in (yield from _retries_among([*map(JobSummaryRow.of, reply or ())])):

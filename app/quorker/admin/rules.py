@@ -154,7 +154,8 @@ def _tenant_row(reply: Fields) -> TenantView:
 
 def _rule_row(reply: Fields) -> RuleView:
     row = RuleRow.of(reply)
-    burst, rate = row.burst or None, _rate_text(row)
+    burst = row.burst or None
+    rate = _rate_text(row)
     return RuleView(
         name=row.name, concurrency=row.concurrency or None, rate=rate, burst=burst, paused=row.paused
     )

@@ -236,7 +236,8 @@ def search_page(
 ) -> Operation[tuple[list[JobSummaryRow], str]]:
     """Return up to `count` matching jobs, the newest first, and the cursor of the next page, which
     is "" on the last page. Once `is_over()` is true, the page ends early."""
-    scanner, cursor = _Scanner(search, names), _read_cursor(after)
+    scanner = _Scanner(search, names)
+    cursor = _read_cursor(after)
     rows: list[JobSummaryRow] = []
     while len(rows) < count:
         found, cursor = yield from scanner.read(count - len(rows), cursor)
@@ -367,7 +368,8 @@ def count_jobs(search: JobSearch, is_over: Callable[[], bool], *also_by: str) ->
     found: dict[str, Counter[str]] = {name: Counter() for name in ("state", *also_by)}
     if search.is_filtered_here:
         return (yield from _count_rows(search, is_over, found))
-    query_args, after = {**search.query_args(), "count_by": tuple(found)}, None
+    query_args = {**search.query_args(), "count_by": tuple(found)}
+    after = None
     while True:
         reply = yield from reads.if_supported("search_jobs", **query_args, after=after)
         if reply is None:  # Members of 0.1.0 cannot count.
@@ -399,7 +401,8 @@ def untaken_tasks() -> Operation[dict[str, int]]:
     announced = [worker.tasks for worker in (yield from reads.workers())]
     if not announced or not all(announced):
         return {}
-    known, untaken = {name for names in announced for name in names}, dict[str, int]()
+    known = {name for names in announced for name in names}
+    untaken = dict[str, int]()
     for row in (yield from reads.tasks()):
         if row.task not in known:
             search = JobSearch(task=row.task, states=(*UNFINISHED, QUARANTINED))

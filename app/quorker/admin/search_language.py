@@ -220,13 +220,15 @@ def terms_of(text: str) -> Iterator[tuple[str, str]]:
     """Yield the name and value of each term. A bare word stands for a part of a task's name."""
     if len(text) > SEARCH_CHARS_MAX:
         raise InvalidInput(f"the search has {len(text)} characters: at most {SEARCH_CHARS_MAX} are allowed")
-    at, has_word = 0, False
+    at = 0
+    has_word = False
     while text[at:].strip():
         at += len(text[at:]) - len(text[at:].lstrip())
         found = TERM.match(text, at)
         if found is None:
             raise InvalidInput(f'cannot read {text[at:]!r}: write name:value, or name:"two words"')
-        name, value = found[1], found[2].removeprefix('"').removesuffix('"').replace('""', '"')
+        name = found[1]
+        value = found[2].removeprefix('"').removesuffix('"').replace('""', '"')
         if name is None:
             _check_word(found[2], is_last=not text[found.end() :].strip())
             if has_word:
@@ -235,7 +237,8 @@ def terms_of(text: str) -> Iterator[tuple[str, str]]:
                     'To find an error, write error:"timed out"'
                 )
             has_word = True
-            name, value = "task", value if "*" in value else f"*{value}*"
+            name = "task"
+            value = value if "*" in value else f"*{value}*"
         elif name.startswith("-") and name not in NEGATED:
             raise InvalidInput(f"cannot read {name}: only {', '.join(NEGATED)} exclude jobs")
         elif name not in (*NAMES, *NEGATED) and not re.match(r"args($|[.\[])", name):

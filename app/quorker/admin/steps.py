@@ -95,7 +95,8 @@ class RecordedSteps:
 def recorded(job_id: str, limit: int | None = None, after: str = "") -> Operation[RecordedSteps]:
     """Return a page of a job's steps, the oldest first. Raises `JobNotFound`."""
     kinds.JOB.checked([job_id])
-    start, rows = reads.position(after), list[StepRow]()
+    start = reads.position(after)
+    rows = list[StepRow]()
     while True:
         count = PAGE_ROWS if limit is None else min(PAGE_ROWS, limit - len(rows))
         try:
@@ -178,7 +179,8 @@ def signal(
     takes no more signals."""
     kinds.JOB.checked([job_id])
     change = jobs.change_job(new_signal(job_id, name, value, unique))
-    what, path = f"Signal: {name} to job {job_id}", f"/jobs/{job_id}"
+    what = f"Signal: {name} to job {job_id}"
+    path = f"/jobs/{job_id}"
     if not (yield from audit.audited(change, actor, what, path, is_change=bool, routine=is_routine)):
         raise Rejected(
             "wrong_state", f"job {job_id} did not get the signal: it has finished or is being undone"

@@ -111,7 +111,9 @@ def call_text(row: CallRow) -> str:
 
 def detail_fields(job: JobView) -> dict[str, str]:
     """Return what is known about a job besides its states and its log, as text."""
-    lease, parent, reason = job.lease, job.parent, job.reason
+    lease = job.lease
+    parent = job.parent
+    reason = job.reason
     return {
         "job": job.id,
         "call": call_text(job),
@@ -157,7 +159,9 @@ def _progress_text(progress: ProgressRow | None) -> str:
     """Format the progress of a job: `30 of 120 (25%): images`."""
     if progress is None:
         return ""
-    done, total, message = progress.done, progress.total, progress.message
+    done = progress.done
+    total = progress.total
+    message = progress.message
     share = f" of {total:g} ({100 * done / total:.0f}%)" if total else ""
     return f"{done:g}{share}" + (message and f": {message}")
 
@@ -165,7 +169,8 @@ def _progress_text(progress: ProgressRow | None) -> str:
 def _recurring_text(headers: Mapping[str, str]) -> str:
     """Describe which recurring job enqueued the job with these headers, and for which scheduled
     time. Return "" for any other job."""
-    recurring_id, slot = headers.get(RECURRING_HEADER, ""), headers.get(SLOT_HEADER, "")
+    recurring_id = headers.get(RECURRING_HEADER, "")
+    slot = headers.get(SLOT_HEADER, "")
     when = f"slot {instant_text(int(slot))} UTC" if re.fullmatch("[0-9]{1,18}", slot) else "triggered"
     return recurring_id and f"{recurring_id}, {when}"
 
@@ -210,7 +215,8 @@ def skipped_slots(row: RecurringRow) -> str:
     """Return how many slots a recurring job has skipped, such as `12 slots`. It has skipped at
     least the last one, even if its schedule has changed since."""
     assert row.skipping is not None
-    since_wt, last_wt = row.skipping.since_wt, row.last_slot_wt or 0
+    since_wt = row.skipping.since_wt
+    last_wt = row.last_slot_wt or 0
     if row.every_ms:
         return count_text(max(1, math.ceil((last_wt - since_wt) / row.every_ms)), "slot")
     try:

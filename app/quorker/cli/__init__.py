@@ -31,7 +31,8 @@ def main(arguments: Sequence[str] | None = None, *, is_program: bool = False) ->
         return EXIT_USAGE
     from quorker.cli.program import run  # This import fails without the `cli` extra.
 
-    words, code = sys.argv[1:] if arguments is None else arguments, EXIT_REFUSED
+    words = sys.argv[1:] if arguments is None else arguments
+    code = EXIT_REFUSED
     try:
         code = run(words, is_first=arguments is None and "quorker.application" not in sys.modules)
     finally:

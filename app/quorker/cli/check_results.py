@@ -57,7 +57,8 @@ def print_results(output: Format, checks: Sequence[CheckResult]) -> bool:
     for each in plan:
         print_line(each.found or f"  {each.check}: {each.remedy}")
     results = [each.result for each in checks]
-    errors, warnings = results.count("error"), results.count("warning")
+    errors = results.count("error")
+    warnings = results.count("warning")
     if errors or warnings:
         print_note(f"{count_text(errors, 'error')}, {count_text(warnings, 'warning')}")
     return errors > 0

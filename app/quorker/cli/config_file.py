@@ -87,7 +87,8 @@ class ConfigTable:
         Return None for a value of the wrong shape. For a path, raise `ConfigurationError` instead,
         because the command would run without its secret or its data.
         """
-        is_table, is_list = isinstance(value, dict), isinstance(value, list)
+        is_table = isinstance(value, dict)
+        is_list = isinstance(value, list)
         is_pairs = is_table and key in PAIRS
         items: list[object] = [*value.values()] if is_pairs else value if is_list else [value]
         if value == {} or any(isinstance(each, dict | list) for each in items):

@@ -238,7 +238,8 @@ async def _resolve(address: str) -> tuple[str, ...]:
 async def _sample(ask: Callable[[], Awaitable[Status]]) -> tuple[float, float, Status]:
     """Request a member's status once. Return the round trip time in milliseconds, the milliseconds
     by which the member's clock is ahead of ours, and the status."""
-    began, began_wt = time.perf_counter(), wall_ms()
+    began = time.perf_counter()
+    began_wt = wall_ms()
     status = await ask()
     took_ms = 1000 * (time.perf_counter() - began)
     return took_ms, status.wall_ms - began_wt - took_ms / 2, status

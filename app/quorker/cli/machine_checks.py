@@ -120,7 +120,8 @@ def check_files(process: int | None) -> CheckResult:
 
 def check_space(directory: Path) -> CheckResult:
     found = os.statvfs(directory)
-    free, size = found.f_bavail * found.f_frsize, found.f_blocks * found.f_frsize
+    free = found.f_bavail * found.f_frsize
+    size = found.f_blocks * found.f_frsize
     text = f"{free / GIB:,.1f} GiB free, {100 * free / max(1, size):.0f} %"
     remedy = "free some space, because a member with a full disk accepts no new jobs"
     return judged("disk space", text, free, max(GIB, size // 20), LOW_BYTES, remedy, low=True)
@@ -164,7 +165,8 @@ def _cpu_limits_in(directory: Path, *, is_v1: bool) -> tuple[float | None, int]:
 def check_file_system(directory: Path, mounts: str) -> CheckResult:
     """Check the type of the directory's file system. `mounts` is the text of
     /proc/self/mountinfo."""
-    real, kinds = directory.resolve(), dict[Path, str]()
+    real = directory.resolve()
+    kinds = dict[Path, str]()
     for line in mounts.splitlines():
         before, _, after = line.partition(" - ")
         place = Path(re.sub(r"\\(\d{3})", lambda found: chr(int(found[1], 8)), before.split()[4]))

@@ -114,7 +114,8 @@ def _id_and_address(member: str) -> tuple[int, str]:
 async def _change(change: MemberChange, client: ClientOptions, wait: float = 0.0) -> int:
     check_change(change)
     waiting_time(wait, "--wait")
-    node, done = change.node_id, DONE[change.action]
+    node = change.node_id
+    done = DONE[change.action]
     row: MemberRow | None = None
     try:
         async with client.connect(writes=True) as connection:

@@ -196,7 +196,8 @@ def node(app: str | None = None, *, options: NodeOptions = NodeOptions()) -> Non
     elif options.cluster is None:
         raise ConfigurationError("a member without APP needs the name of its cluster: --cluster NAME")
     else:
-        loaded, options = App(options.cluster), replace(options, workers="0")
+        loaded = App(options.cluster)
+        options = replace(options, workers="0")
     trio.run(serving.serve, partial(_run_member, loaded, options))
 
 
@@ -240,7 +241,8 @@ async def _serve_member(
     stop: trio.Event,
     opened: list[OpenConnection],
 ) -> None:
-    workers, queues = read_workers(options.workers), read_queues(options.queues)
+    workers = read_workers(options.workers)
+    queues = read_queues(options.queues)
     async with member as connection, trio.open_nursery() as beside:
         opened.append(connection)
         tune_gc()
@@ -260,7 +262,8 @@ def dashboard_of(options: NodeOptions) -> ServePages | None:
     Raises `InvalidInput` or `ConfigurationError`."""
     if options.dashboard is None:
         return None
-    token_file, prefix = options.dashboard_token_file, options.dashboard_path_prefix
+    token_file = options.dashboard_token_file
+    prefix = options.dashboard_path_prefix
     return pages_at(options.dashboard, token_file, "--dashboard", "--dashboard-token-file", prefix)
 
 

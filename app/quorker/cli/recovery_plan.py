@@ -69,7 +69,8 @@ def make_plan(voters: Collection[int], members: Sequence[MemberState]) -> Plan |
         each.leader and not (each.rejoining or each.moved) for each in statuses.values()
     ):
         return None
-    votes, newest = count_votes(voters, statuses.values()), _with_newest_log(statuses.values())
+    votes = count_votes(voters, statuses.values())
+    newest = _with_newest_log(statuses.values())
     leader = max(
         (each for each in statuses.values() if _knows_leader(each, statuses)),
         key=lambda each: each.term,
@@ -142,7 +143,8 @@ def _with_newest_log(statuses: Iterable[Status]) -> Status | None:
 
 
 def _describe(member: MemberState, *, is_newest: bool) -> str:
-    status, name = member.status, f"Member {member.node} at {member.address or 'an unknown address'}"
+    status = member.status
+    name = f"Member {member.node} at {member.address or 'an unknown address'}"
     if status is None:
         waits = "has not opened its data directory, and waits for the other members"
         return f"{name} {waits if member.is_waiting else 'does not answer'}."
@@ -175,7 +177,8 @@ def _wrong_certificates(statuses: Mapping[int, Status]) -> Iterator[str]:
 
 def _misdialled(status: Status, members: Sequence[MemberState]) -> dict[int, str]:
     """Return the addresses that this member dials in vain, whose members answer elsewhere."""
-    dialled, missed = dict(status.addresses), dict(status.unreachable)
+    dialled = dict(status.addresses)
+    missed = dict(status.unreachable)
     return {
         each.node: address
         for each in members
@@ -250,7 +253,9 @@ def _finish_move(
 ) -> Iterator[str]:
     """Yield the steps for a cluster with a leader. Only addresses that work are to be stored, and
     `--moved` has to stay until all are."""
-    addresses, unstored, failing = _new_addresses(members, moved), dict[int, str](), dict[int, str]()
+    addresses = _new_addresses(members, moved)
+    unstored = dict[int, str]()
+    failing = dict[int, str]()
     for node, status in statuses.items():
         given = {peer: address for peer, address in status.addresses if peer in status.moved}
         working = {peer: address for peer, address in given.items() if _is_reached(peer, address, members)}

@@ -147,7 +147,8 @@ def _state_text(row: RecurringRow) -> str:
         return skipping_text(row)
     if not row.paused:
         return _state(row)
-    by, why = row.author and f" by {row.author}", row.reason and f": {row.reason}"
+    by = row.author and f" by {row.author}"
+    why = row.reason and f": {row.reason}"
     return f"paused since {zoned_text(row, row.paused_wt)}{by}{why}"
 
 

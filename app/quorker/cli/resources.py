@@ -141,7 +141,8 @@ async def show_each(
 ) -> None:
     """Print the details of each object in `ids`, then raise an error if any of them does not
     exist."""
-    names, found = resource.kind.checked(ids), dict[str, T]()
+    names = resource.kind.checked(ids)
+    found = dict[str, T]()
     async with client.connect() as connection:
         await note_staleness(connection)
         for name in names:

@@ -128,7 +128,8 @@ def print_status(
     backup: LastBackup,
     retries: str = "",
 ) -> None:
-    age_ms, spare = found.leader_contact_age_ms, _spare_voters(found, findings)
+    age_ms = found.leader_contact_age_ms
+    spare = _spare_voters(found, findings)
     rejoining = (
         found.rejoining and f", rejoins without a vote: may have lost its {found.rejoining.replace('_', ' ')}"
     )

@@ -65,7 +65,8 @@ async def tail(
 
 def _line(row: JobSummaryRow) -> str:
     reason = row.reason and f"  ({row.reason})"
-    when, state = instant_text(row.state_wt), f"{row.state:{STATE_CHARS}}"
+    when = instant_text(row.state_wt)
+    state = f"{row.state:{STATE_CHARS}}"
     return f"{when}  {row.id}  {state}  {row.queue}  {row_call(row)}{reason}"
 
 

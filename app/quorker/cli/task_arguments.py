@@ -41,7 +41,8 @@ def read_call(
     named = _split_keywords(keywords)
     signature = inspect.Signature() if function is None else signature_of(function)
     by_kind = {each.kind: each for each in signature.parameters.values()}
-    rest, others = by_kind.get(inspect.Parameter.VAR_POSITIONAL), by_kind.get(inspect.Parameter.VAR_KEYWORD)
+    rest = by_kind.get(inspect.Parameter.VAR_POSITIONAL)
+    others = by_kind.get(inspect.Parameter.VAR_KEYWORD)
     by_index = dict(enumerate(positional(signature)))
 
     def read(word: str, parameter: inspect.Parameter | None, name: str) -> object:
@@ -148,7 +149,8 @@ def _fits(value: object, wanted: object) -> bool:
 def _fits_option(value: UserValue, wanted: object) -> bool:
     """Return whether a primitive value has this type. An unknown type accepts every value."""
     kind: object = get_origin(wanted) or wanted
-    parts, given = get_args(wanted), value.__class__
+    parts = get_args(wanted)
+    given = value.__class__
     if kind is Literal:
         return any(given is type(part) and value == part for part in parts)
     if kind is Any or not inspect.isclass(kind):

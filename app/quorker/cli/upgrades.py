@@ -41,7 +41,8 @@ def _document(found: Status) -> dict[str, object]:
 
 
 def _fields(found: Status) -> Fields:
-    known, connected = dict(found.supports), found.connected
+    known = dict(found.supports)
+    connected = found.connected
     supported = [
         f"level {known[node]} by {node}"
         if node in known

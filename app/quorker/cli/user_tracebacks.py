@@ -51,9 +51,11 @@ def _print_lines(text: str) -> None:
 def _user_frames(error: BaseException) -> TracebackType | None:
     """Return the traceback from the call of a hook on, or from the first frame inside an import
     that is not quorker's. Return None if there is neither."""
-    frames, is_importing = error.__traceback__, False
+    frames = error.__traceback__
+    is_importing = False
     while frames is not None:
-        module, function = str(frames.tb_frame.f_globals.get("__name__")), frames.tb_frame.f_code.co_name
+        module = str(frames.tb_frame.f_globals.get("__name__"))
+        function = frames.tb_frame.f_code.co_name
         is_importing = is_importing or function == "<module>"
         is_users = module.partition(".")[0] not in _NOT_OF_USERS
         if (is_importing and is_users) or (module, function) in _HOOK_CALLERS:

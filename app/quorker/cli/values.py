@@ -102,7 +102,8 @@ def waiting_time(given: float, option: str, lowest: float = 0.0) -> float:
 
 
 def _one_of(choice: object, token: Token, what: str) -> str:
-    words, word = get_args(choice), token.value.lower()
+    words = get_args(choice)
+    word = token.value.lower()
     if word not in words:
         raise InvalidInput(f"there is no {what} {token.value!r}: use {', '.join(words)}")
     return word

@@ -136,7 +136,8 @@ def _collect_less_often(slots: int) -> None:
 
 
 async def _run_worker(app: App, options: WorkerOptions, opened: list[OpenConnection]) -> None:
-    workers, queues = read_workers(options.workers), read_queues(options.queues)
+    workers = read_workers(options.workers)
+    queues = read_queues(options.queues)
     limits = ProcessLimits(options.max_jobs_per_process, options.max_memory_per_process)
     plan = replace(
         read_worker_settings(

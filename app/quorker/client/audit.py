@@ -29,7 +29,8 @@ WRITE_SECONDS: Final = 5.0
 
 def write(actor: str, what: str, path: str = "", *, routine: bool = False) -> Operation[None]:
     """Add an entry to the audit trail, or log a warning if the cluster does not store it."""
-    user, what = shortened(actor, CHARS_MAX), shortened(what, CHARS_MAX)
+    user = shortened(actor, CHARS_MAX)
+    what = shortened(what, CHARS_MAX)
     text = json.dumps((wall_ms(), user, what, path if len(path) <= 2 * CHARS_MAX else ""))
     try:
         yield from _append(text, routine)

@@ -200,7 +200,8 @@ def enqueue_calls(
         # In a durable job, split the unfiltered jobs: a replay skips the filters, and must get the
         # same parts.
         for part in split(filtered if current_body.get() is None else jobs, ends):
-            done, through = bisect_left(ends, part.start + 1), bisect_left(ends, part.stop + 1)
+            done = bisect_left(ends, part.start + 1)
+            through = bisect_left(ends, part.stop + 1)
             try:
                 stored.extend((yield from submit_jobs(jobs_of_part(filtered, part, stored), existed=existed)))
             except QuorkerError as error:

@@ -76,7 +76,8 @@ _LENDS_LESS: Final = "a job that waits in a subtask does not lend its permit und
 @assumption("what a trio task waits for", otherwise=_LENDS_LESS)
 def _trio_shows_waits() -> bool:
     async def look() -> bool:
-        parent, seen = trio.lowlevel.current_task(), list[bool]()
+        parent = trio.lowlevel.current_task()
+        seen = list[bool]()
 
         async def child() -> None:
             seen.append(_waits_only_for(parent, [trio.lowlevel.current_task()]))
@@ -92,7 +93,8 @@ def _trio_shows_waits() -> bool:
 @assumption("what an asyncio task waits for", otherwise=_LENDS_LESS)
 def _asyncio_shows_waits() -> bool:
     async def look() -> bool:
-        parent, seen = asyncio.current_task(), list[bool]()
+        parent = asyncio.current_task()
+        seen = list[bool]()
 
         async def child() -> None:
             seen.append(_waits_only_for(parent, [asyncio.current_task()]) and not _waits_only_for(parent, []))

@@ -27,7 +27,8 @@ an async task awaits it, and is busy meanwhile."""
 @cache
 def note_threads_of_jobs() -> None:
     """Begin to note the threads that jobs start, and the work that they give to thread pools."""
-    start, submit = threading.Thread.start, ThreadPoolExecutor.submit
+    start = threading.Thread.start
+    submit = ThreadPoolExecutor.submit
 
     def start_thread(thread: threading.Thread) -> None:
         if job := _job_of_caller():

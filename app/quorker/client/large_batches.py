@@ -77,7 +77,8 @@ def submit_large_batch(command: EnqueueBatch) -> Operation[EnqueuedIds]:
             f"{GROUP_BYTES_MAX} bytes; store large arguments elsewhere"
         )
     yield SubmitOne(_creating(gate, args))
-    batch_id, is_opening = "", False
+    batch_id = ""
+    is_opening = False
     try:
         batch_id, (held,), callbacks = yield from submit_batch(first)
         ids = [] if has_placeholder else [held]

@@ -106,7 +106,8 @@ def store_arguments(jobs: tuple[NewJob, ...], timeout: float | None = None) -> O
 def store(url: str, kind: str, owner: str, data: bytes, seconds: float | None = None) -> Operation[bytes]:
     """Write a value to a new file, and return the encoded reference."""
     path = _new_path((yield from cluster_directory()), kind, owner)
-    write, check = partial(folders.write, url, path, data), partial(folders.check_reachable, url)
+    write = partial(folders.write, url, path, data)
+    check = partial(folders.check_reachable, url)
     return (yield from _transfer(write, check, len(data), seconds)).encode()
 
 
@@ -116,7 +117,8 @@ def load(packed: bytes | None, reader: str = "", seconds: float | None = None) -
     that will need the file again."""
     if (reference := reference_in(packed)) is None:
         return packed or b""
-    read, check = partial(folders.load, packed or b"", reader), partial(folders.check_readable, reference)
+    read = partial(folders.load, packed or b"", reader)
+    check = partial(folders.check_readable, reference)
     try:
         return (yield from _transfer(read, check, reference.size, seconds))
     except OSError as error:

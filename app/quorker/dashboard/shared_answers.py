@@ -93,7 +93,8 @@ def _key_of(scope: Scope) -> Key | None:
     None if the response cannot be shared."""
     if scope["type"] != "http" or scope["method"] != "GET":
         return None
-    request, root = Request(scope), scope.get("root_path", "")
+    request = Request(scope)
+    root = scope.get("root_path", "")
     if LIVE not in request.headers or route_path(scope).startswith("/api/"):
         return None
     return root, scope["path"], scope["query_string"], scope.get(ROLE)

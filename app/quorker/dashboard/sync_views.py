@@ -149,7 +149,8 @@ def _start(
                 raise errors[0] from None
             return None
 
-    running, then = gateway.start(RunThere(serve)), RunThere(following)
+    running = gateway.start(RunThere(serve))
+    then = RunThere(following)
     start = gateway.request_blocking(then)
     headers = {name.decode("latin-1"): text.decode("latin-1") for name, text in start["headers"]}
     return start["status"], headers, SyncBody(gateway, running, then)

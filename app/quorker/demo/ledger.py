@@ -53,7 +53,9 @@ class DemoLedger:
     @contextmanager
     def execution(self, job: WhoRuns) -> Generator[None]:
         """Record that the job starts, and how the block ends."""
-        job_id, fence, attempt = job.id, job.fence, job.attempt
+        job_id = job.id
+        fence = job.fence
+        attempt = job.attempt
         self._write(job_id, fence, attempt, _STARTED)
         try:
             yield

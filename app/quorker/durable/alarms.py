@@ -46,7 +46,8 @@ async def watch_deadline(run: BodyRun) -> None:
     step. Requeueing the job either makes that step due again or increases the job's `generation`.
     In both cases, the next run sees the change and sets a new alarm.
     """
-    number, place = 1, f"deadline@#{run.generation}.1"
+    number = 1
+    place = f"deadline@#{run.generation}.1"
     while (passed := run.records.get(f"{place} passed")) is not None and passed.state != "failed":
         if passed.state == "due":
             await run.write(StepRecord(passed.place, tries=1))
@@ -112,7 +113,8 @@ async def _seconds_to_timeout(coroutine: object) -> float:
 def _deadlines_in(coroutine: object) -> Iterator[float]:
     """Yield the deadlines of the timeouts and cancel scopes that are open in a coroutine."""
     for manager in _open_blocks(coroutine):
-        package, name = type(manager).__module__.partition(".")[0], type(manager).__name__
+        package = type(manager).__module__.partition(".")[0]
+        name = type(manager).__name__
         if package == "contextlib":
             yield from _deadlines_in(getattr(manager, "gen", None))
         elif (package, name) == ("asyncio", "Timeout") and manager.when() is not None:

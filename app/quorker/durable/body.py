@@ -280,7 +280,8 @@ class Body:
     async def results(
         self, job_ids: Sequence[str], timeout: float, read: ReadResult, return_exceptions: bool
     ) -> list[UserValue]:
-        waits, results = TimedWaits(self.branch, timeout), list[UserValue]()
+        waits = TimedWaits(self.branch, timeout)
+        results = list[UserValue]()
         for position, job_id in enumerate(job_ids):
             if not position % AHEAD_JOBS and position + AHEAD_JOBS <= len(job_ids):
                 await waits.wait("results", "all", job_ids[position : position + AHEAD_JOBS], ms_max=AHEAD_MS)
@@ -358,7 +359,8 @@ class Body:
             self._run.mismatch(f"{place} has {len(branches)} branches, but has recorded {recorded_branches}")
 
         async def run_one(number: int) -> None:
-            body, given = Body(Branch(self._run, f"{place}/{number}/", self.branch)), branches[number]
+            body = Body(Branch(self._run, f"{place}/{number}/", self.branch))
+            given = branches[number]
             with self.branch.uninterrupted(place):
                 endings[number] = await run_branch(body, (lambda: given) if self.is_async else given)
 
@@ -410,7 +412,8 @@ class Ending(NamedTuple):
 async def run_branch(body: Body, start: UserFunction) -> Ending:
     """Run the code of a branch, which is a durable task's body or one argument of `gather`.
     Whatever the code returns or raises after it was suspended is ignored."""
-    branch, ending = body.branch, Ending()
+    branch = body.branch
+    ending = Ending()
     outer = current_body.set(body)
     try:
         with branch.running():

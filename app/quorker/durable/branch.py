@@ -60,7 +60,8 @@ class Branch:
             with self._scope or nullcontext():
                 yield
         finally:
-            self.coroutine, self.is_running = None, False
+            self.coroutine = None
+            self.is_running = False
             stop_tracing(self)
 
     @property

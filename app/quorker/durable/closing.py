@@ -31,7 +31,8 @@ async def record_policy(run: BodyRun) -> None:
 async def close(run: BodyRun) -> NoReturn:
     """Finish a cancelled or failed job: cancel or await its child jobs, undo its steps, and end the
     run."""
-    branch, calls = Branch(run), calls_to_undo(run)
+    branch = Branch(run)
+    calls = calls_to_undo(run)
     run.waits.clear()  # The job no longer waits for what its body waited for.
     await _end_children(branch, has_undos=bool(calls))
     for call in calls:
@@ -55,7 +56,8 @@ def calls_to_undo(run: BodyRun) -> list[StepCall]:
 async def _end_children(branch: Branch, *, has_undos: bool) -> None:
     """Suspend the job until its child jobs have ended. Unless the task's `children` option is
     "wait", first cancel all of them at once."""
-    run, waits = branch.run, list[StepRecord]()
+    run = branch.run
+    waits = list[StepRecord]()
     kind: StepKind = "all" if run.code.options.children == "wait" else "cancel"
     for record in _enqueues_to_end(run, has_undos=has_undos):
         wait = StepRecord(UNDO + record.place, kind, state="waiting", jobs=record.children)
@@ -73,7 +75,8 @@ def _enqueues_to_end(run: BodyRun, *, has_undos: bool) -> list[StepRecord]:
     its last commit. A failed job also keeps the children that it enqueued last in an `except` or
     `finally` block, because they may report the failure.
     """
-    policy, records = run.code.options.children, uncommitted(run.records)
+    policy = run.code.options.children
+    records = uncommitted(run.records)
     has_failed = run.closing == "failure"
     if policy == "leave" or (has_failed and not has_undos and policy != "cancel"):
         return []
@@ -89,10 +92,12 @@ def _enqueues_to_end(run: BodyRun, *, has_undos: bool) -> list[StepRecord]:
 
 
 async def _undo(branch: Branch, done: StepCall) -> None:
-    run, undo = branch.run, done.step.undo
+    run = branch.run
+    undo = done.step.undo
     assert undo is not None
     call = done._replace(step=undo, place=UNDO + done.place)
-    record, original = run.records.get(call.place), run.records.get(done.place)
+    record = run.records.get(call.place)
+    original = run.records.get(done.place)
     if done.step.undo_takes_result(done.args, done.kwargs):
         result = await result_of(branch, done, original) if original and original.state == "done" else None
         call = call._replace(kwargs={**call.kwargs, RESULT: result})

@@ -57,7 +57,8 @@ class Digester:
     def __init__(
         self, noted: Mapping[str, AbstractSet[str]] = _NO_NOTES, flipped: AbstractSet[Omission] = frozenset()
     ) -> None:
-        self._noted, self._flipped = noted, flipped
+        self._noted = noted
+        self._flipped = flipped
         self._is_in_model = False
         self.parts = 0  # how many values it has visited
         self.defaults: dict[Omission, None] = {}  # the values that equal their default, in order
@@ -69,7 +70,8 @@ class Digester:
 
     def call(self, name: str, signature: inspect.Signature, args: Args, kwargs: Kwargs) -> bytes:
         """Return the digest of a call. Raises `TypeError` if it does not fit the signature."""
-        given, parameters = signature.bind(*args, **kwargs).arguments, signature.parameters
+        given = signature.bind(*args, **kwargs).arguments
+        parameters = signature.parameters
         if not SCALARS.issuperset(map(type, given.values())):
             measure_depth(given, "the arguments")
         kept = self._kept([(key, given[key], parameters[key].default) for key in given], name)

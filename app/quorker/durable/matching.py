@@ -42,7 +42,8 @@ class Compared:
     def __init__(
         self, noted: Noted, stored: View, passed: View | None = None, others: Sequence[View] = ()
     ) -> None:
-        self._noted, self._passed = noted, passed
+        self._noted = noted
+        self._passed = passed
         self._views = [stored, *([passed] if passed else []), *others]
         self._digester = Digester(noted)
         self.digest = stored(self._digester)
@@ -131,7 +132,8 @@ class RecordedDigests:
     def choose(self, stem: str, call: Compared) -> bytes:
         """Return the digest of the oldest unused record that was written for the values of the
         call, or a digest that no record has. The record after the last chosen one goes first."""
-        expected, found = self._next.get(stem, 0), list[int]()
+        expected = self._next.get(stem, 0)
+        found = list[int]()
         for digest in call.digests() if stem in self._digests else ():
             if positions := self._unused.get((stem, digest)):
                 found.append(positions[0])

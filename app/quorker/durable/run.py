@@ -194,7 +194,10 @@ class BodyRun:
 
     def start_again(self, release: Release) -> None:
         """Forget a replay that has ended, and prepare another one."""
-        self.report, self.has_mismatch, self.interrupted, self.raised = None, False, "", None
+        self.report = None
+        self.has_mismatch = False
+        self.interrupted = ""
+        self.raised = None
         for each in (self.waits, self.changed, self.to_undo, self.made_in_handlers, self.continuations):
             each.clear()
         self.step_coroutines.clear()

@@ -120,7 +120,8 @@ async def _run(run: BodyRun, args: Args, kwargs: Kwargs) -> object:
         run.park()
         return None
     finally:
-        run.is_over, run.has_ended = True, run.report is None
+        run.is_over = True
+        run.has_ended = run.report is None
         in_durable_job.reset(outer)
 
 

@@ -108,7 +108,8 @@ class RecordingGateway:
         if type(command) is EnqueueJobs:
             job_ids, _ = await self._submit(EnqueueUnique(command.jobs))
             return job_ids
-        run, (name, compared) = self._branch.run, self._describe(command)
+        run = self._branch.run
+        (name, compared) = self._describe(command)
         if isinstance(command, EnqueueUnique | EnqueueBatch) and self._branch.is_live and run.gateway:
             with self._branch.uninterrupted(name):
                 command = await run.read(_with_stored_arguments(command))

@@ -59,7 +59,8 @@ def follow_threads() -> None:
     """Patch `Thread.start` and `ThreadPoolExecutor.submit`, so that new threads and pool work know
     which durable task's body has started them."""
     note_threads_of_jobs()  # Its wrapper must be the inner one, because ours looks at its caller.
-    start, submit = threading.Thread.start, ThreadPoolExecutor.submit
+    start = threading.Thread.start
+    submit = ThreadPoolExecutor.submit
 
     def start_thread(thread: threading.Thread) -> None:
         # Do not follow threads that libraries start, as for pools and event loops: they serve the
@@ -100,7 +101,8 @@ def follow_threads() -> None:
     "how threading.Thread calls run()", otherwise="steps in the threads of a durable task are not checked"
 )
 def _threads_call_their_own_run() -> bool:
-    thread, has_run = threading.Thread(name="quorker-check", daemon=True), threading.Event()
+    thread = threading.Thread(name="quorker-check", daemon=True)
+    has_run = threading.Event()
     thread.run = MethodType(lambda _: has_run.set(), thread)  # type: ignore[method-assign]
     thread.start()
     thread.join()

@@ -45,7 +45,8 @@ def stop_here(*, header: str | None = None) -> None:
     if not (path := os.environ.get(_TERMINAL)):
         print("breakpoint() is skipped, because the input of `quorker dev` is no terminal", file=sys.stderr)
         return
-    debugger, own = TerminalDebugger(path), inspect.currentframe()
+    debugger = TerminalDebugger(path)
+    own = inspect.currentframe()
     if header is not None:
         debugger.message(header)
     debugger.set_trace(own and own.f_back)

@@ -170,7 +170,8 @@ class DevServer:
     async def _restart_all(self) -> None:
         """Restart the members one after the other, or start all at once if none is running. If the
         code changes again meanwhile, continue only if it can be imported."""
-        addresses, running = self._members.addresses, self._members.running
+        addresses = self._members.addresses
+        running = self._members.running
         if not running:
             async with trio.open_nursery() as nursery:
                 for node in addresses:

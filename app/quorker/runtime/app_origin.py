@@ -105,7 +105,8 @@ def require_same_cluster(host: object, other: object, what: str) -> None:
     App `host`, and the two Apps are connected to different clusters."""
     if host is other or not isinstance(host, TracedApp) or not isinstance(other, TracedApp):
         return
-    here, there = host.connected_cluster(), other.connected_cluster()
+    here = host.connected_cluster()
+    there = other.connected_cluster()
     if here and there and here != there:
         raise InvalidInput(
             f"{what} belongs to app {other.identity.name!r} in cluster {there!r}, but this call goes to "
@@ -136,5 +137,6 @@ def _has_django_loaded_before(modules: list[str]) -> bool:
     module keeps its position in `sys.modules` while it is being imported, so that dict shows the
     order.
     """
-    order, settings = list(sys.modules), django_settings_module()
+    order = list(sys.modules)
+    settings = django_settings_module()
     return settings in order and all(order.index(settings) < order.index(name) for name in modules)

@@ -31,7 +31,8 @@ def _cgroup_folders(root: str) -> Iterator[str]:
     for line in lines:
         _, controllers, path = line.split(":", 2)
         if not controllers or "cpu" in controllers.split(","):  # Version 2 of cgroups names no controllers.
-            mount, names = f"{root}/sys/fs/cgroup/{'cpu' if controllers else ''}", path.split("/")
+            mount = f"{root}/sys/fs/cgroup/{'cpu' if controllers else ''}"
+            names = path.split("/")
             yield from (os.path.join(mount, *names[:depth]) for depth in range(len(names), 0, -1))
 
 

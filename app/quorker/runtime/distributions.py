@@ -31,7 +31,8 @@ def foreign_distribution(module: str, project_modules: Collection[str]) -> str:
     depth = module.count(".") + (spec.submodule_search_locations is not None)
     if depth >= len(file.parents):
         return ""
-    root, own = file.parents[depth], {name.partition(".")[0] for name in project_modules}
+    root = file.parents[depth]
+    own = {name.partition(".")[0] for name in project_modules}
     for each in distributions(path=[str(root)]):
         # `each.files` would do, but takes about a second for all distributions of a project.
         paths = [line.partition(",")[0] for line in (each.read_text("RECORD") or "").splitlines()]

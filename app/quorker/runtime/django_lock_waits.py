@@ -89,7 +89,8 @@ class _Calls:
     query, fetch and commit."""
 
     def __init__(self, connection: Any, job: Job) -> None:
-        self._connection, self._job = connection, job
+        self._connection = connection
+        self._job = job
         self._djangos = connection.wrap_database_errors
         self._holder = ""
 
@@ -150,7 +151,8 @@ class _SqliteCalls(_Calls):
     def __enter__(self) -> None:
         holders = [name for name, session in self._other_sessions() if session.in_transaction]
         if holders and not self._users_ms and (users_ms := self._busy_timeout()) > SQLITE_MS:
-            self._holder, self._users_ms = holders[0], users_ms
+            self._holder = holders[0]
+            self._users_ms = users_ms
             self._busy_timeout(f"= {SQLITE_MS}")
 
     def _end(self, error: BaseException | None) -> str:
@@ -185,7 +187,8 @@ class _PostgresCalls(_Calls):
         return holder if isinstance(error, self._connection.Database.OperationalError) else ""
 
     def _watch(self) -> None:
-        polls, since = 0, time.monotonic()
+        polls = 0
+        since = time.monotonic()
         while self._job.thread is not None:
             call = self._ended
             time.sleep(POLL_SECONDS)
@@ -276,7 +279,8 @@ class _Session(NamedTuple):
 
 def _awaited_by(pid: int, sessions: dict[int, _Session]) -> set[int]:
     """Return the sessions that a session waits for, directly or through others."""
-    awaited, newest = set[int](), {pid}
+    awaited = set[int]()
+    newest = {pid}
     while newest:
         newest = {each for waiter in newest & sessions.keys() for each in sessions[waiter].blockers} - awaited
         awaited |= newest

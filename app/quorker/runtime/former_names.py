@@ -98,7 +98,8 @@ MODULES: Final = {
 
 def current_name(former: str) -> str | None:
     """Return today's name of a module that has moved, or None for any other name."""
-    head, rest = former, ""
+    head = former
+    rest = ""
     while head not in MODULES:
         head, dot, tail = head.rpartition(".")
         if not dot:

@@ -136,7 +136,8 @@ def require_module(target: str) -> None:
     module_name, _ = _read_target(target)
     _look_in_working_directory()
     first, *inner = _parts_of(module_name)
-    found, name = importlib.util.find_spec(first), first
+    found = importlib.util.find_spec(first)
+    name = first
     for part in inner:
         name = f"{name}.{part}"
         inside = found and found.submodule_search_locations

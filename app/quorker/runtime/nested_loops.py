@@ -90,7 +90,8 @@ def _resolve(name: str, function: FunctionType) -> tuple[str, object]:
         found = inspect.getattr_static(found, attribute, None)
     # `isinstance` would evaluate Django's lazy objects.
     if type(found) is FunctionType or issubclass(type(found), type):
-        module, last = str(getattr(found, "__module__", "")), getattr(found, "__name__", "")
+        module = str(getattr(found, "__module__", ""))
+        last = getattr(found, "__name__", "")
         name = f"{'asyncio' if module.startswith('asyncio.') else module}.{last}"
     return name, found
 

@@ -35,13 +35,15 @@ class NameClaims:
     it another name."""
 
     def __init__(self, kind: str, remedy: str) -> None:
-        self._kind, self._remedy = kind, remedy
+        self._kind = kind
+        self._remedy = remedy
         self._claims: dict[str, _Claim] = {}
 
     def note(self, name: str, function: UserFunction) -> None:
         frame = top_level_frame()
         new = _Claim(function, frame.f_globals["__name__"], frame.f_code) if frame else _Claim(function)
-        old, self._claims[name] = self._claims.get(name), new
+        old = self._claims.get(name)
+        self._claims[name] = new
         if old is not None and (how := _difference(old, new)):
             warn_once(
                 f"two {self._kind} are called {name!r}, and the second replaces the first: "
@@ -70,7 +72,8 @@ def _is_module_run_again(old: _Claim, new: _Claim) -> bool:
 def _has_other_values(one: UserFunction, other: UserFunction, outer: tuple[UserFunction, ...] = ()) -> bool:
     """`outer` has the functions that are being compared already, because they may refer to each
     other."""
-    ours, theirs = _values_of(one), _values_of(other)
+    ours = _values_of(one)
+    theirs = _values_of(other)
     with suppress(Exception):  # Some values, such as arrays, cannot be compared.
         return any(_differ(ours[key], theirs[key], (*outer, one)) for key in ours.keys() & theirs)
     return True
@@ -81,7 +84,8 @@ def _differ(one: object, other: object, outer: tuple[UserFunction, ...]) -> bool
     values do."""
     if one is other:
         return False
-    first, second = getattr(one, "function", one), getattr(other, "function", other)
+    first = getattr(one, "function", one)
+    second = getattr(other, "function", other)
     if (
         isinstance(first, FunctionType)
         and isinstance(second, FunctionType)

@@ -15,7 +15,8 @@ async def finish_despite_cancellation(
 ) -> None:
     """Await `clean_up` to its end, and raise a cancellation only afterwards. Once `may_give_up`
     returns True, a cancellation ends `clean_up` too, also one that came before this call."""
-    ending, cancellation = asyncio.ensure_future(clean_up), None
+    ending = asyncio.ensure_future(clean_up)
+    cancellation = None
     while not ending.done():
         try:
             await asyncio.wait([ending], timeout=POLL_SECONDS)

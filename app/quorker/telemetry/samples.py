@@ -66,7 +66,8 @@ def member_samples(node: Node) -> Iterator[Sample | None]:
 
 
 def _raft(node: Node) -> Iterator[Sample]:
-    raft, driver = node.replica.raft, node.driver
+    raft = node.replica.raft
+    driver = node.driver
     yield Sample(m.HAS_LEADER, raft.leader != NOBODY)
     yield Sample(m.IS_LEADER, node.is_leader)
     yield Sample(m.CONNECTED, raft.leader != NOBODY)
@@ -133,7 +134,9 @@ def queue_samples(tables: Tables) -> Iterator[Sample | None]:
 
 def _queue_group(tables: Tables, label: str, names: Sequence[str]) -> Iterator[Sample | None]:
     now_wt = since_wt = wall_ms()
-    waiting, running, is_paused = 0, 0, False
+    waiting = 0
+    running = 0
+    is_paused = False
     for name in names:
         yield None
         queue = tables.queues.get(name)

@@ -43,7 +43,8 @@ class JobFormatter(logging.Formatter):
     """
 
     def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802  # `logging` defines this name.
-        text, job = super().formatMessage(record), current_job.get()
+        text = super().formatMessage(record)
+        job = current_job.get()
         return text if job is None else f"{text} [job {job.id} {job.task}]"
 
     def format(self, record: logging.LogRecord) -> str:
@@ -138,7 +139,8 @@ def is_console(handler: logging.Handler) -> bool:
 def _is_default(handler: logging.Handler) -> bool:
     """Return whether quorker or a bare `basicConfig()` made the handler. `logging.info(...)` calls
     `basicConfig()` too."""
-    is_own, formatter = isinstance(handler, DefaultHandler), handler.formatter
+    is_own = isinstance(handler, DefaultHandler)
+    formatter = handler.formatter
     is_stderr = getattr(handler, "stream", False) in (sys.stderr, sys.__stderr__)
     is_plain = type(handler) is logging.StreamHandler and not handler.filters and not handler.level
     return is_own or (is_plain and is_stderr and _is_default_format(formatter))
@@ -184,7 +186,8 @@ def log_tasks(level: int, log_format: LogFormat = "text") -> None:
     """Apply `--log-level` and `--log-format`. Where an option has its default value, the app's own
     logging configuration takes precedence."""
     global _level, _format
-    _level, _format = level, log_format
+    _level = level
+    _format = log_format
     _remove_default_handlers()
     if logging.root.level == logging.WARNING and all(map(only_collects, logging.root.handlers)):
         logging.root.setLevel(level)

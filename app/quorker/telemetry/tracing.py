@@ -119,7 +119,8 @@ class Tracing(Filter):
             yield
 
     def performed(self, attempt: Performed) -> None:
-        span, failure = self._running.pop(attempt.job.fence), attempt.failure
+        span = self._running.pop(attempt.job.fence)
+        failure = attempt.failure
         if attempt.stopped:
             span.set_attribute("error.type", "stopped")
             span.set_status(StatusCode.ERROR, attempt.stopped)
@@ -200,7 +201,8 @@ def without_replayed_spans() -> Generator[None]:
 
 def _parent_of_new_work() -> Span:
     """Return the current span, unless a replay has opened and dropped it."""
-    current, replay = trace.get_current_span(), context.get_value(_REPLAY)
+    current = trace.get_current_span()
+    replay = context.get_value(_REPLAY)
     if not isinstance(replay, _Replay) or current_job.is_replaying or current.is_recording():
         return current
     is_dropped = current.get_span_context().trace_id == replay.muted.get_span_context().trace_id

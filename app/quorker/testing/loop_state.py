@@ -31,7 +31,8 @@ def current_state() -> LoopState:
     try:
         loop, task = asyncio.get_running_loop(), asyncio.current_task()
     except RuntimeError:
-        loop, task = None, None
+        loop = None
+        task = None
     hooks = sys.get_asyncgen_hooks()
     return LoopState(sniffio.thread_local.name, loop, task, (hooks.firstiter, hooks.finalizer))
 
@@ -67,7 +68,8 @@ def _loops_can_be_nested() -> bool:
     async def own_state() -> LoopState:
         return current_state()
 
-    state, loop = current_state(), asyncio.SelectorEventLoop()
+    state = current_state()
+    loop = asyncio.SelectorEventLoop()
     try:
         _change(state, NO_LOOP)
         task = loop.create_task(own_state())

@@ -81,7 +81,8 @@ def read_lease(lease: Duration | None) -> float | None:
     """Return the length of a lease in seconds, or None for the default. Raises `InvalidInput`."""
     if lease is None:
         return None
-    seconds, (low, high) = in_seconds(lease, "lease"), LEASE_SECONDS
+    seconds = in_seconds(lease, "lease")
+    (low, high) = LEASE_SECONDS
     if not low <= seconds <= high:
         raise InvalidInput(f"lease is {seconds:g} s: give {low} s to {high // 3600} hours")
     return seconds

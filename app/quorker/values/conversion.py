@@ -251,7 +251,8 @@ def _check_length(data: Decoded, wanted: Any, where: str) -> None:
 
 
 def _by_fields(data: Decoded, wanted: Annotation, where: str) -> UserValue:
-    kind, fields = split(wanted)[0], fields_of(wanted)
+    kind = split(wanted)[0]
+    fields = fields_of(wanted)
     if data.__class__ is list and hasattr(kind, "_fields"):
         data = dict(zip([each.key for each in fields], data, strict=False))
     elif data.__class__ is list:
@@ -269,7 +270,8 @@ def _by_fields(data: Decoded, wanted: Annotation, where: str) -> UserValue:
 
 
 def _to_marked_class(marked: Marked, wanted: Annotation, where: str) -> UserValue:
-    declared, sent = object_classes(wanted), marked.mark.classes[0]
+    declared = object_classes(wanted)
+    sent = marked.mark.classes[0]
     kind = named_class(marked.mark, list(declared))
     if kind is None:
         value = _to_unnamed_class(marked, wanted, where)
@@ -289,7 +291,8 @@ def _to_marked_class(marked: Marked, wanted: Annotation, where: str) -> UserValu
 def _to_unnamed_class(marked: Marked, wanted: Annotation, where: str) -> UserValue:
     """Convert the data of a class that the annotation does not name. That is right if the class was
     renamed, and wrong if the annotation now stands for something else."""
-    mark, sent = marked.mark, marked.mark.classes[0]
+    mark = marked.mark
+    sent = marked.mark.classes[0]
     problem = f"{where} was sent as {sent}, which {wanted} does not name"
     if len(equal := _rivals(marked.data, wanted)) > 1:
         raise BadPayload(
@@ -297,7 +300,8 @@ def _to_unnamed_class(marked: Marked, wanted: Annotation, where: str) -> UserVal
             f"while jobs are waiting"
         )
     value = to_type(marked.data, wanted, where)
-    kind, original = value.__class__, loaded_class(sent)
+    kind = value.__class__
+    original = loaded_class(sent)
     if not is_object(kind):
         return value
     is_other = kind.__qualname__ in mark.others or (original is not None and not issubclass(kind, original))
@@ -341,7 +345,8 @@ def _likenesses(data: list[Marked]) -> list[Hashable]:
 
 def _with_marks_applied(values: Column, data: list[Marked], wanted: Annotation, where: str) -> Column:
     """Apply marks that have the same one of `_likenesses`."""
-    kind, mark = values[0].__class__, data[0].mark
+    kind = values[0].__class__
+    mark = data[0].mark
     if not is_record(kind):
         return values
     own = object_classes(wanted).get(kind, kind)
@@ -361,7 +366,8 @@ def _with_marks_applied(values: Column, data: list[Marked], wanted: Annotation, 
 def _warn_of_unknown_fields(kind: type, data: list[Marked]) -> None:
     """The sender may be newer and have added the field, or older and still have it. The data does
     not say which, and a waiting job must survive the removal of a field."""
-    first, accepted = data[0], accepted_keys(kind)
+    first = data[0]
+    accepted = accepted_keys(kind)
     is_same_class = first.mark.classes[0].endswith(f":{kind.__qualname__}")
     if accepted is None or first.data.__class__ is not dict or not is_same_class:
         return
@@ -385,7 +391,8 @@ def _settled(values: Column, data: Column, wanted: Annotation, where: str) -> Co
 
 
 def _settled_group(wanted: Annotation, where: str, values: Column, data: Column) -> Column:
-    kind, stored = values[0].__class__, data[0].__class__
+    kind = values[0].__class__
+    stored = data[0].__class__
     if stored is Zoned:
         return [*map(_in_zone, values, attribute_of(data, "zone"))] if kind is datetime else values
     if stored is Marked:
@@ -410,10 +417,8 @@ def _settled_objects(wanted: Annotation, where: str, values: Column, data: list[
 
 
 def _settled_containers(wanted: Annotation, where: str, values: Column, data: Column) -> Column:
-    kind, choices = (
-        values[0].__class__,
-        [each for each in members(wanted) if _is_container_for(data[0], each)],
-    )
+    kind = values[0].__class__
+    choices = [each for each in members(wanted) if _is_container_for(data[0], each)]
     if not choices or len(values[0]) != len(data[0]):
         return values
     if choices[1:] or kind in (set, frozenset):

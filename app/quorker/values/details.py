@@ -78,7 +78,8 @@ class _Walk:
         return map_groups(partial(self._of_group, wanted), keys, values, data)
 
     def _of_group(self, wanted: Annotation, values: Column, data: Column) -> Column:
-        kind, stored = values[0].__class__, data[0].__class__
+        kind = values[0].__class__
+        stored = data[0].__class__
         if kind is datetime:
             return self._of_datetimes(values, data) if datetime in object_classes(wanted) else data
         if is_record(kind):
@@ -111,7 +112,8 @@ class _Walk:
     def _of_lists(self, wanted: Annotation, values: Column, data: Column) -> Column:
         if len(values[0]) != len(data[0]):
             return data
-        hints, parts = flat([item_hints(wanted, each) for each in values]), flat(data)
+        hints = flat([item_hints(wanted, each) for each in values])
+        parts = flat(data)
         detailed = map_by_hint(self.detailed, hints, flat(values), parts)
         return data if detailed is parts else in_runs(detailed, map(len, data))
 
@@ -121,7 +123,8 @@ class _Walk:
             return data
         copies = [*map(dict, data)]
         owners = flat([[copy] * len(each) for copy, each in zip(copies, values, strict=True)])
-        keys, hints = to_data(flat(values), Any, ""), flat([item_hints(wanted, each) for each in values])
+        keys = to_data(flat(values), Any, "")
+        hints = flat([item_hints(wanted, each) for each in values])
         parts = map_by_hint(self.detailed, hints, items, [*map(dict[Any, Any].get, owners, keys)])
         for owner, key, part in zip(owners, keys, parts, strict=True):
             if key in owner:
@@ -131,16 +134,16 @@ class _Walk:
     def _of_records(self, wanted: Annotation, values: Column, given: Column) -> Column:
         """Add details to records whose data has the same fields. A record with a correction or
         private fields, and a root model, come alone."""
-        kind, declared = values[0].__class__, object_classes(wanted)
-        own, is_marked = declared.get(kind, kind), given[0].__class__ is Marked
+        kind = values[0].__class__
+        declared = object_classes(wanted)
+        own = declared.get(kind, kind)
+        is_marked = given[0].__class__ is Marked
         usual = _usual_mark(kind, *declared)
         if len(declared) > 1 and named_class(usual, [*declared]) is not kind:
             self.is_certain = False  # Two classes of the union have the same name.
         mark = given[0].mark._replace(others=usual.others) if is_marked else usual
-        data, hints = (
-            [given[0].data] if is_marked else given,
-            {each.name: each.hint for each in fields_of(own)},
-        )
+        data = [given[0].data] if is_marked else given
+        hints = {each.name: each.hint for each in fields_of(own)}
         fields = {
             name: self.detailed(attribute_of(values, name), [each], hints[name])[0]
             for name, each in mark.fields.items()
@@ -165,7 +168,8 @@ class _Walk:
     ) -> Column:
         rows = data
         for field, place in field_places(own, data[0]):
-            parts, sent = [each[place] for each in data], attribute_of(values, field.name)
+            parts = [each[place] for each in data]
+            sent = attribute_of(values, field.name)
             if field.name in corrected or (detailed := self.detailed(sent, parts, field.hint)) is parts:
                 continue
             if rows is data:
@@ -178,7 +182,8 @@ class _Walk:
         """Return the mark for each record, with the fields that are unset in it."""
         if not is_model(kind := values[0].__class__):
             return [mark] * len(values)
-        given, names = attribute_of(values, FIELDS_SET), [*kind.model_fields]
+        given = attribute_of(values, FIELDS_SET)
+        names = [*kind.model_fields]
         if all(map({*names}.issubset, given)):
             return [mark] * len(values)
         given = [*map(frozenset, given)]

@@ -125,18 +125,21 @@ def details_needed(sent: UserValue, got: UserValue) -> int | None:
 
 class _Comparison:
     def __init__(self, *, converts: bool = False, is_typed: bool = True) -> None:
-        self._converts, self._is_typed = converts, is_typed
+        self._converts = converts
+        self._is_typed = is_typed
         self._seen: set[tuple[int, int]] = set()  # An object may refer to its owner.
 
     def differences(self, sent: Column, got: Column, wanted: Annotation, where: str) -> Iterator[str]:
-        own, other = classes_of(sent), classes_of(got)
+        own = classes_of(sent)
+        other = classes_of(got)
         if own == other and SCALARS.issuperset(own) and sent == got:
             return
         for group in groups(own if own == other else [*zip(own, other, strict=True)], sent, got):
             yield from self._of_group(group[0], group[1], wanted, where)
 
     def _of_group(self, sent: Column, got: Column, wanted: Annotation, where: str) -> Iterator[str]:
-        kind, other = sent[0].__class__, got[0].__class__
+        kind = sent[0].__class__
+        other = got[0].__class__
         if kind is not other and not self._may_become(kind, other, wanted):
             if kind is not _Missing and (self._is_typed or is_record(kind)):
                 yield from self._of_classes(sent, got, where)
@@ -167,7 +170,8 @@ class _Comparison:
         return all(map(_is_equal, sent, got))
 
     def _of_classes(self, sent: Column, got: Column, where: str) -> Iterator[str]:
-        kind, other = sent[0].__class__, got[0].__class__
+        kind = sent[0].__class__
+        other = got[0].__class__
         if other is _Missing:
             yield f"{where} does not arrive"
         elif not (self._converts and kind in _PLAIN and (other not in _PLAIN or sent == got)):
@@ -179,7 +183,8 @@ class _Comparison:
                 yield f"{where} arrives without the keys that are no fields of {other.__qualname__}"
 
     def _of_records(self, sent: Column, got: Column, wanted: Annotation, where: str) -> Iterator[str]:
-        kind, pairs = sent[0].__class__, [*zip(map(id, sent), map(id, got), strict=True)]
+        kind = sent[0].__class__
+        pairs = [*zip(map(id, sent), map(id, got), strict=True)]
         if not self._seen.isdisjoint(pairs):
             sent, got = _only([each not in self._seen for each in pairs], sent, got)
         if not sent:
@@ -208,7 +213,8 @@ class _Comparison:
             twins = flat(map(_twins, sent, got))
             yield from self._of_items(flat(sent), twins, self._hints(wanted, sent), f"an item of {where}")
         else:
-            keys, parts = [*map(_twins, sent, got)], [split(each)[1] for each in members(wanted)]
+            keys = [*map(_twins, sent, got)]
+            parts = [split(each)[1] for each in members(wanted)]
             key_type = next((each[0] for each in parts if len(each) == 2), Any)
             yield from self.differences(flat(sent), flat(keys), key_type, f"a key of {where}")
             values = [each[key] for each, own in zip(got, keys, strict=True) for key in own]
@@ -248,7 +254,8 @@ class _WithoutDetails(_Comparison):
 
     def _have_same_unset(self, sent: Column, got: Column) -> bool:
         fields = {*sent[0].__class__.model_fields}
-        own, other = attribute_of(sent, FIELDS_SET), attribute_of(got, FIELDS_SET)
+        own = attribute_of(sent, FIELDS_SET)
+        other = attribute_of(got, FIELDS_SET)
         self.details += len(own) - sum(map(fields.issubset, own))
         return own == other or all(
             one <= two and two - one <= fields for one, two in zip(own, other, strict=True)

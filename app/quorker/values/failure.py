@@ -105,7 +105,8 @@ def failure_from_wire(
 ) -> Failure:
     failure = RaisedFailure(tuple(error_types), message, trace)
     failure.members = members
-    failure.error, failure.is_reported = stand_in(outlined) if outlined else None, is_reported
+    failure.error = stand_in(outlined) if outlined else None
+    failure.is_reported = is_reported
     return failure
 
 
@@ -146,7 +147,8 @@ def member_types(error: BaseException) -> list[tuple[str, ...]]:
     pending = [(error, tuple[type[BaseException], ...]())] if _members_of(error) else []
     while pending:
         each, around = pending.pop()
-        members, kinds = _members_of(each), (*dict.fromkeys((type(each), *around)),)
+        members = _members_of(each)
+        kinds = (*dict.fromkeys((type(each), *around)),)
         is_wrapper = len(members) == 1 and type(each) in (ExceptionGroup, BaseExceptionGroup)
         pending += [(member, around if is_wrapper else kinds) for member in members]
         if not members:
@@ -219,7 +221,8 @@ def _trace_of(error: BaseException) -> str:
     data = text.encode()
     if len(data) <= TRACE_BYTES_MAX:
         return text
-    head, tail = TRACE_BYTES_MAX // 4, TRACE_BYTES_MAX - TRACE_BYTES_MAX // 4 - len(_CUT)
+    head = TRACE_BYTES_MAX // 4
+    tail = TRACE_BYTES_MAX - TRACE_BYTES_MAX // 4 - len(_CUT)
     return data[:head].decode(errors="ignore") + _CUT + data[-tail:].decode(errors="ignore")
 
 

@@ -124,7 +124,8 @@ def check_reachable(url: str) -> None:
 def _in_its_folder(reference: Reference, read: Callable[[str], T]) -> T:
     """Call `read` with each registered folder until one has the file, and return its result. File
     names are random, so only the right folder has the file."""
-    problem, outage = "this process has no App(large_values=...)", None
+    problem = "this process has no App(large_values=...)"
+    outage = None
     for url in _urls:
         try:
             return read(url)

@@ -51,7 +51,8 @@ def header_words(names: Sequence[str], signature: inspect.Signature) -> tuple[st
 def words_for(name: str, signature: inspect.Signature) -> tuple[str, ...]:
     """Return the words to put in a job's header to hide one parameter, whether it is passed by
     position or by keyword."""
-    parameter, by_position = signature.parameters.get(name), positional(signature)
+    parameter = signature.parameters.get(name)
+    by_position = positional(signature)
     if parameter is None or parameter.kind is parameter.KEYWORD_ONLY:
         return (name,)
     if parameter.kind is parameter.VAR_POSITIONAL:

@@ -144,7 +144,8 @@ def _marked_object(value: UserValue, data: Decoded, wanted: Annotation, where: s
         return with_mark(data, Mark([class_name(kind)])) if is_other_member else data
     if not is_forced and _is_same(value, arrived, data):
         return data
-    mark, own_type = Mark(class_names(kind, [object] if is_forced else declared)), declared.get(kind, kind)
+    mark = Mark(class_names(kind, [object] if is_forced else declared))
+    own_type = declared.get(kind, kind)
     own = _arrival(data, own_type)
     if own is not _FAILED:
         fields = _wrong_fields(value, own, data, own_type, where, rules)
@@ -165,7 +166,8 @@ def _marked_object(value: UserValue, data: Decoded, wanted: Annotation, where: s
 
 def _require_valid(model: UserValue, where: str, rules: _Rules) -> None:
     """Check a model whose receiver will set its fields without validation."""
-    name, is_broken = model.__class__.__qualname__, False
+    name = model.__class__.__qualname__
+    is_broken = False
     for field in fields_of(model.__class__):
         if broken := broken_constraint(model, field.name, getattr(model, field.name, None)):
             problem = f"{where}: {name}.{field.name} is invalid ({broken}): correct the value"
@@ -201,7 +203,8 @@ def _unreadable_fields(
     constructor. A field that a serializer has left out or masked stays so."""
     found: dict[str, object] = {}
     for field, part in field_data(wanted, data):
-        sent, got = getattr(value, field.name), _FAILED
+        sent = getattr(value, field.name)
+        got = _FAILED
         with suppress(Exception), without_warnings():
             got = to_field(as_decoded(part), field.hint, where)
         has_objects = is_record(sent.__class__) or (
@@ -234,7 +237,8 @@ def _wrong_fields(
     wrong: dict[str, object] = {}
     has_changed_field = False
     for field in fields_of(wanted):
-        sent, got = getattr(value, field.name, None), getattr(arrived, field.name, None)
+        sent = getattr(value, field.name, None)
+        got = getattr(arrived, field.name, None)
         # Compare the stored data before the values, because a serializer may mask a field on
         # purpose.
         is_equal = again == data or _has_same_entry(again, data, field.key) or _is_equal(sent, got)

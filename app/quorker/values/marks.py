@@ -104,7 +104,8 @@ class _SecondKey(str):
 
 def with_mark(data: Decoded, mark: Mark) -> Marked:
     marked = Marked(data if has_room_for_mark(data) or data == {} else {_WRAPPED: data})
-    marked.mark, marked.data = mark, data
+    marked.mark = mark
+    marked.data = data
     return marked
 
 
@@ -114,7 +115,8 @@ def with_marks(data: Column, marks: Iterable[Mark]) -> list[Marked]:
         return [*map(with_mark, data, marks)]
     marked = [*map(Marked, data)]
     for each, own, mark in zip(marked, data, marks, strict=True):
-        each.mark, each.data = mark, own
+        each.mark = mark
+        each.data = own
     return marked
 
 
@@ -234,7 +236,8 @@ def _can_share(item: Marked) -> bool:
 
 
 def _stored_map(marked: Marked, repeats: int = 0) -> dict[Decoded, Decoded]:
-    mark, given = marked.mark, dict(marked) or {_WRAPPED: marked.data}
+    mark = marked.mark
+    given = dict(marked) or {_WRAPPED: marked.data}
     zones = {key: each.zone for key, each in given.items() if each.__class__ is Zoned}
     entries = storable(given | {key: str(given[key]) for key in zones} if zones else given)
     details: dict[str, Decoded] = {
@@ -268,7 +271,8 @@ def decoded_list(items: list[Decoded]) -> list[Decoded]:
     decoded = [*items]
     for position, first in enumerate(items, 1):
         if first.__class__ is Marked and hasattr(first, "repeats"):
-            first.mark, end = first.mark._replace(is_shared=True), position + first.repeats
+            first.mark = first.mark._replace(is_shared=True)
+            end = position + first.repeats
             rest = decoded[position:end]
             decoded[position:end] = [
                 with_mark(each, first.mark) if has_room_for_mark(each) else each for each in rest

@@ -52,7 +52,9 @@ class LargeValue(bytes):
     @classmethod
     def of(cls, reference: bytes, data: bytes, url: str = "", seconds: float | None = None) -> Self:
         value = cls(reference)
-        value.data, value.url, value.seconds = data, url, seconds
+        value.data = data
+        value.url = url
+        value.seconds = seconds
         return value
 
 

@@ -227,7 +227,8 @@ def _best_form(sent: list[_Sent], codec: _Codec) -> bytes:
         )
         return packed
     if detailed and arrived is not None and classes_in(arrived) == classes_in(without):
-        packed, without = detailed, arrived
+        packed = detailed
+        without = arrived
     elif detailed is None:
         _report_lost_details(sent, codec)
     _warn_of_changes(sent, without, codec)
@@ -333,7 +334,8 @@ def packed_value(value: object, where: str, bytes_max: int) -> bytes:
     if _fits(value, sys.maxsize):
         return encode_result(value, bytes_max=bytes_max)
     measure_depth(value, where)
-    data, wanted = to_data(value, value.__class__, where, "deterministic"), own_annotation(value)
+    data = to_data(value, value.__class__, where, "deterministic")
+    wanted = own_annotation(value)
     marked = marked_for_any_type(value, data, where)
     room = PAYLOAD_BYTES_MAX if bytes_max > LARGE_BYTES_MAX else bytes_max  # A signal checks its own size.
     if not _fits(storable(marked), room) and _fits(storable(data), room):

@@ -160,7 +160,8 @@ class Attempts:
         arguments. The job then waits for another version, as a deploy may be in progress."""
         if self._is_alone or UNFIT not in failure.error_types:
             return failure
-        grant, why = job.grant, failure.message
+        grant = job.grant
+        why = failure.message
         if not may_wait_for_other_code(grant):
             message = f"no worker's version of {task.name} has taken these arguments: {why}"
             reworded = failure._replace(message=message[:MESSAGE_CHARS_MAX])
@@ -352,7 +353,9 @@ def _is_for_worker(error: BaseException) -> bool:
 
 def _is_ctrl_c(error: KeyboardInterrupt) -> bool:
     """Return whether the handler of SIGINT raised the error, which can happen in any task."""
-    raised_in, step = None, error.__traceback__
+    raised_in = None
+    step = error.__traceback__
     while step is not None:
-        raised_in, step = step.tb_frame.f_code, step.tb_next
+        raised_in = step.tb_frame.f_code
+        step = step.tb_next
     return raised_in is not None and raised_in is getattr(signal.getsignal(signal.SIGINT), "__code__", None)

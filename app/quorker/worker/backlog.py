@@ -134,7 +134,8 @@ class Backlog:
     def take_similar(self, grant: JobGrant, count_max: int) -> list[GrantedJob]:
         """Take the next prefetched jobs as long as they have the same task and timeout as `grant`.
         Take at most one slot's share, so that jobs remain for the other slots."""
-        held, taken = self.held, list[GrantedJob]()
+        held = self.held
+        taken = list[GrantedJob]()
         if not self.slots or this_machine().job_clock.monotonic() >= self.release_at:
             return taken
         count = min(count_max, self._share, len(held))

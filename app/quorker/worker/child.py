@@ -540,7 +540,8 @@ def _take_over_stdio(replies_fd: int) -> tuple[int, int]:
     os.dup2(2, 1)
     ignore_closed_output()
     sys.__stdout__, sys.stdout = sys.stdout, sys.stderr  # type: ignore[misc, assignment]  # Only the type stubs forbid this.
-    read_fd, empty = os.dup(0), os.open(os.devnull, os.O_RDONLY)
+    read_fd = os.dup(0)
+    empty = os.open(os.devnull, os.O_RDONLY)
     os.dup2(empty, 0)
     os.close(empty)
     return read_fd, write_fd
@@ -594,7 +595,8 @@ def _load(process: WorkerProcess, frame: Frame) -> Frame:
 def _real_stdout() -> Generator[None]:
     """Let `sys.stdout` be the worker's standard output during the block, so that the log handlers
     which the app creates write there. A stream that the app installs itself stays."""
-    before, real = sys.stdout, sys.__stdout__ or sys.stdout
+    before = sys.stdout
+    real = sys.__stdout__ or sys.stdout
     if before is sys.stderr:
         sys.stdout = real
     try:

@@ -108,7 +108,8 @@ class Executor:
             if task.options.version:
                 ended: Done | Failure = await run_watched(partial(self._body_in_process, task, job, run), job)
             else:
-                call, answer = self._child_call(task, job.grant), partial(self._answer_child, job)
+                call = self._child_call(task, job.grant)
+                answer = partial(self._answer_child, job)
                 ended = await self._pool.run(call, answer, partial(_add_notes, job), run, job)
             if isinstance(ended, Failure) and ended.kind == qualified_name(ArgumentsUnavailable):
                 raise ArgumentsUnavailable(ended.message)

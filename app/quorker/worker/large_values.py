@@ -78,7 +78,9 @@ async def _write_result(
     gateway: Gateway, url: str, job: GrantedJob, packed: bytes
 ) -> Succeed | Fail | GiveBack:
     job_id = job.grant.job_id
-    why, failures, pauses = "", 0, chain(WRITE_PAUSES, repeat(OUTAGE_PAUSE_SECONDS))
+    why = ""
+    failures = 0
+    pauses = chain(WRITE_PAUSES, repeat(OUTAGE_PAUSE_SECONDS))
     while failures < len(WRITE_PAUSES):
         await trio.sleep(next(pauses))
         try:
@@ -89,7 +91,8 @@ async def _write_result(
                 return GiveBack(0)
             logger.warning("job %s waits to store its result, because %s", job_id, error)
         except (OSError, QuorkerError) as error:
-            why, failures = f"its result could not be written to App(large_values=...): {error}", failures + 1
+            why = f"its result could not be written to App(large_values=...): {error}"
+            failures = failures + 1
     return Fail(describe(ResultNotStored(f"the job did its work, but {why}")), may_retry=False)
 
 

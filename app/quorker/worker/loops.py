@@ -74,7 +74,8 @@ class AsyncioLoop:
             raise Postponed(f"no asyncio loop can be started: {error}") from None
         if self._crossing is None or self._crossing.loop is not loop:
             self._crossing = _Crossing(loop)
-        crossing, call = self._crossing, _AsyncioCall(start)
+        crossing = self._crossing
+        call = _AsyncioCall(start)
         crossing.start(call)
         try:
             await call.wait()
@@ -339,7 +340,8 @@ def watch_for_blocking(
         try:
             step, value = attempt.send, (yield requested)
         except BaseException as error:  # noqa: BLE001  # It is raised again inside the attempt.
-            step, value = attempt.throw, error
+            step = attempt.throw
+            value = error
 
 
 def _warn_about_blocking(task: str, seconds: float) -> None:

@@ -103,7 +103,8 @@ class RequestRouter:
         return identity.file != self._app.identity.file and identity.file in map(os.path.realpath, files)
 
     async def _request(self, identity: AppIdentity, wire: Decoded) -> object:
-        gateway, request = self._gateway_of(identity), request_from_wire(wire)
+        gateway = self._gateway_of(identity)
+        request = request_from_wire(wire)
         if gateway is None:
             raise NotConnected(f"the connection of app {identity.name!r} was closed in this worker")
         if gateway is not self._gateway and isinstance(request, WaitFinished) and request.slot_of:

@@ -200,7 +200,8 @@ class ChildPool:
         ready_by = late_from = math.inf
         if job is not None and call.timeout:
             spare = SPARE_SECONDS - self._grace_seconds
-            ready_by, late_from = self._clock.monotonic() + spare, job.arrived + spare
+            ready_by = self._clock.monotonic() + spare
+            late_from = job.arrived + spare
         # A durable task gets no grace period, because it could record steps while it unwinds.
         graced = job if self._grace_seconds and not call.step_bytes_max else None
         outcome: Done | Failure | None = None

@@ -82,7 +82,8 @@ class Relay:
         """Enqueue the jobs of the first rows, and return how many rows were read. Raises `Rejected`
         if all rows must wait, and the errors of the connection and of the database."""
         self._delete()
-        self.has_rival, self._moved_before_page = False, self.moved
+        self.has_rival = False
+        self._moved_before_page = self.moved
         rows = self._table.read(PAGE_ROWS, self.over_quota.keys())
         self._send([decoded for row in rows if (decoded := self._decode(row))])
         return len(rows)
@@ -237,7 +238,8 @@ class RelayThread(threading.Thread):
     def _update_health(self, table: OutboxTable) -> None:
         if time.monotonic() < self._summary_due:
             return
-        found, now_ms = table.summary(), wall_ms()
+        found = table.summary()
+        now_ms = wall_ms()
         self._summary_due = time.monotonic() + SUMMARY_SECONDS
         self.health.oldest_seconds = max(0, now_ms - (found.oldest_ms or now_ms)) / 1000
         self.health.set_aside = found.set_aside
@@ -258,7 +260,8 @@ class RelayThread(threading.Thread):
 async def run_relays(app: AppHost, gateway: Gateway, health: dict[str, OutboxHealth]) -> AsyncGenerator[None]:
     """Run a relay for each outbox while the block runs, and put its metrics into `health`. A relay
     whose database hangs is left behind at the end."""
-    app.has_started_relays, outboxes = True, [*app.outboxes]
+    app.has_started_relays = True
+    outboxes = [*app.outboxes]
     if not outboxes and "quorker.contrib.django.outbox.models" in sys.modules:
         logger.warning(
             "INSTALLED_APPS has the table of the outbox, but the App of this worker has no Outbox, so the "

@@ -121,7 +121,8 @@ class SharedTimer:
         while True:
             with self._alarm:
                 await trio.sleep_forever()
-            self._alarm, self._due = trio.CancelScope(), math.inf
+            self._alarm = trio.CancelScope()
+            self._due = math.inf
             for scope, deadline in self.deadlines.items():
                 scope.cancel_at(deadline)
             self.deadlines.clear()

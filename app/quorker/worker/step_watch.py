@@ -132,7 +132,9 @@ async def run_watched(start: Callable[[StepWatch, Lost], Awaitable[T]], job: Sto
     step has crashed its process or is stuck past its timeout."""
     lost: Lost = {}
     while True:
-        watch, outcome, death = StepWatch(), None, None
+        watch = StepWatch()
+        outcome = None
+        death = None
         try:
             with watch.scope:
                 outcome = await start(watch, lost)

@@ -308,7 +308,9 @@ class Worker:
                 self._accept(grants)
 
     def _accept(self, grants: Sequence[JobGrant]) -> None:
-        now, shutdown, make_context = self._clock.monotonic(), self._shutdown, self._make_context
+        now = self._clock.monotonic()
+        shutdown = self._shutdown
+        make_context = self._make_context
         jobs = {grant.token: GrantedJob(grant, now, shutdown, make_context) for grant in grants}
         self._jobs |= jobs
         self._uses_sentry = sentry.active_sdk() is not None
@@ -369,7 +371,8 @@ class Worker:
 
     async def _runner(self) -> None:
         """Run jobs of the backlog, one at a time, until the worker ends."""
-        scope, run = ReusedScope(self._timer), PrefetchRun(self._backlog, self._on_put_back)
+        scope = ReusedScope(self._timer)
+        run = PrefetchRun(self._backlog, self._on_put_back)
         variables = self._variables.copy()
         variables.run(own_task.set, trio.lowlevel.current_task())
         with closing(scope):
@@ -382,7 +385,8 @@ class Worker:
         while (job := self._backlog.take(now := self._clock.monotonic())) is not None:
             self._turn_ends = self._turn_ends or now + TURN_SECONDS
             name = job.grant.task
-            task, chain = self._tasks.get(name), self._filters_for(name)
+            task = self._tasks.get(name)
+            chain = self._filters_for(name)
             # Prefetched jobs are sent to a worker process together only if no filter must run
             # between them.
             allowed_run = run if chain.ignores_success else None
@@ -432,7 +436,8 @@ class Worker:
         run: PrefetchRun | None,
     ) -> None:
         """Take a job through the steps of one attempt."""
-        grant, attempts = job.grant, self._attempts
+        grant = job.grant
+        attempts = self._attempts
         self.counts.started += 1
         try:
             if self._cancelled.cleaning_up:
@@ -467,7 +472,8 @@ class Worker:
         return context
 
     def _filters_for(self, task: str) -> FilterChain:
-        chain, run = self._app.filters_for(task), self._executor.run_on_asyncio
+        chain = self._app.filters_for(task)
+        run = self._executor.run_on_asyncio
         if run is None or not chain.has_async_worker_hooks:
             return chain
         return with_asyncio_hooks(chain, self._app.loop_of, run)
@@ -475,7 +481,9 @@ class Worker:
     def _count(self, job: GrantedJob, outcome: Outcome) -> None:
         """Add the attempt to the metrics, and send a failure to Sentry."""
         assert job.began is not None
-        grant, now, failure = job.grant, self._clock.monotonic(), None
+        grant = job.grant
+        now = self._clock.monotonic()
+        failure = None
         # The time that the outcome has waited in a pipe is not part of the duration.
         began = job.began if job.ended is None else job.began + (now - job.ended)
         if isinstance(outcome, Fail):

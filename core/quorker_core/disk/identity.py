@@ -65,7 +65,8 @@ def decode_identity(data: bytes, path: str) -> Identity:
     newer format."""
     if len(data) != IDENT_BYTES:
         raise CorruptionError(path, len(data), f"has {len(data)} bytes instead of {IDENT_BYTES}")
-    body, crc = data[: _BODY.size], data[_BODY.size :]
+    body = data[: _BODY.size]
+    crc = data[_BODY.size :]
     if _CRC.pack(zlib.crc32(body)) != crc:
         raise CorruptionError(path, 0, "its checksum does not match")
     magic, written_format, _, epoch, cluster_id, node_id, dir_uuid, _ = _BODY.unpack(body)

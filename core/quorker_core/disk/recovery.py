@@ -63,9 +63,11 @@ class LogShape:
 
     def copy(self) -> LogShape:
         twin = LogShape.__new__(LogShape)
-        twin.first_index, twin.last_index = self.first_index, self.last_index
+        twin.first_index = self.first_index
+        twin.last_index = self.last_index
         twin.snapshots = self.snapshots
-        twin._run_starts, twin._run_terms = self._run_starts[:], self._run_terms[:]
+        twin._run_starts = self._run_starts[:]
+        twin._run_terms = self._run_terms[:]
         return twin
 
     def term_at(self, index: int) -> int | None:
@@ -92,7 +94,8 @@ class LogShape:
 
     def goes_on_with(self, entries: Sequence[Entry]) -> bool:
         """Return whether appending these entries changes nothing but `last_index`."""
-        index, terms = self.last_index, self._run_terms
+        index = self.last_index
+        terms = self._run_terms
         for entry in entries:
             index += 1
             if entry.index != index or not terms or entry.term != terms[-1]:
@@ -115,8 +118,10 @@ class LogShape:
         known = [old for old in self.snapshots if old.meta.index != index]
         self.snapshots = tuple(sorted([*known, record], key=_index_of))
         if record.installed and self.term_at(index) != record.meta.term:
-            self.first_index, self.last_index = index + 1, index
-            self._run_starts, self._run_terms = [], []
+            self.first_index = index + 1
+            self.last_index = index
+            self._run_starts = []
+            self._run_terms = []
 
     def compact(self, first_index: int) -> None:
         """Record that the entries before `first_index` are no longer on disk."""
@@ -185,7 +190,8 @@ class RecoveredLog:
         """
         if isinstance(record, Entry | Truncate):
             return record
-        index, shape = record.meta.index, self.shape
+        index = record.meta.index
+        shape = self.shape
         if isinstance(following, Entry):
             was_replaced = following.index == index + 1
         else:
@@ -306,7 +312,8 @@ def _replay_newest(
     for batch in scan.batches[:-1]:
         log.replay(batch, path)
     if log.end == last.start:
-        log.tail, log.last_batch = last, last.number - 1
+        log.tail = last
+        log.last_batch = last.number - 1
     log.shape_before_tail = log.shape.copy()
     log.replay(last, path)
 
@@ -315,7 +322,8 @@ def judge_end(data: bytes, seed: int, segment: int, scan: Scan, slot: Slot, path
     """Return the torn write at the end of the newest segment, or None if the segment ends cleanly.
     Raises CorruptionError for damage. The module's docstring has the three rules that tell damage
     from a torn write."""
-    last, bad = scan.last_batch, scan.bad_offset
+    last = scan.last_batch
+    bad = scan.bad_offset
     if last is None:
         raise CorruptionError(
             path, bad, f"{scan.why}, in a batch that was durable before the file got its name"
@@ -365,7 +373,8 @@ def _check_hard_state(log: RecoveredLog, slot: Slot) -> None:
     """Raise CorruptionError if the log has lost a term or vote that the state slot records.
     Otherwise copy two values from the slot into the log's hard state: the commit index, if it is
     higher, and `forgotten`, which says what data this member may have lost."""
-    found, copy = log.hard_state, slot.hard_state
+    found = log.hard_state
+    copy = slot.hard_state
     if lacks_promise(found, copy):
         newest = log.headers[-1]
         path = f"{WAL_DIRECTORY}/{wal.segment_name(newest.segment, newest.next_index)}"

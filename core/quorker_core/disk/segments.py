@@ -48,7 +48,8 @@ class SegmentWriter:
         self._segment_bytes = segment_bytes
         self._release_reserve = release_reserve  # frees reserved space; False if none is left
         self.headers = list(headers)  # oldest first
-        self.offset, self._chain = end.offset, end.chain
+        self.offset = end.offset
+        self._chain = end.chain
         self.last_batch = last_batch
         self._size = headers[-1].size if headers else 0
         self._seed: int = wal.segment_seed(self.segment, owner.dir_uuid)
@@ -90,7 +91,8 @@ class SegmentWriter:
             return False
         assert not end % wal.ALIGNMENT, "recovery looks for records only at aligned offsets"
         self._write_through(self.file.handle, data, offset)
-        self.offset, self._chain = end, chain
+        self.offset = end
+        self._chain = chain
         self.last_batch += 1
         return True
 
@@ -137,7 +139,9 @@ class SegmentWriter:
         self.headers.append(header)
         self._size = size
         self._seed = seed
-        self.offset, self._chain, self.last_batch = offset + len(data), chain, number
+        self.offset = offset + len(data)
+        self._chain = chain
+        self.last_batch = number
 
     def seal(self, last_index: int) -> None:
         """Append a SEAL record, which says that the last batch is durable. Do nothing if the
@@ -146,7 +150,8 @@ class SegmentWriter:
             return
         data, chain = wal.encode_seal(self._seed, self._chain, self.offset, self.last_batch, last_index)
         self._write_through(self.file.handle, data, self.offset)
-        self.offset, self._chain = self.offset + len(data), chain
+        self.offset = self.offset + len(data)
+        self._chain = chain
 
     def prepare(self) -> None:
         """Allocate the next segment. Uses no file that `append` uses. Raises DiskFull."""

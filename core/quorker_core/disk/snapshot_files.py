@@ -107,7 +107,8 @@ def read_blocks(read: ReadAt, path: str, offset: int, crc: int) -> Iterator[tupl
 
     Raises CorruptionError for a damaged block, a missing footer, or bytes after it.
     """
-    kind, sequence = CHUNK, 0
+    kind = CHUNK
+    sequence = 0
     while kind != FOOTER:
         head = read(BLOCK_HEADER_BYTES, offset)
         if len(head) < BLOCK_HEADER_BYTES:
@@ -122,7 +123,8 @@ def read_blocks(read: ReadAt, path: str, offset: int, crc: int) -> Iterator[tupl
         if kind == FOOTER and read(1, end):
             raise CorruptionError(path, end, "has data after its footer")
         yield kind, offset, payload
-        offset, sequence = end, sequence + 1
+        offset = end
+        sequence = sequence + 1
 
 
 class SnapshotEncoder:
@@ -160,7 +162,8 @@ def read_snapshot(read: ReadAt, path: str, cluster_id: bytes, expected: Snapshot
     match `expected`.
     """
     crc = _check_header(read(HEADER_BYTES, 0), path, cluster_id, expected.meta)
-    digest, size = hashlib.sha256(), 0
+    digest = hashlib.sha256()
+    size = 0
     for kind, offset, payload in read_blocks(read, path, HEADER_BYTES, crc):
         if kind == CHUNK:
             yield payload

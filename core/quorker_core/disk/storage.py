@@ -130,7 +130,8 @@ class LogStorage:
     def _rewrite_tail(self, found: storage_open.DirectoryContents) -> None:
         """Begin a new segment after an unclean stop. If the last batch is not proven durable, write
         it again in the new segment."""
-        log, before = found.log, found.log.shape_before_tail
+        log = found.log
+        before = found.log.shape_before_tail
         tail: tuple[Record, ...] = ()
         if log.tail is None:
             before = self._shape
@@ -222,7 +223,9 @@ class LogStorage:
         if len(batch) == 1 and self._append(batch[0]):
             return
         self._fs.require_working()
-        shape, records, hard_state = self._shape.copy(), list[Record](), self._hard_state
+        shape = self._shape.copy()
+        records = list[Record]()
+        hard_state = self._hard_state
         for persist in batch:
             self._plan(persist, shape, records)
             hard_state = persist.hard_state or hard_state
@@ -237,7 +240,9 @@ class LogStorage:
     def _append(self, persist: Persist) -> bool:
         """Perform the usual write, which only appends entries to the current segment and so needs
         no copy of the `LogShape`. Return False, without effect, if `persist` needs more."""
-        entries, shape, promised = persist.entries, self._shape, self._hard_state
+        entries = persist.entries
+        shape = self._shape
+        promised = self._hard_state
         hard_state = persist.hard_state or promised
         if (
             self._sealed
@@ -249,7 +254,8 @@ class LogStorage:
             or not self._segments.append(entries, entries[-1].index, hard_state)
         ):
             return False
-        shape.last_index, self._hard_state = entries[-1].index, hard_state
+        shape.last_index = entries[-1].index
+        self._hard_state = hard_state
         return True
 
     def _plan(self, persist: Persist, shape: LogShape, records: list[Record]) -> None:
@@ -289,7 +295,9 @@ class LogStorage:
         if not in_place:
             first = (*_mentions(self._shape.snapshots), *records)
             self._segments.start_segment(first, self._shape.last_index + 1, shape.last_index, hard_state)
-        self._shape, self._hard_state, self._durable = shape, hard_state, None
+        self._shape = shape
+        self._hard_state = hard_state
+        self._durable = None
         if self._received:
             self._forget_received(_newest_index(shape.snapshots))
         # A batch that began a new segment needs no SEAL record to prove that it is durable, because
@@ -345,7 +353,8 @@ class LogStorage:
             self._write_slot()
 
     def _write_slot(self) -> None:
-        segments, seq = self._segments, self._slots.newest.seq + 1
+        segments = self._segments
+        seq = self._slots.newest.seq + 1
         position = (segments.last_batch, self._shape.last_index, segments.segment, segments.offset)
         known = LEVELS.get(self._claimed)
         level = self._claimed, known.since if known else ""

@@ -220,7 +220,8 @@ def _choose_snapshot(
 
     Raises CorruptionError if the log needs a snapshot and there is none.
     """
-    shape, notes = log.shape, list[str]()
+    shape = log.shape
+    notes = list[str]()
     if not shape.snapshots:
         if shape.first_index != 1:
             raise CorruptionError(
@@ -314,7 +315,8 @@ def describe_storage(files: FileSystem, entries: bool = False) -> Iterator[str]:
 
 
 def _identity(found: DirectoryContents) -> Iterator[str]:
-    who, promised = found.identity, found.durable.hard_state
+    who = found.identity
+    promised = found.durable.hard_state
     yield f"cluster {who.cluster_id.hex()}, node {who.node_id}, directory {who.dir_uuid.hex()}"
     yield f"opened {who.incarnation - 1} times, restore epoch {who.restore_epoch}, level {found.slots.newest.state_machine}"
     yield f"term {promised.term}, vote {promised.voted_for}, commit index at least {promised.commit_index}"

@@ -183,8 +183,11 @@ def encode_batch(
     place = offset
     for record in records:
         if isinstance(record, Entry):
-            head, index, data = _TERM.pack(record.term), record.index, record.data
-            kind, flags = ENTRY, int(record.kind)
+            head = _TERM.pack(record.term)
+            index = record.index
+            data = record.data
+            kind = ENTRY
+            flags = int(record.kind)
         else:
             kind, flags, index, data = _rare_record(record)
             head = b""
@@ -295,7 +298,8 @@ def scan_segment(data: bytes, seed: int, previous_batch: int, path: str, stop: i
     Raises CorruptionError for an intact record that this version does not understand.
     """
     scan = Scan(WalOffset(SEGMENT_HEADER_BYTES, first_chain(data[:SEGMENT_HEADER_BYTES])))
-    offset, chain = scan.end.offset, scan.end.chain
+    offset = scan.end.offset
+    chain = scan.end.chain
     number = previous_batch + 1
     pending: list[Record] = []
     stop = len(data) if stop is None else stop
@@ -310,16 +314,21 @@ def scan_segment(data: bytes, seed: int, previous_batch: int, path: str, stop: i
         _require_known(header, path, offset)
         end = WalOffset(record_end(header, offset), header.chain)
         if header.type == SEAL and not pending and header.batch == number - 1:
-            scan.sealed, scan.end = True, end
+            scan.sealed = True
+            scan.end = end
         elif header.batch != number:
             scan.why = f"a record of batch {header.batch} stands where batch {number} is expected"
             break
         elif header.type == COMMIT:
             scan.batches.append(_batch(header, payload, scan.end, end, pending, path, offset))
-            scan.sealed, scan.end, pending, number = False, end, [], number + 1
+            scan.sealed = False
+            scan.end = end
+            pending = []
+            number = number + 1
         else:
             pending.append(_record(header, payload, path, offset))
-        offset, chain = end.offset, end.chain
+        offset = end.offset
+        chain = end.chain
     scan.bad_offset = offset
     return scan
 

@@ -136,7 +136,9 @@ class Archive:
         except HistoryUnavailable as error:
             self.trouble = str(error)
             if isinstance(error, HistoryDamaged):
-                self.covered, self._is_open, self.deleted = (), False, 0
+                self.covered = ()
+                self._is_open = False
+                self.deleted = 0
                 with suppress(HistoryUnavailable):
                     self.database.reset()
             raise
@@ -146,7 +148,8 @@ class Archive:
         has removed them."""
         try:
             if not self._is_open:
-                self.covered, self._is_open = self.database.covered(), True
+                self.covered = self.database.covered()
+                self._is_open = True
             if deleted > self.deleted:
                 self._delete(deleted)
         except HistoryUnavailable:
@@ -159,7 +162,8 @@ class Archive:
         has_later = without(self.covered, [(1, last + 1)])
         if not has_later or self.database.scan(RecordScan("number", 1, below=last + 1)):
             self.database.clear()
-            self.covered, self.has_removed = (), True
+            self.covered = ()
+            self.has_removed = True
         if without(((1, last + 1),), self.covered):
             self._write((), (), union([(1, last + 1), *self.covered]))
         self.deleted = last
@@ -185,7 +189,8 @@ class Archive:
     def _write_first(self, batches: deque[tuple[Sequence[Record], int]]) -> None:
         """Write the oldest queued records, about `WRITE_BYTES` at most, in one transaction, and
         remove them from the queue."""
-        first, total = list[Sequence[Record]](), 0
+        first = list[Sequence[Record]]()
+        total = 0
         for records, size in batches:
             first.append(records)
             if (total := total + size) >= WRITE_BYTES:
@@ -238,7 +243,8 @@ class Archive:
     def find(self, job_ids: Sequence[str]) -> Found:
         """Return as many records of these jobs as fit into one message, in order of number."""
         stored = self.database.scan(RecordScan("number", COPY_RECORDS + 1, descending=True, job_ids=job_ids))
-        wanted, replaced = {*job_ids}, {record.replaces for record in self._stuck.values()}
+        wanted = {*job_ids}
+        replaced = {record.replaces for record in self._stuck.values()}
         stuck = {number: record for number, record in self._stuck.items() if record.job_id in wanted}
         queued = (Hit(number, number, size_of(record)) for number, record in stuck.items())
         found = sorted((hit for hit in {*stored, *queued} if hit.number not in replaced), reverse=True)
@@ -253,7 +259,8 @@ class Archive:
         available = within(wanted, self.covered)[:GAPS_MAX]
         if not available:
             return Copy((), ())
-        start, stop = available[0][0], available[-1][1]
+        start = available[0][0]
+        stop = available[-1][1]
         found = self.database.scan(RecordScan("number", COPY_RECORDS + 1, above=start - 1, below=stop))
         asked = [hit for hit in found[:COPY_RECORDS] if contains(available, hit.number)]
         hits = up_to_bytes(asked, COPY_BYTES)
@@ -276,16 +283,15 @@ class Archive:
         database = self.database
         if expired := database.scan(RecordScan("expires_lt", REMOVED_MAX, below=lt + 1)):
             self._write((), [hit.number for hit in expired], self.covered)
-        groups, has_more = database.groups(), len(expired) == REMOVED_MAX
+        groups = database.groups()
+        has_more = len(expired) == REMOVED_MAX
         for (scope, name), rule in rules.items():
             own = [group for group in groups if rule.max_bytes and getattr(group, scope) == name]
             if (surplus := sum(group.size for group in own) - rule.max_bytes) > 0:
                 oldest = database.scan(RecordScan("changed", REMOVED_MAX, groups=[group.id for group in own]))
                 self._write((), [hit.number for hit in up_to_bytes(oldest, surplus)], self.covered)
-                groups, has_more = (
-                    database.groups(),
-                    has_more or 0 < sum(hit.size for hit in oldest) < surplus,
-                )
+                groups = database.groups()
+                has_more = has_more or 0 < sum(hit.size for hit in oldest) < surplus
         surplus = sum(group.size for group in groups) - max_bytes
         if surplus > 0 and (hits := up_to_bytes(database.scan(RecordScan("number", REMOVED_MAX)), surplus)):
             # Stop counting older records as missing. Otherwise this member would copy them from

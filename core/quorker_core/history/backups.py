@@ -55,7 +55,8 @@ class HistoryCopy:
         gap in the copy. Some may belong to jobs that have returned to memory, and still exist.
         """
         self._wanted = without(self._wanted, union([(self._deleted + 1, archive.deleted + 1)]))
-        records, bytes_left = list[Record](), self._kept_bytes - COPY_BYTES
+        records = list[Record]()
+        bytes_left = self._kept_bytes - COPY_BYTES
         while self._kept and self._kept_bytes > bytes_left:
             records.append(self._kept.popleft())
             self._kept_bytes -= size_of(records[-1])
@@ -90,7 +91,9 @@ def foreign_test(tables: Tables) -> Callable[[Record], bool]:
     """Return a function that says whether a record contradicts the current store, and so comes from
     another cluster. It checks only record numbers that the store has used, and detects many foreign
     records, but not all."""
-    last, order, future_token = tables.history.last, tables.order, tables.first_future_token
+    last = tables.history.last
+    order = tables.order
+    future_token = tables.first_future_token
 
     def is_foreign(record: Record) -> bool:
         if record.replaces or record.number > last:

@@ -46,7 +46,8 @@ def outside(ranges: Iterable[Range], removed: Ranges) -> Iterator[Range]:
             low, high = removed[place]
             if start < low:
                 yield start, low
-            start, place = high, place + 1
+            start = high
+            place = place + 1
         if start < stop:
             yield start, stop
 

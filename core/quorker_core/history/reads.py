@@ -55,7 +55,8 @@ def newest_record(archive: Archive, job_id: str, lt: int) -> Record | None:
 
 def _empty_like(tables: Tables) -> Tables:
     empty = Tables(tables.at_level, tables.epoch)
-    empty.lt, empty.wt = tables.lt, tables.wt
+    empty.lt = tables.lt
+    empty.wt = tables.wt
     return empty
 
 
@@ -183,7 +184,8 @@ def _page(tables: Tables, name: str, args: Fields) -> Read | None:
     listings = {"state": index.states, "task": index.tasks, "tag": index.tags, "batch_id": index.batches}
     listing = listings[field].get(value) or OrderedIds()
     label = {"tag": tag_label(value), "batch_id": batch_label(value)}.get(field, "")
-    after, by = args["after"], CHANGED if field == "state" else CREATED
+    after = args["after"]
+    by = CHANGED if field == "state" else CREATED
     start = args["start"] if after is None else 0
     scan = RecordScan(by, page_end(start, args["count"]), args["newest_first"], label=label)
     if after is not None:
@@ -248,7 +250,8 @@ def _search(tables: Tables, name: str, args: Fields) -> Read | None:
 def _candidates(tables: Tables, rows: Iterable[tuple[int, str]]) -> tuple[dict[int, Job], int]:
     """Load the jobs of `rows` until their total size exceeds `EXAMINED_BYTES_MAX`. Return them by
     position, and the position at which loading stopped, or 0 if the limit was not exceeded."""
-    jobs, size = dict[int, Job](), 0
+    jobs = dict[int, Job]()
+    size = 0
     for position, job_id in rows:
         jobs[position] = tables.jobs[job_id]
         size += jobs[position].size
@@ -265,7 +268,8 @@ def _may_match(wanted: search.Wanted, group: Group) -> bool:
 def _task_figures(tables: Tables, name: str, args: Fields) -> Read:
     listing = tables.index.tasks.get(args["task"]) or OrderedIds()
     known, _ = _candidates(tables, islice(listing.before(INT64_MAX), args["sample"]))
-    loaded, in_memory = _empty_like(tables), len(listing)
+    loaded = _empty_like(tables)
+    in_memory = len(listing)
 
     def read(archive: Archive) -> object:
         groups = [group for group in _groups(archive) if group.task == args["task"]]

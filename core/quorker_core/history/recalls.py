@@ -24,7 +24,8 @@ class Recall:
     def __init__(self, tables: Tables, deferred: Deferred) -> None:
         self.job_ids = [job_id for job_id in deferred.job_ids if job_id not in tables.jobs]
         self._deferred = deferred
-        self._as_of, self._lt = tables.history.last, tables.lt
+        self._as_of = tables.history.last
+        self._lt = tables.lt
         # These records are outdated, but a member that missed their tombstones may still return
         # them.
         self._replaced = frozenset(tables.history.recalled)
@@ -38,12 +39,14 @@ class Recall:
         """Return the command to submit. If not all records fit, the store defers the client's
         command again. If the client's command itself does not fit, it is left out, and is applied
         when the client repeats it."""
-        deferred, current = self._deferred, self._current(results)
+        deferred = self._deferred
+        current = self._current(results)
         is_complete = all(found.is_complete for found in results)
         if not self.can_use(results):
             return failed_recall(deferred, "the history is removing expired jobs: try again")
         missing = tuple(job_id for job_id in self.job_ids if is_complete and job_id not in current)
-        records, room = list[Record](), RECALL_BYTES_MAX - len(pack((missing, deferred.command)))
+        records = list[Record]()
+        room = RECALL_BYTES_MAX - len(pack((missing, deferred.command)))
         for record in [*current.values()][:RECORDS_MAX]:
             if len(record.data) > RECORD_BYTES_MAX:
                 return failed_recall(

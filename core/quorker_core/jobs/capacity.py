@@ -67,7 +67,9 @@ def check_capacity(tables: Tables, jobs: int, needed: Iterable[str] = ()) -> Rep
     may not be evicted."""
     if has_capacity(tables, jobs) or _enough(tables, jobs, needed, len(tables.outcome.evicted)):
         return None
-    limits, count, size = tables.limits, len(tables.jobs), tables.state_bytes
+    limits = tables.limits
+    count = len(tables.jobs)
+    size = tables.state_bytes
     if count + jobs > limits.max_jobs:
         return rejected("store_full", f"the store holds {count} jobs of {limits.max_jobs}")
     return rejected("store_full", f"the store holds {size} of {limits.max_state_bytes} bytes")
@@ -81,7 +83,8 @@ def fits_next_entry(tables: Tables, jobs: int) -> bool:
 
 def check_reserve(tables: Tables, needed: Iterable[str] = ()) -> Reply | None:
     """Return a refusal if the store has used up its reserve of memory, and cannot evict enough."""
-    limits, used = tables.limits, tables.state_bytes
+    limits = tables.limits
+    used = tables.state_bytes
     if used * 100 >= limits.max_state_bytes * limits.reserve_percent and check_capacity(tables, 0, needed):
         return rejected("store_full", f"the store holds {used} bytes, more than its reserve")
     return None
@@ -141,7 +144,8 @@ def _candidates(
     """Yield the jobs and stored results that may be evicted, in the order of eviction. Evicting a
     result frees bytes, but does not lower the number of jobs."""
     yield from _results(tables, needed, wants_bytes, old=True)
-    index, examined = tables.index, most + PASSED_OVER_MAX
+    index = tables.index
+    examined = most + PASSED_OVER_MAX
     rows = index.retention if tables.at_level.evicts_failed_last else index.expiring()
     yield from _removable(tables, islice(rows, examined), needed)
     if tables.at_level.evicts_failed_last:
@@ -223,7 +227,8 @@ def note_age(tables: Tables, lt: int, former_lt: int) -> None:
     """Add a sample to `tables.ages` if one is due, and drop outdated samples. A sample pairs a log
     time with the store's counter of changes, `order`. Once the first sample is older than the
     minimum retention, the jobs that ended at or before its `order` may be evicted."""
-    least_ms, ages = least_retention_ms(tables), tables.ages
+    least_ms = least_retention_ms(tables)
+    ages = tables.ages
     if not least_ms:
         tables.ages = []
         return

@@ -182,11 +182,13 @@ class JobStore(Tables):
         return bool(self.unresolved or self.run_rules.sweeps)
 
     def release_lts(self) -> tuple[int | None, ...]:
-        opening, wait = self.queues.limiters.due.head, self.steps.by_lt.head
+        opening = self.queues.limiters.due.head
+        wait = self.steps.by_lt.head
         return opening and opening[0], wait and wait[0] + CLOCK_ERROR_MS
 
     def release_wts(self) -> tuple[int | None, ...]:
-        deadline, wait = self.start_by.timers.head, self.steps.by_wt.head
+        deadline = self.start_by.timers.head
+        wait = self.steps.by_wt.head
         return deadline and deadline[0], wait and wait[0]
 
     def before_release(self, limit: int) -> int:

@@ -174,7 +174,8 @@ def open_backup(read: ReadAt, path: str) -> Backup:
     except ProtocolError as error:
         raise CorruptionError(path, len(magic), f"its origin cannot be read: {error}") from error
     store = backup_store_type(origin.cluster).restore(takewhile(bool, chunks))
-    backup, has_history = Backup(origin, store, saved_last=store.history.last), magic == MAGIC_WITH_HISTORY
+    backup = Backup(origin, store, saved_last=store.history.last)
+    has_history = magic == MAGIC_WITH_HISTORY
     backup.replayed = apply_log_tail(store, takewhile(bool, chunks) if has_history else chunks, path)
     if has_history:
         backup.saved = _rows(chunks, f"the history of {path}", Copy.from_wire)
@@ -215,7 +216,9 @@ def _log_tail_row(row: Decoded) -> tuple[int, int, bytes]:
 
 
 def _rows(chunks: Iterable[bytes], what: str, read_row: Callable[[Decoded], T]) -> Iterator[T]:
-    unpacker, size, end = packing.new_unpacker(max_buffer_size=0), 0, 0
+    unpacker = packing.new_unpacker(max_buffer_size=0)
+    size = 0
+    end = 0
     try:
         for chunk in chunks:
             unpacker.feed(chunk)

@@ -27,7 +27,9 @@ from quorker_core.raft.messages import NodeId
 CAUGHT_UP_ENTRIES: Final = 500  # a learner gets its vote once it lacks at most this many entries
 MEMBER_ID_MAX: Final = 2**32 - 1
 _MEMBER_ID: Final = re.compile("[1-9][0-9]{0,9}")
-_VOTER, _LEARNER, _REMOVED = "voter", "learner", "removed"
+_VOTER = "voter"
+_LEARNER = "learner"
+_REMOVED = "removed"
 
 
 class Action(IntEnum):
@@ -110,7 +112,8 @@ def is_member_id(text: str) -> bool:
 
 def table_in(store: JobStore) -> MemberTable:
     """Return the member table that is in the store, without malformed rows."""
-    places, removed = dict[NodeId, MemberEntry](), set[NodeId]()
+    places = dict[NodeId, MemberEntry]()
+    removed = set[NodeId]()
     for name, value in (store.collections.hashes.entries(ADDRESSES_KEY) or {}).items():
         role, _, address = (value or "").partition(" ")
         if is_member_id(name) and role == _REMOVED:

@@ -72,7 +72,8 @@ class ClockWatch:
         if abs(ahead_ms) <= CLOCK_ERROR_MS:
             ahead_ms = 0
         if ahead_ms and not self._was_wrong:
-            self._was_wrong, self._check_at_ms = True, 0
+            self._was_wrong = True
+            self._check_at_ms = 0
             return
         self._was_wrong = bool(ahead_ms)
         known_ms = clock_differences(self._replica.store).get(self._replica.node_id, 0)

@@ -76,7 +76,8 @@ class DivergenceDetector:
     def begin_anew(self, index: int, digest: bytes) -> None:
         """Forget this member's digests and those that others have published, because a snapshot has
         replaced the state."""
-        self._own, self._claims = OrderedDict({index: digest}), {}
+        self._own = OrderedDict({index: digest})
+        self._claims = {}
 
     def hear(self, claim: DigestClaim, voters: JointVoters) -> ClaimResult:
         claims = self._claims_about(claim.at)

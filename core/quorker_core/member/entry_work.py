@@ -38,7 +38,8 @@ class GroupPart(NamedTuple):
 def take_commands(store: JobStore, group: bytes, room: int, *, is_first: bool) -> GroupPart:
     """Split a group after the commands whose work fits into `room`. The first group of an entry
     gives at least one command. A malformed group is taken whole, and the store then ignores it."""
-    unpacker, work = packing.new_unpacker(max_buffer_size=len(group), strict_map_key=False), 0
+    unpacker = packing.new_unpacker(max_buffer_size=len(group), strict_map_key=False)
+    work = 0
     queues = len(store.queues)  # At their limit, a new name makes the store look for unused ones.
     scan = queues // ITEMS_PER_UNIT if queues >= store.limits.max_queues else 0
     try:

@@ -121,7 +121,8 @@ def _is_due_retry(job: Job) -> bool:
 def _neighbours(store: JobStore, retries: Sequence[Job]) -> list[Job]:
     """Return the jobs of a task that have most likely run lately: its newest jobs and, if these
     still wait, the jobs that were enqueued around its first and last retry."""
-    listing, created = store.index.tasks[retries[0].spec.task], [job.created for job in retries]
+    listing = store.index.tasks[retries[0].spec.task]
+    created = [job.created for job in retries]
     walks = [*map(listing.before, (INT64_MAX, max(created), min(created))), listing.after(max(created))]
     return _load(store, (job_id for walk in walks for _, job_id in islice(walk, NEIGHBOURS)))
 

@@ -26,7 +26,8 @@ def draw_founding(store: JobStore, level: int, seed: int, now_wt: int) -> bytes:
     the cluster needs none. `seed` is a random number of this process."""
     if store.identity or not LEVELS[level].has_identity:
         return b""
-    identity, first = bytes.fromhex(identity_from(seed, now_wt)), clock_position(now_wt)
+    identity = bytes.fromhex(identity_from(seed, now_wt))
+    first = clock_position(now_wt)
     is_new = store.level == FIRST_LEVEL and not store.epoch
     return identity + first.number.to_bytes(8, "big") if is_new and first.epoch <= EPOCH_MAX else identity
 

@@ -137,7 +137,8 @@ class HostedMachine(SavedMachine):
 
     def read(self, query: bytes, now_ms: int) -> Reply:
         """Answer a query as of the log time `now_ms`, which does not become part of the state."""
-        before, self.machine.now_ms = vars(self.machine).get("now_ms", 0), now_ms
+        before = vars(self.machine).get("now_ms", 0)
+        self.machine.now_ms = now_ms
         try:
             return self._call("read", lambda: self.machine.read(unpack_value(query)), None)
         finally:
@@ -208,7 +209,8 @@ class HostedMachine(SavedMachine):
                 return
         with suppress(MachineError, InvalidInput):
             self.load(saved, self.version)
-            now, self.save_error = self.save_unchecked(), ""
+            now = self.save_unchecked()
+            self.save_error = ""
             # A snapshot that differs at every call, for example by a clock, proves no damage.
             if state_digest(now) == state_digest(saved) or now != self.save_unchecked():
                 return
@@ -294,7 +296,8 @@ class HostedMachine(SavedMachine):
     def load(self, saved: bytes, version: int = 0) -> None:
         """Take a state that `save` returned under this version, or raise `MachineError`."""
         self.machine = self._restored(self._class_of(version or min(self.classes)), saved)
-        self.version, self.saved_bytes = version, len(saved)
+        self.version = version
+        self.saved_bytes = len(saved)
 
     def _restored(self, kind: type[StateMachine], saved: bytes) -> StateMachine:
         machine = self._guarded("__init__", kind)
@@ -327,16 +330,19 @@ class HostedMachine(SavedMachine):
         self.load(b"".join(self.pieces), self.version)
         for now_ms, *wire in self.unapplied:
             at_fixed_depth(partial(self.perform, wire, now_ms))
-        self.pieces, self.unapplied = [], []
+        self.pieces = []
+        self.unapplied = []
 
 
 def at_fixed_depth(call: Callable[[], Reply]) -> Reply:
     """Make a call with `STACK_DEPTH` frames below it. A leader, a follower and a replay reach the
     machine through different functions, so they would otherwise get a `RecursionError` at different
     places."""
-    depth, frame = 0, inspect.currentframe()
+    depth = 0
+    frame = inspect.currentframe()
     while frame is not None:
-        depth, frame = depth + 1, frame.f_back
+        depth = depth + 1
+        frame = frame.f_back
     return _deeper(STACK_DEPTH - depth, call)
 
 

@@ -35,7 +35,9 @@ class JobCounts:
 
     def on_applied(self, store: JobStore) -> None:
         """Count the jobs of the entry just applied. `bench/metrics_cost.py` measures the cost."""
-        jobs, queues, tasks = store.jobs, self._queues, self._tasks
+        jobs = store.jobs
+        queues = self._queues
+        tasks = self._tasks
         for queue in store.made_in:
             self.enqueued[queues[queue]] += 1
         if store.outcome.finished:

@@ -31,13 +31,15 @@ def log_rows(log: RaftLog, asked: Mapping[str, object]) -> list[LogEntryRow]:
 
     `at_wt` is 0 where it is unknown. Raises `InvalidInput`.
     """
-    before, count = asked.get("before", 0), asked.get("count", ROWS_MAX)
+    before = asked.get("before", 0)
+    count = asked.get("count", ROWS_MAX)
     is_known = set(asked) <= {"before", "count"}
     if not is_known or type(before) is not int or type(count) is not int or min(before, count) < 0:
         raise InvalidInput("the log is read by before, an index, and count: give two whole numbers")
     end = min(before or log.last_index + 1, log.last_index + 1)
     entries = log.entries(max(log.first_index, end - min(count, ROWS_MAX)), end)
-    rows, left = list[LogEntryRow](), DECODED_BYTES_MAX
+    rows = list[LogEntryRow]()
+    left = DECODED_BYTES_MAX
     for entry in reversed(entries):
         left -= len(entry.data)
         at_wt, commands = _read(entry) if left >= 0 else (0, ["not decoded, as it is too large"])

@@ -24,7 +24,9 @@ class LogClock:
     wt: int = 0
 
     def take_over(self, lt: int, wt: int, now_ms: int) -> None:
-        self.base_lt, self.since_ms, self.wt = lt, now_ms, wt
+        self.base_lt = lt
+        self.since_ms = now_ms
+        self.wt = wt
 
     def lt(self, now_ms: int) -> int:
         return self.base_lt + max(0, now_ms - self.since_ms)

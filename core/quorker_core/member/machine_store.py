@@ -115,7 +115,8 @@ class SavedMachineStore(JobStore):
         if store.table.unapplied:
             store.snapshot_index = store.applied_index + 1
         store.table.load_rows()
-        store.changed_index, store.is_unused = store.applied_index, False
+        store.changed_index = store.applied_index
+        store.is_unused = False
         return store
 
 
@@ -162,7 +163,8 @@ class MachineStore(SavedMachineStore):
         return None if self._timer[1] is None else max(self._timer[1], self._timer_pause_lt)
 
     def due(self, lt_now: int, wt_now: int, *, has_space: bool = True) -> list[Wire]:
-        commands, timer_lt = super().due(lt_now, wt_now, has_space=has_space), self._timer_lt()
+        commands = super().due(lt_now, wt_now, has_space=has_space)
+        timer_lt = self._timer_lt()
         is_due = has_space and timer_lt is not None and timer_lt <= lt_now
         return [*commands, encode(FireTimer())] if is_due else commands
 
@@ -223,7 +225,9 @@ def check_machine(machine: object) -> None:
 
 
 def _check_version(machine: type[StateMachine]) -> None:
-    version, previous, name = machine.code_version, machine.previous_code, machine.__name__
+    version = machine.code_version
+    previous = machine.previous_code
+    name = machine.__name__
     if type(version) is not int or not 0 < version < 2**31:
         raise ConfigurationError(
             f"{name}.code_version is {version!r}: use a whole number from 1 to 2**31 - 1"

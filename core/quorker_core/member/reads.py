@@ -56,8 +56,10 @@ class Freshness:
         if requested_ms is None or (self._proven_ms is not None and requested_ms <= self._proven_ms):
             return
         if self._index <= reached:
-            self._older_ms, self._older_index = self._proven_ms, self._index
-        self._proven_ms, self._index = requested_ms, index
+            self._older_ms = self._proven_ms
+            self._older_index = self._index
+        self._proven_ms = requested_ms
+        self._index = index
 
     def on_failed(self, context: int) -> None:
         self._asked.pop(context, None)
@@ -147,7 +149,8 @@ class Waits:
 
     def _awaits_change(self, index: str) -> bool:
         """Return whether the store has a state machine that is unchanged since this log index."""
-        store, is_number = self._replica.store, index.isdecimal() and len(index) < 20
+        store = self._replica.store
+        is_number = index.isdecimal() and len(index) < 20
         return isinstance(store, MachineStore) and is_number and store.changed_index <= int(index)
 
     # ------------------------------------------------------------------ reads

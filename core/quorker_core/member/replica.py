@@ -156,7 +156,8 @@ class Replica:
             )
 
     def _note_route(self, session_id: int, origin: NodeId) -> None:
-        received, known = self.connected_through, self.store.sessions
+        received = self.connected_through
+        known = self.store.sessions
         if session_id not in received and len(received) > 2 * len(known) + SESSIONS_SPARE:
             self.connected_through = received = {
                 each: node for each, node in received.items() if each in known
@@ -201,7 +202,8 @@ class Replica:
         Returns its index, or 0 if it was not appended: we do not lead, another change is under way,
         or this one is impossible.
         """
-        before, context = self.raft.last_index, self._next_context
+        before = self.raft.last_index
+        context = self._next_context
         if membership.would_take_effect(self.raft, change):
             batch = (*self.clock.stamp(self.now_ms, self.wall_ms, self.store.at_level), [group])
             self._next_context += 1
@@ -211,7 +213,8 @@ class Replica:
     def raise_level(self, level: int) -> bool:
         """Append an entry that raises the format level for all later entries. Return False if
         nothing was appended, for example because this member is not the leader."""
-        leader, before = self.raft.acting_as, self.raft.last_index
+        leader = self.raft.acting_as
+        before = self.raft.last_index
         if isinstance(leader, Leader) and leader.transfer_to == NOBODY:
             self._need_level(level)
             founding = draw_founding(self.store, level, self.config.raft.seed, self.wall_ms)
@@ -259,7 +262,8 @@ class Replica:
         self.raft.observe_time(now_ms)
 
     def tick(self, now_ms: int, wall_ms: int) -> None:
-        self.now_ms, self.wall_ms = now_ms, wall_ms
+        self.now_ms = now_ms
+        self.wall_ms = wall_ms
         self.raft.tick(now_ms)
 
     def persisted(self, seq: int) -> None:
@@ -293,7 +297,8 @@ class Replica:
         assert not self_checks.ON or store.applied_index <= meta.index, (
             "a snapshot has no state beyond its index"
         )
-        self.store, self.loading = store, None
+        self.store = store
+        self.loading = None
         self._agreement.begin_anew(store.applied_index, store.chain)
         self.snapshots.on_loaded(meta.index)
         self.raft.applied(meta.index)
@@ -396,7 +401,9 @@ class Replica:
     def _take_batch(self) -> list[PendingGroup]:
         """Take as many waiting commands as fit into one entry. If a group has too much work, its
         other commands stay first in the queue."""
-        groups, size, room = self._groups, 0, self.config.entry_work_max
+        groups = self._groups
+        size = 0
+        room = self.config.entry_work_max
         if self._groups_bytes <= entry_work.FEW_COMMANDS_BYTES and groups[0] is groups[-1]:
             self._groups_bytes = 0
             return [groups.pop()]
@@ -405,7 +412,8 @@ class Replica:
             group = groups.popleft()
             taken, work, rest = entry_work.take_commands(self.store, group.bytes, room, is_first=not batch)
             self._groups_bytes -= len(group.bytes) - len(rest)
-            size, room = size + len(taken), room - work
+            size = size + len(taken)
+            room = room - work
             if taken:
                 batch.append(PendingGroup(taken, group.origin) if rest else group)
             if rest:
@@ -550,15 +558,22 @@ class Replica:
         run. Return False if there are none, or a snapshot is being loaded."""
         if not self.waits_to_apply:
             return False
-        store, last, count, size, work = self.store, 0, 0, 0, 0
+        store = self.store
+        last = 0
+        count = 0
+        size = 0
+        work = 0
         while self._postponed and work <= self.config.entry_work_max // 2:
-            entry, order = self._postponed.popleft(), store.order
+            entry = self._postponed.popleft()
+            order = store.order
             assert (
                 not self_checks.ON
                 or self.raft.is_silent
                 or entry.index == (last or self.raft.applied_index) + 1
             ), "no entry is skipped"
-            batch, last, count = batch_in(entry), entry.index, count + 1
+            batch = batch_in(entry)
+            last = entry.index
+            count = count + 1
             if batch:
                 size += len(batch)
                 self._apply_batch(entry, batch)
@@ -637,7 +652,8 @@ class Replica:
         index = self.raft.applied_index
         if self.saving is not None or self.loading is not None or index <= self.snapshots.index:
             return
-        term, check = self.raft.log.term_at(index), self.replay_check
+        term = self.raft.log.term_at(index)
+        check = self.replay_check
         if term is None or (check.delays_snapshots and (check.alarm or index < check.index)):
             return
         meta = SnapshotMeta(index, term, self.raft.conf_state)

@@ -132,7 +132,9 @@ def begin_anew(store: JobStore, first: Position) -> None:
     values yet.
     """
     _set_mark(store, RestoreMark(_backup_id(store), first.log_index))
-    store.epoch, store.applied_index, store.token_offset = first.epoch, first.log_index - 1, 0
+    store.epoch = first.epoch
+    store.applied_index = first.log_index - 1
+    store.token_offset = 0
     if store.at_level.has_identity:
         store.identity = identity_from(store.chain, first.number)
     store.begin(store.applied_index, ApplyResult())

@@ -23,13 +23,16 @@ def rule_findings(store: JobStore, count: int) -> Iterator[Finding]:
 
 
 def _tenant_over_quota(row: Fields) -> Finding:
-    name, waiting, quota = row["name"], row["waiting"], row["waiting_max"]
+    name = row["name"]
+    waiting = row["waiting"]
+    quota = row["waiting_max"]
     summary = f"tenant {name!r} has {waiting:,} of {quota:,} waiting jobs, so its new jobs are refused"
     return kinds.TENANT_OVER_QUOTA.found(summary, name)
 
 
 def _key_held(row: Fields) -> Finding:
-    key, job_id = row["key"], row["job_id"]
+    key = row["key"]
+    job_id = row["job_id"]
     summary = (
         f"{row['state'].lower()} job {job_id} holds the ordered key {key!r}, with {row['waiting']:,} waiting"
     )

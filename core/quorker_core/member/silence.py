@@ -28,7 +28,8 @@ class Silence:
         """Add the elapsed time to the silence of each peer from which a message is expected.
         Followers send each other nothing while there is a leader."""
         raft = self._raft
-        step_ms, self._ticked_ms = min(STEP_MS_MAX, now_ms - self._ticked_ms), now_ms
+        step_ms = min(STEP_MS_MAX, now_ms - self._ticked_ms)
+        self._ticked_ms = now_ms
         if raft.leader == raft.node_id:
             expected = raft.peers
         elif raft.leader != NOBODY:
@@ -39,7 +40,8 @@ class Silence:
             expected = raft.conf_state.voters if campaigns else ()
         silent_ms = {peer: self._silent_ms.get(peer, 0) + step_ms for peer in expected}
         heard = {peer: min(step_ms, now_ms - at_ms) for peer, at_ms in self.heard_ms.items()}
-        self._silent_ms, self.heard_ms = silent_ms | heard, {}
+        self._silent_ms = silent_ms | heard
+        self.heard_ms = {}
 
     def describe(self, peer: NodeId) -> str:
         """Return how long the peer has been silent, or "" if that is not unusual."""

@@ -73,7 +73,8 @@ class SnapshotPlan:
     def _first_kept(self) -> int:
         """Return the first entry to keep in memory between two snapshots. A follower whose next
         entry is gone gets the last snapshot."""
-        raft, kept = self._raft, self._after_mark(MARKS_KEPT)
+        raft = self._raft
+        kept = self._after_mark(MARKS_KEPT)
         for needed in self._needed(of_all=True):
             after_snapshot = needed if needed >= raft.first_index else self.index + 1
             if after_snapshot >= raft.first_index:
@@ -94,7 +95,9 @@ class SnapshotPlan:
         ]
 
     def is_due(self) -> bool:
-        raft, config, size = self._raft, self._replica.config, self._bytes
+        raft = self._raft
+        config = self._replica.config
+        size = self._bytes
         entries = raft.applied_index - self.index
         if raft.wants_snapshot and raft.now >= self._retry_at_ms:
             self.index = raft.snapshot.index  # updated even if the last snapshot failed
@@ -111,7 +114,8 @@ class SnapshotPlan:
         # On a nearly full disk, also count the log between the last two snapshots, because the next
         # snapshot frees it.
         if not self._replica.has_space:
-            size, entries = (size + self._bytes_before) * FULL_DISK_SHARE, entries * FULL_DISK_SHARE
+            size = (size + self._bytes_before) * FULL_DISK_SHARE
+            entries = entries * FULL_DISK_SHARE
         elif size + entries * ENTRY_OVERHEAD_BYTES < self.log_bytes_min:
             return False
         return size >= config.snapshot_after_bytes or entries >= config.snapshot_after_entries
@@ -131,7 +135,8 @@ class SnapshotPlan:
     def on_loaded(self, index: int) -> None:
         self._last_record = self._replica.store.history.last
         self._last_order = self._replica.store.order
-        self.index, self._bytes = index, 0
+        self.index = index
+        self._bytes = 0
         self._store_bytes.append(self._replica.store.state_bytes)
 
     def on_failed(self) -> None:

@@ -80,7 +80,9 @@ class QueueRotation:
     def take(self, store: JobStore) -> list[FairQueue]:
         """Return the reported queues and the next `QUEUES_CHECKED_MAX` queues in order of name, or
         fewer if they have many tenants or priorities."""
-        names, turn, lines = store.queues.names, list[str](), 0
+        names = store.queues.names
+        turn = list[str]()
+        lines = 0
         for (name,) in islice(chain(names.since((self._last,)), names), QUEUES_CHECKED_MAX):
             queue = store.queues[name]
             turn.append(name)
@@ -143,7 +145,8 @@ def _capacity(store: JobStore) -> Iterator[Finding]:
             f"the full store has recently evicted {_counted(evicted, 'failed job')}"
         )
     for usage in (*of_jobs, *_other_usage(store)):
-        amount, remedy = f"{usage.used:,} of {usage.limit:,} {usage.name}", _remedy(store, usage.name)
+        amount = f"{usage.used:,} of {usage.limit:,} {usage.name}"
+        remedy = _remedy(store, usage.name)
         if usage.is_full:
             refused = "jobs" if usage.name == "bytes" else usage.name
             summary = f"the store is full with {amount}, so it refuses new {refused}"
@@ -171,8 +174,10 @@ def _remedy(store: JobStore, limit: str) -> str:
 def _job_usage(store: JobStore) -> Iterator[Usage]:
     """Yield the usage of the limits on jobs and bytes. To avoid sampling jobs, yield nothing if the
     store is far from both limits."""
-    jobs, size = len(store.jobs), store.state_bytes
-    jobs_max, size_max = store.limits.max_jobs, store.limits.max_state_bytes
+    jobs = len(store.jobs)
+    size = store.state_bytes
+    jobs_max = store.limits.max_jobs
+    size_max = store.limits.max_state_bytes
     if jobs <= NEARLY_FULL * jobs_max and size <= NEARLY_FULL * size_max:
         return
     refuses = not fits_next_entry(store, 1)
@@ -208,7 +213,9 @@ def _is_disposable(store: JobStore, job: Job) -> bool:
 
 
 def _other_usage(store: JobStore) -> Iterator[Usage]:
-    limits, queues, batches = store.limits, len(store.queues), len(store.batches)
+    limits = store.limits
+    queues = len(store.queues)
+    batches = len(store.batches)
     if store.at_level.makes_room:
         batches -= len(store.batches.expiry)
         if queues > NEARLY_FULL * limits.max_queues:

@@ -98,7 +98,8 @@ class Upgrade:
     def check(self) -> None:
         """Raise the format level of the cluster if this member leads and the upgrade is due. Sets
         `check_at_ms` to the time of the next check."""
-        replica, now = self._replica, self._replica.now_ms
+        replica = self._replica
+        now = self._replica.now_ms
         if not self.is_pending:
             self.check_at_ms = NEVER
             return

@@ -114,7 +114,8 @@ class DurableState:
 
     def flaw(self) -> str:
         """Return why no member can have written this state, or "" if the state is plausible."""
-        base, term = self.snapshot, self.hard_state.term
+        base = self.snapshot
+        term = self.hard_state.term
         if not are_consecutive(self.entries, base.index, base.term, term):
             return f"the log does not follow from snapshot {base.index} to term {term}"
         last = base.index + len(self.entries)

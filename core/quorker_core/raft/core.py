@@ -54,7 +54,8 @@ class Raft(RaftState):
 
     def step(self, message: Message) -> None:
         """Handle a message from a peer. An invalid message is ignored and never raises."""
-        sender, kind = message.sender, type(message)
+        sender = message.sender
+        kind = type(message)
         if self.is_silent or message.to != self.node_id or sender in (self.node_id, NOBODY):
             return
         if kind in RESPONSES:

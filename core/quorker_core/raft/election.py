@@ -129,7 +129,8 @@ def _request_votes(raft: RaftState, kind: Campaign) -> None:
     # granted for the longer log that we had before the crash.
     say = raft.send if is_pre_vote or raft.config.early_vote_requests else raft.hold
     term = raft.term + 1 if is_pre_vote else raft.term
-    last, last_term = raft.log.last_index, raft.log.last_term
+    last = raft.log.last_index
+    last_term = raft.log.last_term
     is_transfer = kind is Campaign.TRANSFER
     for voter in raft.configuration.voters.ids():
         if voter != raft.node_id:
@@ -140,7 +141,8 @@ def _request_votes(raft: RaftState, kind: Campaign) -> None:
 
 def on_own_vote_durable(raft: RaftState) -> None:
     """Count a candidate's vote for itself, if that vote has become durable."""
-    candidate, durable = raft.acting_as, raft.lane.durable.hard_state
+    candidate = raft.acting_as
+    durable = raft.lane.durable.hard_state
     if not isinstance(candidate, Candidate) or raft.node_id in candidate.votes:
         return
     if (durable.term, durable.voted_for) == (raft.term, raft.node_id):
@@ -311,7 +313,8 @@ def transfer(raft: RaftState, target: NodeId) -> None:
     elif target == raft.node_id and raft.is_voter:
         acting.transfer_to = NOBODY  # this cancels a transfer
     elif target != acting.transfer_to and _can_succeed(raft, target):
-        acting.transfer_to, raft.timer_base = target, raft.now
+        acting.transfer_to = target
+        raft.timer_base = raft.now
         if not replication.hand_over(raft, target):
             replication.request_append(raft, acting, target, send_if_empty=True)
 

@@ -128,7 +128,8 @@ class PersistenceLane:
         self.in_flight.append(Write(self.seq, log.last_index, hard_state, self.snapshot))
         self.next_unwritten = log.last_index + 1
         self.written = hard_state or self.written
-        self.cut_from, self.snapshot = NOTHING_CUT, None
+        self.cut_from = NOTHING_CUT
+        self.snapshot = None
         self.held = []
         return persist
 

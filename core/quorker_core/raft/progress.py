@@ -157,8 +157,10 @@ class FollowerProgress:
             session=self.session,
             rejoin=self.rejoin,
         )
-        twin.state, twin.paused = self.state, self.paused
-        twin.sent_commit, twin.pending_snapshot = self.sent_commit, self.pending_snapshot
+        twin.state = self.state
+        twin.paused = self.paused
+        twin.sent_commit = self.sent_commit
+        twin.pending_snapshot = self.pending_snapshot
         twin.flight = self.flight
         return twin
 
@@ -225,7 +227,8 @@ class FollowerProgress:
         """Raise `match_index` to `index`, and return whether it was lower."""
         is_higher = index > self.match_index
         if is_higher:
-            self.match_index, self.paused = index, False
+            self.match_index = index
+            self.paused = False
             if self.next_index <= index:
                 self.next_index = index + 1
         return is_higher
@@ -245,8 +248,10 @@ class FollowerProgress:
 
     def _enter(self, state: ProgressState, previous_index: int) -> None:
         """Forget what is in flight, and continue in `state` after the entry `previous_index`."""
-        self.state, self.next_index = state, previous_index + 1
-        self.paused, self.pending_snapshot = False, 0
+        self.state = state
+        self.next_index = previous_index + 1
+        self.paused = False
+        self.pending_snapshot = 0
         self.inflight.clear()
 
 

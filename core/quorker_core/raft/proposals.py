@@ -21,7 +21,8 @@ def propose(raft: RaftState, items: Sequence[bytes], context: int, kind: EntryKi
     if not isinstance(leader, Leader):
         _propose_elsewhere(raft, tuple([Entry(0, 0, item, kind) for item in items]), context)
         return
-    index, term = raft.log.last_index, raft.term
+    index = raft.log.last_index
+    term = raft.term
     entries = [Entry(term, index + offset, item, kind) for offset, item in enumerate(items, 1)]
     _conclude(raft, _append(raft, leader, entries), context)
 
@@ -29,7 +30,8 @@ def propose(raft: RaftState, items: Sequence[bytes], context: int, kind: EntryKi
 def propose_config(raft: RaftState, change: ConfigChange, context: int) -> None:
     """Propose a configuration change. If the change must wait, the leader appends an empty entry
     instead and answers with `Dropped`."""
-    data, leader = confchange.encode_change(change), raft.acting_as
+    data = confchange.encode_change(change)
+    leader = raft.acting_as
     if not isinstance(leader, Leader):
         _propose_elsewhere(raft, (Entry(0, 0, data, change.entry_kind),), context)
         return
@@ -43,7 +45,8 @@ def on_forward_proposal(raft: RaftState, message: ForwardProposal) -> None:
     """Handle a proposal that another member forwarded. It gets no answer, because the proposer sees
     the entry when it is applied."""
     if isinstance(raft.acting_as, Leader):
-        index, term = raft.log.last_index, raft.term
+        index = raft.log.last_index
+        term = raft.term
         entries = [
             Entry(term, index + offset, entry.data, entry.kind)
             for offset, entry in enumerate(message.entries, 1)

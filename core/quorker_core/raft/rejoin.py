@@ -80,7 +80,8 @@ def on_response(raft: RaftState, message: RejoinResponse) -> None:
         raft.become_follower(message.term, NOBODY)
     waits.peer_terms[message.sender] = message.term
     if message.index and message.term == raft.term:
-        waits.target_term, waits.target_index = message.term, message.index
+        waits.target_term = message.term
+        waits.target_index = message.index
 
 
 def finish_if_due(raft: RaftState, waits: Rejoining) -> None:
@@ -112,7 +113,8 @@ def on_request(raft: RaftState, message: RejoinRequest) -> None:
     """Answer a rejoining member with our term. A leader also has the voters confirm its leadership,
     and then sends its commit index."""
     raft.send(RejoinResponse(raft.node_id, message.sender, raft.term, message.rejoin))
-    leader, known = raft.acting_as, raft.progress.get(message.sender)
+    leader = raft.acting_as
+    known = raft.progress.get(message.sender)
     if isinstance(leader, Leader) and known is not None:
         if known.rejoin != message.rejoin:
             known = start_anew(raft, known, message.sender, message.rejoin)

@@ -33,7 +33,9 @@ def append(raft: RaftState, leader: Leader, entries: Sequence[Entry]) -> bool:
     """Append entries to our log and send them. Return False if their data does not fit into what is
     left of `max_uncommitted_bytes`. The limit applies only while some data is uncommitted, so that
     no proposal is too large for ever."""
-    size, limit, used = payload_bytes(entries), raft.config.max_uncommitted_bytes, leader.uncommitted_bytes
+    size = payload_bytes(entries)
+    limit = raft.config.max_uncommitted_bytes
+    used = leader.uncommitted_bytes
     if limit and used and size > max(limit - used, 0):
         return False
     leader.uncommitted_bytes = used + size
@@ -92,7 +94,8 @@ def send_append(raft: RaftState, peer: NodeId, send_if_empty: bool = True) -> bo
     known = raft.progress.get(peer)
     if known is None or known.paused or known.state is SNAPSHOT:
         return False
-    log, previous_index = raft.log, known.next_index - 1
+    log = raft.log
+    previous_index = known.next_index - 1
     is_behind = previous_index < log.last_index
     previous_term = log.term_at(previous_index)
     if previous_term is None:
@@ -104,7 +107,10 @@ def send_append(raft: RaftState, peer: NodeId, send_if_empty: bool = True) -> bo
     else:
         return False
     commit = raft.commit_index
-    me, term, session, flight = raft.node_id, raft.term, known.session, known.flight
+    me = raft.node_id
+    term = raft.term
+    session = known.session
+    flight = known.flight
     raft.send(AppendEntries(me, peer, term, previous_index, previous_term, entries, commit, session, flight))
     known.on_append_sent(len(entries), payload_bytes(entries) if entries else 0, commit)
     return True
@@ -199,7 +205,8 @@ def _on_rejected(raft: RaftState, leader: Leader, known: FollowerProgress, messa
     """
     if known.state is SNAPSHOT or known.flight != message.flight:
         return
-    index, term = message.hint_index, message.hint_term
+    index = message.hint_index
+    term = message.hint_term
     if known.on_rejected(message.index, raft.log.last_possible_match(index, term) if term > 0 else index):
         request_append(raft, leader, message.sender, send_if_empty=True)
 
@@ -235,7 +242,8 @@ def on_unreachable(raft: RaftState, peer: NodeId) -> None:
 
 def on_append_entries(raft: RaftState, message: AppendEntries) -> None:
     """Append the leader's entries. Any response waits until they are durable."""
-    entries, previous = message.entries, message.previous_index
+    entries = message.entries
+    previous = message.previous_index
     if not are_consecutive(entries, previous, message.previous_term, message.term):
         return
     ours = raft.log.term_at(previous)
@@ -255,7 +263,8 @@ def on_append_entries(raft: RaftState, message: AppendEntries) -> None:
 def _difference(raft: RaftState, message: AppendEntries) -> str:
     """Describe how the leader's log contradicts our committed entries. That happens only if a
     majority lost its disks or has disks of another cluster."""
-    index, ours = message.previous_index, raft.log.term_at(message.previous_index)
+    index = message.previous_index
+    ours = raft.log.term_at(message.previous_index)
     return f"entry {index} is committed here with term {ours}, and has term {message.previous_term} at leader {message.sender}"
 
 
@@ -279,7 +288,8 @@ def _answer(raft: RaftState, message: AppendEntries, index: int) -> None:
 def _reject(raft: RaftState, message: AppendEntries) -> None:
     """Reject an append, with a hint where the logs may match: our last entry whose term is at most
     the append's `previous_term`."""
-    log, previous = raft.log, message.previous_index
+    log = raft.log
+    previous = message.previous_index
     hint = log.last_possible_match(min(previous, log.last_index), message.previous_term)
     _respond(raft, message, previous, True, (hint, log.term_at(hint) or 0))
 
@@ -287,8 +297,11 @@ def _reject(raft: RaftState, message: AppendEntries) -> None:
 def _respond(
     raft: RaftState, message: AppendEntries, index: int, rejected: bool, hint: tuple[int, int]
 ) -> None:
-    me, term, commit = raft.node_id, raft.term, raft.commit_index
-    life, flight = raft.rejoin_name, message.flight
+    me = raft.node_id
+    term = raft.term
+    commit = raft.commit_index
+    life = raft.rejoin_name
+    flight = message.flight
     raft.hold(
         AppendResponse(
             me, message.sender, term, index, rejected, *hint, commit, message.session, life, flight
@@ -323,7 +336,8 @@ def flush_applies(raft: RaftState) -> None:
     """Apply committed entries that are durable here, within the limit of unapplied bytes."""
     if raft.installing is not None or raft.applying_paused:
         return
-    high, stable = raft.commit_index, raft.lane.stable
+    high = raft.commit_index
+    stable = raft.lane.stable
     if stable < high and not raft.config.apply_unstable:
         high = stable
     if high <= raft.applying_index:

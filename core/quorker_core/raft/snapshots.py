@@ -46,7 +46,8 @@ def on_install_snapshot(raft: RaftState, message: InstallSnapshot) -> None:
         return
     index = raft.log.last_index if _restore(raft, message.snapshot) else raft.commit_index
     rejoin.verify(raft, index)
-    commit, life = raft.commit_index, raft.rejoin_name
+    commit = raft.commit_index
+    life = raft.rejoin_name
     response = AppendResponse(
         raft.node_id,
         message.sender,
@@ -74,7 +75,8 @@ def _restore(raft: RaftState, snapshot: SnapshotMeta) -> bool:
         members = confchange.restore(snapshot.conf_state, raft.progress_template())
     except ConfigRefusedError:
         return False
-    committed, last = raft.commit_index, raft.log.last_index
+    committed = raft.commit_index
+    last = raft.log.last_index
     raft.lane.replace(snapshot, committed, last)
     if last > committed:
         raft.effects.append(Truncated(committed + 1, last))
@@ -101,5 +103,6 @@ def made(raft: RaftState, snapshot: SnapshotMeta, keep_from: int) -> None:
     `keep_from`. It is ignored if a newer one from the leader has arrived meanwhile."""
     if not raft.snapshot.index <= snapshot.index <= raft.applied_index:
         return
-    raft.snapshot, raft.wants_snapshot = snapshot, False
+    raft.snapshot = snapshot
+    raft.wants_snapshot = False
     raft.log.compact(min(keep_from, snapshot.index + 1))

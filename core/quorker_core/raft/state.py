@@ -75,7 +75,8 @@ class RaftState:
 
     def __init__(self, config: RaftConfig, durable: DurableState, now: int) -> None:
         config.validate()
-        hard_state, snapshot = durable.hard_state, durable.snapshot
+        hard_state = durable.hard_state
+        snapshot = durable.snapshot
         self.config = config
         self.node_id = config.node_id
         self.now = now
@@ -286,7 +287,8 @@ class RaftState:
         )
 
     def _enter(self, acting_as: RoleRecord, term: int) -> None:
-        left, left_term = self.acting_as, self.term
+        left = self.acting_as
+        left_term = self.term
         assert acting_as.role in TRANSITIONS[left.role], (
             f"from {left.role} there is no way to {acting_as.role}"
         )

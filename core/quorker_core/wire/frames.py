@@ -147,7 +147,8 @@ class FrameReader:
         """Return the next complete frame, or None."""
         if self._partial:
             return self._pull_split()
-        source, start = self._source, self._at
+        source = self._source
+        start = self._at
         available = len(source) - start
         if available < HEADER_BYTES:
             if available:
@@ -200,7 +201,8 @@ class FrameReader:
             )
 
     def _open(self, frame: memoryview) -> memoryview:
-        head, body = frame[: _HEAD.size], frame[HEADER_BYTES:]
+        head = frame[: _HEAD.size]
+        body = frame[HEADER_BYTES:]
         (checksum,) = _CRC.unpack_from(frame, _HEAD.size)
         if crc32(body, crc32(head)) != checksum:
             raise ProtocolError(
@@ -208,7 +210,8 @@ class FrameReader:
             )
         if self._tag is None:
             return body
-        payload, tag = body[:-TAG_BYTES], body[-TAG_BYTES:]
+        payload = body[:-TAG_BYTES]
+        tag = body[-TAG_BYTES:]
         if not hmac.compare_digest(self._tag.next(head, payload), tag):
             self._tag = _NEVER
             raise ProtocolError("a frame's tag is wrong: it was changed, repeated or left out on its way")

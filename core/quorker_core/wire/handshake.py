@@ -407,7 +407,8 @@ class Acceptor(_Side):
     def _challenge(self, payload: bytes) -> Outgoing:
         hello = _unpack_hello(payload)
         if hello.proto_max < PROTO_MIN or hello.proto_min > PROTO_MAX:
-            mine, theirs = f"{PROTO_MIN}..{PROTO_MAX}", f"{hello.proto_min}..{hello.proto_max}"
+            mine = f"{PROTO_MIN}..{PROTO_MAX}"
+            theirs = f"{hello.proto_min}..{hello.proto_max}"
             return self.refuse(
                 Refusal(Reason.VERSION, f"this node speaks {mine}, the dialling side {theirs}")
             )
@@ -463,7 +464,8 @@ def _other_cluster(who: str, name: str) -> Refusal:
 def _compare_restores(remote: PeerIdentity, local: PeerIdentity) -> Refusal | None:
     """Return a refusal if the data of two members does not come from the same restore. Such members
     have different logs, which Raft must never mix."""
-    theirs, ours = remote.restore_epoch, local.restore_epoch
+    theirs = remote.restore_epoch
+    ours = local.restore_epoch
     if theirs is None or ours is None:
         is_empty = any(party.restore_epoch is None and not party.backup_id for party in (remote, local))
         if is_empty or remote.backup_id == local.backup_id:
@@ -522,11 +524,9 @@ def _unpack_hello(payload: bytes) -> Hello:
         raise ProtocolError(f"role {role} is unknown")
     hello_role = DiallerRole(role)
     party = _party([*values[4:9], *values[12:13], *values[15:21]], whole=hello_role is DiallerRole.PEER)
-    to, name, nonce = (
-        checked_int(values[9]),
-        checked_text(values[10], NAME_MAX),
-        _exactly(values[11], NONCE_BYTES),
-    )
+    to = checked_int(values[9])
+    name = checked_text(values[10], NAME_MAX)
+    nonce = _exactly(values[11], NONCE_BYTES)
     address, since = values[13:15] if len(values) >= 15 else ("", 0)
     known = checked_text(address, ADDRESS_MAX), checked_int(since)
     return Hello(hello_role, party, nonce, to, name, proto_min, proto_max, *known)

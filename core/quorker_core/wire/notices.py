@@ -44,7 +44,9 @@ def take_message(waiting: deque[Notice], proto: int) -> NoticeMessage:
 
 
 def _first_grants(waiting: deque[Notice]) -> list[JobGrant]:
-    grants, room, first_session = list[JobGrant](), SHARED_BYTES_MAX, waiting[0].session
+    grants = list[JobGrant]()
+    room = SHARED_BYTES_MAX
+    first_session = waiting[0].session
     for session, _, grant in waiting:
         if type(grant) is not JobGrant or session != first_session:
             break

@@ -97,18 +97,23 @@ class RaftEncoder:
 
     def encode(self, message: Message) -> bytes:
         if type(message) is AppendEntries:  # a `match` would take longer than the encoding
-            kind, head = _APPEND, _pack_flat(_APPEND_FIELDS(message))
+            kind = _APPEND
+            head = _pack_flat(_APPEND_FIELDS(message))
             rest = self._pack_entries(message.entries)
         elif type(message) is ForwardProposal:
             head = pack((message.sender, message.to, message.term))
-            kind, rest = _PROPOSAL, _pack_entries(message.entries)
+            kind = _PROPOSAL
+            rest = _pack_entries(message.entries)
         elif type(message) is InstallSnapshot:
             meta = message.snapshot
             head = pack((message.sender, message.to, message.term, meta.index, meta.term, message.session))
-            kind, rest = _SNAPSHOT, pack_conf_state(meta.conf_state)
+            kind = _SNAPSHOT
+            rest = pack_conf_state(meta.conf_state)
         else:
             cls = type(message)
-            kind, head, rest = _PLAIN_KINDS[cls], _pack_flat(_PLAIN_FIELDS[cls](message)), b""
+            kind = _PLAIN_KINDS[cls]
+            head = _pack_flat(_PLAIN_FIELDS[cls](message))
+            rest = b""
         return b"%c%c%b%b" % (kind, len(head), head, rest)
 
     def _pack_entries(self, entries: tuple[Entry, ...]) -> bytes:
@@ -131,8 +136,10 @@ def decode(payload: Data) -> Message:
     """Return the message in these bytes. Raises only `ProtocolError`."""
     if len(payload) < 2 or len(payload) < 2 + payload[1]:
         raise ProtocolError(f"raft message of {len(payload)} bytes is too short")
-    kind, end = payload[0], 2 + payload[1]
-    head, rest = _unpack_short(payload[2:end]), payload[end:]
+    kind = payload[0]
+    end = 2 + payload[1]
+    head = _unpack_short(payload[2:end])
+    rest = payload[end:]
     if kind == _APPEND:
         return _append(head, rest)
     if kind == _PROPOSAL:

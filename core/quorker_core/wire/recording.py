@@ -200,7 +200,8 @@ class Framer:
 def state_fingerprint(raft: Raft, store_index: int) -> int:
     """Return a checksum of a member's Raft state and of the log index that its store has
     applied."""
-    role, leader = _ROLES[raft.role], raft.leader
+    role = _ROLES[raft.role]
+    leader = raft.leader
     state = _STATE.pack(raft.term, role, leader, raft.commit_index, raft.last_index, store_index)
     return crc32(state)
 
@@ -249,7 +250,8 @@ def read_recording(data: bytes, name: str) -> Recording:
 
 def _frames(data: bytes, name: str) -> Iterator[tuple[int, bytes]]:
     """Yield (offset, payload) of each complete frame."""
-    offset, crc = len(MAGIC), crc32(MAGIC)
+    offset = len(MAGIC)
+    crc = crc32(MAGIC)
     while offset + FRAME.size <= len(data):
         length, head_wanted, wanted = FRAME.unpack_from(data, offset)
         head = crc32(_LENGTH.pack(length), crc)

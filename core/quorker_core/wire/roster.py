@@ -72,7 +72,8 @@ class Roster:
 
     def set_members(self, members: Iterable[NodeId], removed: Collection[NodeId] = ()) -> None:
         """Set the current members, and forget the identities of all other nodes."""
-        self._members, self._removed = sorted(members), removed
+        self._members = sorted(members)
+        self._removed = removed
         self._seen = {node: party for node, party in self._seen.items() if node in self._members}
 
     def remember(self, party: PeerIdentity) -> None:

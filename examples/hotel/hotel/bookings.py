@@ -8,7 +8,8 @@ from hotel.tasks import confirm, outbox
 
 
 def reserve(request):
-    room, guest = request.POST["room"], request.POST["guest"]
+    room = request.POST["room"]
+    guest = request.POST["guest"]
     return Booking.objects.get_or_create(room=int(room), defaults={"guest": guest})
 
 

@@ -42,7 +42,8 @@ class ChaosFault:
 
 def draw_faults(seed: int, count: int, kinds: Sequence[ChaosKind] = tuple(ChaosKind)) -> list[ChaosFault]:
     """Return the faults of a seed. Every kind occurs before any kind occurs again."""
-    random, order = Random(seed), list[ChaosKind]()
+    random = Random(seed)
+    order = list[ChaosKind]()
     while len(order) < count:
         order += random.sample(kinds, len(kinds))
     return [
@@ -82,7 +83,8 @@ def _require_alive(cluster: ChaosCluster, killed: list[int]) -> None:
 
 
 async def _begin(cluster: ChaosCluster, fault: ChaosFault, nodes: list[int]) -> str:
-    node, other = nodes[0], nodes[-1]
+    node = nodes[0]
+    other = nodes[-1]
     match fault.kind:
         case ChaosKind.ISOLATE | ChaosKind.CUT_LINK:
             pairs = cluster.links.around(node) if node == other else [(node, other), (other, node)]

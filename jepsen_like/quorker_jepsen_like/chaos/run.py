@@ -77,7 +77,8 @@ class ChaosPlan:
         )
 
     async def load(self, healed: trio.Event, task_status: trio.TaskStatus[None]) -> None:
-        self._seen.began, self._seen.history = trio.current_time(), self._workload.record.timed
+        self._seen.began = trio.current_time()
+        self._seen.history = self._workload.record.timed
         async with trio.open_nursery() as background:
             background.start_soon(watch_leader, self.cluster.leader, self._seen)
             await self._workload.run(self._seen.began, background)

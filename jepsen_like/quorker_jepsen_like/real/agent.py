@@ -56,7 +56,9 @@ class Agent:
     `LeaseWatcher`. `locks` can release each lock of the process, by its token."""
 
     def __init__(self, connection: Connection, locks: Releases, note: Callable[..., None]) -> None:
-        self._connection, self._locks, self._note = connection, locks, note
+        self._connection = connection
+        self._locks = locks
+        self._note = note
 
     async def submit(self, wire: Decoded, seconds: float | None) -> Decoded:
         command = STRANGE[wire] if isinstance(wire, int) else decode(wire)

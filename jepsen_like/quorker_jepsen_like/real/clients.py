@@ -60,7 +60,8 @@ class ScenarioClient:
     client reads the clocks of `machine`."""
 
     def __init__(self, name: str, addresses: Sequence[str], lease: float = SESSION_SECONDS) -> None:
-        self.name, self._lease = name, lease
+        self.name = name
+        self._lease = lease
         self.machine = REAL
         self.known_jobs: list[str] = []
         self.known_batches: list[str] = []
@@ -289,7 +290,8 @@ class ScenarioWorkload:
     ) -> list[str]:
         """Record a call that creates jobs, and return their ids, or none after an error. `submit`
         returns each job's id, and whether it is that of an older job."""
-        requested, numbers = self.record.asked, [int(job.tags[0]) for job in jobs]
+        requested = self.record.asked
+        numbers = [int(job.tags[0]) for job in jobs]
         requested.unknown.update(numbers)  # The jobs' outcomes stay unknown unless an answer comes.
 
         def note(kind: LineKind, value: object) -> None:
@@ -343,7 +345,8 @@ class ScenarioWorkload:
     # ------------------------------------------------------------------ registers and locks
 
     async def _write(self, connection: Connection, turn: int) -> None:
-        key, text = f"register {turn // 2 % REGISTERS}", str(turn)
+        key = f"register {turn // 2 % REGISTERS}"
+        text = str(turn)
         command = SetRangeInHash(key, ((FIELD, text),))
         await self.record.call("put", text, key, lambda: connection.submit(command, timeout=PATIENCE_SECONDS))
 

@@ -90,7 +90,8 @@ class Controls:
     def orders(self) -> Orders:
         if os.stat(self.path).st_size != self._size and (data := self.path.read_bytes()).endswith(b"\n"):
             monotonic, wall, *others = json.loads(data.splitlines()[-1])
-            self._orders, self._size = Orders(Drift(*monotonic), Drift(*wall), *others), len(data)
+            self._orders = Orders(Drift(*monotonic), Drift(*wall), *others)
+            self._size = len(data)
         return self._orders
 
     # --- for the nemesis ---

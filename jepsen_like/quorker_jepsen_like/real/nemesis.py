@@ -141,7 +141,8 @@ class RealNemesis:
 
     def _handlers(self) -> dict[FaultKind, Strike]:
         links, disks = self._links, DiskFaults(self._cluster, self._case, self._pace)
-        of_members, of_clients = self._cluster.controls, self._cluster.client_controls
+        of_members = self._cluster.controls
+        of_clients = self._cluster.client_controls
         return {
             K.CRASH: lambda node, fault: self._cluster.crash(node, self._length(fault)),
             K.STOP: lambda node, fault: self._cluster.crash(node, self._length(fault), gently=True),
@@ -197,7 +198,8 @@ class RealNemesis:
 
     async def _slow_node(self, node: int, fault: Fault) -> bool:
         """Let a member run for a moment after each freeze of `amount`."""
-        end, had_effect = trio.current_time() + self._length(fault), False
+        end = trio.current_time() + self._length(fault)
+        had_effect = False
         while (left := end - trio.current_time()) > 0:
             had_effect |= await self._pause(node, min(left, self._pace.seconds(fault.amount * US)))
             await trio.sleep(SLICE_SECONDS)

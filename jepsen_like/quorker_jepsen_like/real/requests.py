@@ -165,7 +165,8 @@ class FullWorkload(ScenarioWorkload):
 
     async def _send_strange(self, op: Op, _: ScenarioClient, connection: Connection) -> None:
         """Send the next malformed or extreme command."""
-        position, is_refused = (op.draw + next(self._strange)) % len(STRANGE), False
+        position = (op.draw + next(self._strange)) % len(STRANGE)
+        is_refused = False
         try:
             await connection.submit(STRANGE[position], timeout=DEFINITE_SECONDS)
         except Rejected:

@@ -20,9 +20,12 @@ LEAD_SECONDS: Final = 4.0  # Python needs less than this to start, unless the ma
 
 def configured(cluster: C, case: Case) -> C:
     """Return the cluster, with the settings of a case and the initial errors of its clocks."""
-    directory, workers = cluster.directory, separate_workers(case)
+    directory = cluster.directory
+    workers = separate_workers(case)
     if case.timing:
-        timing, cluster.knobs, cluster.lead_seconds = timing_of(case), case.jobs, LEAD_SECONDS
+        timing = timing_of(case)
+        cluster.knobs = case.jobs
+        cluster.lead_seconds = LEAD_SECONDS
         cluster.config["profile"], cluster.config["lease"] = profile_of(case), timing.session_ttl_ms / 1000
         cluster.config["election_timeout"] = timing.election_ms / 1000
     if workers or cluster.knobs:

@@ -79,7 +79,8 @@ def _of_cluster(seen: Observations) -> Iterator[tuple[float, str]]:
 def _of_leases(leases: Sequence[Execution]) -> Iterator[tuple[float, str]]:
     offset = trio.current_time() - time.time()
     for each in leases:
-        who, what = client(each.node % LEDGER_OFFSET), held_in(each)
+        who = client(each.node % LEDGER_OFFSET)
+        what = held_in(each)
         yield each.started + offset, fill("{} gets {} with {}.", who, what, token(each.fence))
         if each.ending:
             yield each.ended + offset, fill("{} {} {}.", who, ENDINGS[each.ending], what)

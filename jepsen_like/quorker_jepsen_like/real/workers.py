@@ -96,7 +96,8 @@ class SupervisedWorker:
             process = await self._start()
 
     async def _start(self) -> MemberProcess:
-        cluster, controls = self._cluster, self._cluster.client_controls[self._number]
+        cluster = self._cluster
+        controls = self._cluster.client_controls[self._number]
         lease = cluster.knobs.ttl_ms / 1000 if cluster.knobs else LEASE_SECONDS
         arguments, environment = worker_command(cluster, self._number, lease)
         log = cluster.directory / f"c{self._number}.log"

@@ -50,7 +50,8 @@ class Machine(NamedTuple):
 
 def set_up(machines: Iterable[Machine]) -> trustme.CA:
     """Give all machines one new secret, and certificates of a new authority, which is returned."""
-    secret, authority = secrets.token_urlsafe(32).encode(), trustme.CA()
+    secret = secrets.token_urlsafe(32).encode()
+    authority = trustme.CA()
     for machine in machines:
         machine.folder.mkdir(parents=True)
         replace_file(machine.secret, secret)

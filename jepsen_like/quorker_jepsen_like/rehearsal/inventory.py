@@ -113,7 +113,8 @@ def left_out_in_source(manual: Manual, procedures: Sequence[Procedure] = PROCEDU
     problems += [f"{section} prints commands" for section in NOT_PROCEDURES if manual[section]]
     texts = list(SERVICES)
     for each in procedures:
-        nodes, selected = list(_nodes_of(each.steps)), list[str]()
+        nodes = list(_nodes_of(each.steps))
+        selected = list[str]()
         for start in _selections(nodes):
             try:
                 selected.append(select(each.printed(manual), start))

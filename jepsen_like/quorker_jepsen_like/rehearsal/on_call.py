@@ -89,7 +89,8 @@ class Operator:
 
     async def perform(self, procedure: Procedure, manual: Manual) -> None:
         """Carry out a procedure, and check that the cluster is healthy afterwards."""
-        self._printed, self._selected = procedure.printed(manual), []
+        self._printed = procedure.printed(manual)
+        self._selected = []
         await procedure.steps(self)
         self.check(not (left := left_out(self._printed, self._selected)), f"commands were left out: {left}")
         await self.cluster.wait_ready()

@@ -81,11 +81,10 @@ async def move_member(operator: Operator) -> None:
 async def move_all_members(operator: Operator) -> None:
     """Move all members to other hosts and back. At first, the operator forgets `--moved`."""
     cluster = operator.cluster
-    home, away = dict(cluster.addresses), cluster.after_move
-    start, update = (
-        operator.printed("quorker node"),
-        operator.printed("quorker member update 1=10.0.0.5:7701"),
-    )
+    home = dict(cluster.addresses)
+    away = cluster.after_move
+    start = operator.printed("quorker node")
+    update = operator.printed("quorker member update 1=10.0.0.5:7701")
 
     def adapted(line: str, node: int) -> str:
         line = line.replace(f"--id 1 --listen {away[1]}", f"--id {node} --listen {away[node]}")
@@ -212,7 +211,8 @@ async def replace_disk(operator: Operator) -> None:
 async def end_second_cluster(operator: Operator) -> None:
     """Let a member begin a cluster of its own on a new disk, and bring it back."""
     cluster = operator.cluster
-    data, (host, port) = cluster.data_path(3), cluster.addresses[3].split(":")
+    data = cluster.data_path(3)
+    (host, port) = cluster.addresses[3].split(":")
     await cluster.kill(3)
     shutil.rmtree(data)
     with operator.load.may_lose_jobs():
@@ -252,7 +252,8 @@ async def copy_directory(operator: Operator) -> None:
 @procedure("operate/backup.md#make-a-staging-cluster")
 async def make_staging_cluster(operator: Operator) -> None:
     cluster = operator.cluster
-    address, key = cluster.hosts[8], cluster.directory / "staging.key"
+    address = cluster.hosts[8]
+    key = cluster.directory / "staging.key"
     tls = cluster.machines[address.partition(":")[0]].tls
     replace_file(key, secrets.token_urlsafe(32).encode())
     await operator.follow("quorker backup", says=BACKED_UP)
@@ -311,7 +312,8 @@ async def _give_up_members(operator: Operator) -> None:
     """Stop all members, and delete the directories that earlier procedures have made."""
     cluster = operator.cluster
     await cluster.stop_all()
-    cluster.addresses, cluster.data = {1: cluster.hosts[1]}, {}
+    cluster.addresses = {1: cluster.hosts[1]}
+    cluster.data = {}
     shutil.rmtree(cluster.directory / "data", ignore_errors=True)
 
 
@@ -386,7 +388,8 @@ async def rotate_credentials(operator: Operator) -> None:
         await operator.run(f"cd {machine.folder} && {operator.printed('mv')}")
     await operator.run(f"quorker status --secret-file {stolen}/key", "secret", EXIT_USAGE)
 
-    old, new = cluster.desk.tls.authority.read_bytes(), trustme.CA()
+    old = cluster.desk.tls.authority.read_bytes()
+    new = trustme.CA()
     for machine in machines:
         machine.trust(old, new.cert_pem.bytes())
     for machine in machines:

@@ -29,7 +29,8 @@ async def probes(operator: Operator) -> None:
 
 @procedure(short=True)
 async def job_api(operator: Operator) -> None:
-    call, past = operator.request, operator.past
+    call = operator.request
+    past = operator.past
     await call("GET /api/v1/openapi.json", says="searchJobs")
     await call("GET /api/v1/jobs", q="task:resize", says='"task": "resize"')
     await call("GET /api/v1/jobs/{job_id}", job_id=past.finished[10], says='"result": 20')
@@ -109,7 +110,8 @@ async def resource_api(operator: Operator) -> None:
 
 @procedure(short=True)
 async def cluster_api(operator: Operator) -> None:
-    call, cluster = operator.request, operator.cluster
+    call = operator.request
+    cluster = operator.cluster
     await call("GET /api/v1/health", says='"findings"')
     await call("POST /api/v1/store", {"max_jobs": 2_000_000})
     await call("GET /api/v1/store", says="2000000")
@@ -141,7 +143,8 @@ async def _follower(operator: Operator) -> int:
 
 @procedure(short=True)
 async def job_pages(operator: Operator) -> None:
-    call, past = operator.request, operator.past
+    call = operator.request
+    past = operator.past
     await call("GET /", says="default")
     await call("GET /static/{path}", path="dashboard.css", says="body")
     await call("GET /jobs", q="task:resize", says="resize")
@@ -219,7 +222,8 @@ async def resource_pages(operator: Operator) -> None:
 
 @procedure(short=True)
 async def cluster_pages(operator: Operator) -> None:
-    call, cluster = operator.request, operator.cluster
+    call = operator.request
+    cluster = operator.cluster
     await call("POST /store", {"max_lost_deliveries": "11"})
     await call("GET /store", says="11")
     await call("POST /store/history", {"max_bytes": "30000"})

@@ -131,7 +131,9 @@ class RehearsalPlan:
         await self._operator.load.run(healed)
 
     async def _age(self) -> None:
-        operator, cluster, aged = self._operator, self.cluster, self._settings.aged
+        operator = self._operator
+        cluster = self.cluster
+        aged = self._settings.aged
         self._announce(f"aging: {self._settings.age}")
         async with cluster.connect(observer=False) as connection:
             operator.past = await aging.age(operator.app, connection, self._settings.age)
@@ -151,7 +153,8 @@ class RehearsalPlan:
 
     async def judge(self) -> RehearsalVerdict:
         self._announce("comparing the cluster with its past and the ledger")
-        operator, load = self._operator, self._operator.load
+        operator = self._operator
+        load = self._operator.load
         await aging.check_sleepers(operator.app, operator.past)
         for node in self.cluster.addresses:
             await operator.check_data(node)
@@ -216,8 +219,10 @@ async def rehearse(settings: RehearsalSettings, say: Say) -> RehearsalVerdict:
     working directory meanwhile, because the manual's commands have relative paths."""
 
     async def run(directory: Path) -> RehearsalVerdict:
-        cluster, app = SecuredCluster(directory), shop_app(directory)
-        desk, addresses = cluster.desk, [*cluster.addresses.values(), *cluster.after_move.values()]
+        cluster = SecuredCluster(directory)
+        app = shop_app(directory)
+        desk = cluster.desk
+        addresses = [*cluster.addresses.values(), *cluster.after_move.values()]
         client = app.connect(
             *addresses, secret=desk.secret, tls=desk.tls, timeout=PATIENCE_SECONDS, wait=False
         )

@@ -37,7 +37,9 @@ async def look_at_health(operator: Operator) -> None:
 @procedure("runbook.md#member_unreachable")
 async def freeze_leader(operator: Operator) -> None:
     """Freeze the leader while workers run jobs. Unlike a killed member, it closes no connection."""
-    cluster, thawed, aborted = operator.cluster, trio.Event(), list[int]()
+    cluster = operator.cluster
+    thawed = trio.Event()
+    aborted = list[int]()
     async with trio.open_nursery() as nursery:
         for number in range(WORKERS):
             await nursery.start(_run_long_job, operator, number, thawed, aborted)
@@ -58,7 +60,8 @@ async def _run_long_job(
 ) -> None:
     """Be a worker whose only job runs until `end`. Report the start once that job runs."""
     cluster, queue, begun = operator.cluster, f"linger-{number}", trio.Event()
-    app, desk = shop_app(cluster.directory), cluster.desk
+    app = shop_app(cluster.directory)
+    desk = cluster.desk
 
     @app.task(name="linger", queue=queue, runs_in="trio")
     async def linger() -> None:
@@ -137,7 +140,8 @@ async def delete_jobs_of_unknown_task(operator: Operator) -> None:
 @procedure("runbook.md#task_keeps_failing")
 async def recover_from_expired_key(operator: Operator) -> None:
     """Let every attempt of a task fail until its API key is renewed, and then run its retries."""
-    cluster, renewed = operator.cluster, trio.Event()
+    cluster = operator.cluster
+    renewed = trio.Event()
     app, desk, addresses = shop_app(cluster.directory), cluster.desk, cluster.addresses.values()
     logging.getLogger("quorker.worker").addFilter(
         lambda record: "(capture) failed" not in record.getMessage()

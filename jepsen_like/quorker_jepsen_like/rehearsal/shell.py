@@ -52,7 +52,8 @@ class Shell:
 
     async def run(self, line: str, environment: Mapping[str, str]) -> Ran:
         assert self._server.stdin is not None
-        out, err = self._directory / "command.out", self._directory / "command.err"
+        out = self._directory / "command.out"
+        err = self._directory / "command.err"
         request = {"line": line, "environment": environment, "out": str(out), "err": str(err)}
         await self._server.stdin.send_all(
             json.dumps(request | {"seconds": PATIENCE_SECONDS}).encode() + b"\n"

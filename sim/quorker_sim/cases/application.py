@@ -32,7 +32,8 @@ from quorker_sim.cases.real_stack import drawn as drawn_for_commands
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.units import MS
 
-F, K = FaultKind, OpKind
+F = FaultKind
+K = OpKind
 OF_TRIALS: Final = ACTIONS[ACTIONS.index("lock") :]
 EVERYTHING: Final = (
     *(action for action in ACTIONS if action not in ("fill", *OF_TRIALS)),
@@ -89,8 +90,10 @@ def drawn(case: Case, actions: Sequence[str], faults_max: int, ops_max: int) -> 
     """Return a random case whose clients run an App, with the seed, the size and the duration of
     `case`. Each seed leaves some of the `actions` out, and at least one seed in four has no faults,
     which allows stricter checks."""
-    draw, case = Stream(case.seed, "application"), drawn_for_commands(case, 2, 0)
-    is_quiet, changes_members = not draw.below(2 if actions == API else 4), not draw.below(3)
+    draw = Stream(case.seed, "application")
+    case = drawn_for_commands(case, 2, 0)
+    is_quiet = not draw.below(2 if actions == API else 4)
+    changes_members = not draw.below(3)
     jobs = JobsKnobs(
         clients=2,
         colocated=0 if changes_members else draw.below(2),
@@ -138,10 +141,8 @@ def _filled(draw: Stream, case: Case, ops: list[Op]) -> Case:
         Op(READY_NS + 400 * MS, K.USE, 1, action="fill", draw=draw.below(DRAW_MAX)),
         Op(late_ns, K.USE, 1, action="back-up"),
     ]
-    jobs, machine = (
-        JobsKnobs(clients=2, colocated=draw.below(2)),
-        MachineKnobs(snapshot_every=0, keep_entries=0),
-    )
+    jobs = JobsKnobs(clients=2, colocated=draw.below(2))
+    machine = MachineKnobs(snapshot_every=0, keep_entries=0)
     case = _without_faults(replace(case, jobs=jobs, machine=machine), ops)
     plan = [Fault(late_ns, F.SNAPSHOT, MS, node=node) for node in case.nodes]
     plan.append(Fault(late_ns + 200 * MS, F.WIPE if case.voters >= 3 else F.CRASH, 100 * MS, node=1))

@@ -28,7 +28,8 @@ from quorker_sim.cases.real_stack import CALM_NS
 from quorker_sim.world.randomness import MILLION, Stream
 from quorker_sim.world.units import MS
 
-F, K = FaultKind, OpKind
+F = FaultKind
+K = OpKind
 START_MS: Final = 1_000  # By then, the cluster works. The times below count from here.
 
 
@@ -83,7 +84,8 @@ def late_messages(seed: int) -> Case:
     those of the next ones. Meanwhile, jobs are granted to these workers."""
     draw = Stream(seed, "late messages")
     # TCP repeats every 100 ms. The old connections next do so at 800, the new ones at about 720.
-    ttl_ms, healed = draw.between(2_030, 2_080), 710
+    ttl_ms = draw.between(2_030, 2_080)
+    healed = 710
     ops = [_op(0, K.INCREMENT, 4), *(_op(at, K.SEND, 4) for at in range(797, 803))]
     plan = [_fault(0, F.CLIENT_ISOLATE, healed, client=client) for client in (1, 2, 3)]
     ops += [_op(at, K.INCREMENT, client) for at in (-30, 1) for client in (1, 2, 3)]
@@ -95,7 +97,8 @@ def late_messages(seed: int) -> Case:
 def prefetch_runs(seed: int) -> Case:
     """Return a run in which a worker takes short jobs in runs, and may be disturbed in one."""
     draw = Stream(seed, "prefetch runs")
-    at, ops = draw.between(220, 320), [_op(0, K.SEND, 2, count=72)]
+    at = draw.between(220, 320)
+    ops = [_op(0, K.SEND, 2, count=72)]
     ops += [_op(draw.between(170, at), K.DELETE, 2, job=draw.between(20, 60)) for _ in range(6)]
     ops += [_op(at, K.CLOSE)] * draw.below(2)
     plan = [_fault(at, draw.choice((F.CLIENT_PAUSE, F.CLIENT_ISOLATE)), draw.choice((200, 1_100)))]

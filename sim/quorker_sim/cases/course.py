@@ -50,7 +50,8 @@ def change_of_course(scenario: Scenario, report: RunReport) -> str:
     A fix changes the execution, so it is no reason to warn. The fix of a user's simulation leaves
     quorker's sources as they are. The fix of a bug in quorker changes them, but not their version.
     """
-    found, violation = scenario.found, report.violation
+    found = scenario.found
+    violation = report.violation
     if report.case.seed != scenario.case.seed:
         return ""
     if report.digest == found.digest and not _passes_with_other_numbers(found, report):

@@ -75,13 +75,16 @@ def slots_of(cls: TypeHint, form: bool = READABLE) -> tuple[FieldSpec, ...]:
 
 def _slot(cls: type, each: Field[object], kind: TypeHint, form: bool) -> FieldSpec:
     default = each.default if each.default_factory is MISSING else each.default_factory()
-    key, unit = each.name, WHOLE
+    key = each.name
+    unit = WHOLE
     for suffix, meaning in UNITS.items():
         if form is READABLE and kind is int and key.endswith(suffix):
-            key, unit = key.removesuffix(suffix), meaning
+            key = key.removesuffix(suffix)
+            unit = meaning
     if unit is CHANCE and cls is ClockKnobs:  # negative values are allowed, because a clock may be too slow
         unit = FRACTION
-    words, numbers = each.metadata.get("words", ()), each.metadata.get("range")
+    words = each.metadata.get("words", ())
+    numbers = each.metadata.get("range")
     return FieldSpec(each.name, key, kind, unit, default, words, numbers)
 
 
@@ -151,7 +154,8 @@ def from_table(cls: type[T], table: object, where: str, form: bool = READABLE) -
     key with `where` as its prefix."""
     if not isinstance(table, Mapping):
         raise InvalidInput(f"{where}: {table!r} is not a table")
-    given, kind = dict(cast("Table", table)), None
+    given = dict(cast("Table", table))
+    kind = None
     if cls is JobsKnobs and "housed" in given:  # version 0.1.0 called `colocated` "housed"
         given["colocated"] = given.pop("housed")
     if cls is Op and given.get("kind") in _values_of(OpKind):
@@ -167,7 +171,8 @@ def from_table(cls: type[T], table: object, where: str, form: bool = READABLE) -
     values: FieldValues = {}
     for slot in slots:
         if slot.key in given:
-            unit, value = _unit(slot, values.get("kind"), form), given[slot.key]
+            unit = _unit(slot, values.get("kind"), form)
+            value = given[slot.key]
             values[slot.attribute] = _read(slot, slot.kind, value, f"{where}.{slot.key}", unit, form)
         elif slot.default is MISSING:
             raise InvalidInput(f"{where}: {slot.key!r} is missing")
@@ -213,7 +218,8 @@ def _read(slot: FieldSpec, kind: Any, value: object, where: str, unit: Unit, for
     if get_origin(kind) is tuple:
         if not is_list(value):
             raise InvalidInput(f"{where}: {value!r} is not a list")
-        kind, items = get_args(kind)[0], enumerate(value)
+        kind = get_args(kind)[0]
+        items = enumerate(value)
         return tuple(_read(slot, kind, item, f"{where}[{at}]", unit, form) for at, item in items)
     if get_origin(kind) is types.UnionType:
         kind = next(each for each in get_args(kind) if each is not types.NoneType)

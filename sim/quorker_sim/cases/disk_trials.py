@@ -26,8 +26,10 @@ from quorker_sim.cases.fault_table import UNNOTICED, WORD, rule_of
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.units import MS, SECOND
 
-F, K = FaultKind, OpKind
-LEADER, FOLLOWER = Target.LEADER, Target.FOLLOWER
+F = FaultKind
+K = OpKind
+LEADER = Target.LEADER
+FOLLOWER = Target.FOLLOWER
 OF_DISKS: Final = {
     "large snapshot received": "a snapshot is larger than what a leader sends without a confirmation",
     "snapshot interrupted": "a fault strikes while a member receives a snapshot",
@@ -50,7 +52,9 @@ class Trial:
 
     def __init__(self, seed: int) -> None:
         self._draw = draw = Stream(seed, "disk trial")
-        self._start, self._aftermath, self._pause = draw.between(400, 600), 600, 250
+        self._start = draw.between(400, 600)
+        self._aftermath = 600
+        self._pause = 250
         self._victim, self._either = draw.between(2, 3), draw.choice((LEADER, FOLLOWER))
         self._case = Case(
             seed,
@@ -77,7 +81,8 @@ class Trial:
         self._set(disk=replace(self._case.disk, **values))
 
     def _fault(self, kind: FaultKind, at: int, length: int, target: Target, amount: int = 0) -> None:
-        node, for_ns = min(self._victim, self._case.voters), length * MS * rule_of(kind).lasts
+        node = min(self._victim, self._case.voters)
+        for_ns = length * MS * rule_of(kind).lasts
         self._set(plan=(*self._case.plan, Fault((self._start + at) * MS, kind, for_ns, target, node, amount)))
 
     def _op(self, kind: OpKind, at: int, **values: Any) -> None:
@@ -185,14 +190,16 @@ class Trial:
 
     def diverged_member(self) -> None:
         self._fault(F.DIVERGE, 0, 0, FOLLOWER)
-        self._aftermath, self._pause = 1_400, 100
+        self._aftermath = 1_400
+        self._pause = 100
 
     def differing_replay(self) -> None:
         """Restart a diverged member before the members have compared their states."""
         self._set(machine=MachineKnobs())
         self._fault(F.DIVERGE, 0, 0, FOLLOWER)
         self._fault(F.STOP, 1, 50, FOLLOWER)
-        self._aftermath, self._pause = 1_600, 500
+        self._aftermath = 1_600
+        self._pause = 500
 
 
 TROUBLES: Final = (

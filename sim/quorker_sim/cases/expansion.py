@@ -269,7 +269,8 @@ def expand(seed: int, profile: Profile = SHORT) -> Case:
 
 def _focused(seed: int, profile: Profile) -> Case:
     """Return a case of the real stack. With an App, most are small and have a focus."""
-    draw, case = Stream(seed, "focus", profile.name), expand_plain(seed, profile)
+    draw = Stream(seed, "focus", profile.name)
+    case = expand_plain(seed, profile)
     if any(op.action == "fill" for op in case.ops):
         return case
     if profile.actions and draw.below(SMALL_OF):

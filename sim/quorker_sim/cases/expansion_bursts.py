@@ -52,7 +52,8 @@ def _first_leader_ns(case: Case) -> int:
 def _gathered(draw: Stream, case: Case, jobs: JobsKnobs) -> Case:
     """Move the operations into bursts. Some bursts begin right before a fault, which then strikes
     commands in flight."""
-    first_ns, width_ns = _first_leader_ns(case), draw.log_uniform(100 * US, 10 * MS)
+    first_ns = _first_leader_ns(case)
+    width_ns = draw.log_uniform(100 * US, 10 * MS)
     begins = [draw.between(first_ns, case.chaos_ns - width_ns) for _ in range(draw.between(2, 5))]
     struck = [fault.at_ns for fault in case.plan if first_ns < fault.at_ns <= case.chaos_ns - width_ns]
     begins += [at_ns - draw.below(3 * case.network.median_ns) for at_ns in draw.sample(struck, 2)]
@@ -73,7 +74,8 @@ def _draw_ops(draw: Stream, case: Case, kinds: tuple[OpKind, ...], count: int) -
 
 def _contending(draw: Stream, case: Case, jobs: JobsKnobs) -> Case:
     """Let all clients request one lock at once, and let many enqueue with the same unique key."""
-    at_ns, clients = draw.between(_first_leader_ns(case), case.chaos_ns), range(1, jobs.clients + 1)
+    at_ns = draw.between(_first_leader_ns(case), case.chaos_ns)
+    clients = range(1, jobs.clients + 1)
     locks = [Op(at_ns, K.LOCK, client, wait=True, hold_ms=draw.between(1, 256)) for client in clients]
     unique = [replace(op, at_ns=at_ns, unique=True, key=0) for op in _draw_ops(draw, case, (K.ENQUEUE,), 6)]
     return replace(case, ops=(*case.ops, *locks, *unique))
@@ -107,7 +109,8 @@ def _handing_over(draw: Stream, case: Case, _: JobsKnobs) -> Case:
     """Add a leadership transfer whose target crashes or freezes before the request, while it
     campaigns, or after it has won. In half of the runs the target crashes at the end of the chaos
     phase and stays down."""
-    at_ns, node = draw.between(_first_leader_ns(case), case.chaos_ns * 7 // 8), draw.between(1, case.voters)
+    at_ns = draw.between(_first_leader_ns(case), case.chaos_ns * 7 // 8)
+    node = draw.between(1, case.voters)
     later_ns = draw.log_uniform(10 * US, 4 * (case.network.median_ns + case.disk.median_ns))
     kind = draw.choice((FaultKind.CRASH, FaultKind.CRASH, FaultKind.PAUSE))
     end = Fault(min(at_ns + later_ns, case.chaos_ns), kind, draw.log_uniform(MS, case.chaos_ns), node=node)
@@ -125,7 +128,8 @@ def _at_older_level(draw: Stream, case: Case, _: JobsKnobs) -> Case:
 
 
 def _in_small_store(draw: Stream, case: Case, jobs: JobsKnobs) -> Case:
-    max_jobs, max_locks = draw.log_uniform(3, 30), draw.between(1, 2)
+    max_jobs = draw.log_uniform(3, 30)
+    max_locks = draw.between(1, 2)
     jobs = replace(jobs, least_retention_ms=draw.choice((0, 0, 200)), max_jobs=max_jobs, max_locks=max_locks)
     return replace(
         case, jobs=jobs, ops=(*case.ops, *_draw_ops(draw, case, (K.SEND, K.LOCK, K.LEASED_LOCK), 8))

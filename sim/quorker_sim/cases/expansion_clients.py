@@ -34,7 +34,8 @@ SECOND_THOUGHTS: Final = (K.STRANGE, K.CANCEL_FETCH, K.CANCEL_LOCK, K.CANCEL_LOC
 def with_more_operations(case: Case, ops_max: int) -> Case:
     """Return the case with more kinds of client operations, each of which only some seeds get."""
     assert case.jobs is not None
-    few, seed = max(5, ops_max // 3), case.seed
+    few = max(5, ops_max // 3)
+    seed = case.seed
     draw = Stream(seed, "asks, further")
     if draw.chance(700_000):
         some = draw.sample(FURTHER, draw.between(2, 5))
@@ -78,7 +79,8 @@ def _by_storage_api(case: Case) -> Case:
     draw = Stream(case.seed, "asks, by contract")
     if not draw.chance(350_000):
         return case
-    share_ppm, kinds = draw.between(100_000, 500_000), draw.sample(BY_STORAGE_API, draw.between(2, 5))
+    share_ppm = draw.between(100_000, 500_000)
+    kinds = draw.sample(BY_STORAGE_API, draw.between(2, 5))
     ops = [
         op_from_number(op.at_ns, draw.choice(kinds), op.node, draw.below(WORD))
         if op.kind not in OF_LEADERS and draw.chance(share_ppm)
@@ -129,7 +131,9 @@ def with_every_operation(case: Case) -> Case:
     features shows only in a run that uses both.
     """
     assert case.jobs is not None
-    draw, clients, chaos_ns = Stream(case.seed, "everything"), case.jobs.clients, case.chaos_ns
+    draw = Stream(case.seed, "everything")
+    clients = case.jobs.clients
+    chaos_ns = case.chaos_ns
     ops = [op for op in case.ops if op.kind in OF_LEADERS]
     ops += [
         op_from_number(draw.below(chaos_ns), kind, draw.between(1, clients), draw.below(2 * WORD))
@@ -141,12 +145,14 @@ def with_every_operation(case: Case) -> Case:
         declared = op_from_number(draw.below(chaos_ns // 8), K.RECUR, draw.between(1, clients), number)
         ops.append(replace(declared, name=name, act="every"))
     for _ in range(SAME_KEY):
-        at_ns, number = draw.below(chaos_ns), draw.below(2 * WORD)
+        at_ns = draw.below(chaos_ns)
+        number = draw.below(2 * WORD)
         for later_ns in (0, draw.below(50 * MS)):
             enqueue = op_from_number(at_ns + later_ns, K.ENQUEUE, draw.between(1, clients), number)
             ops.append(replace(enqueue, unique=True))
     killer = op_from_number(draw.below(chaos_ns), K.ENQUEUE, draw.between(1, clients))
-    paused_ns, queue = draw.below(chaos_ns // 2), ("default", "other")[draw.below(2)]
+    paused_ns = draw.below(chaos_ns // 2)
+    queue = ("default", "other")[draw.below(2)]
     resumed_ns = paused_ns + draw.below(chaos_ns // 2)
     ops += [
         replace(killer, poison=True),
@@ -236,7 +242,8 @@ def _with_backlog(case: Case) -> Case:
     draw = Stream(case.seed, "backlog")
     if not draw.chance(400_000):
         return case
-    visitors, work_ms = case.jobs.clients - draw.between(1, 2), draw.log_uniform(5, 40)
+    visitors = case.jobs.clients - draw.between(1, 2)
+    work_ms = draw.log_uniform(5, 40)
     return with_jobs(case, slots=1, visitors=visitors, work_ms=work_ms)
 
 

@@ -73,7 +73,8 @@ def _draw_some(draw: Stream, case: Case, kinds: Sequence[FaultKind], count_max: 
 def with_network_faults(case: Case, faults_max: int) -> Case:
     """Return the case, for some seeds with links that have little bandwidth, carry messages in
     their real encoding or have further faults."""
-    draw, network = Stream(case.seed, "network, further"), case.network
+    draw = Stream(case.seed, "network, further")
+    network = case.network
     if draw.chance(100_000):
         width = draw.log_uniform(20_000, 20_000_000)
         network = replace(network, bytes_per_s=width, queue_bytes=draw.log_uniform(8 << 10, 1 << 20))
@@ -96,7 +97,8 @@ def with_wrong_hosts(case: Case, faults_max: int) -> Case:
 def with_operators(case: Case) -> Case:
     """Return the case, for some seeds with an operator who requests a leadership transfer at any
     member."""
-    draw, voters = Stream(case.seed, "operators"), case.voters
+    draw = Stream(case.seed, "operators")
+    voters = case.voters
     if not draw.chance(150_000):
         return case
     return with_plan(
@@ -142,7 +144,8 @@ def with_low_disks(case: Case, share_ppm: int) -> Case:
     draw = Stream(case.seed, "low disks")
     if case.jobs is None or not draw.chance(share_ppm):
         return case
-    begin_ns, length_ns = draw.between(case.chaos_ns // 3, 2 * case.chaos_ns // 3), case.chaos_ns // 3
+    begin_ns = draw.between(case.chaos_ns // 3, 2 * case.chaos_ns // 3)
+    length_ns = case.chaos_ns // 3
     faults = [
         Fault(begin_ns + draw.below(length_ns // 4), K.DISK_LOW, draw.between(MS, 2 * length_ns), node=node)
         for node in case.nodes
@@ -162,7 +165,8 @@ def with_restarts(case: Case) -> Case:
         return case
     order = list(case.nodes)
     draw.shuffle(order)
-    at_ns, every_ns = draw.below(case.chaos_ns // 2), case.chaos_ns // (2 * len(order))
+    at_ns = draw.below(case.chaos_ns // 2)
+    every_ns = case.chaos_ns // (2 * len(order))
     away_ns = draw.log_uniform(MS, every_ns)
     stops = [Fault(at_ns + turn * every_ns, K.STOP, away_ns, node=node) for turn, node in enumerate(order)]
     return with_plan(case, stops)
@@ -174,7 +178,8 @@ def with_upgrades(case: Case) -> Case:
     draw = Stream(case.seed, "upgrades")
     order = list(case.nodes)
     draw.shuffle(order)
-    begin_ns, every_ns = draw.below(case.chaos_ns // 4), case.chaos_ns // (2 * len(order))
+    begin_ns = draw.below(case.chaos_ns // 4)
+    every_ns = case.chaos_ns // (2 * len(order))
     steps = [(begin_ns + turn * every_ns, K.UPGRADE, node) for turn, node in enumerate(order)]
     if draw.chance(300_000):
         steps.clear()
@@ -184,7 +189,8 @@ def with_upgrades(case: Case) -> Case:
         case = at_level(case, Stream(case.seed, "level before the upgrade").between(FIRST_LEVEL, NEWEST - 1))
     case = _with_visitors(_with_clocks_wrong_for_good(case))
     for _ in range(draw.below(4)):
-        at_ns, node = draw.below(case.chaos_ns), draw.choice(order)
+        at_ns = draw.below(case.chaos_ns)
+        node = draw.choice(order)
         steps += [(at_ns, K.DOWNGRADE, node), (draw.between(at_ns, case.chaos_ns), K.UPGRADE, node)]
     return with_plan(case, [Fault(at, kind, 0, node=node, amount=draw.below(2)) for at, kind, node in steps])
 
@@ -202,7 +208,8 @@ def with_crashes_at_first_start(case: Case) -> Case:
 def _with_visitors(case: Case) -> Case:
     """In some runs, let some clients run no jobs. At least one client outside the members'
     processes still runs jobs."""
-    draw, jobs = Stream(case.seed, "visitors"), case.jobs or JobsKnobs()
+    draw = Stream(case.seed, "visitors")
+    jobs = case.jobs or JobsKnobs()
     visitors_max = jobs.clients - jobs.colocated - 1
     if visitors_max < 1 or not draw.chance(500_000):
         return case

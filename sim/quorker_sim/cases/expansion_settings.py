@@ -105,7 +105,8 @@ def small_sizes(seed: int) -> SizeKnobs:
 
 def _real_raft(knobs: RaftKnobs, draw: Stream) -> RaftKnobs:
     """Return the settings with the values of real members, except those that the seed lowered."""
-    real, usual = RaftConfig(node_id=1), RaftKnobs()
+    real = RaftConfig(node_id=1)
+    usual = RaftKnobs()
     is_lowered = knobs.max_uncommitted_bytes < usual.max_uncommitted_bytes
     return replace(
         knobs,

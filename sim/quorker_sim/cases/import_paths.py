@@ -34,7 +34,8 @@ CONFIGURATIONS: Final = {
 def make_importable(file: Path) -> str:
     """Extend `sys.path` for the file with this absolute path, and return the name of its module."""
     roots = (folder for folder in file.parents if any((folder / name).is_file() for name in CONFIGURATIONS))
-    root, depth = next(roots, Path.cwd()), _package_depth(file)
+    root = next(roots, Path.cwd())
+    depth = _package_depth(file)
     configured = [root / folder for name in CONFIGURATIONS for folder in _pythonpath(root / name)]
     sys.path[:0] = _missing([file.parents[depth], *configured])
     sys.path.extend(_missing([root, root / "src", Path.cwd(), file.parent]))

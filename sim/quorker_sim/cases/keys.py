@@ -31,7 +31,8 @@ NOTES: Final = (
     'Durations have a unit: "1.2s", "400ms", "250us", "10m". Finer values than a key allows are refused.',
     "`times` repeats a fault, operation or custom step, each `every` after the last.",
 )
-_OF_KEYS, _OF_KINDS = ("KEY", "DEFAULT", "MEANING"), ("KIND", "WITH", "MEANING")
+_OF_KEYS = ("KEY", "DEFAULT", "MEANING")
+_OF_KINDS = ("KIND", "WITH", "MEANING")
 _COMMENT: Final = re.compile(r"^ {4}(\w+)\b[^#\n]*  # (.+)$", re.MULTILINE)
 
 

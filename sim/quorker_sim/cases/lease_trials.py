@@ -37,7 +37,8 @@ from quorker_sim.cases.real_stack import draw_fault
 from quorker_sim.world.randomness import MILLION, Stream
 from quorker_sim.world.units import MS, SECOND
 
-F, K = FaultKind, OpKind
+F = FaultKind
+K = OpKind
 OF_ONE_MEMBER: Final = (
     *3 * (F.SILENT_CRASH, F.PAUSE), F.CRASH, F.STOP, F.ISOLATE, F.DEAF, F.MUTE, F.LINE_STALL, F.DISK_STALL,
 )  # fmt: skip
@@ -60,7 +61,8 @@ IDLE_MS: Final = 100  # An unused session is closed at its first renewal.
 SHUTDOWN_MS: Final = 5_500  # A worker has given up on its jobs so long after their grace period.
 DISTANT_MS: Final = 15  # With this latency, a request and its answer have clearly different times.
 AUDIT_EVERY: Final = 16  # The audit takes a third of a run, and other profiles always have it.
-HOLDER, RIVAL = 1, 2
+HOLDER = 1
+RIVAL = 2
 BRIEF_CALLERS: Final = 10  # With so many, an outage meets most steps of a call.
 CROWD: Final = 4  # the number of clients when one member fails
 APP_PERCENT: Final = {
@@ -88,7 +90,8 @@ class _Trial:
     def __init__(self, like: Case) -> None:
         self._held, self._trouble = situation_of(like.seed)
         self._draw = draw = Stream(like.seed, "trial")
-        self._length, self._may_add_event = LEASE_MS, True
+        self._length = LEASE_MS
+        self._may_add_event = True
         self._aftermath = 2 * LEASE_MS
         self._fetch_percents: tuple[int, ...] = FETCH_PERCENTS
         self._case = replace(
@@ -120,7 +123,8 @@ class _Trial:
             self._vary_distance()
         case = self._case
         if self._draw.below(2):  # These clocks leave a holder the least time to stop.
-            fast, slow = ClockKnobs(FASTEST_PPM), ClockKnobs(-FASTEST_PPM)
+            fast = ClockKnobs(FASTEST_PPM)
+            slow = ClockKnobs(-FASTEST_PPM)
             case = replace(case, clocks=case.voters * (fast,) + self._jobs.clients * (slow,))
         elif self._draw.below(2):  # With exact clocks, the bounds on time are checked most tightly.
             case = replace(case, clocks=())
@@ -152,7 +156,8 @@ class _Trial:
     def _vary_distance(self) -> None:
         """The network may be slow. The calls that come before the trouble then begin earlier."""
         if self._draw.below(2):
-            case, lead_ns = self._case, 20 * DISTANT_MS * MS
+            case = self._case
+            lead_ns = 20 * DISTANT_MS * MS
             ops = (replace(op, at_ns=op.at_ns - lead_ns * (op.at_ns < 0)) for op in case.ops)
             self._case = replace(
                 case, ops=tuple(ops), network=replace(case.network, median_ns=DISTANT_MS * MS)
@@ -209,7 +214,8 @@ class _Trial:
         if self._case.application and self._held not in OF_CALLERS and self._draw.below(2):
             self._set(grace_ms=100)
             self._use(0, "restart-worker")
-            at, stall = self._draw.between(-5, 110), self._draw.between(20, 400)
+            at = self._draw.between(-5, 110)
+            stall = self._draw.between(20, 400)
             self._fault(at, F.CLIENT_ISOLATE, stall)
             if self._draw.below(2):  # The member repeats the grants of the former worker.
                 self._fault(at + stall - 1, F.LINE_RESET, 1)
@@ -243,7 +249,8 @@ class _Trial:
             self._fault(0, F.CLIENT_CRASH, self._draw.between(60, 150))
             self._may_add_event = False
             return
-        self._length, self._aftermath = 5 * LEASE_MS // 2, LEASE_MS // 2
+        self._length = 5 * LEASE_MS // 2
+        self._aftermath = LEASE_MS // 2
         self._fault(0, F.CLIENT_CRASH, self._length)
         if not self._draw.below(4):
             self._three_members()
@@ -253,7 +260,8 @@ class _Trial:
     def _no_leader(self) -> None:
         """Two members of three fail, and connections break before and after the local deadline."""
         self._three_members()
-        self._length, self._aftermath = self._draw.between(1_000, 1_400), LEASE_MS
+        self._length = self._draw.between(1_000, 1_400)
+        self._aftermath = LEASE_MS
         for node in self._draw.sample((1, 2, 3), 2):
             self._fault(0, self._draw.choice((F.ISOLATE, F.ISOLATE, F.CRASH)), self._length, node=node)
         for node in (1, 2, 3):
@@ -348,7 +356,8 @@ class _Trial:
         self._fault(self._length + 30, F.SNAPSHOT, 1, target=Target.LEADER)
 
     def _second_event(self) -> None:
-        at, draw = self._inside(), self._draw
+        at = self._inside()
+        draw = self._draw
         if draw.below(3):
             fault = draw_fault(draw, self._case, SECOND_FAULTS)
             self._fault(at, fault.kind, draw.between(100, 1_500), target=fault.target, amount=fault.amount)

@@ -48,7 +48,8 @@ def _with_other_gaps(case: Case, draw: Stream, most_ns: int) -> Case:
     instants = sorted({case.chaos_ns, *starts, *map(_end_of, case.plan)})
     moved = {instants[0]: instants[0]}
     for before, instant in pairwise(instants):
-        gap_ns, change_ns = instant - before, draw.between(0, most_ns)
+        gap_ns = instant - before
+        change_ns = draw.between(0, most_ns)
         moved[instant] = (
             moved[before] + gap_ns + (change_ns if draw.below(5) else -min(change_ns, gap_ns // 2))
         )

@@ -20,7 +20,8 @@ from quorker_sim.cases.fault_table import On, kinds_on
 from quorker_sim.cases.real_stack import unused_settings
 from quorker_sim.cases.scenario import Heading, Scenario, Seeds
 
-F, K = FaultKind, OpKind
+F = FaultKind
+K = OpKind
 FAULTS: Final = frozenset(kinds_on(On.PROCESSES))
 OPS: Final = {
     K.PROPOSE: "count",
@@ -158,7 +159,8 @@ def require_possible(scenario: Scenario) -> None:
 
 def left_out(scenario: Scenario) -> list[str]:
     """Return the keys of the scenario that real processes accept, but do not act on."""
-    case, unused = scenario.case, LEFT_OUT
+    case = scenario.case
+    unused = LEFT_OUT
     if case.deployment:
         return []
     if case.timing:
@@ -185,7 +187,8 @@ def _is_written(key: str, written: frozenset[str] | None) -> bool:
 
 def _changed(record: Any, table: str) -> Iterator[str]:
     for slot in slots_of(record.__class__):
-        key, value = table + slot.key, getattr(record, slot.attribute)
+        key = table + slot.key
+        value = getattr(record, slot.attribute)
         if is_dataclass(value):
             yield from _changed(value, f"{key}.")
         elif value != slot.default:

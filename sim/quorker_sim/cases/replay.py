@@ -74,7 +74,8 @@ def code_hash(case: Case) -> str:
 
 def packages_hash(names: Iterable[str]) -> str:
     """Return a short hash of the Python files of those of these packages that are installed."""
-    digest, specs = blake2b(digest_size=6), filter(None, map(find_spec, names))
+    digest = blake2b(digest_size=6)
+    specs = filter(None, map(find_spec, names))
     for folder in (Path(each) for spec in specs for each in spec.submodule_search_locations or ()):
         for path in sorted(folder.rglob("*.py")):
             digest.update(path.relative_to(folder).as_posix().encode() + b"\0")
@@ -89,7 +90,8 @@ def replay_line(case: Case, mutant: str = "") -> str:
 
 def file_line(file: str | Path, mutant: str = "", seed: int | None = None) -> str:
     """Return the command that repeats a saved file, or one of its seeds."""
-    path, options = Path(file).as_posix(), _options(seed="" if seed is None else str(seed), mutant=mutant)
+    path = Path(file).as_posix()
+    options = _options(seed="" if seed is None else str(seed), mutant=mutant)
     return f"quorker sim replay {shlex.quote(f'./{path}' if path.startswith('-') else path)}{options}"
 
 

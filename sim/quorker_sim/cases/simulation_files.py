@@ -35,7 +35,8 @@ def reference_to(file: Path, name: str, folder: Path = Path()) -> str:
 
 def variable_of(value: object, variables: Mapping[str, object]) -> tuple[Path, str] | None:
     """Return the file of a module with these variables, and the name that `value` has there."""
-    names, file = [name for name, each in variables.items() if each is value], variables.get("__file__")
+    names = [name for name, each in variables.items() if each is value]
+    file = variables.get("__file__")
     return (Path(str(file)), names[0]) if names and file else None
 
 

@@ -91,7 +91,8 @@ def store_case(seed: int, moves_max: int, focus: str = "") -> Case:
 
 def _placed(seed: int, name: str, focus: str) -> Iterator[tuple[int, str, int]]:
     """Yield the moves of this name, each with a number that decides its position in the run."""
-    draw, feature = Stream(seed, "moves", name), Stream(seed, "feature", FEATURE_OF.get(name, name))
+    draw = Stream(seed, "moves", name)
+    feature = Stream(seed, "feature", FEATURE_OF.get(name, name))
     shares_ppm = (150_000, 350_000, 600_000) if focus else (350_000, 600_000, 850_000)
     is_on = feature.chance(Stream(seed, "share of moves").choice(shares_ppm))
     is_on |= FEATURE_OF.get(name) == partner_of(seed, focus)
@@ -100,9 +101,11 @@ def _placed(seed: int, name: str, focus: str) -> Iterator[tuple[int, str, int]]:
     )
     if FEATURE_OF.get(name) == focus:
         total = sum(weight_of(each) for each in COMMANDS if FEATURE_OF[each] == focus)
-        is_on, weight = True, max(weight, feature.choice(FOCUS_WEIGHTS) * weight_of(name) // total)
+        is_on = True
+        weight = max(weight, feature.choice(FOCUS_WEIGHTS) * weight_of(name) // total)
     if name in MOVES_OF.get(focus, ()):
-        is_on, weight = True, MOVES_PER_WEIGHT + weight
+        is_on = True
+        weight = MOVES_PER_WEIGHT + weight
     if name in NEVER_OFF or (is_on and (name in WEIGHTS or draw.chance(850_000))):
         for _ in range(draw.between(1, 2 * weight)):
             yield draw.below(MILLION), name, draw.below(DRAW_MAX)

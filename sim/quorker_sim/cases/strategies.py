@@ -62,7 +62,8 @@ def custom_cases(
     """Draw a case with the simulation, the members and the duration of the case `like`. `counts`
     has the most steps that each workload and custom fault may get. `kinds` lists the built-in
     faults to use, or is None for all. With `has_steps`, a crash may wait for a step."""
-    chaos_ms, jobs = like.chaos_ns // MS, JobsKnobs()
+    chaos_ms = like.chaos_ns // MS
+    jobs = JobsKnobs()
     if kinds is None:
         kinds = (
             (*real_stack.FAULTS, *real_stack.AROUND_CLIENTS)
@@ -70,7 +71,8 @@ def custom_cases(
             else kinds_of_faults(jobs=True, files=False, spares=0)
         )
         kinds = tuple(kind for kind in kinds if kind not in (FaultKind.UPGRADE, FaultKind.DOWNGRADE))
-    clients, numbers = st.integers(1, jobs.clients), st.integers(0, (1 << 16) - 1)
+    clients = st.integers(1, jobs.clients)
+    numbers = st.integers(0, (1 << 16) - 1)
     steps: list[CustomStep] = []
     for name, most in counts.items():
         step = st.builds(CustomStep, instants(chaos_ms), st.just(name), clients, numbers)
@@ -134,7 +136,9 @@ def faults(kinds: tuple[FaultKind, ...], nodes: int, chaos_ms: int) -> st.Search
 
 @cache
 def _faults_of(kind: FaultKind, nodes: int, chaos_ms: int) -> st.SearchStrategy[Fault]:
-    at, node, amount = instants(chaos_ms), st.integers(1, nodes), st.integers(*bounds_of(kind))
+    at = instants(chaos_ms)
+    node = st.integers(1, nodes)
+    amount = st.integers(*bounds_of(kind))
     return st.builds(Fault, at, st.just(kind), DURATIONS, _TARGETS, node, amount)
 
 

@@ -37,7 +37,8 @@ from quorker_sim.cases.real_stack import CALM_NS
 from quorker_sim.world.randomness import MILLION, Stream
 from quorker_sim.world.units import MS
 
-F, K = FaultKind, OpKind
+F = FaultKind
+K = OpKind
 OF_ANY_CLUSTER: Final = (
     F.CLIENT_ISOLATE, F.CLIENT_PAUSE, F.CLIENT_CRASH, F.LINE_RESET, F.LINE_STALL, F.LINE_DROP, F.CRASH,
     F.SILENT_CRASH, F.STOP, F.PAUSE, F.DISK_STALL,

@@ -119,7 +119,8 @@ def measure_one(lease_time: LeaseTime, skew_ms: int, seed: int, lease_ms: int = 
 def holder_cut_off(skew_ms: int, seed: int, lease_ms: int = LEASE_MS) -> Case:
     """Return a case of three members with a client each. One member is cut off repeatedly while its
     client works."""
-    lease_ns, cut_ns = lease_ms * MS, LEASES_PER_CUT * lease_ms * MS
+    lease_ns = lease_ms * MS
+    cut_ns = LEASES_PER_CUT * lease_ms * MS
     start_ns = lease_ns + 4 * skew_ms * MS  # The clock skew only affects leases that are old enough.
     cuts = tuple(
         Fault(start_ns + number * 2 * cut_ns, FaultKind.ISOLATE, cut_ns, Target.ANY, HOLDER)

@@ -28,7 +28,9 @@ def real_view(case: Case, at_ns: int) -> ClusterAtInstant:
     """Run the case until all events of `at_ns` have happened, or to its end."""
     cluster = (ForecastCluster if case.deployment else RealCluster)(case, Trace())
     views = list[ClusterAtInstant]()
-    site, jump, end = cluster.site, cluster.site.clock.deadline_to_sleep_time, cluster.site.end
+    site = cluster.site
+    jump = cluster.site.clock.deadline_to_sleep_time
+    end = cluster.site.end
 
     def look(now_ns: int, *, is_over: bool) -> None:
         if not views:
@@ -58,17 +60,20 @@ def real_view(case: Case, at_ns: int) -> ClusterAtInstant:
 
 def _member(cluster: RealCluster, name: str) -> NodeView:
     deployment = cluster.deployment
-    process, node = deployment.processes.get(name), deployment.nodes.get(name)
+    process = deployment.processes.get(name)
+    node = deployment.nodes.get(name)
     if process is None or node is None:
         return view_of_disk(int(name[1:]), _disk(deployment.computers[name].image))
-    raft, disk = node.replica.raft, _disk(process.files.image())
+    raft = node.replica.raft
+    disk = _disk(process.files.image())
     store = JobStore.restore(node.replica.store.snapshot().chunks())
     return view_of_core(raft, raft.applied_index, store, disk, is_paused=process in cluster.site.frozen)
 
 
 def _disk(image: Image | None) -> DurableLog:
     """Return what a recovery would read from these files, without the contents of the snapshot."""
-    files, disk = GuardedFileSystem(ForgetfulFileSystem(image)), DurableLog(HardState(), SnapshotMeta(), None)
+    files = GuardedFileSystem(ForgetfulFileSystem(image))
+    disk = DurableLog(HardState(), SnapshotMeta(), None)
     try:
         if not is_unused(files):
             disk.become(read_directory(files, read_identity(files)).durable, None)

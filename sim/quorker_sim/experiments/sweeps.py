@@ -180,7 +180,8 @@ def _add_columns(row: dict[str, Any], more: Mapping[str, object]) -> None:
 def _planned(
     scenario: Any, combinations: list[dict[str, object]], seeds: list[int]
 ) -> tuple[list[dict[str, Any]], list[_Task]]:
-    rows, tasks = list[dict[str, Any]](), list[_Task]()
+    rows = list[dict[str, Any]]()
+    tasks = list[_Task]()
     for given in combinations:
         if given and not callable(scenario):
             raise InvalidInput(f"scenario must be a function that takes {', '.join(given)}, to vary them")

@@ -73,7 +73,8 @@ def view_of(host: MemberHost) -> NodeView:
 
 def view_of_disk(node_id: int, disk: DurableLog) -> NodeView:
     """Return the state of a member that is down."""
-    state, members = disk.hard_state, disk.snapshot.conf_state
+    state = disk.hard_state
+    members = disk.snapshot.conf_state
     return NodeView(
         id=node_id,
         role=DOWN,

@@ -106,7 +106,8 @@ def explore(original: Run, plot: Callable[[Run], Picture] = Run.plot_members, **
     for name, value in start.items():
         _set(controls, name, value)
     for control in controls.values():
-        control.style.description_width, control.layout.width = "11em", "30em"
+        control.style.description_width = "11em"
+        control.layout.width = "30em"
         control.observe(repeat, "value")
     if start:
         repeat(None)
@@ -142,15 +143,19 @@ def _strikes_workers(case: Case, fault: str) -> bool:
 def _controls(case: Case) -> dict[str, Widget]:
     if not case.plan:
         raise InvalidInput("this run has no fault to change: add a [[plan]] table to its scenario")
-    fault, end_ms = case.plan[0], case.chaos_ns // MS
-    name, faults = fault.kind.value, FAULTS + (OF_WORKERS if case.jobs else ())
-    target, for_ms = fault.target.value, fault.for_ns // MS
+    fault = case.plan[0]
+    end_ms = case.chaos_ns // MS
+    name = fault.kind.value
+    faults = FAULTS + (OF_WORKERS if case.jobs else ())
+    target = fault.target.value
+    for_ms = fault.for_ns // MS
     if case.deployment:
         name, faults = (
             WORDS[fault.kind],
             tuple(name for name in _PLAIN_WORDS if case.voters >= 3 or name != "lost-disk"),
         )
-        end_ms, for_ms = max(end_ms, SLIDER_MS), SLIDER_MS if fault.for_ns >= FOREVER_NS else for_ms
+        end_ms = max(end_ms, SLIDER_MS)
+        for_ms = SLIDER_MS if fault.for_ns >= FOREVER_NS else for_ms
         target = ", ".join(fault.group) or target
     controls = {
         "seed": _slider("Seed", case.seed, 0, 100),
@@ -180,7 +185,8 @@ def _timeouts(case: Case) -> dict[str, Widget]:
 
 
 def _slider(label: str, value: int, low: int, high: int) -> Widget:
-    low, high = min(low, value), max(high, value)
+    low = min(low, value)
+    high = max(high, value)
     return _widgets.IntSlider(value, low, high, description=label, continuous_update=False)
 
 
@@ -204,7 +210,8 @@ def _set(controls: dict[str, Widget], name: str, value: int | str) -> None:
 
 def _changed_line(case: Case, values: FieldValues) -> Fault:
     """Return the first fault of a deployment. Its own targets stay, if the new fault suits them."""
-    first, word = case.plan[0], values["fault"]
+    first = case.plan[0]
+    word = values["fault"]
     is_named = values["target"] not in tuple(Target)
     suits = _strikes_workers(case, word) or all(name[0] == "n" for name in first.group)
     group = first.group[: 1 if WORDS_OF_DEPLOYMENTS[word].of_each else None] if is_named and suits else ()

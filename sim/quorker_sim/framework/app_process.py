@@ -54,7 +54,9 @@ class AppProcess:
     """Performs the calls of a workload in a client process, from its start to its end."""
 
     def __init__(self, process: Process, nursery: trio.Nursery, asyncio_loop: SteppedAsyncioLoop) -> None:
-        self._process, self._nursery, self._asyncio_loop = process, nursery, asyncio_loop
+        self._process = process
+        self._nursery = nursery
+        self._asyncio_loop = asyncio_loop
 
     @property
     def is_running(self) -> bool:
@@ -134,7 +136,8 @@ class _Narrator:
     """Adds the start and the end of each attempt to the story (the run's list of events)."""
 
     def __init__(self, executor: Executor, process: Process) -> None:
-        self._executor, self._process = executor, process
+        self._executor = executor
+        self._process = process
         self.run_on_asyncio = executor.run_on_asyncio
         self.prepare = executor.prepare
 

@@ -121,7 +121,9 @@ class Director:
             env.process(_as_process(name, self._follow, name, function, self.cluster))
 
     def _perform(self, step: CustomStep, origin_ns: int) -> ProcessGenerator:
-        cluster, part, draw = self.cluster, self._oracles[step.name], _UsersStream(step.draw, step.name)
+        cluster = self.cluster
+        part = self._oracles[step.name]
+        draw = _UsersStream(step.draw, step.name)
         yield cluster.env.until(origin_ns + step.at_ns)
         self.has_begun = True
         if self._story is not None:
@@ -155,14 +157,16 @@ class Director:
 
     def check(self) -> ProcessGenerator:
         """Run the final checks. Workloads come first, so that the oracles see their last calls."""
-        self.cluster.timeout_ms, self.cluster.is_checking = PATIENT_MS, True
+        self.cluster.timeout_ms = PATIENT_MS
+        self.cluster.is_checking = True
         self._expect_use()
         for name, oracle in sorted(self._oracles.items(), key=lambda item: not isinstance(item[1], Workload)):
             yield from _as_process(name, oracle.check, self.cluster.clients[0])
 
     def _expect_use(self) -> None:
         """Record which parts have had something to do."""
-        proofs, used = self.cluster.evidence.proofs, {step.name for step in self.cluster.case.custom}
+        proofs = self.cluster.evidence.proofs
+        used = {step.name for step in self.cluster.case.custom}
         for name, part in self._oracles.items():
             if isinstance(part, Workload | CustomFault):
                 count = "requests" if isinstance(part, Workload) else "strikes"
@@ -197,7 +201,8 @@ class _UsersStream(Stream):
 def _followed(name: str, script: Any, demands: Demands) -> ProcessGenerator:
     """Run a generator, and demand that some run continues after each line at which it sleeps. An
     endless loop meets that demand, unlike a script that is longer than the run."""
-    resume, value = script.send, cast("object", None)
+    resume = script.send
+    value = cast("object", None)
     while True:
         try:
             event = resume(value)
@@ -211,7 +216,8 @@ def _followed(name: str, script: Any, demands: Demands) -> ProcessGenerator:
         try:
             resume, value = script.send, (yield event)
         except BaseException as error:  # noqa: BLE001  # It is raised again inside the generator.
-            resume, value = script.throw, error
+            resume = script.throw
+            value = error
         demands.expect(warning, met=not isinstance(value, GeneratorExit))
 
 

@@ -31,7 +31,8 @@ def stretched(case: Case, duration_ns: int) -> Case:
 def with_long_faults(case: Case) -> Case:
     """Let a third of the faults last from a twentieth to half of the duration. The others stay
     short, because a quick restart finds other bugs than a long outage."""
-    draw, ms = Stream(case.seed, "long faults"), case.chaos_ns // MS
+    draw = Stream(case.seed, "long faults")
+    ms = case.chaos_ns // MS
     plan = (
         fault if draw.below(3) else replace(fault, for_ns=draw.between(ms // 20, ms // 2) * MS)
         for fault in case.plan
@@ -46,7 +47,8 @@ def with_outage(case: Case) -> Case:
     turns."""
     if (case.seed + 1) % QUIET_EVERY:
         return case
-    draw, plan = Stream(case.seed, "outage"), [*as_it_happens(case).plan]
+    draw = Stream(case.seed, "outage")
+    plan = [*as_it_happens(case).plan]
     outages = [number for number, fault in enumerate(plan) if fault.kind in OUTAGES]
     if outages and not (case.seed + 1) % OUTAGE_EVERY:
         number = draw.choice(outages)

@@ -28,7 +28,9 @@ class FastStage(Phases[HostT]):
         return [*self.nodes.values()][: None if self.case.cold_start else self.case.voters]
 
     def live(self) -> None:
-        kernel, traps, budget = self.world.kernel, self.world.traps, self.case.events_max
+        kernel = self.world.kernel
+        traps = self.world.traps
+        budget = self.case.events_max
         for node in self.voters:
             node.start()  # A trap may strike here, because no other start finds an empty disk.
         self._traps = traps.armed.copy(), traps.reached.copy()
@@ -37,14 +39,16 @@ class FastStage(Phases[HostT]):
             self.heal()
             self.world.network.connect()
         self.begin()
-        course, renewed_ns = kernel.process(self.timeline.run()), 0
+        course = kernel.process(self.timeline.run())
+        renewed_ns = 0
         while not kernel.finish(course, budget):
             if kernel.now - renewed_ns < SECOND:
                 raise budget_spent(f"{budget} events within a second at {kernel.now} ns")
             renewed_ns = kernel.now
 
     def begin_chaos(self) -> None:
-        network, traps = self.world.network, self.world.traps
+        network = self.world.network
+        traps = self.world.traps
         armed, traps.reached = self._traps
         traps.armed.update(armed)
         if self.case.cold_start:
@@ -62,7 +66,8 @@ class FastStage(Phases[HostT]):
     def recover(self) -> ProcessGenerator:
         if fired := len(self.case.traps) - sum(map(len, self.world.traps.armed.values())):
             self.timeline.cluster.evidence.struck["crash at a step"] = fired
-        kernel, goal = self.world.kernel, self.begin_recovery()
+        kernel = self.world.kernel
+        goal = self.begin_recovery()
         watch = kernel.process(goal.watch())
         yield watch | kernel.timeout(self.case.calm_ns)
         if watch.is_alive:

@@ -115,7 +115,9 @@ class SimulatedCluster(ABC):
     """All calls so far, in the order in which they began."""
 
     def __init__(self, case: Case, env: SimKernel, story: Story | None) -> None:
-        self.case, self.env, self.history = case, env, []
+        self.case = case
+        self.env = env
+        self.history = []
         count = (case.jobs or JobsKnobs()).clients
         self.clients = [SimulatedClient(self, number) for number in range(1, count + 1)]
         self.on_returned: Callable[[ClientCall], None] = lambda _: None
@@ -257,7 +259,8 @@ class SimulatedCluster(ABC):
         self, client: int, verb: Verb, request: object, timeout_ms: int | None, host: int = 0
     ) -> simpy.Event:
         """Start a call for `SimulatedClient`, and return the event of its return."""
-        call, returned = ClientCall(client, verb, request, self.env.now, host=host), self.env.event()
+        call = ClientCall(client, verb, request, self.env.now, host=host)
+        returned = self.env.event()
         if timeout_ms is not None and timeout_ms < 1:
             raise InvalidInput(f"timeout_ms is {timeout_ms}: it must be at least 1")
         began = self._tell(call, NOTHING)
@@ -269,7 +272,9 @@ class SimulatedCluster(ABC):
         self, call: ClientCall, returned: simpy.Event, began: int, value: object, error: Exception | None
     ) -> None:
         def finish(_: object) -> None:
-            call.returned_ns, call.value, call.error = self.env.now, value, error
+            call.returned_ns = self.env.now
+            call.value = value
+            call.error = error
             self._tell(call, began)
             self.on_returned(call)
             returned.succeed(call)

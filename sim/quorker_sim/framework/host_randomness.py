@@ -40,7 +40,8 @@ class HostRandomness:
 
 
 _running: Final = ContextVar[HostRandomness | None]("the randomness of the running host", default=None)
-_real_bytes, _real_seed = os.urandom, random.Random.seed
+_real_bytes = os.urandom
+_real_seed = random.Random.seed
 
 
 def _drawing() -> HostRandomness | None:

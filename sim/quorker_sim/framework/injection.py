@@ -62,7 +62,8 @@ class Injection:
         """Return the fault. Raises `InvalidInput`."""
         table = {"kind": self._kind.value, "at": "0s", "for": f"{for_ns}ns", "peer": as_toml(peer or 0)}
         table |= self._target() | self._step | {"amount": self._amount(as_toml(amount))}
-        case, fault = self._case, resolve(from_table(Fault, table, self.call))
+        case = self._case
+        fault = resolve(from_table(Fault, table, self.call))
         if rule_of(self._kind).of == "losses":  # Whether the disks have files depends on the seed.
             case = replace(case, disk=replace(case.disk, files=False))
         if rule_of(self._kind).of == "files" and not (case.disk.files or fault.host):
@@ -72,7 +73,9 @@ class Injection:
         return fault
 
     def _target(self) -> Table:
-        member, nodes, clients = self._member, self._case.nodes, (self._case.jobs or JobsKnobs()).clients
+        member = self._member
+        nodes = self._case.nodes
+        clients = (self._case.jobs or JobsKnobs()).clients
         if isinstance(member, str):
             return {"host": member}
         whom, count = ("clients", clients) if self._kind in OF_CLIENTS else ("nodes", len(nodes))

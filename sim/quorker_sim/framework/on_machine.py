@@ -140,7 +140,8 @@ class MachineRun(MachineCluster, FastStage[MachineNode]):
 class _MachineHandle(SimulatedCluster):
     def __init__(self, run: MachineRun) -> None:
         super().__init__(run.case, run.world.kernel, run.world.trace.story)
-        self._run, self.journal = run, run.journal
+        self._run = run
+        self.journal = run.journal
 
     @property
     def leader(self) -> int | None:
@@ -161,7 +162,8 @@ class _MachineHandle(SimulatedCluster):
         return self.env.process(self._upgrade(machine))
 
     def _upgrade(self, machine: type[StateMachine]) -> ProcessGenerator:
-        nodes, version = self._run.nodes, machine.code_version
+        nodes = self._run.nodes
+        version = machine.code_version
         self._run.journal.deployed.append(machine)
         self.evidence.proofs.expect(_unused_words(machine))
         self.evidence.switches[version] = False

@@ -76,7 +76,8 @@ def rerun_elsewhere(reports: Sequence[RunReport]) -> int | None:
 
 def _import_name(machine: type) -> str:
     """Return MODULE:NAME for the machine's class, or "" if another process cannot import it."""
-    module, name = machine.__module__, machine.__qualname__
+    module = machine.__module__
+    name = machine.__qualname__
     is_there = getattr(sys.modules.get(module), name, None) is machine
     return f"{module}:{name}" if is_there and module != "__main__" else ""
 
@@ -108,7 +109,8 @@ def _difference(names: Sequence[str], first: tuple[bytes, int], changes: Decoded
     hosted.load(*first)
     for wire, now_ms, expected, _ in changes:
         if (reply := hosted.perform(wire, now_ms)) != expected:
-            here, there = Outcome(expected, b"").result, Outcome(reply, b"").result
+            here = Outcome(expected, b"").result
+            there = Outcome(reply, b"").result
             return (
                 f"{call_words(hosted.name, wire)} gave {here!r:.200}, but {there!r:.200} in another process"
             )

@@ -120,7 +120,8 @@ class Search:
         if result.failure is None:
             self._show_progress(case.seed)
         else:
-            self.failure, result.failure.search_number = result.failure, self._number
+            self.failure = result.failure
+            result.failure.search_number = self._number
 
     def conclude(self, blind_spots: Sequence[str]) -> None:
         # These are no warnings, because a test may be short on purpose, and fail on any warning.

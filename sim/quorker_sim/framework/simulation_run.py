@@ -70,12 +70,15 @@ class SimulationRun(Pictures):
         journal: Journal | None = None,
         undecided: int = 0,
     ) -> None:
-        self.journal, self.undecided = journal, undecided
+        self.journal = journal
+        self.undecided = undecided
         self.is_repeated = False
         self.is_shrunk_in_part = False  # whether shrinking was stopped while it had more to try
         self.search_number = 0  # which search of a test has found this failure, from 1
         self.difference = ""  # how a repetition has differed from this run
-        self._simulation, self.report, self.history = simulation, report, history
+        self._simulation = simulation
+        self.report = report
+        self.history = history
 
     def __repr__(self) -> str:
         verdict = f"breaks {self.violation}" if self.violation else "keeps every guarantee"
@@ -108,7 +111,8 @@ class SimulationRun(Pictures):
     @property
     def replay(self) -> str:
         """Return the command or the call that repeats this run."""
-        seed, reference = self.case.seed, self._simulation.printed_reference
+        seed = self.case.seed
+        reference = self._simulation.printed_reference
         if self.needs_two_runs and self.case == self._simulation.case(seed):
             command = f"quorker sim test {shlex.quote(reference)} --first {seed} --seeds 1"
             return f"simulation.check([{seed}])" if reference == UNNAMED else command
@@ -142,7 +146,8 @@ class SimulationRun(Pictures):
     def repeated(self) -> SimulationRun:
         """Run the case again. Return this run if both runs agree. Otherwise set `difference`, and
         return a run that reports it as a violation."""
-        self.is_repeated, simulation = True, self._simulation
+        self.is_repeated = True
+        simulation = self._simulation
         again = simulation.report(self.case, trace := Trace(Story() if self.violation else None))
         if (again.digest, again.violation is None) == (self.report.digest, self.violation is None):
             if trace.story is not None:
@@ -173,7 +178,8 @@ class SimulationRun(Pictures):
     ) -> SimulationRun:
         """Return the smallest run that breaks the same guarantee, after at most `runs` tries, or
         as soon as `is_stopped` returns true."""
-        case, has_stopped = self.case, False
+        case = self.case
+        has_stopped = False
         if self.needs_two_runs:
             return self
         if self.violation is not None and is_stopped():
@@ -192,7 +198,8 @@ class SimulationRun(Pictures):
                 ),
                 is_stopped=is_stopped,
             )
-            smallest, has_stopped = found.case, found.has_stopped
+            smallest = found.case
+            has_stopped = found.has_stopped
         except NothingToShrink:
             if self.violation is None:
                 raise
@@ -200,7 +207,8 @@ class SimulationRun(Pictures):
         smallest = replace(smallest, events_max=case.events_max)
         run = self if smallest == case else self._simulation.run_with_story(smallest)
         run = self if run.violation is None else run
-        run.difference, run.search_number = self.difference, self.search_number
+        run.difference = self.difference
+        run.search_number = self.search_number
         run.is_shrunk_in_part = has_stopped
         return run
 

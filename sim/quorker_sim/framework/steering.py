@@ -105,7 +105,10 @@ class Steering:
         )
 
     def begin_test(self, test: str) -> None:
-        self.test, self.searches, self.was_used, self.raised = test, 0, False, None
+        self.test = test
+        self.searches = 0
+        self.was_used = False
+        self.raised = None
         self.passes.clear()
 
     def begin_search(self, reference: str) -> str:

@@ -22,7 +22,8 @@ STRUCK_MAX: Final = 24  # the most requests that get faults of their own
 
 def in_bursts(case: Case, gaps: Sequence[int] = GAPS, longest: int | None = None) -> Case:
     """Move three in four requests close behind the request before, in bursts of up to `longest`."""
-    draw, requests = Stream(case.seed, "bursts of requests"), [*case.custom]
+    draw = Stream(case.seed, "bursts of requests")
+    requests = [*case.custom]
     length = 1
     for number in range(1, len(requests)):
         length = length + 1 if draw.below(4) and length != longest else 1
@@ -44,7 +45,8 @@ def with_holds(case: Case, timeout_ns: int) -> Case:
     """Hold a message after each request, for so long that the next requests may overtake it. Two
     are held for a large part of the duration, and in half of the seeds one for `timeout_ns`."""
     draw = Stream(case.seed, "held messages")
-    times, most = _request_times(case, draw), draw.choice(SENDS_MAX)
+    times = _request_times(case, draw)
+    most = draw.choice(SENDS_MAX)
     gap_ns = case.chaos_ns // max(len(case.custom), 4)
     lengths = [timeout_ns] * draw.below(2) + [
         draw.between(case.chaos_ns // 6, case.chaos_ns // 2) for _ in range(2)

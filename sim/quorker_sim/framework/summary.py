@@ -17,7 +17,8 @@ def harmless(text: str) -> str:
 def count_lines(title: str, counts: Counter[str], lines_max: int) -> list[str]:
     """Return the highest counts that fit into these lines, and the sum of the others. Return no
     lines if there are no counts."""
-    ranked, best = counts.most_common(), list[str]()
+    ranked = counts.most_common()
+    best = list[str]()
     for shown in range(1, min(len(ranked), lines_max * WIDTH) + 1):
         items = [f"{count} {_shortened(harmless(name))}" for name, count in ranked[:shown]]
         others = sum(count for _, count in ranked[shown:])

@@ -167,13 +167,15 @@ def restore_cluster(
     deployment: Deployment, backup: TakenBackup, position_of: Callable[[JobStore], restore.Position]
 ) -> None:
     """Destroy all members and their disks, and restore them. Remote clients keep running."""
-    site, members = deployment.site, [*deployment.members]
+    site = deployment.site
+    members = [*deployment.members]
     addresses = {int(name[1:]): address_of(int(name[1:])) for name in members}
     for node in site.case.nodes:
         deployment.retire(f"n{node}")
     for node in addresses:
         source = _open(backup)
-        origin, store = source.origin, source.store
+        origin = source.origin
+        store = source.store
         computer = deployment.computers[f"n{node}"]
         deployment.wipe(computer, max(computer.supports, store.level))
         if node == min(addresses):

@@ -104,7 +104,9 @@ class _Moments:
     """Counts down the moments of one call."""
 
     def __init__(self, moment: int, cancel: Callable[[], object], on_cancel: Callable[[], object]) -> None:
-        self.left, self._cancel, self._on_cancel = moment, cancel, on_cancel
+        self.left = moment
+        self._cancel = cancel
+        self._on_cancel = on_cancel
         self.has_cancelled = False
 
     def cancel_if_due(self) -> bool:
@@ -147,7 +149,8 @@ class _Steps:
     """Steps through a coroutine, and counts its moments."""
 
     def __init__(self, coroutine: Any, moments: _Moments) -> None:
-        self.coroutine, self._moments = coroutine, moments
+        self.coroutine = coroutine
+        self._moments = moments
 
     @types.coroutine
     def run(self, raise_now: Callable[[], Awaitable[None]]) -> Generator[Any, Any, Any]:

@@ -85,7 +85,8 @@ def check_copied_files(deployment: Deployment, name: str) -> None:
     """Copy a member's files as a crash would leave them, back the copy up, and restore it. All of
     that uses the real file system, and none of it affects the run. Windows cannot open a data
     directory, so the check is left out there."""
-    node, process = deployment.nodes.get(name), deployment.processes[name]
+    node = deployment.nodes.get(name)
+    process = deployment.processes[name]
     if IS_WINDOWS or node is None or node.replica.loading is not None:
         return
     lost = Stream(deployment.site.now_ns(), "lost files").choice(LOST_FILES)

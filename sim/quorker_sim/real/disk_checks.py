@@ -73,14 +73,17 @@ class DiskChecks:
         self._jobs: set[str] = set()
 
     def watch(self, process: MemberProcess, node: Node) -> None:
-        former, self.watches[process.name] = self.watches.get(process.name), MemberWatch(self, process, node)
+        former = self.watches.get(process.name)
+        self.watches[process.name] = MemberWatch(self, process, node)
         if former and former.process.stopping.is_set() and former.has_diverged:
             self.watches[process.name].differed_at = former.node.replica.store.applied_index
         with process.judging():
             self._check_start(process, node, former.applied if former else 0)
 
     def _check_start(self, process: MemberProcess, node: Node, applied: int) -> None:
-        name, harm, raft = process.name, process.computer.harm, node.replica.raft
+        name = process.name
+        harm = process.computer.harm
+        raft = node.replica.raft
         if raft.rejoining is None and raft.last_index < applied and not harm.is_replaced:
             problem = f"{name} restarts as a voter without entry {applied}, which it had already applied"
             raise Violation(
@@ -94,7 +97,8 @@ class DiskChecks:
             if raft.rejoining is None:
                 problem = f"{name} starts with --rejoin, but does not give up its vote"
                 raise Violation("no say", problem, file=name)
-            members, processes = self.deployment.members, self.deployment.processes
+            members = self.deployment.members
+            processes = self.deployment.processes
             met = [each for each in members if each != name and processes[each].ended_at > process.began_at]
             if 2 * len(met) <= len(members):
                 problem = f"{name} gives up its vote while the others are no majority"
@@ -114,28 +118,36 @@ class MemberWatch:
     """Watches one process of a member, from when it has read its disk."""
 
     def __init__(self, checks: DiskChecks, process: MemberProcess, node: Node) -> None:
-        self.process, self.node = process, node
+        self.process = process
+        self.node = node
         self.applied = 0  # at its last I/O, because a task that is killed in a sync runs on for a moment
         self.differed_at = 0  # the index at which the former process shut down with a diverged state
-        self._checks, self._site, self._name = checks, process.site, process.name
+        self._checks = checks
+        self._site = process.site
+        self._name = process.name
         self._full_at = 0  # the last index of a leader that knew of its full disk at its last I/O
         self._snapshots: set[int] = set()  # the indexes of all snapshots that this process has had
         self._was_rejoining = False
-        self._send, self._send_now, self._on_io = node.links.send, node.links.send_now, process.on_io
+        self._send = node.links.send
+        self._send_now = node.links.send_now
+        self._on_io = process.on_io
         vars(node.links).update(send=self._checked_send, send_now=self._checked_send_now)
         process.on_io = self._observe
         process.spawn(self._check_duties)
-        self._write, vars(node.disk)["write"] = node.disk.write, self._checked_write
+        self._write = node.disk.write
+        vars(node.disk)["write"] = self._checked_write
         assert isinstance(self._site.clock, JumpingClock)
         self._site.clock.before_jump.append(self._check_sleep)
 
     @property
     def has_diverged(self) -> bool:
-        log, store = self._checks.deployment.log, self.node.replica.store
+        log = self._checks.deployment.log
+        store = self.node.replica.store
         return 0 < self.process.computer.harm.diverged_at < store.applied_index and not log.has_state(store)
 
     def _observe(self) -> None:
-        replica, raft = self.node.replica, self.node.replica.raft
+        replica = self.node.replica
+        raft = self.node.replica.raft
         if not self.process.is_dead:
             self.applied = raft.applied_index
         is_full = replica.is_leader and not replica.has_space
@@ -162,7 +174,8 @@ class MemberWatch:
 
     def _check_sleep(self, _until: float) -> None:
         """Check for a lost wake-up, which the next heartbeat would hide from all other checks."""
-        driver, raft = self.node.driver, self.node.replica.raft
+        driver = self.node.driver
+        raft = self.node.replica.raft
         is_idle = self.process.is_running and driver._parked is not None and not driver.writer.unwritten
         if is_idle and self.node.is_leader and raft.applied_index < raft.commit_index:
             problem = f"the leader {self._name} sleeps before it has applied entry {raft.commit_index}"
@@ -177,7 +190,8 @@ class MemberWatch:
         self._send(to, message)
 
     def _check_promise(self, message: Message) -> None:
-        disk, harm = self.node.disk, self.process.computer.harm
+        disk = self.node.disk
+        harm = self.process.computer.harm
         if harm.must_rejoin or (disk.hard_state.forgotten and has_a_say(message)):
             detail = (
                 f"{self._name} has lost data, but sends {format_message(message)} before it has caught up"
@@ -208,7 +222,8 @@ class MemberWatch:
         return self._send_now(to, record)
 
     def _check_transfer(self, to: int, record: PeerMessage) -> None:
-        confirmed, window = self._checks.confirmed, snapshot_sender.WINDOW_BYTES
+        confirmed = self._checks.confirmed
+        window = snapshot_sender.WINDOW_BYTES
         match record:
             case SnapshotBegin():
                 confirmed[self.node.node_id, record.transfer] = 0
@@ -261,7 +276,9 @@ class MemberWatch:
 
     def _duties_to_others(self) -> Iterator[Duty]:
         """Yield what a member owes while the other members and the network are healthy."""
-        node, process, computer = self.node, self.process, self.process.computer
+        node = self.node
+        process = self.process
+        computer = self.process.computer
         is_slow = self._site.case.disk.median_ns * (computer.disk_slowness - 1) >= VERY_SLOW_NS
         if is_slow and process.blocking_syncs > SLOW_SYNCS:
             yield Duty(TENDED, AT_ONCE, "move the writes of its slow disk to a thread")
@@ -283,7 +300,8 @@ class MemberWatch:
             yield Duty(TENDED, 2 * PERIODIC, "record its directory in the log")
 
     def _duties_of_start(self) -> Iterator[Duty]:
-        node, raft = self.node, self.node.replica.raft
+        node = self.node
+        raft = self.node.replica.raft
         if node.roster.local.rejoins and raft.rejoining is None:
             yield Duty(TENDED, AT_ONCE, "tell its peers that it has rejoined")
         if node.disk.level < node.replica.store.level:
@@ -296,7 +314,8 @@ class MemberWatch:
             yield Duty(AGREED, PERIODIC, "report that the replay of its log differs")
 
     def _duties_of_log(self) -> Iterator[Duty]:
-        disk, unwritten = self.node.disk, self.node.driver.writer.unwritten
+        disk = self.node.disk
+        unwritten = self.node.driver.writer.unwritten
         slot = disk._slots.newest
         if slot.sealed_index < disk.last_index:
             yield Duty(SEALED, PERIODIC, f"seal its log after entry {slot.sealed_index}")
@@ -312,7 +331,8 @@ class MemberWatch:
             yield Duty(TENDED, PERIODIC, f"allocate the log file after number {disk.segment}")
 
     def _duties_of_snapshots(self) -> Iterator[Duty]:
-        replica, disk = self.node.replica, self.node.disk
+        replica = self.node.replica
+        disk = self.node.disk
         if replica.saving is not None:
             yield Duty(TENDED, AT_ONCE, f"save or give up the snapshot to entry {replica.saving.index}")
         if replica.loading is not None:

@@ -49,15 +49,20 @@ class Strike:
     _length_ns: int
 
     def __init__(self, deployment: Deployment, fault: Fault) -> None:
-        self._deployment, self._site, self._members = deployment, deployment.site, deployment.members
-        self._fault, self._node_words = fault, MEMBERS
+        self._deployment = deployment
+        self._site = deployment.site
+        self._members = deployment.members
+        self._fault = fault
+        self._node_words = MEMBERS
         self._draw = draws_of(fault, self._site.case.seed)
         self._undo = ExitStack()
 
     async def perform(self, length_ns: int, position: int | None = None) -> None:
         """Start the fault at its time, and end it after its duration or when cancelled. `length_ns`
         is the time until the first of the two, and `position` the fault's place in the plan."""
-        site, fault, self._length_ns = self._site, self._fault, length_ns
+        site = self._site
+        fault = self._fault
+        self._length_ns = length_ns
         await trio.sleep_until(fault.at_ns / SECOND)
         if site.case.application and any(op.at_ns == fault.at_ns for op in site.case.ops):
             await self._wait_for_write()
@@ -129,13 +134,16 @@ class Strike:
 
     def _words(self, name: str) -> tuple[FaultStart, dict[str, Any]]:
         """Return the data and the details of the event with which the fault begins."""
-        fault, nodes = replace(self._fault, for_ns=self._length_ns), self._site.case.nodes
+        fault = replace(self._fault, for_ns=self._length_ns)
+        nodes = self._site.case.nodes
         start = describe_fault(fault, name, peer_of(fault, len(nodes)), nodes, self._node_words)
         is_member = fault.kind not in OF_NO_MEMBER and name in self._deployment.members
         return start, {"node": int(name[1:]) if is_member else 0, **start.details(fault.for_ns)}
 
     def _target(self) -> str:
-        fault, leader, hosts = self._fault, self._deployment.leader, self._deployment.hosts_of_clients
+        fault = self._fault
+        leader = self._deployment.leader
+        hosts = self._deployment.hosts_of_clients
         if fault.target is Target.HOLDER:
             holder = self._deployment.leases.beliefs.job_holder()
             return hosts[holder - 1] if holder else NO_HOLDER
@@ -177,7 +185,8 @@ class Strike:
     async def wipe(self) -> None:
         """Replace the target's disk. The cluster finds out that the member must rejoin. Just after
         a restore, the restored member has the only copy of the data, and keeps its disk."""
-        deployment, computer = self._deployment, self._process.computer
+        deployment = self._deployment
+        computer = self._process.computer
         if deployment.log.store.epoch and not deployment.log.is_at_all(self._members):
             return
         deployment.retire(computer.name)
@@ -195,8 +204,10 @@ class Strike:
 
     async def roll_back(self) -> None:
         """Copy the target's directory, and put the copy back at the end."""
-        deployment, computer = self._deployment, self._process.computer
-        copy, starts = DirectoryCopy.of(self._process), computer.starts
+        deployment = self._deployment
+        computer = self._process.computer
+        copy = DirectoryCopy.of(self._process)
+        starts = computer.starts
         computer.harm = Harm(is_replaced=True)
 
         def put_back() -> None:
@@ -211,7 +222,8 @@ class Strike:
 
     async def file_rot(self) -> None:
         """Damage the target's files. With an even amount, a `file-` fault leaves it running."""
-        fault, process = self._fault, self._process
+        fault = self._fault
+        process = self._process
         if fault.amount & 1 or fault.kind in (K.LOSE_SUFFIX, K.SPOIL_SNAPSHOT):
             process.kill()
             self._undo.callback(self._deployment.start, process.name)
@@ -230,7 +242,8 @@ class Strike:
 
     async def upgrade(self) -> None:
         """Restart the target with the next version, or with the former one if the log allows it."""
-        deployment, process = self._deployment, self._process
+        deployment = self._deployment
+        process = self._process
         level = deployment.knobs.upgrades_to if self._fault.kind is K.UPGRADE else deployment.knobs.supports
         if level >= deployment.level_in_logs():
             deployment.install(process.name, level, crashes=self._fault.amount == 1)
@@ -268,7 +281,8 @@ class Strike:
         moments.append(self._fault.amount)
         self._undo.callback(moments.remove, self._fault.amount)
 
-    client_crash, client_pause = crash, pause
+    client_crash = crash
+    client_pause = pause
 
     # ------------------------------------------------------------------ disks
 
@@ -299,7 +313,8 @@ class Strike:
     def _fail_next(self, operation: str) -> None:
         def fail() -> None:
             if not self._site.is_calm:
-                self._process.has_disk_error, self._process.restart_seconds = True, RESTART_SECONDS
+                self._process.has_disk_error = True
+                self._process.restart_seconds = RESTART_SECONDS
                 self._site.note("fsync failed" if operation == "fdatasync" else "write failed")
                 if operation == "fdatasync" and self._deployment.disk_checks:
                     self._site.note("fsync of a file failed")
@@ -335,13 +350,15 @@ class Strike:
             clock.jump_wall(-self._fault.amount)
 
     async def wall_slew(self) -> None:
-        clock, now_ns = self._process.computer.clock, self._site.now_ns
+        clock = self._process.computer.clock
+        now_ns = self._site.now_ns
         clock.set_wall_rate(
             now_ns(), STOPPED_PPM if self._fault.kind is K.WALL_FREEZE else self._fault.amount
         )
         self._undo.callback(lambda: clock.set_wall_rate(now_ns(), 0))
 
-    client_clock_rate, wall_freeze = clock_rate, wall_slew
+    client_clock_rate = clock_rate
+    wall_freeze = wall_slew
     client_wall_jump = wall_step = wall_jump
 
     # ------------------------------------------------------------------ the network
@@ -420,7 +437,8 @@ class Strike:
                 socket.close()
                 socket.other.close()
 
-    clog, line_reset = isolate, connection_reset
+    clog = isolate
+    line_reset = connection_reset
 
     async def _cut(self, links: list[Link]) -> None:
         """Hold back all bytes on these links until cancelled."""

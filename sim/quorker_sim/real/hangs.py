@@ -48,7 +48,8 @@ class HangDetector:
         self._deadline = (chaos_ns + recovery_ns) / SECOND + SPARE_SECONDS
         self.scope = trio.CancelScope(deadline=self._deadline)
         self._site = site
-        self._counts_until, self._turns_left = 0.0, TURNS_MAX
+        self._counts_until = 0.0
+        self._turns_left = TURNS_MAX
         self._has_cancelled = False
 
     def on_turn(self, now: float, ready: Sequence[Task]) -> None:
@@ -60,19 +61,22 @@ class HangDetector:
         elif now >= self._deadline:
             self._cancel_run(f"the run has not ended after {self._deadline:.0f} s")
         elif now >= self._counts_until:
-            self._counts_until, self._turns_left = now + 1, TURNS_MAX
+            self._counts_until = now + 1
+            self._turns_left = TURNS_MAX
         elif self._turns_left < 0:
             self._cancel_run(f"time does not pass at {now:.3f} s", ready)
 
     def _cancel_run(self, problem: str, ready: Sequence[Task] = ()) -> None:
-        site, root = self._site, trio.lowlevel.current_root_task()
+        site = self._site
+        root = trio.lowlevel.current_root_task()
         places = [*dict.fromkeys(place for task in _tasks_under(root) if (place := _place_of(task)))]
         detail = f"{problem}; tasks wait in {', '.join(places[:PLACES_NAMED])}"
         line = min((found for task in ready if (found := _line_of(task))), default="")
         hang = Violation("liveness", f"{detail}; a task keeps running at {line}" if line else detail)
         site.violation = site.violation or hang
         site.end()
-        self._has_cancelled, self._turns_left = True, TURNS_TO_UNWIND
+        self._has_cancelled = True
+        self._turns_left = TURNS_TO_UNWIND
         self.scope.cancel()
         trio.lowlevel.spawn_system_task(_remove_shields)
 

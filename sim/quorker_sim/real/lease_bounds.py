@@ -68,7 +68,9 @@ class LocalDeadlines:
     counts from its commit, because it was sent before that."""
 
     def __init__(self, site: Site, holders: dict[int, Holder]) -> None:
-        self._site, self._holders, case = site, holders, site.case
+        self._site = site
+        self._holders = holders
+        case = site.case
         changes = (fault.amount for fault in case.plan if fault.kind is FaultKind.CLIENT_CLOCK_RATE)
         self._ms = _longest_millisecond([*case.rates_ppm, *(each.rate_ppm for each in case.clocks), *changes])
         self._deadlines: dict[int, float] = {}  # of sessions, fetches and locks with a `ttl`
@@ -134,16 +136,22 @@ class LeaderDelays:
 
     def check(self, leader: Node, until: float) -> None:
         """Check a running leader that is about to sleep until the time `until`."""
-        raft, store, now = leader.replica.raft, leader.replica.store, self._site.seconds()
+        raft = leader.replica.raft
+        store = leader.replica.store
+        now = self._site.seconds()
         if self._newest != (newest := (raft.term, raft.last_index)):
-            self._newest, self._made_at, self._first = newest, now, None
+            self._newest = newest
+            self._made_at = now
+            self._first = None
         if not _is_free(leader.replica):
             return
         if self._first is None:
             self._first = min(lease_ends(store), key=lambda each: each[1], default=(Phrase(""), 0))
             overdue = sum(end_lt <= self._first[1] for _, end_lt in lease_ends(store))
             if self._waiting_for != (waiting_for := (raft.term, self._first, overdue)):
-                self._waiting_for, self._waited, self._excused = waiting_for, 0.0, 0.0
+                self._waiting_for = waiting_for
+                self._waited = 0.0
+                self._excused = 0.0
         what, end_lt = self._first
         due = self._made_at + (end_lt - store.lt) * self._ms if what else math.inf
         self._waited += max(0.0, until - max(now, due))

@@ -55,7 +55,8 @@ class LeaseChecks:
         self.holders: dict[int, Holder] = {}
         self.situations = Situations(site, self.holders)
         self.first_token = 0  # Lower tokens are from before a restore, which voids guarantee T3.
-        self._site, self._processes = site, processes
+        self._site = site
+        self._processes = processes
         self._held: dict[int, tuple[int, int]] = {}  # the session and the own deadline of each token
         self._asked_ms: dict[int, int] = {}  # the `ttl` for which each ticket has asked
         self._overdue = Counter[Phrase]()  # for how many entries each lease has been overdue
@@ -168,7 +169,8 @@ class LeaseChecks:
                 process.on_io()
 
     def on_restored(self, store: JobStore) -> None:
-        self.first_token, self._held = store.first_future_token, {}
+        self.first_token = store.first_future_token
+        self._held = {}
         for holder in self.holders.values():
             self.beliefs.forget(holder)
         self._local_deadlines = LocalDeadlines(self._site, self.holders)
@@ -199,7 +201,10 @@ class Holder:
 
     def __init__(self, number: int, process: Process, connection: Connection, leases: LeaseChecks) -> None:
         self.id, self.slots = number, 0  # With `slots`, the worker must end up with that many.
-        self.process, self._site, self._connection, self._leases = process, process.site, connection, leases
+        self.process = process
+        self._site = process.site
+        self._connection = connection
+        self._leases = leases
         self.asking, self.fetching = OpenCalls(), OpenCalls()  # for locks, and for the jobs of queues
         self.tokens: dict[int, str] = {}  # what it holds with each token
         self.worker: Worker | None = None  # the newest one
@@ -335,7 +340,8 @@ class Holder:
 
     def check_session(self, store: JobStore) -> None:
         """Check that a healthy process keeps a session in which it holds or awaits something."""
-        used, session = self._used_session, store.sessions.get(self.session_id)
+        used = self._used_session
+        session = store.sessions.get(self.session_id)
         if used and used.id not in store.sessions:
             self._used_session = None
             self._on_lost("its session while it holds or awaits a job or a lock", session=used.id)

@@ -76,7 +76,8 @@ class Leftovers:
     """Follows what the living processes keep without using it, while the cluster recovers."""
 
     def __init__(self, site: Site, situations: Situations) -> None:
-        self._site, self._unstarted = site, situations.unstarted
+        self._site = site
+        self._unstarted = situations.unstarted
         self._seen_at: dict[Phrase, float] = {}  # when each leftover was first seen
 
     def check(self, store: JobStore, holders: Iterable[Holder]) -> str:

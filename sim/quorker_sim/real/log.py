@@ -80,7 +80,9 @@ class CommittedLog:
     def tell(self, raft: Raft) -> None:
         """Record a member's log in the story, if there is one. A scenario also gets the events that
         a stand-in has for its terms, commits, dropped entries, snapshots and configurations."""
-        site, story, lane = self._site, self._site.trace.story, f"n{raft.node_id}"
+        site = self._site
+        story = self._site.trace.story
+        lane = f"n{raft.node_id}"
         if story is None or site.is_over:
             return
         change = story.facts.on_log(raft)
@@ -105,7 +107,9 @@ class CommittedLog:
             site.tell(lane, EventKind.CONFIG, words, voters=[f"n{node}" for node in raft.conf_state.voters])
 
     def _check(self, replica: Replica, has_diverged: bool) -> None:
-        node, raft, store = replica.node_id, replica.raft, replica.store
+        node = replica.node_id
+        raft = replica.raft
+        store = replica.store
         self.tell(raft)
         if replica.is_leader and (other := self._leaders.setdefault(raft.term, node)) != node:
             problem = f"n{node} and n{other} both lead term {raft.term}"

@@ -66,8 +66,10 @@ class Scheduler:
 
     def __init__(self, site: Site, detector: HangDetector) -> None:
         others = Random(0)
-        self.random, self.uniform = others.random, others.uniform
-        self._clock, self._detector = site.clock, detector
+        self.random = others.random
+        self.uniform = others.uniform
+        self._clock = site.clock
+        self._detector = detector
         self._frozen = site.frozen
         self._draw = Random(site.case.seed)
         self._held: list[Task] = []
@@ -77,7 +79,8 @@ class Scheduler:
             return
         self._detector.on_turn(self._clock.current_time(), batch)
         if self._frozen or self._held:
-            ready, self._held = self._held + batch, []
+            ready = self._held + batch
+            self._held = []
             batch.clear()
             for task in ready:
                 is_frozen = task.context.run(this_machine).devices in self._frozen
@@ -112,7 +115,8 @@ def _log_and_fail(work: SideWork, error: Exception) -> None:
 
 def run_loop(site: Site, main: Callable[[], Awaitable[None]]) -> None:
     """Run `main` with a deterministic order of tasks, and capture the log."""
-    logger, detector = logging.getLogger("quorker"), HangDetector(site)
+    logger = logging.getLogger("quorker")
+    detector = HangDetector(site)
 
     async def watched() -> None:
         with detector.scope:

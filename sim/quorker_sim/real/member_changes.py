@@ -29,7 +29,8 @@ def voters_asked_for(deployment: Deployment) -> list[int]:
 
 def impossible_changes(deployment: Deployment) -> Iterator[MemberChange]:
     """Yield changes that must be refused."""
-    members, table = _ids(deployment), table_in(deployment.log.store)
+    members = _ids(deployment)
+    table = table_in(deployment.log.store)
     address = table.places[members[0]].address if members[0] in table.places else address_of(members[0])
     yield MemberChange(Action.ADD, members[-1], address_of(UNUSED))
     yield MemberChange(Action.ADD, UNUSED, address)
@@ -44,7 +45,8 @@ def impossible_changes(deployment: Deployment) -> Iterator[MemberChange]:
 
 def is_made(deployment: Deployment, change: MemberChange) -> bool:
     """Return whether the committed log shows that this membership change has happened."""
-    table, node = table_in(deployment.log.store), change.node_id
+    table = table_in(deployment.log.store)
+    node = change.node_id
     place = table.places.get(node)
     if change.action is Action.REMOVE:
         return node in table.removed and place is None
@@ -65,7 +67,9 @@ def change_words(change: MemberChange) -> str:
 def check_refusal(deployment: Deployment, change: MemberChange, reason: str) -> None:
     """Check that the reason for refusing a membership change is true. An earlier try of the same
     change may have made it true."""
-    node, members, voters = change.node_id, _ids(deployment), voters_asked_for(deployment)
+    node = change.node_id
+    members = _ids(deployment)
+    voters = voters_asked_for(deployment)
     leader = deployment.leader
     is_true = {
         "member_exists": node in members,

@@ -31,7 +31,8 @@ class MemberProcess(Process):
 
     @property
     def has_slow_disk(self) -> bool:
-        case, computer = self.site.case, self.computer
+        case = self.site.case
+        computer = self.computer
         median_ns = case.disk.median_ns * computer.disk_slowness
         return computer.is_disk_stalled or median_ns >= blocking_sync_ns(case)
 
@@ -65,7 +66,8 @@ class MemberProcess(Process):
         seconds = self.latency(self.site.case.disk) * self.computer.disk_slowness
         self._synced_at = max(self.perf_counter() + seconds, self.computer.stall_ends_at)
         if not self.is_syncing:
-            self.is_syncing, self.held_back = True, self.held_back or []
+            self.is_syncing = True
+            self.held_back = self.held_back or []
             self.site.frozen.add(self)
             with running_on(REAL):  # A task of this process would be frozen too.
                 self.site.nursery.start_soon(self._wait_for_sync)
@@ -76,7 +78,8 @@ class MemberProcess(Process):
             await self._wait_for_disk()
         else:
             await trio.sleep_until(self._synced_at)
-        self.is_syncing, self._synced_at = False, 0.0
+        self.is_syncing = False
+        self._synced_at = 0.0
         if is_stalled and not self.is_paused:
             self.resume()
         elif not self.is_paused:

@@ -45,7 +45,9 @@ class DirectoryCopy:
 
     def put_on(self, site: Site, computer: Computer) -> None:
         """Replace the directory of a computer whose process is dead."""
-        computer.image, computer.small_files, computer.lost_records = self.image, {**self.small_files}, ()
+        computer.image = self.image
+        computer.small_files = {**self.small_files}
+        computer.lost_records = ()
         shutil.rmtree(_history_of(site, computer), ignore_errors=True)
         for path, content in self.history.items():
             path.parent.mkdir(exist_ok=True)
@@ -81,8 +83,10 @@ def replace_diverged(process: Process) -> None:
 def restart_refused(process: Process, error: QuorkerError) -> None:
     """Restart a member that has stopped because of its directory. Raise if the harm that it has
     suffered does not explain the error."""
-    computer, harm = process.computer, process.computer.harm
-    is_corrupt, is_refused = isinstance(error, CorruptionError), isinstance(error, IdentityMismatch)
+    computer = process.computer
+    harm = process.computer.harm
+    is_corrupt = isinstance(error, CorruptionError)
+    is_refused = isinstance(error, IdentityMismatch)
     if not ((is_corrupt and harm.damage) or (is_refused and harm.is_unnoticed)):
         raise error
     harm.stops += 1

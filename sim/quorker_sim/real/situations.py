@@ -91,7 +91,8 @@ class Situations:
 
     def _on_answered(self, holder: Holder) -> None:
         """Note the end of a long outage. Even an idle session is renewed within half its lease."""
-        now, session = self._site.seconds(), self._store.sessions[holder.session_id]
+        now = self._site.seconds()
+        session = self._store.sessions[holder.session_id]
         if now - self._answered_at.get(session.id, now) > max(holder.call_seconds, session.ttl_ms / 2 / 1000):
             self.on_trouble(Trouble.LONG_OUTAGE, holder.process)
         self._answered_at[session.id] = now

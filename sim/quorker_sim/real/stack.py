@@ -113,7 +113,8 @@ class RealStack(ABC):
 
     async def _wait_for_recovery(self, text: str) -> None:
         """Wait until each client is served and all jobs have ended."""
-        site, deployment = self.site, self.deployment
+        site = self.site
+        deployment = self.deployment
         site.tell(RUN, EventKind.PHASE, text)
         deadline_ns = site.now_ns() + self._recovery_ns()
         deployment.workload.begin_recovery()
@@ -140,7 +141,8 @@ class RealStack(ABC):
 
     def _missing(self) -> str:
         """Return the first thing that the cluster still has to do, or ""."""
-        nodes, leader = self.deployment.nodes, self.deployment.leader
+        nodes = self.deployment.nodes
+        leader = self.deployment.leader
         if missing := self._operator.missing():
             return missing
         if leader is None:

@@ -58,7 +58,8 @@ class Nap:
     a chance to run, so it may be cut short, and is not a point of cancellation."""
 
     def __init__(self, seconds: float, *, is_optional: bool = False) -> None:
-        self._seconds, self.may_end = seconds, is_optional
+        self._seconds = seconds
+        self.may_end = is_optional
         self._scope = trio.CancelScope(shield=is_optional)
 
     async def __call__(self) -> None:
@@ -86,7 +87,8 @@ class SimulatedThread:
 
     def start(self, thread: threading.Thread, first: Nap | None = None) -> None:
         """Let `thread` make the call, after the nap `first`. Await `finish` next."""
-        contexts, results = [self._context.copy()], list[object]()
+        contexts = [self._context.copy()]
+        results = list[object]()
 
         def begin() -> object:
             _thread.queues = self._requests, self._answers

@@ -108,10 +108,12 @@ class TrialOperator(Operator):
 
     async def _remove_while_one_is_down(self, down: str, healthy: str) -> None:
         """Turn a follower of three voters off. No leader may then remove another member."""
-        deployment, node = self._deployment, int(healthy[1:])
+        deployment = self._deployment
+        node = int(healthy[1:])
         deployment.retire(down)
         await trio.sleep(POLL_SECONDS)
-        process, running = deployment.processes[down], deployment.nodes.values()
+        process = deployment.processes[down]
+        running = deployment.nodes.values()
         if all(
             int(down[1:]) not in each.driver.connected
             and len(each.membership.members) == len(each.replica.raft.conf_state.voters) == 3
@@ -143,7 +145,8 @@ class TrialOperator(Operator):
 
     async def _ask_a_leader_that_is_cut_off(self, name: str, change: MemberChange) -> None:
         """Isolate the leader as it writes the change, so that the entry is overwritten."""
-        process, replica = self._deployment.processes[name], self._deployment.nodes[name].replica
+        process = self._deployment.processes[name]
+        replica = self._deployment.nodes[name].replica
         links = [link for link in permutations(self._deployment.members, 2) if name in link]
         is_asking = True
 

@@ -192,7 +192,8 @@ class ClientCluster(Phases[NodeT], Generic[NodeT, ClientT]):
         """Stop removed members that still consider themselves voters, because they may unseat every
         leader (§4.2.3). Real members prevent that with PreVote and CheckQuorum, so this only acts
         if one of the two is off."""
-        knobs, replica = self.world.case.raft, leader.replica
+        knobs = self.world.case.raft
+        replica = leader.replica
         is_final = not replica.is_changing_members and replica.store_index == self.world.oracles.commit_index
         if is_final and not (knobs.pre_vote and knobs.check_quorum):
             for node in core:

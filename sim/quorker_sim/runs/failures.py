@@ -67,7 +67,8 @@ class CaseFailure:
     is_interrupted: bool = False  # whether Ctrl-C has ended the shrinking
 
     def shrink(self, runs: int, *, is_stopped: Callable[[], bool]) -> Self:
-        case, is_interrupted = self.report.case, False
+        case = self.report.case
+        is_interrupted = False
         try:
             found = shrink(
                 case,
@@ -78,14 +79,16 @@ class CaseFailure:
                 is_stopped=is_stopped,
             )
         except Interrupted as end:
-            found, is_interrupted = end.found, True
+            found = end.found
+            is_interrupted = True
         # Once the bug is fixed, the run goes on, and needs more events than its failure.
         smallest = replace(found.case, events_max=max(case.events_max, found.case.events_max))
         report = replace(found.report, case=smallest)
         return replace(self, report=report, runs=found.runs, is_interrupted=is_interrupted)
 
     def scenario(self, name: str) -> Scenario:
-        report, expect = self.report, self.expect
+        report = self.report
+        expect = self.expect
         if self.mutant and report.violation and expect.outcome is ExpectedOutcome.PASS:
             expect = Expect(oracle=plain_name(report.violation.oracle), mutant=self.mutant)
         origin = f"Saved from a run that {breach_words(report)}"

@@ -149,7 +149,8 @@ class JobsCluster(ClientCluster[ReplicaNode, SimClient]):
     def scan(self) -> None:
         """Check the disks: after a power cut, the disks alone must return every acknowledged job
         [D1]. Then let all times to live expire, if the case asks for that."""
-        commit_index, committed = self.world.oracles.commit_index, self.world.oracles.committed
+        commit_index = self.world.oracles.commit_index
+        committed = self.world.oracles.committed
         term = committed[-1].term if committed else 1
         disks = {
             what_it_applies(node.disk.durable, commit_index): node.disk.durable
@@ -262,7 +263,9 @@ class JobsRecovery:
     def _judge_lateness(self) -> None:
         """Check for overdue jobs while the clocks are right. Then set the clocks to the time for
         which the last job waits."""
-        now, punctual, leader = self._world.kernel.now, self._cluster.jobs.punctual, leader_of(self._nodes)
+        now = self._world.kernel.now
+        punctual = self._cluster.jobs.punctual
+        leader = leader_of(self._nodes)
         if leader is not None and leader.raft is not None and leader.replica.has_applied_own_term:
             punctual.check(now, leader.raft.term, leader.replica.store)
         if now >= self._judged_until_ns:

@@ -187,7 +187,8 @@ class Phases(ABC, Generic[HostT]):
         """Run a phase for `length_ns`, or until `goal` is reached. Raise a violation if the goal is
         not reached in time, or if too many events indicate a livelock. The goal may take `extra_ns`
         longer, which the digest of the run leaves out."""
-        kernel, budget = self.world.kernel, event_budget(self.case, length_ns + extra_ns)
+        kernel = self.world.kernel
+        budget = event_budget(self.case, length_ns + extra_ns)
         self.world.trace.record(kernel.now, What.PHASE, 0, length_ns)
         if goal is None:
             phase = kernel.process(self._last_for(length_ns))
@@ -216,7 +217,8 @@ class Phases(ABC, Generic[HostT]):
 
     def begin_recovery(self) -> Recovery:
         """End all faults. Some members may stay down permanently."""
-        world, case = self.world, self.case
+        world = self.world
+        case = self.case
         if world.trace.story is not None:
             world.trace.story.enter(RUN, EventKind.PHASE, "all faults end")
         self.heal()
@@ -230,7 +232,8 @@ class Phases(ABC, Generic[HostT]):
     def _lose(self, node_id: NodeId, draw: Stream) -> None:
         """Keep a member crashed, or unable to receive or to send. A member stays running only if
         PreVote and CheckQuorum are on, because it could otherwise disrupt the cluster (§9.6)."""
-        network, knobs = self.world.network, self.case.raft
+        network = self.world.network
+        knobs = self.case.raft
         way = draw.below(3) if knobs.pre_vote and knobs.check_quorum else 0
         story = self.world.trace.story
         if story is not None:

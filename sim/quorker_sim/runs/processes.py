@@ -184,7 +184,8 @@ class Pool(Generic[TaskT, AnswerT]):
 
     def _start(self, prepare: Callable[[], object]) -> Connection:
         ours, theirs = SPAWN.Pipe()
-        is_fork, args = self._how is not Start.SPAWN, (prepare, self._work, theirs)
+        is_fork = self._how is not Start.SPAWN
+        args = (prepare, self._work, theirs)
         process = (
             get_context("fork").Process(
                 target=_begin_fork, args=([ours, *self._processes], args), daemon=True

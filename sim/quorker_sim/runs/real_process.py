@@ -40,7 +40,8 @@ class UsableTime:
     def since_last_look(self, interval_s: float) -> float:
         """Return the CPU time if the system has preempted the process. Otherwise it has computed or
         waited by its own choice, and one interval counts, however late the look is."""
-        cpu_s, preemptions = self.cpu_s, self._preemptions
+        cpu_s = self.cpu_s
+        preemptions = self._preemptions
         self.cpu_s, self._preemptions = _usage()
         return interval_s if preemptions == self._preemptions else self.cpu_s - cpu_s
 

@@ -65,7 +65,8 @@ def raise_callers_error(error: BaseException) -> None:
         raise error
     numbers = range(1, signal.NSIG)  # On Windows, `signal.Signals` also has 0, which `getsignal` refuses.
     handlers = [getattr(signal.getsignal(number), "__code__", None) for number in numbers]
-    errors, seen = [error], set[int]()
+    errors = [error]
+    seen = set[int]()
     while errors:
         seen.add(id(each := errors.pop()))
         if any(frame.f_code in handlers for frame, _ in traceback.walk_tb(each.__traceback__)):
@@ -83,7 +84,8 @@ def traceback_of(violation: Violation | None) -> str:
 def end_story(story: Story, violation: Violation, case: Case | None = None) -> None:
     """Record a violation, with its guarantee and with what a user would have lost."""
     names = violation.subjects | story.chosen_names()
-    oracle, detail = violation.oracle, recognized(violation.detail, names)
+    oracle = violation.oracle
+    detail = recognized(violation.detail, names)
     lanes = [*map(str, values_in(detail, Tag.LANE))]
     # The process that acts when a check fails is often not the one at fault. It is only if its own
     # code has raised.
@@ -129,8 +131,10 @@ def _worked_on(error: BaseException | None) -> About:
 
 def report_of(cluster: AnyPhases) -> RunReport:
     """Run a cluster of the fast simulator through all its phases."""
-    case, trace = cluster.case, cluster.world.trace
-    violation, world = violation_in(cluster.run, case, trace.story), cluster.world
+    case = cluster.case
+    trace = cluster.world.trace
+    violation = violation_in(cluster.run, case, trace.story)
+    world = cluster.world
     trace.record(world.kernel.now, What.PHASE, 0, world.oracles.commit_index, world.oracles.states[-1])
     return RunReport(
         case=case,
@@ -146,11 +150,14 @@ def report_of(cluster: AnyPhases) -> RunReport:
 
 def report_of_real(cluster: RealStack) -> RunReport:
     """Run a cluster of the real stack through all its phases."""
-    case, trace = cluster.site.case, cluster.site.trace
+    case = cluster.site.case
+    trace = cluster.site.trace
     with collection_paused():
         cluster.run()
-    site, committed = cluster.site, cluster.deployment.committed
-    violation, sometimes = site.violation, dict(sorted(site.sometimes.items()))
+    site = cluster.site
+    committed = cluster.deployment.committed
+    violation = site.violation
+    sometimes = dict(sorted(site.sometimes.items()))
     if violation is not None and trace.story is not None:
         end_story(trace.story, violation, case)
     return RunReport(

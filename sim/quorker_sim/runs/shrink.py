@@ -269,7 +269,8 @@ class _Shrinker:
         return False
 
     def _take(self, report: RunReport, what: str) -> None:
-        self.case, self.report = report.case, report
+        self.case = report.case
+        self.report = report
         self.steps.append(ShrinkStep(what, self.runs, size_of(self.case)))
         if self.on_step is not None:
             self.on_step(self.steps[-1])
@@ -316,7 +317,8 @@ def size_of(case: Case) -> tuple[int, ...]:
     `calm_ns`, the length of the recovery phase, is not among them, because every run breaks a
     guarantee if it has no time to recover.
     """
-    jobs, knobs = case.jobs, _unusual_knobs(case)
+    jobs = case.jobs
+    knobs = _unusual_knobs(case)
     measured = [
         abs(getattr(getattr(case, section), name) - plain).bit_length()
         for section, name, plain in knobs
@@ -492,7 +494,8 @@ def _fewer_nodes(case: Case) -> Candidates[Case]:
 
 
 def _resized(case: Case, voters: int, spares: int) -> Case:
-    nodes, jobs = voters + spares, case.jobs
+    nodes = voters + spares
+    jobs = case.jobs
     if jobs is not None:
         jobs = replace(jobs, colocated=min(jobs.colocated, voters))
     return replace(

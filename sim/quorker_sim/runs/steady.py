@@ -92,7 +92,8 @@ class Steadiness:
         self._leadership = self._current_leader()
         draw = Stream(self._world.case.seed, "steady")
         others = [node_id for node_id in self._nodes if node_id != self._leadership.leader]
-        victim, way = draw.choice(others), draw.below(3)
+        victim = draw.choice(others)
+        way = draw.below(3)
         hears = [(other, victim) for other in self._nodes] if way != 1 else []
         speaks = [(victim, other) for other in self._nodes] if way != 0 else []
         self._record_phase("{} is " + ("deaf", "mute", "cut off")[way], victim)
@@ -146,7 +147,9 @@ class Steadiness:
     def _stop(self) -> ProcessGenerator:
         """Stop the leader. It must have a successor before any election timeout passes."""
         self._leadership = self._current_leader()
-        leader, raft, kernel = self._nodes[self._leadership.leader], self._world.case.raft, self._world.kernel
+        leader = self._nodes[self._leadership.leader]
+        raft = self._world.case.raft
+        kernel = self._world.kernel
         self._record_phase("{} is stopped", leader.id)
         leader.stop(SETTLES * self._upper_ns)
         yield kernel.timeout(MS)

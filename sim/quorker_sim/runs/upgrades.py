@@ -89,7 +89,8 @@ class UpgradableNode(ReplicaNode):
         self.installed: int = self.supports
         self.newest: int = max(self.supports, self.knobs.upgrades_to if world.case.changes_versions else 0)
         self.oldest = min(self.supports, self.newest - 1)
-        self._parties, self._levels = builds.parties, builds.levels
+        self._parties = builds.parties
+        self._levels = builds.levels
         self._connected: dict[NodeId, tuple[int, int]] = {}  # each peer's incarnation and format level
 
     def performers(self) -> Performers:

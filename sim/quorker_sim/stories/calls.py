@@ -15,7 +15,10 @@ from typing import Final
 from quorker_sim.cases.case import Case
 from quorker_sim.world.phrases import LONG_RUN_NS, counted, format_duration, listed
 
-OK, FAILED, UNKNOWN, SKIPPED = "ok", "failed", "unknown", "skipped"
+OK = "ok"
+FAILED = "failed"
+UNKNOWN = "unknown"
+SKIPPED = "skipped"
 OUTCOME_WORDS: Final = {OK: "acknowledged", FAILED: "failed", UNKNOWN: "with an unknown outcome"}
 NEEDLESS: Final = "the client had already asked for the lock"  # A call skipped for this is no outage.
 KINDS_TOLD: Final = 2  # Calls of more kinds are summed up together.
@@ -35,10 +38,13 @@ class CallRecord:
     result: str = "no answer"
 
     def end(self, now_ns: int, outcome: str, result: str) -> None:
-        self.returned_ns, self.outcome, self.result = now_ns, outcome, result
+        self.returned_ns = now_ns
+        self.outcome = outcome
+        self.result = result
 
     def skip(self, reason: str) -> None:
-        self.outcome, self.result = SKIPPED, reason
+        self.outcome = SKIPPED
+        self.result = reason
 
     @property
     def wait_ns(self) -> int | None:
@@ -84,7 +90,8 @@ def _totals(calls: Sequence[CallRecord], name: str) -> Iterator[str]:
     counts = Counter(call.outcome for call in calls)
     outcomes = [f"{counts[each]} {words}" for each, words in OUTCOME_WORDS.items() if counts[each]]
     yield f"Clients made {counted(len(calls), name)}: {listed(outcomes)}."
-    wait_ns, (from_ns, outage_ns) = longest_wait_ns(calls), longest_outage(calls)
+    wait_ns = longest_wait_ns(calls)
+    (from_ns, outage_ns) = longest_outage(calls)
     if wait_ns == math.inf:
         return
     line = f"  The longest wait for an answer was {format_duration(int(wait_ns))}."

@@ -160,7 +160,8 @@ def _lane_order(lane: str) -> tuple[int, int, int, str]:
     numbered = _NUMBERED.match(lane)
     if lane in fixed or numbered is None:
         return fixed.get(lane, 8), 0, 0, lane
-    letter, number = numbered.group(1), int(numbered.group(2))
+    letter = numbered.group(1)
+    number = int(numbered.group(2))
     return (2, number, 0, "") if letter == "c" else (3, number, int(letter == "d"), "")
 
 
@@ -183,7 +184,9 @@ def read_story(text: bytes) -> Story:
 
 
 def _story(content: Mapping[str, Decoded], columns: Mapping[str, Sequence[Decoded]]) -> Story:
-    story, lanes, kinds = Story(), content["lanes"], content["kinds"]
+    story = Story()
+    lanes = content["lanes"]
+    kinds = content["kinds"]
     names = ("at", "lane", "kind", "text", "causes", "details")
     rows = zip(*(columns[name] for name in names), strict=True)
     last_ns = 0

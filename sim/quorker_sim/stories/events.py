@@ -120,7 +120,8 @@ class Message(NamedTuple):
 
     @property
     def text(self) -> str:
-        arrow, fate = "<- " if self.is_arrival else "-> ", f"  ({self.fate})" if self.fate else ""
+        arrow = "<- " if self.is_arrival else "-> "
+        fate = f"  ({self.fate})" if self.fate else ""
         return Text(arrow, lane(self.peer), " ", self.words, fate)
 
     def arriving_from(self, sender: str) -> Message:
@@ -169,7 +170,8 @@ class StoryEvent:
     def changed(self, **fields: Any) -> StoryEvent:
         """Like `dataclasses.replace`, but keep the data and the tags."""
         copy = replace(self, **{"text": self.tagged_text, **fields})
-        copy.data, copy.tagged_details = self.data, self.tagged_details
+        copy.data = self.data
+        copy.tagged_details = self.tagged_details
         return copy
 
     @property
@@ -211,7 +213,8 @@ class StoryEvent:
 
     def describe(self, data: EventData) -> None:
         """Replace the data, when more has become known about the event."""
-        self.data, self.tagged_text = data, data.text
+        self.data = data
+        self.tagged_text = data.text
         self.text = str(self.tagged_text)
 
 

@@ -52,7 +52,8 @@ def recognized(text: str, things: Iterable[Reference] = ()) -> str:
         for at, (kind, name) in enumerate(names)
         if kind != "job" or not JOB.fullmatch(str(name))
     ]
-    parts, end = list[str](), 0
+    parts = list[str]()
+    end = 0
     for found in re.finditer("|".join([*chosen, _ANY_VALUE]), text):
         parts += [text[end : found.start()], _part_for(found, names)]
         end = found.end()

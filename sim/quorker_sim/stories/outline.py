@@ -99,7 +99,8 @@ def _news(story: Story, events: Sequence[StoryEvent]) -> list[StoryEvent]:
     """Leave out the start-up and the repeated polls. A poll says how often it recurs."""
     first = _first_event(story)
     early = _racing_start([each for each in events if each.number < first])
-    found, times = repeats(events, first), defaultdict[int, list[StoryEvent]](list)
+    found = repeats(events, first)
+    times = defaultdict[int, list[StoryEvent]](list)
     for number, shown in found.items():
         times[shown].append(story[number])
     return [
@@ -150,7 +151,8 @@ def _is_routine(event: StoryEvent) -> bool:
 
 def _loops(lines: Sequence[StoryEvent], calls: int) -> set[int]:
     """Return the statements that a timer repeats with other values while no call is open."""
-    alike, open_calls = defaultdict[str, list[StoryEvent]](list), 0
+    alike = defaultdict[str, list[StoryEvent]](list)
+    open_calls = 0
     for line in lines:
         open_calls += calls_opened(line)
         if _is_statement(line) and not open_calls:

@@ -69,12 +69,14 @@ def repeats(events: Sequence[StoryEvent], first: int = 0) -> dict[int, int]:
     """Map the number of each event that needs no line to the number of the event that it repeats,
     or to 0 if it begins or ends a folded transaction. Events before `first` only reveal polls."""
     lines = [*_lines(events)]
-    polls, found = _Polls(lines, sum(calls_opened(each) > 0 for each in events)), dict[int, int]()
+    polls = _Polls(lines, sum(calls_opened(each) > 0 for each in events))
+    found = dict[int, int]()
     said = defaultdict[Hashable, dict[str, _Line]](dict)  # by source and question
     for line in lines:
         if line.event.number < first or line.begins or line.ends:
             continue
-        source, question = polls.source_of(line), line.question
+        source = polls.source_of(line)
+        question = line.question
         if source is None:
             for each in (line.session, (line.session, line.stretch), (line.host, line.stretch)):
                 said.pop(each, None)
@@ -88,7 +90,9 @@ def repeats(events: Sequence[StoryEvent], first: int = 0) -> dict[int, int]:
 
 
 def _lines(events: Sequence[StoryEvent]) -> Iterator[_Line]:
-    stretch, open_calls, starts = 0, 0, Counter[str]()
+    stretch = 0
+    open_calls = 0
+    starts = Counter[str]()
     for event in events:
         open_calls += calls_opened(event)
         starts[event.lane] += event.kind is K.START
@@ -108,7 +112,8 @@ class _Polls:
 
     def __init__(self, lines: Sequence[_Line], calls: int) -> None:
         self._all = Counter((line.session, line.stretch, line.event.text) for line in lines)
-        self._timed, self._while_idle = Counter[Hashable](), set[Hashable]()
+        self._timed = Counter[Hashable]()
+        self._while_idle = set[Hashable]()
         totals = Counter((line.session, line.text) for line in lines)
         due_ns: dict[Hashable, int] = {}
         for line in lines:

@@ -36,7 +36,8 @@ def telling_steps(
     held = {event.number for step in steps for event in step if "held" in event.details}
     of_hosts = [step for step in steps if HOST.fullmatch(step[0].lane) and step[0].kind is not K.START]
     writing = having(lambda event: event.kind is K.PERSIST, of_hosts)
-    calls, news = having(lambda event: "call" in event.details), [*_news(of_hosts)]
+    calls = having(lambda event: "call" in event.details)
+    news = [*_news(of_hosts)]
     kept = {steps[-1][0].number}
     for group, share in (
         (having(lambda event: event.number in keys), 1 / 4),

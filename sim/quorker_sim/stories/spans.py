@@ -53,12 +53,14 @@ class _Spans:
 
     def take(self, event: StoryEvent) -> None:
         """Begin or end the spans that this event affects."""
-        lane, details = event.lane, event.details
+        lane = event.lane
+        details = event.details
         match event.kind:
             case EventKind.START | EventKind.TERM | EventKind.ROLE:
                 self._end(("down", lane, ""), event.at_ns)
                 if "term" in details:  # a member that enters a term is a follower first
-                    role, term = str(details.get("role", FOLLOWER)), int(str(details["term"]))
+                    role = str(details.get("role", FOLLOWER))
+                    term = int(str(details["term"]))
                     self._begin("life", event, text=role, term=term)
             case EventKind.CRASH:
                 writes = [key for key in self._lasting if key[:2] == ("write", f"d{lane[1:]}")]

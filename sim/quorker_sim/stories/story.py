@@ -166,7 +166,8 @@ class Story:
             assert isinstance(start, FaultStart)
             is_of_process = start.kind in ENDED_BY.get(end.kind, ()) and fault.values(Tag.LANE) == [end.lane]
             if is_of_process:  # Nothing is left to tell at its planned end.
-                start, fault.details["ends"] = start._replace(ending=""), ""
+                start = start._replace(ending="")
+                fault.details["ends"] = ""
             if end.kind is EventKind.PHASE or is_of_process:
                 fault.details.setdefault("planned", fault.text)
                 fault.details["for_ns"] = end.at_ns - fault.at_ns
@@ -175,7 +176,8 @@ class Story:
     def bookmark(self) -> Callable[[], None]:
         """Stop passing events to the sink, and return a function that drops all that follows."""
         events, marks, calls = len(self.events), len(self.marks), [*map(copy, self.calls)]
-        rewind_facts, self.sink = self.facts.bookmark(), None
+        rewind_facts = self.facts.bookmark()
+        self.sink = None
 
         def rewind() -> None:
             del self.events[events:], self.marks[marks:]
@@ -213,7 +215,8 @@ class Story:
 
     def follow(self, cause: int) -> None:
         """Make an earlier event the cause of the next events."""
-        self.cause, self._pending = cause, None
+        self.cause = cause
+        self._pending = None
 
     def emit(self, number: int) -> None:
         if self.sink is not None:
@@ -230,7 +233,8 @@ class Story:
             result = act(*arguments, **named)
             # There is no `finally`, so that a violation raised by `act` is recorded with this
             # cause.
-            self.cause, self._pending = before, None
+            self.cause = before
+            self._pending = None
             return result
 
         return told

@@ -50,7 +50,9 @@ def _events_of_store(story: Story, number: int, subjects: frozenset[Reference]) 
 def events_of_members(story: Story, number: int, subjects: frozenset[Reference]) -> list[int]:
     """Return the events before event `number` that concern these entries, terms, files and reads.
     How an entry was replicated does not matter if the job store is concerned."""
-    earlier, lane, found = story.events[: number - 1], story[number].lane, set[int]()
+    earlier = story.events[: number - 1]
+    lane = story[number].lane
+    found = set[int]()
     is_of_store = lane == LOG or any(kind in OF_STORE for kind, _ in subjects)
     for kind, value in subjects:
         if kind == "entry" and not is_of_store:
@@ -85,7 +87,8 @@ def _life_of_files(events: Sequence[StoryEvent], member: str) -> list[int]:
 
 
 def _named_by(story: Story, number: int) -> list[int]:
-    event, earlier = story[number], story.events[: number - 1]
+    event = story[number]
+    earlier = story.events[: number - 1]
     found = {*_events_of_store(story, number, event.about)}
     if quoted := pattern_for(event.tagged_text):
         found.update(each.number for each in earlier if quoted.search(each.text))
@@ -96,7 +99,8 @@ def events_around(story: Story, numbers: Sequence[int]) -> list[int]:
     """Return what decides the fate of the jobs in these events: the start, the last renewal and the
     end of their sessions, and the decisions about jobs that share a key with them. The last of
     `numbers` is the event to explain."""
-    events, earlier = [story[each] for each in numbers], story.events[: numbers[-1] - 1]
+    events = [story[each] for each in numbers]
+    earlier = story.events[: numbers[-1] - 1]
     sessions, keys = (
         {value for each in events for value in each.values(tag)} for tag in (Tag.SESSION, Tag.KEY)
     )
@@ -120,7 +124,8 @@ def _first_thing(decision: StoryEvent) -> tuple[Tag | None, int | str] | None:
 
 def _life_of_cause(story: Story, number: int) -> list[int]:
     """Return the events of the job, or of the user's call, that has led to event `number`."""
-    causes, earlier = [story[each] for each in story[number].causes], story.events[: number - 1]
+    causes = [story[each] for each in story[number].causes]
+    earlier = story.events[: number - 1]
     if jobs := [job for each in causes[:1] for job in each.values(Tag.JOB)]:
         return [event.number for event in earlier if (Tag.JOB, jobs[0]) in event.about]
     requests = next((each.values(Tag.REQUEST) for each in causes if "call" in each.details), None)
@@ -131,7 +136,8 @@ def _life_of_cause(story: Story, number: int) -> list[int]:
 def _last_steps(story: Story, number: int) -> list[int]:
     """Return the last steps of the host that a violation of a user's protocol blames, or of every
     host if it blames none."""
-    violation, earlier = story[number], story.events[: number - 1]
+    violation = story[number]
+    earlier = story.events[: number - 1]
     if violation.kind is not EventKind.VIOLATION or any("term" in event.details for event in earlier):
         return []
     lanes = {violation.lane} if HOST.fullmatch(violation.lane) else {event.lane for event in earlier}
@@ -160,7 +166,8 @@ def _elects(event: StoryEvent) -> bool:
 def _life_of_entry(events: Sequence[StoryEvent], index: int) -> Iterator[int]:
     """Yield the events in which members write, acknowledge or drop the entry at `index`, and the
     one in which it is committed."""
-    unconfirmed, writers = set[str](), set[str]()
+    unconfirmed = set[str]()
+    writers = set[str]()
     is_committed = False
     for event in events:
         first, last, cut, holds = (event.number_in(name) for name in ("first", "last", "cut", "holds"))

@@ -234,7 +234,8 @@ def format_entries(entries: Sequence[m.Entry]) -> str:
     if not entries:
         return "no entries"
     held = [words for entry in entries if (words := format_entry(entry))]
-    first, last = entries[0].index, entries[-1].index
+    first = entries[0].index
+    last = entries[-1].index
     named = Text(fill("entries {}" if first == last else "entries {}..{}", first, last), tag=Tag.ENTRIES)
     return Text(named, aside(fill(" ({})", shortened(held, ENTRIES_SHOWN)))) if held else named
 
@@ -254,7 +255,8 @@ def format_entry(entry: m.Entry) -> str:
 
 
 def _append(message: m.AppendEntries) -> str:
-    after, commit = f" after {message.previous_index}", aside(f", commit {message.commit_index}")
+    after = f" after {message.previous_index}"
+    commit = aside(f", commit {message.commit_index}")
     return Text(format_entries(message.entries), after, _of_term(message.previous_term), commit)
 
 

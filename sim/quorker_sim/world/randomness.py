@@ -102,6 +102,7 @@ LATENCIES: Final[dict[str, tuple[int, ...]]] = {
 
 def latency_ns(table: tuple[int, ...], median_ns: int, draw16: int) -> int:
     """Return the delay at quantile `draw16` / 65536 of the distribution."""
-    cell, rest = draw16 >> 11, draw16 & 2047
+    cell = draw16 >> 11
+    rest = draw16 & 2047
     low = table[cell]
     return median_ns * (low + ((table[cell + 1] - low) * rest >> 11)) // 1000

@@ -64,7 +64,9 @@ class Text(str):  # A subclass of str cannot have slots with values.
 
     def __new__(cls, *parts: str, tag: Tag | None = None, value: Value = "") -> Self:
         text = str.__new__(cls, "".join(parts))
-        text.parts, text.tag, text.value = parts, tag, value
+        text.parts = parts
+        text.tag = tag
+        text.value = value
         return text
 
     @property
@@ -106,7 +108,8 @@ def hidden(tag: Tag, value: Value) -> Text:
 
 def fill(template: str, /, *values: object, **named: object) -> Text:
     """Like `str.format`, but keep the values as parts. The template must be quorker's own."""
-    parts, positional = list[str](), iter(values)
+    parts = list[str]()
+    positional = iter(values)
     for literal, field, spec, _ in _parsed(template):
         parts.append(literal)
         if field is not None:

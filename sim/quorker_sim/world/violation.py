@@ -23,7 +23,8 @@ def plain_name(oracle: str) -> str:
 def error_repr(error: BaseException) -> str:
     """Return the `repr` of an error, or the usual form if its class leaves the message out, as
     those of redis-py do."""
-    shown, message = repr(error), error.args[0] if error.args else ""
+    shown = repr(error)
+    message = error.args[0] if error.args else ""
     if not isinstance(message, str) or message in shown or repr(message) in shown:
         return shown
     return f"{type(error).__name__}({message!r})"

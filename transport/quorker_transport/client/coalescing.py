@@ -131,10 +131,13 @@ class Enqueues:
         command must be sent alone."""
         if not isinstance(command, EnqueueJobs) or len(command.jobs) != 1:
             return False
-        kind, job = type(command), command.jobs[0]
+        kind = type(command)
+        job = command.jobs[0]
         if not _is_independent(job) or not (kind is EnqueueJobs or self._sender.knows(kind)):
             return False
-        calls, now, size = self._open, this_machine().perf_counter(), _size_of(job)
+        calls = self._open
+        now = this_machine().perf_counter()
+        size = _size_of(job)
         if (
             calls is None
             or (kind, timeout) != (calls.kind, calls.timeout)

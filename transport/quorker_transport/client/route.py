@@ -225,7 +225,8 @@ class Route:
         if await self._is_up_within(waited):
             return
         if not self._has_no_listener:
-            rest, waited = seconds - waited, seconds
+            rest = seconds - waited
+            waited = seconds
             if await self._is_up_within(rest):
                 return
         hint = START_ONE if self._has_no_listener else ""
@@ -398,7 +399,9 @@ class Route:
         return await connect_tcp(address, hosts)
 
     async def _use(self, address: Endpoint | Path, framed: FrameStream) -> None:
-        self._address, self._stream, self.remote = address, framed, framed.established.remote
+        self._address = address
+        self._stream = framed
+        self.remote = framed.established.remote
         self.connections += 1
         self.may_have_new_leader = True
         self._avoided.clear()

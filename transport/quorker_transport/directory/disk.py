@@ -317,7 +317,8 @@ class RealFileSystem:
     def unlink(self, path: str) -> None:
         """Remove a file. A thread frees the space of a large one, unless the disk is short of
         space."""
-        name, held = self._path(path), None
+        name = self._path(path)
+        held = None
         if LARGE_BYTES <= os.stat(name).st_size <= self.free_bytes() // 4:
             with suppress(OSError):  # opening fails if no file descriptor is left
                 held = os.open(name, os.O_WRONLY | os.O_CLOEXEC)

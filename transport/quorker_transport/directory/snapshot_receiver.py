@@ -98,7 +98,9 @@ class SnapshotReceiver:
         incoming.arrived.unpark()
 
     async def _receive(self, incoming: _Incoming) -> None:
-        sender, transfer, message = incoming.sender, incoming.begin.transfer, incoming.begin.message
+        sender = incoming.sender
+        transfer = incoming.begin.transfer
+        message = incoming.begin.message
         try:
             async with self._disk_thread.writing(self._disk.receive_snapshot, message.snapshot) as writer:
                 with incoming.scope:

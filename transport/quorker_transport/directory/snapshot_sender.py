@@ -68,7 +68,8 @@ class SnapshotSender:
             self._start(lambda: self._send(message))
 
     async def _send(self, message: InstallSnapshot) -> None:
-        number, outgoing = next(self._numbers), _Outgoing(message.to)
+        number = next(self._numbers)
+        outgoing = _Outgoing(message.to)
         self._outgoing[number] = outgoing
         try:
             who = self._replica.node_id, message.to
@@ -89,7 +90,9 @@ class SnapshotSender:
             return False  # a newer snapshot has replaced this one, and Raft sends that next
         if not self._channel.send_now(message.to, SnapshotBegin(number, message)):
             return False
-        digest, size, time_slice = hashlib.sha256(), 0, TimeSlice()
+        digest = hashlib.sha256()
+        size = 0
+        time_slice = TimeSlice()
         while (chunk := await run_beside(lambda: next(chunks, None))) is not None:
             self._disk_thread.on_copy_sent()
             if not await self._send_chunk(outgoing, SnapshotChunk(number, size, chunk)):

@@ -79,7 +79,8 @@ class SnapshotMover:
         """Delay the next snapshot until the log has grown by the size of the last snapshot, so that
         snapshots at most double the bytes written. The delay is shorter if disk space is low."""
         if self._follows_size and self._disk.snapshots:
-            size, self._spaced_ms = self._disk.snapshots[-1].size, monotonic_ms()
+            size = self._disk.snapshots[-1].size
+            self._spaced_ms = monotonic_ms()
             self._replica.space_snapshots(max(0, min(size, (self._disk.free_bytes - 2 * size) // 3)))
 
     def tick(self, now_ms: int) -> None:
@@ -140,7 +141,9 @@ class SnapshotMover:
 
     async def _write_out(self, effect: SaveSnapshot) -> int:
         """Write a snapshot and return its size, or 0 if a newer one was installed meanwhile."""
-        time_slice, size, chunks = TimeSlice(), 0, list[bytes]()
+        time_slice = TimeSlice()
+        size = 0
+        chunks = list[bytes]()
         async with self.disk_thread.writing(self._disk.snapshot_writer, effect.meta) as writer:
             for chunk in effect.view.chunks():
                 chunks.append(chunk)

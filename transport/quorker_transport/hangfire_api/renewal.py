@@ -70,7 +70,8 @@ class Settlement:
                 return
             self.open_attempts -= 1
             if was_accepted:
-                self.was_held, self.was_requeued = True, requeues
+                self.was_held = True
+                self.was_requeued = requeues
             elif error is None:
                 self.was_refused = True
 

@@ -129,7 +129,8 @@ class StorageConnection:
     async def fetch_next_job(self, queues: str | Sequence[str]) -> LeasedJob:
         """Wait for a job of one queue, or of several in their order, and lease it. If this call
         raises or is cancelled, a job that the store has granted to it is requeued."""
-        command, waits = _fetch_command(queues), self.connection.locks.fetches
+        command = _fetch_command(queues)
+        waits = self.connection.locks.fetches
         return await waits.next_job(self.connection, command.queues, partial(self._fetch, command))
 
     async def try_fetch_next_job(self, queues: str | Sequence[str]) -> LeasedJob | None:

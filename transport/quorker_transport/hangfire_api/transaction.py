@@ -165,7 +165,8 @@ class LeasedJob:
     async def _settle(self, command: AckFetched | RequeueFetched) -> bool:
         if self._is_closed:
             return False
-        settlement, requeues = self.settlement, isinstance(command, RequeueFetched)
+        settlement = self.settlement
+        requeues = isinstance(command, RequeueFetched)
         if not settlement.is_done:
             await self._connection.submit_followed(command, settlement.begin_attempt(requeues=requeues))
         self._is_closed = True
@@ -203,7 +204,8 @@ class DistributedLock:
         the lock is released as soon as the cluster answers."""
         if self._released:
             return
-        self._is_lost, self._released = self.is_lost, True
+        self._is_lost = self.is_lost
+        self._released = True
         await give_back(self._connection, ReleaseLock(self.resource, self.token))
 
     async def __aenter__(self) -> Self:

@@ -67,7 +67,8 @@ class MemberHistory:
         start = 1
         for _ in range(2):
             _, stop = await _expected_numbers(self._source)
-            wanted, start = union([(start, stop)]), stop
+            wanted = union([(start, stop)])
+            start = stop
             while wanted and (part := await self._copy(wanted)).covered:
                 wanted = without(wanted, part.covered)
                 yield part

@@ -165,7 +165,8 @@ def _read_store(fs: GuardedFileSystem, cluster: str, directory: Path) -> tuple[J
         raise InvalidInput(
             f"{directory} {problem}: run `quorker backup FILE --data {directory} --cluster NAME`, and restore FILE"
         )
-    found, store = read_directory(fs, identity), backup_store_type(cluster)()
+    found = read_directory(fs, identity)
+    store = backup_store_type(cluster)()
     if found.snapshot is not None and found.snapshot.meta.index > BOOTSTRAP_INDEX:
         store = type(store).restore(SnapshotStore(fs, identity.cluster_id).chunks(found.snapshot))
     store.epoch = max(store.epoch, identity.restore_epoch)

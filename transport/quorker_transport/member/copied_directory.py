@@ -49,8 +49,10 @@ _REFUSED_LINE: Final = re.compile(rb"([0-9a-f]{32}) ([0-9]{1,18}) ([0-9]{1,18})\
 async def check_original(config: NodeConfig, files: LockedDirectory) -> None:
     """Raise `IdentityMismatch` if this directory is a copy that would dial the members of its
     running original, or that claims to have moved. Warn of any other copy. Nothing is written."""
-    former, book = AddressBook(config.data_dir, {}), AddressBook(config.data_dir, config.members)
-    own, others = config.node_id, former.known - {config.node_id}
+    former = AddressBook(config.data_dir, {})
+    book = AddressBook(config.data_dir, config.members)
+    own = config.node_id
+    others = former.known - {config.node_id}
     address = former.where(own, 0)
     if others and address not in ("", config.listen) and await _runs_at(address, config, files):
         found = f"node {own} still runs at {address}, so its data directory was copied to {config.data_dir}"

@@ -225,7 +225,8 @@ class _Survey:
     async def _ask(self, address: str) -> Answer:
         """Return what the member at this address says, or None if it does not answer. Raises its
         refusal of a wrong secret or cluster."""
-        endpoint, config = parse_endpoint(address), self._config
+        endpoint = parse_endpoint(address)
+        config = self._config
         hello = Hello(DiallerRole.OBSERVER, PeerIdentity(self._party.cluster_id))
         try:
             async with dialled(dial_tcp(endpoint)) as stream:

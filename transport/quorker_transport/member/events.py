@@ -98,7 +98,8 @@ class RecentEvents:
             has_led = self._leader[0] == raft.node_id
             self._contact_ms = self._contact_ms or (raft.now if has_led else raft.last_leader_contact)
             return
-        former, found = self._leader, (changed.leader, changed.term)
+        former = self._leader
+        found = (changed.leader, changed.term)
         if found != former:
             silent_ms = monotonic_ms() - (self._contact_ms or monotonic_ms())
             why = self._why_changed(former[0]) if former[0] not in (NOBODY, changed.leader) else ""
@@ -161,7 +162,8 @@ def _percentile_ms(counts: Sequence[int], bounds: Sequence[float]) -> float | No
     left = 0.99 * sum(counts)
     if not left:
         return None
-    lows, highs = (0.0, *bounds), (*bounds, bounds[-1])
+    lows = (0.0, *bounds)
+    highs = (*bounds, bounds[-1])
     for count, low, high in zip(counts, lows, highs, strict=True):
         if left <= count:
             return round(1000 * (low + (high - low) * left / count), 2)

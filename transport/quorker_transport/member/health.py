@@ -69,7 +69,8 @@ def no_leader_remedy(status: Status) -> str:
 
 
 def _other_members(status: Status) -> Iterator[Finding]:
-    addresses, unreachable = dict(status.addresses), dict(status.unreachable)
+    addresses = dict(status.addresses)
+    unreachable = dict(status.unreachable)
     for peer, why in unreachable.items():
         if status.is_log_blocked and is_silent(why):
             continue  # This member starts no election, so it may still listen for a former leader.
@@ -116,7 +117,8 @@ def _disk_space(status: Status, low_bytes: int) -> Iterator[Finding]:
     if summary := full_disk(status):
         yield kinds.DISK_FULL.found(summary, node, remedy=full_disk_remedy(status))
         return
-    disk, free = f"the disk of member {node}", f"{status.disk_free_bytes >> 20:,} MiB free"
+    disk = f"the disk of member {node}"
+    free = f"{status.disk_free_bytes >> 20:,} MiB free"
     if status.disk_free_bytes >= DISK_LOW_FACTOR * low_bytes:
         return
     if status.disk_free_bytes >= low_bytes:
@@ -132,7 +134,8 @@ def _disk_space(status: Status, low_bytes: int) -> Iterator[Finding]:
 
 def member_findings(member: Member[Recipient], status: Status, low_bytes: int) -> Iterator[Finding]:
     """Yield the findings about this member and its view of the other members."""
-    replica, node = member.replica, status.node_id
+    replica = member.replica
+    node = status.node_id
     yield from status_findings(status, low_bytes)
     if member.disk_speed.is_slow(replica.now_ms):
         seconds = member.disk_speed.stalled_ms(replica.now_ms) / 1000

@@ -76,7 +76,8 @@ class Joining:
     def _on_refused(self, address: Endpoint, refusal: Refusal) -> None:
         if refusal.reason not in PATIENT:
             raise with_advice(refusal).to_error(str(address))
-        node, where = self._party.node_id, self._address or "HOST:PORT"
+        node = self._party.node_id
+        where = self._address or "HOST:PORT"
         self._log_once(f"is waiting to join: run `quorker member add {node}={where} --address {address}`")
 
     def _log_once(self, what: str) -> None:

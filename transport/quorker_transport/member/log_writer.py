@@ -91,10 +91,12 @@ class LogWriter:
         self.last_fsync_ms = 0.0
         self.fsync_seconds = Histogram(FAST)
         self.slow_disk = SlowDisk(member.replica)
-        self._member, self._replica = member, member.replica
+        self._member = member
+        self._replica = member.replica
         self._disk_thread = disk_thread
         self._recent = recent
-        self._on_durable, self._wake = on_durable, wake
+        self._on_durable = on_durable
+        self._wake = wake
         self._seal_at_ms = NEVER
         self._full_since_ms = self._retry_at_ms = 0
         self._segment = 0
@@ -105,7 +107,8 @@ class LogWriter:
         """Make all pending writes durable with one fsync. Return False if there is no news for the
         replica, because the write is still running in a thread or the disk was full a moment
         ago."""
-        now_ms, disk_thread = self._replica.now_ms, self._disk_thread
+        now_ms = self._replica.now_ms
+        disk_thread = self._disk_thread
         if now_ms < self._retry_at_ms:
             return False
         call, writes, began = self.late or (None, self.unwritten[:], this_machine().perf_counter())

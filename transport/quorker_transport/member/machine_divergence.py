@@ -32,7 +32,8 @@ def save_and_explain(verdict: Diverged, replica: Replica, config: NodeConfig) ->
         if not path.exists():  # After a restart, the state is no longer the one that clients have seen.
             _write_backup(path, replica, config.cluster)
     except (OSError, MachineError) as error:
-        problem, path = f"{problem}. Its state could not be saved ({error})", config.data_dir
+        problem = f"{problem}. Its state could not be saved ({error})"
+        path = config.data_dir
     return (
         f"{problem}. Keep the directories of all members, and fix the code. To continue with this member's "
         f"state, run `quorker restore {shlex.quote(str(path))} NEW_DIRECTORY` here, with --id, --members and "
@@ -41,7 +42,8 @@ def save_and_explain(verdict: Diverged, replica: Replica, config: NodeConfig) ->
 
 
 def _write_backup(path: Path, replica: Replica, cluster: str) -> None:
-    encoder, log = BackupEncoder(Origin(cluster, wall_ms()), has_log_tail=True), replica.raft.log
+    encoder = BackupEncoder(Origin(cluster, wall_ms()), has_log_tail=True)
+    log = replica.raft.log
     tail = log_tail_chunks(log.entries(replica.store_index + 1, log.last_index + 1))
     with new_file(path) as write:
         write(encoder.header)

@@ -67,7 +67,8 @@ class MachineService:
     def findings(self) -> Iterator[Finding]:
         if not isinstance(self._replica.store, MachineStore):
             return
-        hosted, node = self._store.hosted, self._replica.node_id
+        hosted = self._store.hosted
+        node = self._replica.node_id
         if self._difference:
             remedy = 'see "Members that differ" in docs/simulate/state-machines.md'
             yield MEMBERS_DISAGREE.found(f"{self._difference}. {USUAL_CAUSES}", remedy=remedy)
@@ -103,7 +104,8 @@ class MachineService:
 
     def _drop_log_of_old_code(self) -> None:
         """Put a snapshot behind a switch, so that no member needs another class again."""
-        replica, index = self._replica, self._store.snapshot_index
+        replica = self._replica
+        index = self._store.snapshot_index
         if replica.raft.snapshot.index >= index:
             replica.raft.trim(index + 1)
         elif not self._store.hosted.save_error:
@@ -117,7 +119,8 @@ class MachineService:
 
     def _propose_comparison(self, connected: Collection[NodeId]) -> None:
         """Propose a comparison if the machine has changed, or a member has missed the last one."""
-        reports, index = self._state_reports(), self._compared_index
+        reports = self._state_reports()
+        index = self._compared_index
         has_missed = any(words[:1] != [str(index)] for node, words in reports.items() if node in connected)
         if (has_missed or self._store.changed_index >= index) and trio.current_time() >= self._compare_at:
             self._compare_at = trio.current_time() + COMPARE_SECONDS_MIN
@@ -147,7 +150,8 @@ class MachineService:
 
     def _compare_reports(self) -> None:
         """Note a difference, and keep it until all members have reported the same state."""
-        reports, index = self._state_reports(), str(self._compared_index)
+        reports = self._state_reports()
+        index = str(self._compared_index)
         digests = {node: words[-1] for node, words in reports.items() if words[:1] == [index]}
         if len({*digests.values()}) > 1:
             listed = ", ".join(f"member {node} has {digest}" for node, digest in digests.items())

@@ -69,7 +69,8 @@ class CodeSwitch:
         self._replica.is_early = self._is_early if self.is_founding else None
 
     def advance(self, connected: Collection[NodeId]) -> None:
-        replica, hosted = self._replica, self._reports.store.hosted
+        replica = self._replica
+        hosted = self._reports.store.hosted
         if hosted.version != self._logged_version:
             self._logged_version = hosted.version
             log.info("node %s runs %s with code_version %s", replica.node_id, hosted.name, hosted.version)
@@ -121,7 +122,8 @@ class CodeSwitch:
     def _next_trial(self) -> Trial | None:
         """Return what this member must report: a new outcome, an empty `Trial` that withdraws its
         report, or None."""
-        hosted, target = self._reports.store.hosted, self._target()
+        hosted = self._reports.store.hosted
+        target = self._target()
         own = Trial.parse(self._reports.of(self._replica.node_id, TRIAL))
         error, hosted.switch_error = hosted.switch_error, ""
         if error and hosted.steps_to(target):  # The state has changed since the trial.
@@ -134,7 +136,9 @@ class CodeSwitch:
 
     def _lead(self, connected: Collection[NodeId]) -> None:
         """Propose the next version, if every member has passed its trial."""
-        hosted, target, trials = self._reports.store.hosted, self._target(), self._trials()
+        hosted = self._reports.store.hosted
+        target = self._target()
+        trials = self._trials()
         for node, trial in trials.items():
             if node not in connected and not trial.error:
                 self._reports.write(node, TRIAL, "")  # It may return with other code.
@@ -162,7 +166,8 @@ class CodeSwitch:
 
     def delays_call(self) -> bool:
         """Return whether a call must wait for the newest class. The first call starts the wait."""
-        replica, hosted = self._replica, self._reports.store.hosted
+        replica = self._replica
+        hosted = self._reports.store.hosted
         if replica.is_early is None or replica.raft.leader == NOBODY or not self.is_founding:
             return False
         self._first_call_ms = self._first_call_ms or replica.now_ms

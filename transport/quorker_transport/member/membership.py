@@ -190,7 +190,8 @@ class Membership:
         once this member has caught up with the log."""
         for text in self._book.contradictions():
             log.warning("%s", text)
-        own, bound = self._own, self.bound
+        own = self._own
+        bound = self.bound
         agreed = self._book.places.get(own)
         if (
             bound
@@ -283,7 +284,8 @@ class Membership:
     async def _decide(self, asked: MemberChange, proposed: trio.Event) -> None:
         """Check a change and append it, without an await in between, so that the check stays
         valid."""
-        driver, replica = self._driver, self._driver.replica
+        driver = self._driver
+        replica = self._driver.replica
         await driver.wait(Wait(is_linearizable=True))  # then the leader knows all earlier changes
         if replica.is_changing_members:
             with trio.move_on_after(UNDER_WAY_SECONDS):
@@ -296,7 +298,8 @@ class Membership:
         proposed.set()
         try:
             replica.tick(monotonic_ms(), wall_ms())  # so that the entry gets the current time
-            index, term = replica.change_members(made.change, made.group), self._raft.term
+            index = replica.change_members(made.change, made.group)
+            term = self._raft.term
         except Exception as error:
             driver.fail(error)  # The log may be half changed.
             raise

@@ -356,7 +356,8 @@ class MemoryConnection:
 
     def _replace_session(self) -> None:
         self._memory.forget(self._session_id)
-        self._session_id, self._seq = self._memory.open_session(self, self._name, self._ttl_ms), 0
+        self._session_id = self._memory.open_session(self, self._name, self._ttl_ms)
+        self._seq = 0
         self._renewed_lt = self._memory.lt
         self.locks.wake_all()
         if self._receiver is not None:

@@ -127,7 +127,9 @@ class Outbox:
         messages, before_ms, self._sent_ms = self.messages, self._sent_ms, now_ms
         if type(messages[-1].message) is Notices:
             self._deferred.on_client_waits(now_ms)
-        first, last, count = messages[0], messages[-1].client, len(messages)
+        first = messages[0]
+        last = messages[-1].client
+        count = len(messages)
         is_one_reply = count == 1 and type(first.message) is Replies and len(first.message.replies) == 1
         self._only_caller = last if is_one_reply else None
         if first.client is not last and self._sent_ms > before_ms + PAUSE_MS:
@@ -150,7 +152,8 @@ def _with_joined_notices(messages: list[SendToClient[Recipient]]) -> list[SendTo
     joined: list[SendToClient[Recipient]] = []
     last: dict[Recipient, ClientMessage] = {}
     for effect in messages:
-        message, before = effect.message, last.get(effect.client)
+        message = effect.message
+        before = last.get(effect.client)
         if (
             type(message) is Notices
             and type(before) is Notices

@@ -50,7 +50,9 @@ class RecallService:
     async def _answer_some(self) -> None:
         """Answer the oldest waiting commands with one read of the history. If the read fails,
         refuse all waiting commands, so that they do not time out one after the other."""
-        recalls, job_ids, node = list[Recall](), set[str](), self._replica.node_id
+        recalls = list[Recall]()
+        job_ids = set[str]()
+        node = self._replica.node_id
         for deferred in islice(self._waiting.values(), JOBS_AT_ONCE):
             if len(job_ids) < JOBS_AT_ONCE:
                 recalls.append(Recall(self._replica.store, deferred))
@@ -67,7 +69,8 @@ class RecallService:
             self._submit(command)
 
     def _submit(self, command: RecallJobs) -> None:
-        deferred, node = self._waiting.pop((command.session, command.sequence)), self._replica.node_id
+        deferred = self._waiting.pop((command.session, command.sequence))
+        node = self._replica.node_id
         if command.records and not self._replica.has_space:
             why = f"no job can return from the history while the disk of member {node} is nearly full"
             command = failed_recall(deferred, f"{why}: free some space")

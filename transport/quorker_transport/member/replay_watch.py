@@ -53,7 +53,9 @@ class ReplayWatch:
 
     def tick(self) -> None:
         """Log what the check has found, and hand the newest digest to the disk."""
-        check, store, node = self._check, self._replica.store, self._replica.node_id
+        check = self._check
+        store = self._replica.store
+        node = self._replica.node_id
         if check.alarm and isinstance(store, MachineStore):
             return  # The stored digest stays, so that the next start is compared with it too.
         if check.alarm and not self.alarm:

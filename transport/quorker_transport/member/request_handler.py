@@ -279,7 +279,8 @@ class ConnectedClient:
             del self._requests[number]
 
     async def _query(self, query: Query) -> Answer:
-        node, seconds = self._node, query.timeout_ms / 1000
+        node = self._node
+        seconds = query.timeout_ms / 1000
         with trio.move_on_after(seconds):
             if node.driver.follows and not query.linearizable:
                 await node.driver.catch_up()
@@ -324,7 +325,8 @@ class ConnectedClient:
                 Query(request.request, "clock", pack({}), request.linearizable, 0, request.timeout_ms)
             )
             replica = self._node.replica
-            view, log = replica.store.snapshot(), replica.raft.log
+            view = replica.store.snapshot()
+            log = replica.raft.log
             tail = () if request.linearizable else log.entries(replica.store_index + 1, log.last_index + 1)
             self._store_copy = view.applied_index, view.chunks(PIECE_BYTES)
             self._log_tail_copy = log.last_index, log_tail_chunks(tail)
@@ -335,7 +337,8 @@ class ConnectedClient:
     def _require_data(self) -> None:
         """Refuse a backup of this member if it has no data yet or is still loading a snapshot."""
         replica = self._node.replica
-        log, name = replica.raft.log, f"member {replica.node_id}"
+        log = replica.raft.log
+        name = f"member {replica.node_id}"
         if log.first_index > replica.store_index + 1:
             raise Rejected("no_data", f"{name} is loading a snapshot: repeat the backup when it has finished")
         if log.last_index <= BOOTSTRAP_INDEX or is_placeholder(replica.store):

@@ -62,7 +62,8 @@ def write_terms(config: NodeConfig) -> str:
 
 def why_not_shared(line: str, config: NodeConfig) -> str:
     """Return why this process cannot share a directory whose owner left this line; "" if it can."""
-    theirs, ours = _read(line), terms_of(config)
+    theirs = _read(line)
+    ours = terms_of(config)
     if not theirs.get(SHARED):
         return (
             "which does not share it (`quorker node` never does): connect as a client with "

@@ -46,7 +46,8 @@ def restoring(directory: Path, *, is_piped: bool = False) -> Generator[Path]:
     Raises `InvalidInput` unless the directory is new, is empty, or holds an incomplete restore.
     """
     refuse_windows("a restore")
-    is_new, aside = not directory.exists(), directory / UNFINISHED
+    is_new = not directory.exists()
+    aside = directory / UNFINISHED
     new_parents = [parent for parent in directory.parents if not parent.exists()]
     directory.mkdir(DIRECTORY_MODE, parents=True, exist_ok=True)
     with ExitStack() as locks:

@@ -90,10 +90,12 @@ def read_lifetimes(chain: bytes, authorities: bytes) -> dict[str, Lifetime]:
 
     Other certificates in the files are ignored, such as the former authority after a rotation.
     """
-    own, signers = [*_certificates(chain)], list[Issued]()
+    own = [*_certificates(chain)]
+    signers = list[Issued]()
     if not own:
         return {}
-    known, last = [*own[1:], *_certificates(authorities)], own[0]
+    known = [*own[1:], *_certificates(authorities)]
+    last = own[0]
     while last.issuer != last.subject and (named := [each for each in known if each.subject == last.issuer]):
         last = max(named, key=lambda each: each.lifetime.ends_wt)  # A renewed authority keeps its name.
         known = [each for each in known if each not in named]

@@ -171,10 +171,12 @@ async def handshake_accepted(
     assert established is not None
     if established.role is DiallerRole.PEER:
         reader.secure(limits.frame_peer_bytes, established.receive_key)
-        queued, queued_bytes = limits.queued_messages_max, limits.queued_bytes_max
+        queued = limits.queued_messages_max
+        queued_bytes = limits.queued_bytes_max
     else:
         reader.secure(limits.frame_client_bytes, established.receive_key)
-        queued, queued_bytes = limits.client_queued_messages_max, limits.client_queued_bytes_max
+        queued = limits.client_queued_messages_max
+        queued_bytes = limits.client_queued_bytes_max
     config = StreamConfig(limits, limits.frame_answer_bytes, queued, queued_bytes, pings=False)
     framed = FrameStream(pipe, reader, established, config)
     if isinstance(pipe, TlsPipe):
@@ -251,7 +253,8 @@ def _certified(
     """
 
     def judge(hello: Hello) -> Refusal | None:
-        node, known = hello.party.node_id, host_of(hello.party.node_id)
+        node = hello.party.node_id
+        known = host_of(hello.party.node_id)
         announced = _announced_host(hello) if known is None or hello.member_since > as_of() else None
         if hello.role is not DiallerRole.PEER or names_node(certificate, node, announced or known):
             return admit(hello)

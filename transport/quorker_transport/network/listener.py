@@ -350,7 +350,8 @@ class Listener:
         if not await self.counts.enter(address):
             self.events["too many unauthenticated"] += 1
             return
-        admission, shown = _Admission(self.counts, self._roster, private), self._party
+        admission = _Admission(self.counts, self._roster, private)
+        shown = self._party
         try:
             try:
                 framed = await self._authenticate(admission, stream)

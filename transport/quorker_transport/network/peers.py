@@ -119,8 +119,11 @@ class _Link:
     def flush(self, encoder: Encoder) -> None:
         if self.groups:
             self.pack_groups(encoder)
-        stream, frames, beats = self.stream, self.messages, self.beats
-        self.messages, self.beats = [], {}
+        stream = self.stream
+        frames = self.messages
+        beats = self.beats
+        self.messages = []
+        self.beats = {}
         if stream is None or not (frames or beats):
             return
         if not beats or not stream.is_blocked:

@@ -96,7 +96,8 @@ def unix_socket_path(data_dir: Path) -> Generator[Path]:
 
     The caller holds the lock of the directory, so an existing socket was left by a dead process.
     """
-    path, pointer = data_dir / UNIX_NAME, data_dir / POINTER_NAME
+    path = data_dir / UNIX_NAME
+    pointer = data_dir / POINTER_NAME
     private: str | None = None
     _remove_private(pointer)
     if not _has_room(data_dir):

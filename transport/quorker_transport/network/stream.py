@@ -254,7 +254,8 @@ class FrameStream:
             self._fail(error)
             return False
         if sent < len(data):
-            self._rest, self._blocked = data[sent:], True
+            self._rest = data[sent:]
+            self._blocked = True
             self._wake.set()
         return not self._closed
 
@@ -264,19 +265,22 @@ class FrameStream:
         if self._closed or self._blocked:
             self.send((frame,))  # here `send` only queues or drops the frame
             return
-        data, sent = self._pipe.encode(self._writer.join((frame,))), 0
+        data = self._pipe.encode(self._writer.join((frame,)))
+        sent = 0
         try:
             sent = self._pipe.write_some(data)
         except ConnectionLost:
             pass
         finally:  # also if a signal handler raises
             if sent < len(data):
-                self._rest, self._blocked = data[sent:], True
+                self._rest = data[sent:]
+                self._blocked = True
                 loop.run_sync_soon(self._wake.set)
 
     def offer(self, frame: Outgoing) -> None:
         """Send a frame, unless it would fill more than half of the queue."""
-        config, (_, payload) = self._config, frame
+        config = self._config
+        (_, payload) = frame
         has_capacity = 2 * (self._queued_bytes + len(payload)) <= config.queued_bytes_max
         if has_capacity and 2 * len(self._queue) < config.queued_messages_max:
             self.send((frame,))
@@ -371,7 +375,8 @@ class FrameStream:
         others.cancel()
 
     async def _read(self, on_frames: Callable[[list[Frame]], None]) -> None:
-        data, self._on_frames = b"", on_frames
+        data = b""
+        self._on_frames = on_frames
         while True:
             self._deliver(on_frames, data)
             data = await self._pipe.receive()
@@ -445,7 +450,8 @@ class FrameStream:
             self._queued_bytes -= size
             assert self._queue or not self._queued_bytes, "an empty queue counts no bytes"
             self._rest = self._pipe.encode(self._writer.join(frames))
-        data, self._rest = self._rest[:WRITE_BYTES], self._rest[WRITE_BYTES:]
+        data = self._rest[:WRITE_BYTES]
+        self._rest = self._rest[WRITE_BYTES:]
         return data
 
     # ------------------------------------------------------------------ pings

@@ -54,7 +54,8 @@ from quorker_sim.verification.mutants.catalogue import with_bug
 from quorker_sim.world.violation import Violation
 from quorker_sim.world.warning import printed_warnings, warn
 
-SHRUNK_FILE, RACES_FILE = Path("shrunk.toml"), Path("races.toml")
+SHRUNK_FILE = Path("shrunk.toml")
+RACES_FILE = Path("races.toml")
 EARLY_LINES_MAX: Final = 300  # of the story that a terminal shows before shrinking
 COUNT_MAX: Final = 7
 """The most members, elections, proposals or crashes that `quorker sim check` accepts. A larger
@@ -118,7 +119,8 @@ def run_tests(
         if others := left_out(simulation, tested, races):
             command = shlex.join(["quorker", "sim", "test", f"{simulation}:{others[0]}"])
             warn(f"this command leaves out {', '.join(others)}: name each one, as in `{command}`")
-        jobs, code = process_count(jobs), EXIT_OK
+        jobs = process_count(jobs)
+        code = EXIT_OK
         seconds = time / 2 if time and tested is not None and races is not None else time
         if tested is None:
             given = {"--seeds": seeds, "--first": first or None, "--runs": runs, "--shrink-time": shrink_time}
@@ -144,10 +146,8 @@ class _Results:
     def show(self, document: dict[str, object], *lines: str) -> None:
         if first := self._document:
             either = {key: first[key] or document.get(key, first[key]) for key in ("wrong", "interrupted")}
-            document, lines = (
-                {**first, **either, "races": document},
-                ("", "The file also has `races`:", *lines),
-            )
+            document = {**first, **either, "races": document}
+            lines = ("", "The file also has `races`:", *lines)
         self._document = document
         if self._output == "table":
             print_result(self._output, document, *lines)
@@ -197,7 +197,8 @@ def _search_or_save_death(tested: Simulation, budget: Budget, to: Path) -> Searc
 def _shrunk(failure: SimulationRun, shrinking: _Shrinking, budget: Budget) -> SimulationRun:
     to, runs, seconds = shrinking
     if runs is None:
-        runs, seconds = SHRINK_RUNS, SHRINK_SECONDS if seconds is None else seconds
+        runs = SHRINK_RUNS
+        seconds = SHRINK_SECONDS if seconds is None else seconds
     is_late = stop_after(seconds)
     smallest, error = shrink_and_save(
         failure,
@@ -267,7 +268,8 @@ def _report_failure(
     further = f"quorker sim shrink {file} --to {file}" if smallest.is_shrunk_in_part else ""
     document |= {"shrink_further": further}
     story = smallest.outline(saved_as=to).splitlines()
-    heading, raised = f"seed {seed} breaks {failure.violation}", "\n".join(_traceback_of(smallest))
+    heading = f"seed {seed} breaks {failure.violation}"
+    raised = "\n".join(_traceback_of(smallest))
     size = BEFORE_REQUESTS if failure.report.fails_early else f"shrunk to {describe(smallest.case)}"
     show(
         {**document, "wrong": str(smallest.violation), "seed": seed, "story": story, "file": str(to)},

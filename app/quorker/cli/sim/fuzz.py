@@ -189,7 +189,8 @@ class ResultKeeper:
     is_interrupted: bool = False
 
     def on_chunk(self, totals: Totals, chunk: Totals) -> None:
-        folder, state = self.options.failures, self.options.state
+        folder = self.options.failures
+        state = self.options.state
         for failure in chunk.failures:
             with self._noting(folder):
                 write_failure(folder, failure)
@@ -226,7 +227,8 @@ class ProgressLine:
         now = time.monotonic()
         if now - self._shown < (REDRAW_EVERY_S if self._is_terminal else LINE_EVERY_S):
             return
-        self._shown, self._drawn = now, True
+        self._shown = now
+        self._drawn = True
         rate = (totals.runs - self._before) / max(now - self._begun, 1e-9)
         of_all = "" if self._wanted is None else f" of {self._wanted}"
         text = f"{totals.runs}{of_all} runs, {rate:.0f} runs/s, {len(totals.failures)} violations"
@@ -247,8 +249,10 @@ def shrink_and_tell(
     """Save a shrunk run beside the file of the first failure, print it, and return its JSON. A run
     that has not ended is printed as it is."""
     failure = totals.failures[0]
-    found, file = failure.as_failure(), failure_path(keeper.options.failures, failure)
-    where, is_saved = f"{failure.title}, within {counted(totals.runs, 'run')}", file.exists()
+    found = failure.as_failure()
+    file = failure_path(keeper.options.failures, failure)
+    where = f"{failure.title}, within {counted(totals.runs, 'run')}"
+    is_saved = file.exists()
     seconds = 0 if keeper.is_interrupted else SHRINK_SECONDS if seconds is None else seconds
     with with_bug(failure.mutant):
         if failure.has_ended:
@@ -316,7 +320,8 @@ def _print_coverage(plan: FuzzPlan, totals: Totals, missing: dict[str, str]) -> 
 
 
 def _print_functions(totals: Totals, unused: Sequence[str]) -> None:
-    ran, total = len(totals.functions), len(function_probe().names)
+    ran = len(totals.functions)
+    total = len(function_probe().names)
     for name in unused:
         print(f"never ran: {name}")
     print(f"{ran} of {total} functions of the core ran; at least {FLOOR_PERCENT} % must.")

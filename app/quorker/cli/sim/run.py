@@ -167,7 +167,8 @@ def _print_runs(
 ) -> None:
     """Tell the first wrong run, or else the one that reaches most of what the scenario is about."""
     told = min(runs, key=lambda each: -1 if each.wrong else len(unreached(scenario, [each.report])))
-    report, case = told.report, told.report.case
+    report = told.report
+    case = told.report.case
     if counts:
         print(f"{scenario.name}\n{scenario.description.strip()}".strip(), end="\n\n")
         print_counts(runs)
@@ -201,7 +202,8 @@ def _replay_hint(scenario: Scenario, seed: int, mutant: str = "", *, real: bool)
 def _for_real_stack(scenario: Scenario) -> Scenario:
     """Convert a scenario so that it runs on the real stack (the option --real), and print what
     changes. Raises `InvalidInput` if the scenario cannot run on the real stack."""
-    case, real = scenario.case, converted(scenario.case)
+    case = scenario.case
+    real = converted(scenario.case)
     if case.real:
         return scenario
     check_case(real, scenario.name)
@@ -322,7 +324,8 @@ def keys(
     output: Output = "table",
 ) -> int:
     """List the keys of a scenario file, with their defaults and meanings."""
-    of_deployments, others = [*deployment_sections()], [*sections()]
+    of_deployments = [*deployment_sections()]
+    others = [*sections()]
     if output != "table":
         document = {
             "notes": NOTES,

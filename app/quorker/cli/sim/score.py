@@ -87,7 +87,8 @@ def score(
     for result in measured:
         results.append(result)
         if output == "table":
-            mutant, detail = result.mutation, result.detail and f" ({result.detail})"
+            mutant = result.mutation
+            detail = result.detail and f" ({result.detail})"
             print(
                 f"{result.verdict}: {mutant.name} in {mutant.function}: {mutant.change}{detail}", flush=True
             )
@@ -227,7 +228,9 @@ def pairs(
             raise InvalidInput(
                 f"--profile {name!r} has no simulated clients of a job store: try {FEATURES.name}"
             )
-    found, runs, failures = Pairs(), 0, list[str]()
+    found = Pairs()
+    runs = 0
+    failures = list[str]()
     for seed, name in ((seed, name) for seed in range(start, start + seeds) for name in names):
         runs += 1
         if violation := found.run(expand(seed, PROFILES[name])).violation:

@@ -60,7 +60,8 @@ def verify(
     check_range("--first", first, 0, FIRST_MAX)
     if mutant:
         mutant_named(mutant, "--mutant")
-    options, schedule = FuzzOptions(failures=failures), Schedule(wanted, first)
+    options = FuzzOptions(failures=failures)
+    schedule = Schedule(wanted, first)
     remote = remote_of(scheduler, jobs=jobs or None)
     plan = FuzzPlan((), None, seconds=time, jobs=process_count(jobs), mutant=mutant, remote=remote)
     totals = options.begin()

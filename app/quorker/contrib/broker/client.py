@@ -199,7 +199,8 @@ class ClusterClient:
         """Submit a command that stores the output of a running task. Failing would waste the task's
         work, so this method waits up to a minute for a majority, and for capacity in a full store.
         """
-        deadline, level = time.monotonic() + PATIENT_SECONDS, logging.WARNING
+        deadline = time.monotonic() + PATIENT_SECONDS
+        level = logging.WARNING
         while True:
             try:
                 return self.submit(command, PATIENT_SECONDS)

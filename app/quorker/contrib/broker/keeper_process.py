@@ -56,7 +56,9 @@ class Pipes:
 
     def __init__(self, incoming: int, outgoing: int, unread: int | None = None) -> None:
         self.is_closed = False
-        self._incoming, self._outgoing, self._unread = incoming, outgoing, unread
+        self._incoming = incoming
+        self._outgoing = outgoing
+        self._unread = unread
         os.set_blocking(incoming, False)
         os.set_blocking(outgoing, False)
 
@@ -132,7 +134,9 @@ class Keeper:
             self._worker_renewed_ms = renewed_ms
             self._step_back("responds again, and gets new tasks")
         if session != self._session or renewed_ms > self._renewed_ms:
-            self._session, self._renewed_ms, self._sent_ms = session, renewed_ms, 0
+            self._session = session
+            self._renewed_ms = renewed_ms
+            self._sent_ms = 0
 
     def _take_over(self) -> None:
         if not self._has_taken_over:
@@ -161,7 +165,8 @@ class Keeper:
         elif self.route.send_together([Submit(next(self._requests), group) for group in groups]):
             self._pipes.send("sent")
             if not self._sent_ms:
-                self._sent_ms, self._stuck_at_ms = now, now + STUCK_MS
+                self._sent_ms = now
+                self._stuck_at_ms = now + STUCK_MS
 
     def on_up(self) -> None:
         self._stuck_at_ms = monotonic_ms() + STUCK_MS
@@ -222,7 +227,8 @@ def main(
     keeper = Keeper(worker, ttl_ms, hang_ms, Pipes(0, reports[1], unread=reports[0]))
 
     async def keep() -> None:
-        members, name = parse_addresses(addresses), f"lease keeper of process {worker}"
+        members = parse_addresses(addresses)
+        name = f"lease keeper of process {worker}"
         keeper.route = Route(
             members, credentials, DiallerRole.CLIENT, party, name, keeper.on_records, keeper.on_up
         )

@@ -132,7 +132,8 @@ def failed(grant: JobGrant, failure: Failure, retry_ms: int | None = None) -> Fa
 def discarded(grant: JobGrant, reason: str, failure: Failure | None = None) -> Transaction:
     """Return the command that ends a job in the state Deleted, so that it counts as neither
     succeeded nor failed."""
-    counter, (day, hour) = COUNTED[DELETED], bucket_names(wall_ms() // HOUR_MS)
+    counter = COUNTED[DELETED]
+    (day, hour) = bucket_names(wall_ms() // HOUR_MS)
     return _if_held(
         grant,
         *([_failure_record(grant, failure)] if failure else []),

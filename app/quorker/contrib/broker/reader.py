@@ -380,7 +380,8 @@ class _Session:
         keep its slot."""
         if error is None:
             return
-        grant, reason = lease.grant, error.reason if isinstance(error, Rejected) else ""
+        grant = lease.grant
+        reason = error.reason if isinstance(error, Rejected) else ""
         if not lease.lost_reason:
             log.warning("the outcome of job %s was not confirmed: %s", grant.job_id, error)
         if reason == "bad_command":

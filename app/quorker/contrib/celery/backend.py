@@ -125,8 +125,10 @@ class ResultBackend(_base.BaseKeyValueStoreBackend, _asynchronous.AsyncBackendMi
     def _set_with_state(self, key: str, value: str | bytes, state: str) -> None:
         """Store a task's result with its state, or a saved group, which a full store never
         evicts."""
-        is_group, ttl_ms = key.startswith(self.group_keyprefix), _ttl_ms(self.expires)
-        evictable, text = bool(state) and not is_group, _as_text(value)
+        is_group = key.startswith(self.group_keyprefix)
+        ttl_ms = _ttl_ms(self.expires)
+        evictable = bool(state) and not is_group
+        text = _as_text(value)
         fields = {VALUE: text, "state": str(state)}
         if len(text) > bounds.WIDE_VALUE_MAX:
             fields[VALUE] = "" if is_group else self._own_result(value) if state else self.text_of(value)
@@ -169,7 +171,8 @@ class ResultBackend(_base.BaseKeyValueStoreBackend, _asynchronous.AsyncBackendMi
         self.client.submit(Transaction((), tuple(map(RemoveHash, self._keys_with_parts(key)))))
 
     def expire(self, key: str, value: float | None) -> None:
-        keys, ttl_ms = self._keys_with_parts(key), _ttl_ms(value)
+        keys = self._keys_with_parts(key)
+        ttl_ms = _ttl_ms(value)
         calls = [PersistHash(each) if ttl_ms is None else ExpireHash(each, ttl_ms) for each in keys]
         self.client.submit(Transaction((), tuple(calls)))
 

@@ -113,7 +113,8 @@ class QuorkerChannel(_virtual.Channel):  # type: ignore[misc]
         _as_kombu(self._publish, message, exchange, routing_key)
 
     def _publish(self, message: Envelope, exchange: str, routing_key: str) -> None:
-        is_task, kind = "task" in message["headers"], self._type_of(exchange)
+        is_task = "task" in message["headers"]
+        kind = self._type_of(exchange)
         is_control = exchange.endswith(REMOTE_CONTROL_SUFFIX)
         is_event = (
             not is_task and kind != "direct" and message["properties"].get("delivery_mode") == TRANSIENT
@@ -194,7 +195,8 @@ class QuorkerChannel(_virtual.Channel):  # type: ignore[misc]
     ) -> None:
         """Bind a queue to an exchange. A mailbox (a temporary queue for broadcasts) starts to
         receive at once, because a reply can arrive before its consumer starts."""
-        kind, is_control = self._type_of(exchange), exchange.endswith(REMOTE_CONTROL_SUFFIX)
+        kind = self._type_of(exchange)
+        is_control = exchange.endswith(REMOTE_CONTROL_SUFFIX)
         is_temporary = queue in self._auto_delete and (kind == "fanout" or not self._auto_delete[queue])
         if is_control or (is_temporary and kind != "direct"):
             self._mailboxes = self._mailboxes or self._open_mailboxes()

@@ -118,7 +118,9 @@ class Chord:
         return shortened(f"{self._key}.{part}")
 
     def _count(self, request: Untyped, state: str, result: Untyped) -> int:
-        backend, key, expires_ms = self._backend, self._key, self._expires_ms
+        backend = self._backend
+        key = self._key
+        expires_ms = self._expires_ms
         own_key = self._key_of(request.id)
         outcome = backend.encode([state, backend.encode_result(result, state)])
         position = LAST_POSITION if request.group_index is None else float(request.group_index)

@@ -68,7 +68,9 @@ class Delivery:
     parts: Untyped = None
 
     def __init__(self, grant: JobGrant, lease: JobLease | None, channel: Untyped) -> None:
-        self.grant, self.lease, self.channel = grant, lease, channel
+        self.grant = grant
+        self.lease = lease
+        self.channel = channel
         self._lock = threading.RLock()
         self._outcome: Command | None = None
         self._crash: Failure | None = None
@@ -105,7 +107,9 @@ class Delivery:
         """Record the outcome of the task, unless one is already recorded. If the task's process
         crashed, `crash` says why."""
         with self._lock:
-            self._outcome, self._crash, self._is_running = self._outcome or outcome, crash, False
+            self._outcome = self._outcome or outcome
+            self._crash = crash
+            self._is_running = False
             self._report_if_done()
 
     def acknowledge(self) -> None:
@@ -196,7 +200,10 @@ class _RequestObserver:
     WRAPPED: Final = ("revoked", "on_accepted", "on_success", "on_failure")
 
     def __init__(self, request: Untyped, pool: Untyped, delivery: Delivery, lease: JobLease) -> None:
-        self._request, self._pool, self._delivery, self._lease = request, pool, delivery, lease
+        self._request = request
+        self._pool = pool
+        self._delivery = delivery
+        self._lease = lease
         self._consumer_thread = threading.get_ident()
         self._original = {name: getattr(request, name) for name in self.WRAPPED}
         request.__dict__.update({name: getattr(self, name) for name in self.WRAPPED})
@@ -257,7 +264,8 @@ class _RequestObserver:
         return self._original["on_failure"](info, *args, **kwargs)
 
     def _finish_with(self, info: Untyped) -> None:
-        grant, error = self._lease.grant, _unwrapped(info.exception)
+        grant = self._lease.grant
+        error = _unwrapped(info.exception)
         if isinstance(error, _errors.Ignore):
             self._delivery.finish(CompleteJob(grant.job_id, grant.token))
         elif isinstance(error, _errors.Retry):

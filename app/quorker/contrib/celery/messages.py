@@ -76,12 +76,16 @@ class BodyExpired(Exception):
 
 def job_of(message: Envelope, queue: str) -> NewJob:
     """Return the job that stores a message. Raises `InvalidInput` if the message is too large."""
-    headers, properties = message["headers"], message["properties"]
-    task, start = str(headers.get("task") or NO_TASK), None
+    headers = message["headers"]
+    properties = message["properties"]
+    task = str(headers.get("task") or NO_TASK)
+    start = None
     if task == NO_TASK and (backend := _rpc_backend(properties)) is not None:
-        task, within_ms = REPLY_TASK, whole_ms("result_expires", (backend.expires or 0) * 1000)
+        task = REPLY_TASK
+        within_ms = whole_ms("result_expires", (backend.expires or 0) * 1000)
         start = StartOptions(within_ms=within_ms)
-    task_id, priority = str(headers.get("id") or ""), properties.get("priority")
+    task_id = str(headers.get("id") or "")
+    priority = properties.get("priority")
     return message_job(
         task, _args_of(message), queue, task_id, priority, at_wt=_due_wt(headers.get("eta")), start=start
     )

@@ -120,7 +120,8 @@ class ResultConsumer(_asynchronous.BaseResultConsumer):  # type: ignore[misc]
             self._changed.notify_all()
 
     def _request(self, wanted: list[str]) -> None:
-        watched, others = wanted[-WATCHED_MAX:], wanted[:-WATCHED_MAX]
+        watched = wanted[-WATCHED_MAX:]
+        others = wanted[:-WATCHED_MAX]
         for task_id in set(self._watches).difference(watched):
             self._unwatch(task_id)
         for task_id in set(watched).difference(self._watches):

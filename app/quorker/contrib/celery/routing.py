@@ -69,7 +69,8 @@ class StoredBindings:
     def add(self, exchange: str, kind: str, routing_key: str, queue: str) -> None:
         """Store a binding. If the store is full, only log a warning, so that a worker can still
         start and run the jobs that fill the store."""
-        key, value = self._key(exchange), json.dumps([kind, routing_key, queue])
+        key = self._key(exchange)
+        value = json.dumps([kind, routing_key, queue])
         try:
             if not self._cluster().query("set_contains", key=key, value=value):
                 self._cluster().submit(AddToSet(key, value, 0.0))
@@ -118,7 +119,8 @@ def broadcast(cluster: ClusterClient, topic: str, data: bytes) -> None:
     if len(data) <= BROADCAST_BYTES_MAX:
         cluster.broadcast(topic, data)
         return
-    data, broadcast_id = zlib.compress(data, 1), os.urandom(16)
+    data = zlib.compress(data, 1)
+    broadcast_id = os.urandom(16)
     size = BROADCAST_BYTES_MAX - _CHUNK_HEADER.size
     starts = range(0, len(data), size)
     for position, start in enumerate(starts):
@@ -158,7 +160,8 @@ class Mailboxes:
 
     def _receive(self, topic: str, data: bytes) -> None:
         if topic.startswith(CHUNKED):
-            topic, data = topic.removeprefix(CHUNKED), self._add_chunk(data)
+            topic = topic.removeprefix(CHUNKED)
+            data = self._add_chunk(data)
         if data:
             for queue in {name for name, binding in self._bindings if binding.pattern.fullmatch(topic)}:
                 self._on_arrival(queue, data)

@@ -190,7 +190,8 @@ class QuorkerBackend(BaseTaskBackend):
             args: The positional arguments of the job.
             kwargs: The keyword arguments of the job.
         """
-        waits, is_in_transaction = self.options.get("enqueue_on_commit"), bool(databases_in_transaction())
+        waits = self.options.get("enqueue_on_commit")
+        is_in_transaction = bool(databases_in_transaction())
         if is_in_transaction and waits:
             result, store = self.capture(task, args, kwargs)
             after_open_transactions(store)

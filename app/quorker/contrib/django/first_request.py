@@ -68,7 +68,8 @@ def _is_in_test() -> bool:
 
 
 def _start() -> None:
-    seconds, logged = 1, set[tuple[int, type]]()
+    seconds = 1
+    logged = set[tuple[int, type]]()
     while not _try_to_start(logged):
         time.sleep(seconds)
         seconds = min(2 * seconds, RETRY_SECONDS_MAX)

@@ -97,7 +97,8 @@ def register(app: App, task: AnyTask, defaults: Mapping[str, UserValue]) -> Regi
 
     `defaults` are the options of the backend. Raises `InvalidInput` and `ConfigurationError`.
     """
-    path, own = task.module_path, _own_options(task.func)
+    path = task.module_path
+    own = _own_options(task.func)
     if path not in app.tasks:
         options: dict[str, UserValue] = {**defaults, **own}
         options.update(name=path, queue=task.queue_name, priority=task.priority)

@@ -126,7 +126,8 @@ def running_result(task: AnyTask, job: JobContext, args: Args, kwargs: Kwargs) -
     Some fields are only in the store. They cost a query, so they are read only if the task or a
     receiver of its signals can see them. Django's own receivers only log the id and the status.
     """
-    result, start = new_result(task, job.id, args, kwargs), now()
+    result = new_result(task, job.id, args, kwargs)
+    start = now()
     change(result, started_at=start, enqueued_at=None)
     if task.takes_context or _has_receivers_of_the_app():
         try:

@@ -53,13 +53,18 @@ else:
     )
     task_backends = import_module(_package).task_backends
     BaseTaskBackend = import_module(f"{_package}.backends.base").BaseTaskBackend
-    Task, TaskContext, TaskError = _base.Task, _base.TaskContext, _base.TaskError
-    TaskResult, TaskResultStatus = _base.TaskResult, _base.TaskResultStatus
+    Task = _base.Task
+    TaskContext = _base.TaskContext
+    TaskError = _base.TaskError
+    TaskResult = _base.TaskResult
+    TaskResultStatus = _base.TaskResultStatus
     InvalidTask = getattr(_errors, "InvalidTask", None) or _errors.InvalidTaskError
     InvalidTaskBackend = getattr(_errors, "InvalidTaskBackend", None) or _errors.InvalidTaskBackendError
     TaskResultDoesNotExist = _errors.TaskResultDoesNotExist
-    task_enqueued, task_started = _signals.task_enqueued, _signals.task_started
+    task_enqueued = _signals.task_enqueued
+    task_started = _signals.task_started
     task_finished = _signals.task_finished
     _json = "django.utils.json" if django.VERSION >= (6, 0) else "django_tasks.utils"
     normalize_json = import_module(_json).normalize_json
-    AnyTask, AnyResult = Task, TaskResult
+    AnyTask = Task
+    AnyResult = TaskResult

@@ -44,7 +44,8 @@ _RETRY_OPTIONS: Final = frozenset({"retries", "traceback", "requeue_timestamp"})
 
 def job_of(message: AnyMessage, delay_ms: int) -> NewJob:
     """Return the job that stores a message. Raises `InvalidInput` if the message is too large."""
-    queue, priority = stored_queue(message.queue_name), message.options.get("broker_priority")
+    queue = stored_queue(message.queue_name)
+    priority = message.options.get("broker_priority")
     return message_job(
         message.actor_name, _args_of(message), queue, str(message.message_id), priority, delay_ms=delay_ms
     )
@@ -152,7 +153,8 @@ class HeldMessage(MessageProxy):
         self.lease.report(self._outcome(is_dead), self._edit)
 
     def _outcome(self, is_dead: bool) -> Command:
-        grant, error = self.lease.grant, self.follow_up_error
+        grant = self.lease.grant
+        error = self.follow_up_error
         if self.is_skipped and self.lease.lost_reason:
             return ReleaseJob(grant.job_id, grant.token)
         if error is not None:

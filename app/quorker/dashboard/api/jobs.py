@@ -72,7 +72,8 @@ async def enqueue(request: SiteRequest) -> Response:
 
 async def enqueue_many(request: SiteRequest) -> object:
     fields = await read_object(request, schemas.NEW_JOBS, "a list of jobs", BULK_BYTES_MAX)
-    items, key = field_value(fields, "jobs", list, "a list"), request.headers.get("idempotency-key")
+    items = field_value(fields, "jobs", list, "a list")
+    key = request.headers.get("idempotency-key")
     if not 1 <= len(items) <= JOBS_PER_COMMAND_MAX:
         raise InvalidInput(f"jobs has {len(items)} items: send 1 to {JOBS_PER_COMMAND_MAX} in one request")
     jobs: list[JobRequest] = []
@@ -137,13 +138,15 @@ def _instant(value: Json) -> datetime:
 
 async def search(request: SiteRequest) -> object:
     wanted = await current_search(request.connection, request.parameter("q"))
-    limit, after = read_limit(request) or JOBS_PER_PAGE, request.parameter("after")
+    limit = read_limit(request) or JOBS_PER_PAGE
+    after = request.parameter("after")
     rows, following = await request.run(search_page(wanted, limit, after, is_over=time_limit(SEARCH_SECONDS)))
     return {"jobs": [*map(document, rows)], "next": following}
 
 
 async def count(request: SiteRequest) -> object:
-    name, part = request.parameter("by"), request.parameter("part").casefold()
+    name = request.parameter("by")
+    part = request.parameter("part").casefold()
     if name not in COUNTED_BY:
         raise InvalidInput(f"by is {name!r}: write {', '.join(COUNTED_BY)}")
     wanted = await current_search(request.connection, request.parameter("q"))
@@ -206,7 +209,8 @@ async def change_matching(action: JobButton, request: SiteRequest) -> object:
     fields = await read_object(request, schemas.MATCHING, "a change")
     if "q" not in fields:
         raise InvalidInput('q is missing: send the search in every call, or "q": "" to match all jobs')
-    text, after = field_value(fields, "q", str, "a search"), field_value(fields, "after", str, "text")
+    text = field_value(fields, "q", str, "a search")
+    after = field_value(fields, "after", str, "text")
     at_text, colon, cursor = after.partition(":")
     await request.sources.require_majority()
     at = read_moment(at_text) if after else await current_moment(request.connection, "linearizable")
@@ -236,15 +240,18 @@ async def _check_at_most(request: SiteRequest, fields: Mapping[str, Json], wante
 
 
 async def read_steps(request: SiteRequest) -> object:
-    job_id, limit = request.path_params["job_id"], read_limit(request) or ROWS
+    job_id = request.path_params["job_id"]
+    limit = read_limit(request) or ROWS
     found = await request.sources.run_in_thread(steps.recorded(job_id, limit, request.parameter("after")))
     rows = [*map(document, found.steps)]
     return {"steps": rows, "unread_signals": found.unread, "next": found.steps.after}
 
 
 async def signal(request: SiteRequest) -> object:
-    job_id, name = request.path_params["job_id"], request.path_params["name"]
-    value, key = await read_json(request, if_empty=b"null"), request.headers.get("idempotency-key")
+    job_id = request.path_params["job_id"]
+    name = request.path_params["name"]
+    value = await read_json(request, if_empty=b"null")
+    key = request.headers.get("idempotency-key")
     await request.sources.run_in_thread(
         steps.signal(request.actor, job_id, name, value, key, is_routine=True)
     )

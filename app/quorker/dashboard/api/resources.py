@@ -80,7 +80,8 @@ async def recurring(request: SiteRequest) -> object:
 
 
 async def audit_trail(request: SiteRequest) -> object:
-    limit, after = read_limit(request) or ROWS, request.parameter("after")
+    limit = read_limit(request) or ROWS
+    after = request.parameter("after")
     rows = await request.run(audit.entries(limit, after, routine=not request.flag("operators_only")))
     return await _listed(request, "entries", rows, asdict)
 
@@ -97,7 +98,8 @@ async def tenant(request: SiteRequest) -> object:
 
 
 async def set_rule(kind: Kind, schema: str, request: SiteRequest) -> object:
-    name, settings = request.path_params["name"], await read_object(request, SCHEMAS[schema], "a rule")
+    name = request.path_params["name"]
+    settings = await read_object(request, SCHEMAS[schema], "a rule")
     change = rules.set_rule(request.actor, kind, name, settings)
     warning = await request.run(rules.why_unused(kind, name))
     notes = {"warnings": [warning]} if warning else {}
@@ -146,7 +148,8 @@ async def health(request: SiteRequest) -> object:
 
 
 async def store(request: SiteRequest) -> object:
-    sizes, found = await request.run(reads.store_sizes()), await request.run(reads.store_limits())
+    sizes = await request.run(reads.store_sizes())
+    found = await request.run(reads.store_limits())
     with_defaults = StoreLimitsRow.of({name: getattr(found, name) for name in STORE_LIMITS})
     return responses.StoreResponse(jobs=sizes.jobs, state_bytes=sizes.state_bytes, limits=with_defaults)
 
@@ -176,7 +179,8 @@ async def forget_gaps(request: SiteRequest) -> object:
 
 
 async def set_retention(scope: str, request: SiteRequest) -> object:
-    name, wanted = request.path_params["name"], await read_numbers(request, SCHEMAS["Retention"], "a rule")
+    name = request.path_params["name"]
+    wanted = await read_numbers(request, SCHEMAS["Retention"], "a rule")
     await request.run(history.set_retention(request.actor, scope, name, **wanted))
     return ChangedResponse(id=name, changed=True)
 

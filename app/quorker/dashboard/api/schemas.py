@@ -80,7 +80,8 @@ def _row(kind: type, names: str = "", **others: Schema) -> Schema:
 
 
 def _of_type(hint: object) -> Schema:
-    origin, parts = get_origin(hint), get_args(hint)
+    origin = get_origin(hint)
+    parts = get_args(hint)
     if origin is Annotated:
         return {**_of_type(parts[0]), "description": parts[1]}
     if origin is Literal:

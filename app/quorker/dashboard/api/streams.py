@@ -75,7 +75,8 @@ class _Stream(StreamingResponse):
 async def events(request: SiteRequest) -> Response:
     """Send all changes after `Last-Event-ID`, or from now on. Raises `InvalidInput`."""
     terms = [(name, request.parameter(name)) for name in ("task", "queue") if name in request.query_params]
-    wanted, connection = search_of(terms, now_wt=0), request.connection
+    wanted = search_of(terms, now_wt=0)
+    connection = request.connection
     last = request.headers.get("last-event-id") or request.parameter("after")
     changes = JobChanges.after(connection, last) if last else await JobChanges.from_now(connection)
     unbuffered = {"X-Accel-Buffering": "no"}  # Without this header, nginx delays the events.

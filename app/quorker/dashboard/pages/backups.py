@@ -60,7 +60,8 @@ async def resume(request: SiteRequest) -> Response:
 
 async def download(request: SiteRequest) -> Response:
     """Return the backup that the parameters `member`, `stale` and `no_history` select."""
-    status, stale = await request.connection.status(), request.flag("stale")
+    status = await request.connection.status()
+    stale = request.flag("stale")
     addresses = dict(status.addresses)
     if not addresses:
         raise Rejected("no_members", "a store in memory has no members to back up")

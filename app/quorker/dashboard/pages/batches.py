@@ -39,7 +39,8 @@ async def show_all(request: SiteRequest) -> Response:
 
 async def show(request: SiteRequest) -> Response:
     """Show the progress of a batch and its first jobs."""
-    batch, deleted = await _read(request), whole_number(request.parameter("done"))
+    batch = await _read(request)
+    deleted = whole_number(request.parameter("done"))
     jobs = await request.run(reads.batch_graph(batch.id, JOBS_SHOWN))
     return await page(
         request,

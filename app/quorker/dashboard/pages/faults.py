@@ -79,7 +79,9 @@ def live_story(reports: Mapping[int, MemberReport], now_wt: int) -> Story:
 
 
 def _entries_of(node: int, event: MemberEvent) -> Iterator[_Entry]:
-    at_wt, lane, lasted_ms = event.at_wt, f"n{node}", event.lasted_ms
+    at_wt = event.at_wt
+    lane = f"n{node}"
+    lasted_ms = event.lasted_ms
 
     def entry(kind: EventKind, text: str, before_ms: int = 0, **details: str | int) -> _Entry:
         return _Entry(at_wt - before_ms, lane, kind, text, details)

@@ -43,13 +43,15 @@ def _action(request: SiteRequest) -> JobButton:
 
 async def confirm_one(request: SiteRequest) -> Response:
     """Ask for confirmation before a job is cancelled or deleted."""
-    action, job = _action(request), await request.run(reads.job(request.path_params["job_id"]))
+    action = _action(request)
+    job = await request.run(reads.job(request.path_params["job_id"]))
     return await page(request, "confirm.html", job=job, action=action, name=request.path_params["action"])
 
 
 async def change_one(request: SiteRequest) -> Response:
     """Change a job, and return to its page. Raises `JobNotFound`."""
-    action, job_id = _action(request), request.path_params["job_id"]
+    action = _action(request)
+    job_id = request.path_params["job_id"]
     result = await request.run(changes.change_job(request.actor, action.verb, job_id, action.states))
     # If a deleted job could not be restored, show the reason as an error, because the reason tells
     # the user what to do.
@@ -99,7 +101,8 @@ async def show_editor(
 
 async def edit(request: SiteRequest) -> Response:
     """Store the edited arguments, and requeue the job if that button was pressed."""
-    form, job_id = await read_form(request, EDIT_BYTES_MAX), request.path_params["job_id"]
+    form = await read_form(request, EDIT_BYTES_MAX)
+    job_id = request.path_params["job_id"]
     try:
         args, kwargs = _parse(form.get("args"), list), _parse(form.get("kwargs"), dict)
         await request.sources.run_in_thread(edit_job(request.actor, job_id, args, kwargs))
@@ -141,7 +144,8 @@ def _parse(text: str | None, kind: type) -> Json:
 async def confirm_many(request: SiteRequest) -> Response:
     """Show the confirmation page of a bulk change, with the number of affected jobs. If the action
     needs a state and the search has none, the page asks for the state."""
-    action, text = _action(request), request.parameter("q").strip()
+    action = _action(request)
+    text = request.parameter("q").strip()
     await request.sources.require_majority()
     at = await current_moment(request.connection, "linearizable")
     render = partial(
@@ -166,8 +170,11 @@ async def confirm_many(request: SiteRequest) -> Response:
 
 async def change_many(request: SiteRequest) -> Response:
     """Change the next portion of the jobs of a bulk change, and show the overall progress."""
-    action, form = _action(request), await read_form(request)
-    text, at, ids = form["q"], read_moment(form["at"]), form["ids"].split()
+    action = _action(request)
+    form = await read_form(request)
+    text = form["q"]
+    at = read_moment(form["at"])
+    ids = form["ids"].split()
     if at is None:
         raise InvalidInput(f"at is {form['at']!r}: open the page with the button again")
     count, changed, left_alone = (_number(form, name) for name in ("count", "changed", "left_alone"))

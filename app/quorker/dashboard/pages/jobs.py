@@ -66,7 +66,8 @@ class Facet:
 
 async def search(request: SiteRequest) -> Response:
     """Show a page of the jobs that match the search, or the job whose id was entered."""
-    text, after = request.parameter("q").strip(), request.parameter("after")
+    text = request.parameter("q").strip()
+    after = request.parameter("after")
     if await _is_job_id(request, text):
         return redirect(request, f"/jobs/{text}")
     render = partial(page, request, "jobs.html", q=text, after=after, in_errors=search_in_errors(text))

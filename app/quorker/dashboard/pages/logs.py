@@ -19,7 +19,8 @@ LOG_ENTRIES: Final = 50
 
 async def audit_trail(request: SiteRequest) -> Response:
     """Show who changed what, the newest change first."""
-    after, operators_only = request.parameter("after"), request.flag("operators_only")
+    after = request.parameter("after")
+    operators_only = request.flag("operators_only")
     entries = await request.run(audit.entries(AUDIT_ENTRIES, after, routine=not operators_only))
     return await page(
         request,
@@ -34,7 +35,8 @@ async def audit_trail(request: SiteRequest) -> Response:
 async def raft_log(request: SiteRequest) -> Response:
     """Show the newest log entries of the connected member, or of the one that `member` selects."""
     status = await request.connection.status()
-    node, addresses = read_node(request.parameter("member", str(status.node_id))), dict(status.addresses)
+    node = read_node(request.parameter("member", str(status.node_id)))
+    addresses = dict(status.addresses)
     before = whole_number(request.parameter("before", "0"))
     if before is None:
         raise InvalidInput(f"no entry has the index {request.parameter('before')!r}: open the newest ones")

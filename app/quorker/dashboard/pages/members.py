@@ -51,7 +51,8 @@ class MemberLine:
 async def show(request: SiteRequest) -> Response:
     """Show the members, even if they have no leader."""
     reports = await request.sources.reports.get(None)
-    seen, led = leaders_status(reports, await request.connection.status()), leaderships(reports)
+    seen = leaders_status(reports, await request.connection.status())
+    led = leaderships(reports)
     return await page(
         request,
         "cluster.html",
@@ -78,7 +79,8 @@ async def confirm(request: SiteRequest) -> Response:
 
 async def change(request: SiteRequest) -> Response:
     """Change the membership. Raises `Rejected` with the leader's reason."""
-    name, form = _step_name(request), await read_form(request)
+    name = _step_name(request)
+    form = await read_form(request)
     wanted = MemberChange(STEPS[name], read_node(form["member"]), form.get("address", "").strip())
     await request.sources.require_majority()
     await change_member(request.connection, request.actor, wanted)
@@ -94,7 +96,8 @@ def _step_name(request: Request) -> str:
 
 def _result(query: Mapping[str, str]) -> str:
     """Return what the page says after a change of the membership."""
-    name, node = query.get("done", ""), query.get("member", "")
+    name = query.get("done", "")
+    node = query.get("member", "")
     return f"Member {node} was {DONE[STEPS[name]]}." if name in STEPS and node.isdecimal() else ""
 
 
@@ -120,7 +123,8 @@ def _ahead(report: MemberReport | None, leader: MemberReport | None) -> str:
         return ""
     if report is leader:
         return "reference"
-    ahead_ms, error_ms = report.ahead_ms - leader.ahead_ms, report.error_ms + leader.error_ms
+    ahead_ms = report.ahead_ms - leader.ahead_ms
+    error_ms = report.error_ms + leader.error_ms
     if abs(ahead_ms) <= error_ms:
         return f"within {abs(ahead_ms) + error_ms:.0f} ms"
     return f"{duration_text(round(abs(ahead_ms)))} {'ahead' if ahead_ms > 0 else 'behind'}"
@@ -202,7 +206,8 @@ def leaderships(reports: Mapping[int, MemberReport]) -> list[Leadership]:
 
 def _cause(former: int, former_term: int, event: MemberEvent, of_former: Iterable[MemberEvent]) -> str:
     """Return why the former leader lost its role. `of_former` has that member's own events."""
-    who, why = f"Member {former}", event.why
+    who = f"Member {former}"
+    why = event.why
     silent_wt = event.at_wt - event.lasted_ms
     stepped_down = ""
     for each in of_former:
@@ -222,12 +227,14 @@ def bars(led: Sequence[Leadership], now_wt: int) -> list[LeaderBar]:
     """Return a bar for each leadership, with gaps for the times without a leader."""
     if not led:
         return []
-    first, whole = led[0].since_wt, max(1, now_wt - led[0].since_wt)
+    first = led[0].since_wt
+    whole = max(1, now_wt - led[0].since_wt)
     found = list[LeaderBar]()
     for index, each in enumerate(led):
         after = led[index + 1] if index + 1 < len(led) else None
         until = now_wt if after is None else max(each.since_wt, after.since_wt - after.silent_ms)
-        start, end = 100 * (each.since_wt - first) / whole, 100 * (until - first) / whole
+        start = 100 * (each.since_wt - first) / whole
+        end = 100 * (until - first) / whole
         found.append(LeaderBar(each, round(start, 2), round(max(0.2, end - start), 2), after is None))
     return found
 

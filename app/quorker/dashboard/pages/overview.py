@@ -148,7 +148,8 @@ async def _last_hour(
 async def _failure_groups(request: SiteRequest, search: str) -> list[FailureGroup]:
     """Return the largest groups among the failed jobs that match a search. If these groups do not
     cover all failed jobs, add a last group, without a task, for the total."""
-    counts, groups = request.sources.counts, list[FailureGroup]()
+    counts = request.sources.counts
+    groups = list[FailureGroup]()
     for task, _ in (await counts.get(search)).by["task"].most_common(FAILURES_SHOWN):
         of_task = with_term(search, "task", task)
         found = await counts.get(of_task)
@@ -157,7 +158,8 @@ async def _failure_groups(request: SiteRequest, search: str) -> list[FailureGrou
             for error, jobs in found.by["error"].items()
             if is_searchable(error)
         ]
-    groups, found = sorted(groups, key=lambda group: -group.jobs)[:FAILURES_SHOWN], await counts.get(search)
+    groups = sorted(groups, key=lambda group: -group.jobs)[:FAILURES_SHOWN]
+    found = await counts.get(search)
     if found.total > sum(group.jobs for group in groups):
         groups.append(FailureGroup("", "", found.total, found.is_complete, search))
     return groups

@@ -96,7 +96,8 @@ def preview(seen: Status, name: str, node: int) -> Preview:
 
 def comparison(seen: Status) -> list[tuple[str, Quorum]]:
     """Return the current quorum, and the quorums with one and two more members."""
-    now, free = quorum_of(seen), next_id(seen)
+    now = quorum_of(seen)
+    free = next_id(seen)
     more = [Quorum((*now.voters, *new), {*now.up, *new}) for new in ((free,), (free, free + 1))]
     return list(zip(("Now", "One more", "Two more"), (now, *more), strict=True))
 

@@ -60,7 +60,8 @@ class Details:
 async def show(request: SiteRequest) -> Response:
     """Show the recurring jobs, sorted by their next run. Also show the details of the recurring job
     that the parameter `name` selects."""
-    now_wt, name = wall_ms(), request.parameter("name")
+    now_wt = wall_ms()
+    name = request.parameter("name")
     found = sorted(
         await request.sources.run_in_thread(reads.recurring_jobs()),
         key=lambda row: (row.next_wt or math.inf, row.id),
@@ -155,7 +156,8 @@ def day_ticks(row: RecurringRow, now_wt: int) -> list[int]:
             found = _cron_ticks(row.cron, row.zone, start)
         except BadSchedule:  # This machine does not know the time zone.
             return []
-    begin_wt, end_wt = max(now_wt, row.start_wt or 0), row.end_wt or start + DAY_MS
+    begin_wt = max(now_wt, row.start_wt or 0)
+    end_wt = row.end_wt or start + DAY_MS
     return [(slot - start) // MINUTE_MS for slot in found if begin_wt <= slot <= end_wt]
 
 

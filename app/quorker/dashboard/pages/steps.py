@@ -47,7 +47,8 @@ class TimeAxis:
 
     def bar(self, from_wt: int, to_wt: int) -> tuple[float, float]:
         """Return the left edge and the width of a bar. If `to_wt` is 0, it reaches to the end."""
-        left, right = self._percent(from_wt), self._percent(to_wt or self.end_wt)
+        left = self._percent(from_wt)
+        right = self._percent(to_wt or self.end_wt)
         return round(left, 2), round(max(0, right - left) + NARROWEST, 2)
 
     def breaks(self, from_wt: int, to_wt: int) -> list[float]:
@@ -89,7 +90,8 @@ async def show_signal(
 
 async def send_signal(request: SiteRequest) -> Response:
     """Send a signal, and return to the page of the job."""
-    form, job_id = await read_form(request), request.path_params["job_id"]
+    form = await read_form(request)
+    job_id = request.path_params["job_id"]
     try:
         await request.run(steps.signal(request.actor, job_id, form["name"].strip(), _parse(form["value"])))
     except (InvalidInput, Rejected) as error:

@@ -128,7 +128,8 @@ async def set_rule(request: SiteRequest) -> Response:
 
 async def remove_rule(request: SiteRequest) -> Response:
     """Remove the rule that the parameters `scope` and `name` select."""
-    scope, name = request.parameter("scope"), request.parameter("name")
+    scope = request.parameter("scope")
+    name = request.parameter("name")
     await request.run(history.set_retention(request.actor, scope, name, keep_ms=0, max_bytes=0))
     return redirect(request, history.PATH, done="rule")
 

@@ -39,7 +39,8 @@ async def workers(request: SiteRequest) -> Response:
 async def limits(request: SiteRequest) -> Response:
     """Show the limit keys, their rules, and the ordered keys that wait for an operator. Also show
     the jobs of the key that the parameter `name` selects."""
-    start, key = request.parameter("start"), request.parameter("name")
+    start = request.parameter("start")
+    key = request.parameter("name")
     return await page(
         request,
         "limits.html",

@@ -163,7 +163,8 @@ def _joined(spans: Iterable[StorySpan]) -> list[StorySpan]:
         before = last.get(span.lane)
         if span.kind == "life":
             if before is not None and before.text == span.text == "follower" and before.to_ns == span.from_ns:
-                before.to_ns, before.term = span.to_ns, span.term
+                before.to_ns = span.to_ns
+                before.term = span.term
                 continue
             last[span.lane] = span
         done.append(span)
@@ -186,7 +187,8 @@ def _row(span: StorySpan, busy: list[int]) -> int:
 
 
 def _bar(span: StorySpan, scale: _Scale, row: int) -> Bar:
-    start, end = scale.position(span.from_ns), scale.position(span.to_ns)
+    start = scale.position(span.from_ns)
+    end = scale.position(span.to_ns)
     lasted = duration_text((span.to_ns - span.from_ns) // 1_000_000)
     if span.kind == "life":
         kind = span.text if span.text in ("leader", "follower") else "candidate"

@@ -12,7 +12,8 @@ from typing import Any
 def each_once(seen: Iterable[Hashable], expected: Iterable[Hashable]) -> None:
     """Assert that `seen` has each expected item exactly once, in any order, and nothing else."""
     __tracebackhide__ = True
-    found, wanted = Counter(seen), Counter(expected)
+    found = Counter(seen)
+    wanted = Counter(expected)
     _require("missing", wanted - found)
     _require("too often", found - wanted)
 
@@ -20,7 +21,8 @@ def each_once(seen: Iterable[Hashable], expected: Iterable[Hashable]) -> None:
 def at_least_once(seen: Iterable[Hashable], expected: Iterable[Hashable]) -> None:
     """Assert that `seen` has each expected item at least once, and nothing else."""
     __tracebackhide__ = True
-    found, wanted = set(seen), set(expected)
+    found = set(seen)
+    wanted = set(expected)
     _require("missing", wanted - found)
     _require("not expected", found - wanted)
 

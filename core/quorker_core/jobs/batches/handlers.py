@@ -121,7 +121,8 @@ def evict_batches(tables: Tables, limit: int) -> int:
 
 def check_batch_capacity(tables: Tables, needed: Iterable[str]) -> Reply | None:
     """Return a refusal if there are too many batches and none can be evicted."""
-    count, limit = len(tables.batches), tables.limits.max_batches
+    count = len(tables.batches)
+    limit = tables.limits.max_batches
     if count < limit or _ended_batch(tables, needed):
         return None
     return rejected("store_full", f"there are {count} batches of {limit}")

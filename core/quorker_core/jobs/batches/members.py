@@ -18,7 +18,8 @@ def join_batch(tables: Tables, batch_id: str, count: int) -> None:
 
 def recount(tables: Tables, batch_id: str, before: str, after: str) -> None:
     """Update the counts of a batch after one of its jobs has changed its state."""
-    was, now = MEMBER_COUNTS.get(before, "pending"), MEMBER_COUNTS.get(after, "pending")
+    was = MEMBER_COUNTS.get(before, "pending")
+    now = MEMBER_COUNTS.get(after, "pending")
     batch = tables.batches.get(batch_id)
     if batch is not None and was != now:
         counts = {was: getattr(batch, was) - 1, now: getattr(batch, now) + 1}

@@ -121,7 +121,8 @@ class Batches(dict[str, JobBatch], Table):
         found = Counter((job.spec.batch_id, MEMBER_COUNTS.get(job.state, "pending")) for job in jobs)
         for batch in self.values():
             for name in ("pending", *MEMBER_COUNTS.values()):
-                counted, stored = getattr(batch, name), found[batch.id, name]
+                counted = getattr(batch, name)
+                stored = found[batch.id, name]
                 if counted < stored or (name == "pending" and counted > stored):
                     yield f"batch {batch.id} says that {counted} are {name}, {stored} are"
             if bool(batch.pending) == bool(batch.completed_wt and batch.expires_lt):

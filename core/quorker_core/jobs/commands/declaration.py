@@ -75,7 +75,10 @@ def declare(
             raise ValueError(
                 f"{cls.__name__} cannot have number {number}: {COMMANDS[number].__name__} has it"
             )
-        cls.OP, cls.LEVEL, cls.URGENCY, cls.MAKES_TOKENS = number, level, urgency, makes_tokens
+        cls.OP = number
+        cls.LEVEL = level
+        cls.URGENCY = urgency
+        cls.MAKES_TOKENS = makes_tokens
         declared = record(cls)
         COMMANDS[number] = declared
         return declared

@@ -72,7 +72,8 @@ def written(
     older = journal.lines
     gone = journal.dropped + dropped
     if dropped:  # drop all older lines too, so that the kept lines have no gap
-        gone, older = gone + len(older), ()
+        gone = gone + len(older)
+        older = ()
     lines = (*older, *[JournalLine(text, attempt, wt) for text in texts])
     chars = sum([len(line.text) for line in lines])
     surplus = max(0, len(lines) - LINES_MAX)

@@ -232,7 +232,8 @@ def new_jobs_to_wire(jobs: Iterable[NewJob]) -> list[Wire]:
     for job in jobs:
         options = options_of(job)
         if not all(map(is_, options, shared)):  # `==` would take True or 1.0 for 1
-            shared, encoded = options, fields_to_wire(options, _DEFAULT_OPTIONS)
+            shared = options
+            encoded = fields_to_wire(options, _DEFAULT_OPTIONS)
         rows.append([job.task, job.args, *encoded] if job.args else to_wire(job))
     return rows
 

@@ -128,7 +128,8 @@ def all_from_wire(record_type: type[RecordT], rows: Sequence[Decoded]) -> tuple[
     """
     if {*map(type, rows)} != {list}:
         return None
-    shape, most = _shape_of(record_type), field_count(record_type, decoding_level.get())
+    shape = _shape_of(record_type)
+    most = field_count(record_type, decoding_level.get())
     records: list[RecordT] = []
     for size, alike in groupby(rows, len):
         if not shape.required <= size <= most:

@@ -46,7 +46,8 @@ class DebouncedJobs(Table):
             self.use_weights(self.weights)
 
     def use_weights(self, weights: Weights) -> None:
-        self.weights, self._bytes = weights, self.rows.size * weights.debounced_row
+        self.weights = weights
+        self._bytes = self.rows.size * weights.debounced_row
 
     def newest(self, kind: Kind) -> str | None:
         """Return the id of the newest waiting job of a kind, or None."""

@@ -69,13 +69,16 @@ def _resume(tables: Tables, recall: c.RecallJobs, reply: Reply) -> None:
     """Apply the command that was deferred until `recall` brought its jobs back from the history, or
     refuse that command if `recall` was refused. Nothing happens if the command has been answered
     meanwhile, or if its client has given up."""
-    session, seq = tables.sessions.get(recall.session), recall.sequence
+    session = tables.sessions.get(recall.session)
+    seq = recall.sequence
     if session is None or not awaits_reply(session, seq):
         return
     if not reply[0]:
-        tables.session, tables.not_on_disk = session, frozenset(recall.missing)
+        tables.session = session
+        tables.not_on_disk = frozenset(recall.missing)
         reply = tables.perform(seq, decode_command(recall.command)) if recall.command else DEFERRED
-        tables.session, tables.not_on_disk = None, frozenset[str]()
+        tables.session = None
+        tables.not_on_disk = frozenset[str]()
     if reply is not DEFERRED:
         session.replies[seq] = reply
         tables.outcome.replies.append((session.id, seq, reply))
@@ -156,7 +159,8 @@ def recall_jobs(tables: Tables, command: c.RecallJobs) -> Reply:
 def _load(tables: Tables, number: int, data: bytes) -> None:
     """Put a job back into memory, and add a tombstone, which deletes its record from the
     history."""
-    history, job = tables.history, load_record(tables, data)
+    history = tables.history
+    job = load_record(tables, data)
     history.resting_lt = tables.lt + RECALLED_MS
     history.last += 1
     history.recalled[number] = history.last

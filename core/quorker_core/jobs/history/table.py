@@ -78,7 +78,9 @@ class HistoryState(Table):
     def _read(
         self, numbers: Row, states: Row, rules: Row, recalled: Row, deleted: int = 0, is_paused: bool = False
     ) -> None:
-        self.deleted, self.is_paused = deleted, is_paused
+        self.deleted = deleted
+        self.is_paused = is_paused
         self.memory_jobs, self.max_bytes, self.last, self.forgotten, self.cursor, self.resting_lt = numbers
-        self.states, self.recalled = set(states), dict(recalled)
+        self.states = set(states)
+        self.recalled = dict(recalled)
         self.rules = {key: RetentionRule(*rule) for key, rule in rules}

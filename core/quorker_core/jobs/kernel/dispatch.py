@@ -56,7 +56,8 @@ def withdraw_slots(kernel: Kernel, session: Session) -> None:
 def _take_turn(kernel: Kernel, session: Session) -> None:
     """Move a session behind all other ready sessions of its queues."""
     session.turn = kernel.order = kernel.order + 1
-    queues, shares = kernel.queues, session.shares
+    queues = kernel.queues
+    shares = session.shares
     for name in session.queues:
         ready = (queues.get(name) or queues.ensure(name)).ready
         has_capacity = shares is None or shares.has_capacity(name)
@@ -70,7 +71,8 @@ def _take_turn(kernel: Kernel, session: Session) -> None:
 def settle(kernel: Kernel) -> None:
     """Grant jobs until no queue in `to_dispatch` has both a job and a ready session, or until this
     log entry has reached its limit of grants."""
-    queues, marked = kernel.queues, dict[str, None]()
+    queues = kernel.queues
+    marked = dict[str, None]()
     line = Line(partial(_first_turn, kernel))
     while True:
         if queues.to_dispatch:  # A grant can add more queues to `to_dispatch`.
@@ -83,7 +85,8 @@ def settle(kernel: Kernel) -> None:
             queues.to_dispatch = marked
             return
         line.drop_first()
-        queue, has_rivals = queues[name], line.first() is not None
+        queue = queues[name]
+        has_rivals = line.first() is not None
         if has_rivals:
             session = _first_ready(kernel, queue)
             _give(kernel, session, _preferred(kernel, session), has_rivals=True)
@@ -160,7 +163,8 @@ def _take_followers(kernel: Kernel, session: Session, queue: Queue, first: Job) 
         return []
     if not session.may_have(first.spec.task):
         return []
-    head, taken = kernel.queues.peek(queue, most), {first.id: first}
+    head = kernel.queues.peek(queue, most)
+    taken = {first.id: first}
     for _, job_id in head:
         job = None if job_id in taken else kernel.jobs.get(job_id)
         if job is None or job.spec.start or not is_takeable(job) or not session.may_have(job.spec.task):
@@ -207,7 +211,8 @@ def grant(
     """Grant jobs to a session: each becomes Processing, with a new token and a lease."""
     assert not self_checks.ON or all(map(is_takeable, jobs)), "only a waiting job is granted"
     assert not self_checks.ON or len(jobs) <= kernel.tokens_left, "the tokens of an entry suffice"
-    tokens, worker = kernel.next_tokens(len(jobs)), ("worker", session.name)
+    tokens = kernel.next_tokens(len(jobs))
+    worker = ("worker", session.name)
     starts = [
         _start(kernel, session, queue_name, job, token, kind) for job, token in zip(jobs, tokens, strict=True)
     ]

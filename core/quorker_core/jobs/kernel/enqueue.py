@@ -58,7 +58,8 @@ def start_data(kernel: Kernel, spec: NewJob, due_wt: int) -> StateData:
 
 def check_queue_capacity(kernel: Kernel, names: Collection[str]) -> Reply | None:
     """Return a refusal if creating these queues would exceed the limit."""
-    limit, count = kernel.limits.max_queues, len(kernel.queues)
+    limit = kernel.limits.max_queues
+    count = len(kernel.queues)
     fresh = sum(name not in kernel.queues for name in names)
     if not fresh or count + fresh <= limit:
         return None

@@ -146,7 +146,8 @@ def _complete(kernel: Kernel, tokens: Iterable[int], results: Iterable[bytes]) -
         )
         duration_ms = kernel.wt - lease.since_wt
         if latency_ms < 0 or duration_ms < 0:  # the clock was set back
-            latency_ms, duration_ms = max(0, latency_ms), max(0, duration_ms)
+            latency_ms = max(0, latency_ms)
+            duration_ms = max(0, duration_ms)
         data = ("latency_ms", latency_ms), ("duration_ms", duration_ms), ("token", token)
         ends.append((job, data, kernel.next_order(), result))
     if ends:
@@ -194,7 +195,8 @@ def release_job(kernel: Kernel, command: ReleaseJob, lease: Lease, job: Job) -> 
 
 def held_by(kernel: Kernel, command: Fenced) -> tuple[Lease, Job] | None:
     """Return the lease and the job of a report, or None if its token is stale."""
-    lease, job = kernel.leases.get(command.token), kernel.jobs.get(command.job_id)
+    lease = kernel.leases.get(command.token)
+    job = kernel.jobs.get(command.job_id)
     return None if lease is None or job is None or job.token != command.token else (lease, job)
 
 

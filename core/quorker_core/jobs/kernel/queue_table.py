@@ -289,7 +289,10 @@ class QueueTable(dict[str, QueueT], Table):
 
     def _read_queue(self, name: str, paused: bool, reason: str, author: str, paused_wt: int) -> None:
         queue = self.ensure(name)
-        queue.paused, queue.reason, queue.author, queue.paused_wt = paused, reason, author, paused_wt
+        queue.paused = paused
+        queue.reason = reason
+        queue.author = author
+        queue.paused_wt = paused_wt
 
     def _read_entries(self, name: str, priority: int, entries: Row) -> None:
         level = self[name].level(priority)

@@ -127,7 +127,8 @@ class Sessions(dict[int, Session], Table):
         session = self[session_id]
         session.declare(tasks, versions)
         if suspended:
-            session.suspended, session.slots = True, 0
+            session.suspended = True
+            session.slots = 0
 
     def finish_restore(self) -> None:
         for session in sorted(self.values(), key=attrgetter("turn")):
@@ -207,7 +208,8 @@ class Leases(dict[int, Lease], Table):
         """Let a subclass count a lease that has begun (1) or ended (-1)."""
 
     def use_weights(self, weights: Weights) -> None:
-        self.weights, self._bytes = weights, len(self) * weights.lease
+        self.weights = weights
+        self._bytes = len(self) * weights.lease
 
     def freeze(self) -> FrozenRows:
         leases = list(self.values())

@@ -56,7 +56,8 @@ class SnapshotView(NamedTuple):
     def chunks(self, limit_bytes: int = CHUNK_BYTES) -> Iterator[bytes]:
         """Yield the canonical bytes in chunks of `limit_bytes`. The last chunk may be shorter."""
         pack = packing.new_packer().pack
-        seen, rows = sha256(), 0
+        seen = sha256()
+        rows = 0
         buffer = bytearray()
         packed_rows: Iterator[bytes] = map(pack, self.rows())
         while some := [*islice(packed_rows, ROWS_AT_ONCE)]:
@@ -74,7 +75,8 @@ class SnapshotView(NamedTuple):
     def digest(self) -> bytes:
         """Return the SHA-256 of the snapshot's bytes without the footer. The footer stores this
         hash."""
-        pack, seen = packing.new_packer().pack, sha256()
+        pack = packing.new_packer().pack
+        seen = sha256()
         for row in self.rows():
             seen.update(pack(row))
         return seen.digest()
@@ -92,7 +94,9 @@ def take(kernel: Kernel) -> SnapshotView:
 def load(kernel: Kernel, chunks: Iterable[bytes], levels: Mapping[int, Level]) -> None:
     """Fill empty tables from the chunks of a snapshot. After `BadSnapshot`, discard the tables."""
     readers = {kind: read for table in kernel.all_tables for kind, read in table.readers().items()}
-    rows, has_ended, kind = 0, False, END_ROW
+    rows = 0
+    has_ended = False
+    kind = END_ROW
     try:
         for row in _verified(chunks):
             if has_ended:
@@ -118,7 +122,9 @@ def load(kernel: Kernel, chunks: Iterable[bytes], levels: Mapping[int, Level]) -
 
 
 def _restore_head(kernel: Kernel, level: int, fields: Row) -> None:
-    kernel.level, numbers, (digest, limits, *founding) = level, fields[:5], fields[5:]
+    kernel.level = level
+    numbers = fields[:5]
+    (digest, limits, *founding) = fields[5:]
     kernel.applied_index, kernel.lt, kernel.wt, kernel.order, kernel.epoch = numbers
     require(all(type(number) is int and number >= 0 for number in numbers), "head")
     require(kernel.applied_index <= INDEX_MAX and kernel.epoch <= EPOCH_MAX, "head")
@@ -158,11 +164,14 @@ def _verified(chunks: Iterable[bytes]) -> Iterator[Decoded]:
         max_bin_len=TEXT_BYTES_MAX,
         max_ext_len=0,
     )
-    seen, rows, offset = sha256(), 0, 0
+    seen = sha256()
+    rows = 0
+    offset = 0
     held = b""
     for chunk in chunks:
         held += chunk
-        ready, held = held[:-FOOTER_BYTES], held[-FOOTER_BYTES:]
+        ready = held[:-FOOTER_BYTES]
+        held = held[-FOOTER_BYTES:]
         seen.update(ready)
         offset += len(ready)
         unpacker.feed(ready)

@@ -75,7 +75,8 @@ class Kernel(Hooks):
         self.leases = self.add_table(Leases(self.queues, self.jobs, self.sessions))
 
     def use_level(self, level: Level) -> None:
-        self.at_level, self.level = level, level.level
+        self.at_level = level
+        self.level = level.level
         self.jobs.row_names = level.rows
         for table in self.all_tables:
             table.use_weights(level.weights)

@@ -65,7 +65,8 @@ class KernelStore(Kernel):
     def _apply_entry(self, entry: CommandBatch | None) -> None:
         former_order = self.order
         if entry is not None:
-            former_lt, back_ms = self.lt, set_back_ms(self, entry.lt, entry.wt)
+            former_lt = self.lt
+            back_ms = set_back_ms(self, entry.lt, entry.wt)
             self.lt = max(self.lt, entry.lt)
             self.wt = self.at_level.wall_time(self.wt, entry.wt)
             self.before_commands(entry.lt, former_lt, back_ms)
@@ -114,7 +115,8 @@ class KernelStore(Kernel):
         session = self.sessions.get(session_id)
         if session is None:
             return rejected("session_expired", "")
-        reply, acked_below = session.replies.get(seq), session.acked_below
+        reply = session.replies.get(seq)
+        acked_below = session.acked_below
         if reply is not None:
             return reply
         if seq < acked_below:
@@ -211,7 +213,9 @@ def awaits_reply(session: Session, seq: int) -> bool:
 
 
 def _function_that_raised(error: Exception) -> str:
-    name, step = "", error.__traceback__
+    name = ""
+    step = error.__traceback__
     while step is not None:
-        name, step = step.tb_frame.f_code.co_qualname, step.tb_next
+        name = step.tb_frame.f_code.co_qualname
+        step = step.tb_next
     return name.partition(".<locals>")[0]  # Comprehensions have frames only before Python 3.12.

@@ -54,7 +54,8 @@ def create(
     The jobs must have the same queue, priority and start options. `is_named` says that a caller
     chose their ids.
     """
-    wt, weights = kernel.wt, kernel.jobs.weights
+    wt = kernel.wt
+    weights = kernel.jobs.weights
     record = StateRecord(name, "", wt, data, kernel.applied_index) if name else None
     states = (record,) if record else ()
     size = weights.job + (state_size(weights, record) if record else 0)
@@ -130,8 +131,12 @@ def enter_all(
     `data`, `orders`, `tokens` and `results` have one item for each job. The jobs' data may differ
     only in numbers. A job that is given a token counts one more delivery.
     """
-    has_ended, states_max, record_size = name in ENDED, kernel.limits.states_max, 0
-    wt, log_index, change = kernel.wt, kernel.applied_index, kernel.jobs.change
+    has_ended = name in ENDED
+    states_max = kernel.limits.states_max
+    record_size = 0
+    wt = kernel.wt
+    log_index = kernel.applied_index
+    change = kernel.jobs.change
     changed: list[Job] = []
     for job, own_data, order, token, result in zip(jobs, data, orders, tokens, results, strict=False):
         before = job.current.name if job.current else NO_STATE
@@ -143,10 +148,14 @@ def enter_all(
         record: StateRecord = new_tuple(StateRecord, (name, reason, wt, own_data, log_index))
         record_size = record_size or state_size(kernel.jobs.weights, record)
         new = job.copy()
-        new.current, new.states, new.size = record, (*job.states, record), job.size + record_size
+        new.current = record
+        new.states = (*job.states, record)
+        new.size = job.size + record_size
         if len(new.states) > states_max:
             new.states, new.size = _newest(kernel, new.states, new.size)
-        new.order, new.token, new.due_wt = order, token, due_wt
+        new.order = order
+        new.token = token
+        new.due_wt = due_wt
         new.deliveries += token > 0
         new.expires_lt = expiry_of(kernel, job.spec, name) if has_ended else 0
         if failures != KEEP:
@@ -212,7 +221,8 @@ def add_record(kernel: Kernel, job: Job, record: StateRecord) -> Job:
 
 def replace_call(kernel: Kernel, job: Job, call: NewJob) -> Job:
     """Give a job the arguments and headers of `call`. The caller checks the capacity."""
-    spec, weights = job.spec._replace(args=call.args, headers=call.headers), kernel.jobs.weights
+    spec = job.spec._replace(args=call.args, headers=call.headers)
+    weights = kernel.jobs.weights
     new = replace(job, spec=spec, size=job.size + spec_size(weights, spec) - spec_size(weights, job.spec))
     kernel.jobs.change(job, new)
     return new

@@ -97,7 +97,8 @@ def pass_on(tables: Tables, lock: LockState) -> None:
     # If this log entry has no token left for a new holder, leave the lock expired and without a
     # holder. The next command that needs the lock gives it to the first waiter.
     if not tables.tokens_left:
-        lock.session, lock.owner = 0, ""
+        lock.session = 0
+        lock.owner = ""
         tables.locks.set_expiry(lock, max(1, tables.lt))
         return
     waiter = lock.waiters.pop(next(iter(lock.waiters)))

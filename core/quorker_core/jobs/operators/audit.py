@@ -19,7 +19,8 @@ AUDIT_KEPT_MS: Final = 90 * 24 * 3600 * 1000
 def append_audit(tables: Tables, command: AppendAudit) -> Reply:
     """Add an entry to the audit trail, and drop the oldest entry if the trail is full. The trail is
     bounded, so the store's capacity is not checked."""
-    lists, key = tables.collections.lists, ROUTINE_AUDIT_KEY if command.routine else AUDIT_KEY
+    lists = tables.collections.lists
+    key = ROUTINE_AUDIT_KEY if command.routine else AUDIT_KEY
     lists.prepend(key, command.text)
     lists.trim(key, 0, AUDIT_ENTRIES_MAX - 1)
     lists.expire(key, tables.lt + AUDIT_KEPT_MS)

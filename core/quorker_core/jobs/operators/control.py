@@ -237,7 +237,8 @@ def set_limits(tables: Tables, command: SetLimits) -> Reply:
 def set_worker_paused(tables: Tables, command: SetServerPaused) -> Reply:
     """Pause or resume a worker, and reply whether that changed it. Pausing again replaces reason
     and author."""
-    name, pauses = command.name, tables.paused_workers
+    name = command.name
+    pauses = tables.paused_workers
     before = pauses.get(name)
     if not command.paused:
         if before is not None:

@@ -27,7 +27,9 @@ def bucket_names(hour: int) -> tuple[str, str]:
 def count_ended(tables: Tables) -> None:
     """Add the jobs that ended in this log entry to the counters. A job that leaves Succeeded or
     Deleted is subtracted from that state's total."""
-    counters, ended, left = tables.collections.counters, tables.ended_counts, tables.left_counts
+    counters = tables.collections.counters
+    ended = tables.ended_counts
+    left = tables.left_counts
     day, hour = bucket_names(tables.wt // HOUR_MS)
     for state, key in COUNTED.items():
         if state not in ended and state not in left:

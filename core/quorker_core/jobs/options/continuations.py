@@ -42,7 +42,8 @@ def _is_earlier(parent_id: str, position: int) -> bool:
 
 def create_continuation(tables: Tables, job_id: str, spec: NewJob, made: Sequence[str]) -> None:
     """Create a continuation, and release or delete it at once if its parent has already ended."""
-    parent_id, on = spec.parent_id, spec.on
+    parent_id = spec.parent_id
+    on = spec.on
     if parent_id[0] == "#":
         parent_id = made[int(parent_id[1:])]
         spec = spec._replace(parent_id=parent_id)

@@ -90,7 +90,8 @@ def make(tables: Tables, spec: NewJob, made: Sequence[str] = ()) -> str:
 def _create(tables: Tables, specs: Sequence[NewJob], made: Sequence[str]) -> list[str]:
     """Create jobs with the same placement, and return their ids. A job with a unique key or a
     parent must be the only one in `specs`."""
-    spec, ids = specs[0], tables.new_job_ids(len(specs))
+    spec = specs[0]
+    ids = tables.new_job_ids(len(specs))
     if spec.unique_key and spec.unique_key not in tables.unique_keys:
         tables.unique_keys.add(
             spec.unique_key, ids[0], tables.lt + spec.unique_ms if spec.unique_ms > 0 else 0

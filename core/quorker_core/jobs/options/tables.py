@@ -194,7 +194,8 @@ class Continuations(Table):
         self.use_weights(self.weights)
 
     def use_weights(self, weights: Weights) -> None:
-        self.weights, self._bytes = weights, len(self.children) * weights.awaited_parent
+        self.weights = weights
+        self._bytes = len(self.children) * weights.awaited_parent
 
     def keep_parents(self) -> None:
         """From now on, keep jobs and members of batches while a continuation may read them."""
@@ -227,7 +228,8 @@ def _awaits_parent(job: Job) -> bool:
 def _is_deleted_with_parent(job: Job) -> bool:
     """Return whether the job was deleted because its parent was. This relies on the text of the
     reason, which is the same at every format level."""
-    parent_id, record = job.spec.parent_id, job.current
+    parent_id = job.spec.parent_id
+    record = job.current
     if record is None or record.name != DELETED:
         return False
     return record.reason.endswith(f" of {parent_id}, which is {DELETED}")

@@ -31,7 +31,9 @@ def activity(
     """
     listing = tables.index.states.get(state)
     counts = Counter[tuple[int, str, str]]()
-    newest, following, reached_wt = 0, None, 0
+    newest = 0
+    following = None
+    reached_wt = 0
     bytes_left = EXAMINED_BYTES_MAX
     for examined, (number, job_id) in enumerate(listing.before(below) if listing else ()):
         newest = max(newest, number)
@@ -40,7 +42,8 @@ def activity(
         if number <= above or at_wt < since_wt:
             break
         if examined == EXAMINED_MAX or bytes_left <= 0:
-            following, reached_wt = number + 1, at_wt
+            following = number + 1
+            reached_wt = at_wt
             break
         bytes_left -= job.size
         if job.spec.task != PLACEHOLDER_TASK:

@@ -56,7 +56,8 @@ def statistics(tables: Tables) -> dict[str, int]:
     key.
     """
     count = tables.index.count
-    sets, counters = tables.collections.sets, tables.collections.counters
+    sets = tables.collections.sets
+    counters = tables.collections.counters
     return {
         "servers": len(tables.collections.servers) + sum(each.asked > 0 for each in tables.sessions.values()),
         "recurring": len(tables.recurring) + sets.size(RECURRING_SET),

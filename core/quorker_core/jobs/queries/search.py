@@ -87,7 +87,8 @@ class Wanted(NamedTuple):
     args_hold: tuple[bytes, ...]
 
     def holds_for(self, job: Job) -> bool:
-        spec, current = job.spec, job.current
+        spec = job.spec
+        current = job.current
         if self.states and (current is None or current.name not in self.states):
             return False
         if self.task and not is_like(spec.task, self.task):
@@ -146,12 +147,16 @@ def search_jobs(
     number = after[1] if after else bounds.INT64_MAX
     rows: list[JobSummaryRow] = []
     counted: list[Job] = []
-    examined, is_past, job = 0, False, None
-    examine, bytes_left = min(examine, EXAMINED_MAX), EXAMINED_BYTES_MAX
+    examined = 0
+    is_past = False
+    job = None
+    examine = min(examine, EXAMINED_MAX)
+    bytes_left = EXAMINED_BYTES_MAX
     for position, job_id in islice(_newest_first(listings, number), examine):
         if bytes_left <= 0:
             break
-        examined, number = examined + 1, position
+        examined = examined + 1
+        number = position
         job = tables.jobs[job_id]
         # Each search text costs one more pass over the arguments.
         bytes_left -= job.size + len(job.spec.args) * len(args_hold)
@@ -266,7 +271,8 @@ def task_figures(
     percentiles are computed with the nearest-rank method."""
     listing = tables.index.tasks.get(task)
     ids = listing.page(0, sample, newest_first=True) if listing else []
-    jobs, bytes_left = list[Job](), EXAMINED_BYTES_MAX
+    jobs = list[Job]()
+    bytes_left = EXAMINED_BYTES_MAX
     for job_id in ids:
         jobs.append(tables.jobs[job_id])
         bytes_left -= jobs[-1].size

@@ -54,7 +54,8 @@ def with_records(spec: NewJob) -> NewJob:
 
 def _encode_current(job: Job) -> int | StateRecord | None:
     """Return the index of the current state in `states`, or the state if it is not there."""
-    current, states = job.current, job.states
+    current = job.current
+    states = job.states
     if states and states[-1] is current:
         return LAST_TRANSITION
     for at, record in enumerate(states):
@@ -111,7 +112,8 @@ _LAYOUT_NUMBERS: Final[dict[Row, int]] = {layout: number for number, layout in e
 @lru_cache(maxsize=256)
 def options_row(options: Row) -> Row:
     """Return shared options as they are stored: without the defaults at the end."""
-    defaults, end = shared_options(NewJob("")), len(options)
+    defaults = shared_options(NewJob(""))
+    end = len(options)
     while end > 1 and options[end - 1] == defaults[end - 1]:
         end -= 1
     return options[:end]
@@ -124,13 +126,15 @@ def options_from_row(row: Row) -> Row:
 
 def pack_bodies(jobs: Iterable[Job]) -> list[bytes]:
     """Encode each job without its id, its `created` and its shared options."""
-    pack, bodies = packing.new_packer().pack, list[bytes]()
+    pack = packing.new_packer().pack
+    bodies = list[bytes]()
     last: Job | None = None
     encoded: Row = ()
     for job in jobs:
         # Jobs that were enqueued together share their `states` tuple until they start.
         if last is None or job.current is not last.current or job.states is not last.states:
-            last, encoded = job, _encode_states(job)
+            last = job
+            encoded = _encode_states(job)
         bodies.append(pack((_own_options(job.spec), _body_fields(job), encoded[0], encoded[1])))
     return bodies
 
@@ -208,7 +212,9 @@ class _ShortRow(NamedTuple):
 
 def short_row(job: Job) -> Row | None:
     """Return a job as a `_ShortRow`, or None if that format would lose some of its data."""
-    states, spec, number = job.states, job.spec, number_of(job.id)
+    states = job.states
+    spec = job.spec
+    number = number_of(job.id)
     call = spec.task, spec.args, spec.queue
     if not number or not 0 < len(states) <= 3 or job.current is not states[-1] or spec != NewJob(*call):
         return None
@@ -231,7 +237,8 @@ def from_short_row(stored: Row) -> Job:
         held = ("worker", row.worker), ("token", row.token)
         states.append(StateRecord(PROCESSING, "", row.since_wt, held, index_of(row.token)))
     if row.expires_lt:
-        latency_ms, duration_ms = max(0, row.since_wt - row.created_wt), max(0, row.ended_wt - row.since_wt)
+        latency_ms = max(0, row.since_wt - row.created_wt)
+        duration_ms = max(0, row.ended_wt - row.since_wt)
         data = ("latency_ms", latency_ms), ("duration_ms", duration_ms), ("token", row.token)
         states.append(StateRecord(SUCCEEDED, "", row.ended_wt, data, row.log_index))
     texts = len(spec.args) + len(row.worker) + len(row.result or b"")

@@ -147,7 +147,8 @@ class JobMap(MutableMapping[str, Job]):
             self._numbered.copy(),
             self._named.copy(),
         )
-        other._option_sets, other.count = self._option_sets, self.count
+        other._option_sets = self._option_sets
+        other.count = self.count
         return other
 
     def frozen_jobs(self) -> Callable[[], Iterator[Job | PackedJob]]:
@@ -171,7 +172,9 @@ class JobMap(MutableMapping[str, Job]):
         An index holds that map instead of this one, because a reference cycle would keep a
         discarded store in memory."""
         other = JobMap()
-        other.recent, other._numbered, other._named = self.recent, self._numbered, self._named
+        other.recent = self.recent
+        other._numbered = self._numbered
+        other._named = self._named
         other._option_sets = self._option_sets
         return other
 

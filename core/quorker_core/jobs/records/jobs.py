@@ -157,7 +157,8 @@ def job_ids_of(tokens: range) -> list[str]:
     ids: list[str] = []
     while tokens:
         first = tokens[0]
-        head, low = _head(first >> 15) + ALPHABET[first >> 10 & 31], first & 1023
+        head = _head(first >> 15) + ALPHABET[first >> 10 & 31]
+        low = first & 1023
         ids += [head + pair for pair in _PAIRS[low : low + len(tokens)]]
         tokens = tokens[1024 - low :]
     return ids
@@ -202,7 +203,9 @@ def could_start_wt(job: Job, at: int = STILL_WAITING) -> int:
     since_wt = states[at].at_wt
     if behind and states[at - 1].reason == NO_WORKER:
         data = dict(states[at - 1].data)  # `routing.defer` writes this data.
-        since_lt, due_lt, due_wt = data.get("since_lt"), data.get("due_lt"), data.get("due_wt")
+        since_lt = data.get("since_lt")
+        due_lt = data.get("due_lt")
+        due_wt = data.get("due_wt")
         if type(since_lt) is int and type(due_lt) is int and type(due_wt) is int:
             return min(since_wt, since_lt + due_wt - due_lt)
     return since_wt

@@ -90,7 +90,9 @@ class Session:
         self.waits: dict[int, str] = {}
 
     def declare(self, tasks: tuple[str, ...], versions: Iterable[tuple[str, int]]) -> None:
-        self.tasks, self.task_set, self.versions = tasks, frozenset(tasks), dict(versions)
+        self.tasks = tasks
+        self.task_set = frozenset(tasks)
+        self.versions = dict(versions)
 
     def may_have(self, task: str) -> bool:
         return not self.tasks or task in self.task_set

@@ -118,7 +118,8 @@ def without_defaults(record: NamedTuple, *first_optional: str) -> Row:
     """Return the fields of a named tuple without trailing defaults. The row is only cut before a
     field in `first_optional`, and as early as possible. A new field therefore leaves the rows of
     older format levels unchanged."""
-    names, defaults = record._fields, record._field_defaults
+    names = record._fields
+    defaults = record._field_defaults
     for end in map(names.index, first_optional):
         if record[end:] == tuple([defaults[name] for name in names[end:]]):
             return tuple(record[:end])

@@ -180,7 +180,8 @@ def _every_showing(expression: str, zone: tzinfo, start: datetime) -> Iterator[d
 
     (cronsim can follow a clock itself, but misses some times where one changes by half an hour.)
     """
-    moment, offset = start, _offset(zone, start)
+    moment = start
+    offset = _offset(zone, start)
     while True:
         change: datetime | None = None
         shown = start
@@ -195,12 +196,14 @@ def _every_showing(expression: str, zone: tzinfo, start: datetime) -> Iterator[d
             return
         if not _has_star(expression, "hour") and shown < _shown_by(zone, change):
             yield change  # a time that the clock skips fires at the moment of the change
-        moment, offset = change - _SECOND, _offset(zone, change)
+        moment = change - _SECOND
+        offset = _offset(zone, change)
 
 
 def _first_change(zone: tzinfo, after: datetime, until: datetime, offset: timedelta) -> datetime | None:
     """Return the first second in (after, until] at which the clock has another offset."""
-    low, high = after, min(after + _DAY, until)
+    low = after
+    high = min(after + _DAY, until)
     while low < until and _offset(zone, high) == offset:
         low, high = high, min(high + _DAY, until)
     if low >= until:

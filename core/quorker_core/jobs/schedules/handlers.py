@@ -65,7 +65,8 @@ def _declared(entry: Recurring | SetRecurring) -> dict[str, Any]:
 
 
 def _check_recurring_capacity(tables: Tables, old: Recurring | None) -> Reply | None:
-    count, limit = len(tables.recurring), tables.limits.max_recurring
+    count = len(tables.recurring)
+    limit = tables.limits.max_recurring
     if old is None and count >= limit:
         return rejected("store_full", f"there are {count} recurring jobs of {limit}")
     return None
@@ -75,7 +76,8 @@ def _changed(tables: Tables, old: Recurring | None, command: SetRecurring) -> Re
     """Return a new revision of a recurring job, which keeps the record of its past runs. Its next
     slot is planned anew, unless only its job has changed."""
     entry = old or Recurring(command.recurring_id, command.job, created_wt=tables.wt)
-    before, declared = _declared(entry), _declared(command)
+    before = _declared(entry)
+    declared = _declared(command)
     changed = {name for name in declared if declared[name] != before[name]}
     may_keep = old is not None and tables.at_level.keeps_schedule_timing
     if may_keep and changed == {"job"} and not entry.error:

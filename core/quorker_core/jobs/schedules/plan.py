@@ -72,7 +72,8 @@ def due_steps(tables: Tables, wt: int) -> tuple[ScheduleStep, ...]:
     first = tables.recurring.plan.head
     if first is None or first[0] > wt:
         return ()
-    evaluations, steps = _EvaluationCounter(), list[ScheduleStep]()
+    evaluations = _EvaluationCounter()
+    steps = list[ScheduleStep]()
     budget = _job_budget(tables)
     for next_wt, recurring_id in tables.recurring.plan:
         if next_wt > wt or len(steps) >= STEPS_MAX or evaluations.spent >= EVALUATIONS_MAX:
@@ -137,7 +138,9 @@ def _latest(first: int, wt: int, after: After) -> int:
     following = after(first)
     if following > wt:
         return first
-    latest, low, high = following, following, wt
+    latest = following
+    low = following
+    high = wt
     while low < high:
         middle = (low + high) // 2
         following = after(middle)

@@ -87,7 +87,8 @@ def _check_shape(command: c.WriteStep) -> Reply | None:
 
 def _check_job(tables: Tables, job: Job, record: StepRecord) -> Reply | None:
     """Return a refusal if this run of the job may not write the record."""
-    durable, is_undo = tables.steps.of(job.id), record.place.startswith(UNDO)
+    durable = tables.steps.of(job.id)
+    is_undo = record.place.startswith(UNDO)
     if not durable.progress.version:
         return NOT_DURABLE
     if is_cancelled_run(tables, job):
@@ -200,7 +201,8 @@ def _store(tables: Tables, job: Job, record: StepRecord) -> None:
 @handles(c.EndRun)
 @fenced
 def end_run(tables: Tables, command: c.EndRun, lease: Lease, job: Job) -> Reply:
-    progress, was_cancelled = tables.steps.of(job.id).progress, is_cancelled_run(tables, job)
+    progress = tables.steps.of(job.id).progress
+    was_cancelled = is_cancelled_run(tables, job)
     if not progress.version:
         return NOT_DURABLE
     if not was_cancelled and command.how == ("restart" if progress.closing else "closed"):
@@ -241,7 +243,8 @@ def is_still_open(tables: Tables, job: Job, place: str) -> bool:
 
 @handles(c.SignalJob)
 def signal_job(tables: Tables, command: c.SignalJob) -> Reply:
-    job_id, durable = command.job_id, tables.steps.of(command.job_id)
+    job_id = command.job_id
+    durable = tables.steps.of(command.job_id)
     key = f"quorker:signal:{job_id}:{command.unique}"
     if command.unique and is_taken(tables, key):
         return YES
@@ -265,7 +268,8 @@ def signal_job(tables: Tables, command: c.SignalJob) -> Reply:
 def _make_room_for_signal(tables: Tables, command: c.SignalJob) -> Reply | None:
     """Return a refusal if the mailbox or the store is full. A signal that its job is waiting for is
     always accepted, because the job can make room only if it runs."""
-    job_id, unread = command.job_id, len(tables.steps.of(command.job_id).mailbox)
+    job_id = command.job_id
+    unread = len(tables.steps.of(command.job_id).mailbox)
     if tables.steps.listeners(job_id, command.name):
         return None
     if unread >= c.UNREAD_SIGNALS_MAX:

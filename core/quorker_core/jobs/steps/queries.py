@@ -30,7 +30,8 @@ def job_steps(
     tables: Tables, job_id: AnyJobId, start: Start = 0, count: Count = PAGE_ROWS_MAX
 ) -> StepPage | None:
     """Return a page of a job's records, oldest first, or None if there is no such job."""
-    job, durable = tables.jobs.get(job_id), tables.steps.of(job_id)
+    job = tables.jobs.get(job_id)
+    durable = tables.steps.of(job_id)
     if job is None:
         return None
     records = [*_page(durable.records.values(), start, count)]

@@ -90,7 +90,8 @@ class Steps(dict[str, DurableJob], Table):
     """
 
     def __init__(self, jobs: Jobs, listings: Listings) -> None:
-        self._jobs, self._listings = jobs, listings
+        self._jobs = jobs
+        self._listings = listings
         # The ids of the jobs whose step records no snapshot is reading, so that the records can be
         # changed without a copy.
         self._unshared: set[str] = set()
@@ -150,7 +151,8 @@ class Steps(dict[str, DurableJob], Table):
         self[job_id] = DurableJob(job.progress, job.records, job.size + growth, job.mailbox)
 
     def drop(self, job_id: str, records: Iterable[StepRecord]) -> None:
-        job, size = self._writable(job_id), 0
+        job = self._writable(job_id)
+        size = 0
         for record in [*records]:
             self._index(job_id, job, job.records.pop(record.place), -1)
             self._bytes -= STEP_BYTES + record.size
@@ -190,7 +192,9 @@ class Steps(dict[str, DurableJob], Table):
                 self._keep(reference, change)
         if not job.is_open(record):
             return
-        was, now, place = change < 0, change > 0, record.place
+        was = change < 0
+        now = change > 0
+        place = record.place
         if record.due_wt:
             self.by_wt.toggle((record.due_wt, job_id, place), was=was, now=now)
         if record.due_lt:

@@ -111,7 +111,8 @@ def resolve_waits(tables: Tables, reference: str, limit: int) -> int:
 
 def end_due_waits(tables: Tables, limit: int) -> int:
     """Decide up to `limit` waits whose time has come, and return how many."""
-    steps, count = tables.steps, 0
+    steps = tables.steps
+    count = 0
     for timers, now in ((steps.by_wt, tables.wt), (steps.by_lt, tables.lt - CLOCK_ERROR_MS)):
         while count < limit and timers.head and timers.head[0] <= now:
             _, job_id, place = timers.head

@@ -242,7 +242,8 @@ def _increment(tables: Tables, call: calls.IncrementCounter) -> int:
 
 
 def _announce(tables: Tables, call: calls.AnnounceServer) -> None:
-    lt, wt = tables.lt, tables.wt
+    lt = tables.lt
+    wt = tables.wt
     tables.collections.servers.announce(ServerRow(call.server_id, call.worker_count, call.queues, wt, lt, wt))
 
 

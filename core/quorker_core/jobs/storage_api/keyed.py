@@ -380,7 +380,8 @@ class Hashes(KeyedTable[HashRow]):
     def _on_changed(self, key: str) -> None:
         if key in self._stored_lt:
             self.evictable.remove((self._stored_lt.pop(key), key))
-        lifetime, expires_lt = self.field(key, EVICTABLE_FIELD), self.expires_at(key)
+        lifetime = self.field(key, EVICTABLE_FIELD)
+        expires_lt = self.expires_at(key)
         if lifetime and expires_lt is not None and _LIFETIME.fullmatch(lifetime):
             self._stored_lt[key] = expires_lt - int(lifetime)
             self.evictable.add((self._stored_lt[key], key))
@@ -477,5 +478,6 @@ class Counters:
 def _oldest_first(size: int, start: int, stop: int) -> tuple[int, int]:
     """Convert a half-open range that counts from a list's newest item into slice bounds that count
     from its oldest item, clamped to `size`."""
-    start, stop = min(start, size), min(max(stop, 0), size)
+    start = min(start, size)
+    stop = min(max(stop, 0), size)
     return size - stop, max(size - start, size - stop)

@@ -237,7 +237,8 @@ class CollectionsView(NamedTuple):
             size += chars(item)
             if len(segment) == SEGMENT_ITEMS or size >= SEGMENT_CHARS:
                 yield kind, key, expires, segment
-                segment, size = [], 0
+                segment = []
+                size = 0
         if segment:
             yield kind, key, expires, segment
 
@@ -258,7 +259,9 @@ class LoadedKey(NamedTuple):
 
 def read_rows(rows: Iterable[object]) -> Iterator[LoadedKey]:
     """Yield the keys that canonical rows describe, in order. Raises ValueError for damaged rows."""
-    kind, key, expires_lt = -1, "", None
+    kind = -1
+    key = ""
+    expires_lt = None
     items: list[Decoded] = []
     for raw in rows:
         row_kind, row_key, row_expires, body = _checked(raw)
@@ -269,7 +272,10 @@ def read_rows(rows: Iterable[object]) -> Iterator[LoadedKey]:
         if items:
             yield LoadedKey(kind, key, expires_lt, _content(kind, items))
         _require((row_kind, row_key) > (kind, key), "rows out of order")
-        kind, key, expires_lt, items = row_kind, row_key, row_expires, []
+        kind = row_kind
+        key = row_key
+        expires_lt = row_expires
+        items = []
         if kind <= KIND_HASH:
             items = list(body)
         else:
@@ -356,7 +362,8 @@ class RenewedLeases(Leases):
     def renew(self, lease: Lease, lt: int) -> None:
         """Renew a fetched lease at log time `lt`, and move it to the end of `fetched`. Its
         `since_lt` never decreases."""
-        token, of_queue = lease.token, self._queues[lease.queue].fetched
+        token = lease.token
+        of_queue = self._queues[lease.queue].fetched
         del self[token], self.fetched[token], of_queue[token]
         self[token] = lease._replace(since_lt=max(lease.since_lt, lt))
         self.fetched[token] = None

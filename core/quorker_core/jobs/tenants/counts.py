@@ -71,7 +71,8 @@ class TenantCounts:
 
     def after_change(self, tenant: Tenant) -> None:
         """Note whether a tenant is at its quota, and forget it if it is idle."""
-        name, is_at_quota = tenant.name, 0 < tenant.rule.waiting_max <= tenant.waiting
+        name = tenant.name
+        is_at_quota = 0 < tenant.rule.waiting_max <= tenant.waiting
         self.at_quota.toggle((name,), was=tenant.is_at_quota, now=is_at_quota)
         tenant.is_at_quota = is_at_quota
         if not (tenant.unfinished or tenant.running or tenant.places or ("tenant", name) in self._rules):
@@ -97,7 +98,8 @@ class TenantCounts:
 
     def miscounted(self, jobs: Iterable[Job]) -> Iterator[str]:
         """Describe each tenant whose counts differ from a recount of all jobs."""
-        unfinished, waiting = Counter[str](), Counter[str]()
+        unfinished = Counter[str]()
+        waiting = Counter[str]()
         for job in jobs:
             if name := job.spec.start and job.spec.start.tenant:
                 is_unfinished, is_waiting = counts_of(job)
@@ -118,7 +120,8 @@ class TenantCounts:
             self.running[name, place] = count
 
     def share(self, name: str, place: Place) -> PartyShare:
-        running, tenant = self.running.get((name, place), 0), self.by_name.get(name)
+        running = self.running.get((name, place), 0)
+        tenant = self.by_name.get(name)
         return (
             PartyShare(running)
             if tenant is None

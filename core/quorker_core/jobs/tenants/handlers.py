@@ -24,7 +24,9 @@ SETTINGS: Final = {
 @handles(SetRule)
 def set_rule(tables: Tables, command: SetRule) -> Reply:
     """Change a rule. The number of rules is limited, so even a full store accepts a new rule."""
-    kind, name, rules = command.kind, command.name, tables.run_rules
+    kind = command.kind
+    name = command.name
+    rules = tables.run_rules
     if problem := _problem(command):
         return rejected("bad_command", problem)
     old = rules.get((kind, name), NO_RULE)
@@ -72,7 +74,8 @@ def _changed(rule: Rule, command: SetRule) -> Rule:
 def sweep(tables: Tables) -> None:
     """Apply a changed rule to up to `SWEPT_MAX` more of the tenants or limit keys that it covers,
     if any are left."""
-    sweeps, queues = tables.run_rules.sweeps, tables.queues
+    sweeps = tables.run_rules.sweeps
+    queues = tables.queues
     if not sweeps:
         return
     kind, prefix = next(iter(sweeps))

@@ -70,7 +70,8 @@ def _limit_of(tables: Tables, lease: Lease) -> int:
 def find_borrower(tables: Tables, lease: Lease, awaited_id: str) -> str | None:
     """Return the id of the awaited job, or of a job that it depends on, if that job could start by
     borrowing the lease's share of a concurrency limit. Otherwise return None."""
-    references, seen = [awaited_id], {awaited_id}
+    references = [awaited_id]
+    seen = {awaited_id}
     for reference in references:
         job = tables.jobs.get(reference)
         if job is not None and session_for(tables, lease, job):
@@ -102,7 +103,8 @@ def session_for(tables: Tables, lease: Lease, job: Job) -> Session | None:
     """Return the session that would run a job if the job borrowed a lease's share of a concurrency
     limit, or None if the job cannot start that way. The lender's own session needs no free slot,
     because the lending job is idle."""
-    queue, rules = tables.queues.get(job.spec.queue), job.spec.start
+    queue = tables.queues.get(job.spec.queue)
+    rules = job.spec.start
     if queue is None or queue.paused or rules is None or lease.lent_to in tables.leases:
         return None
     if not (_is_ready(tables, job, rules) and _is_blocked_by(tables, lease, rules)):
@@ -131,10 +133,8 @@ def _is_ready(tables: Tables, job: Job, options: StartOptions) -> bool:
 def _is_blocked_by(tables: Tables, lease: Lease, options: StartOptions) -> bool:
     """Return whether a job is blocked by at least one concurrency limit, and the lease counts
     against every limit that blocks the job."""
-    tenant, limiter = (
-        tables.queues.tenants.by_name.get(options.tenant),
-        tables.queues.limiters.by_key.get(options.key),
-    )
+    tenant = tables.queues.tenants.by_name.get(options.tenant)
+    limiter = tables.queues.limiters.by_key.get(options.key)
     is_shared: list[bool] = []
     if tenant and 0 < tables.run_rules.effective("tenant", tenant.name).concurrency <= tenant.running:
         is_shared.append(lease.tenant == tenant.name)

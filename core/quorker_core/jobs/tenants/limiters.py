@@ -119,7 +119,9 @@ class Limiter:
     def copy(self) -> Limiter:
         """Return a copy of the rule, the rate and the waiting jobs for a snapshot."""
         other = Limiter(self.key, self.rule)
-        other.tat_us, other.closed, other.due_lt = self.tat_us, self.closed, self.due_lt
+        other.tat_us = self.tat_us
+        other.closed = self.closed
+        other.due_lt = self.due_lt
         other.queues = {name: each.copy() for name, each in self.queues.items()}
         return other
 
@@ -181,7 +183,8 @@ class Limiters:
         rate."""
         self.views.before_change(limiter.key, limiter)
         if rule.pace != limiter.rule.pace:
-            limiter.tat_us, limiter.closed = 0, False
+            limiter.tat_us = 0
+            limiter.closed = False
             self.check_again_at(limiter, 0)
         limiter.rule = rule
         self.offer_all(limiter)
@@ -266,12 +269,14 @@ class Limiters:
 
     def _offer(self, limiter: Limiter, limit_queue: LimitQueue) -> None:
         """Offer the next job of a limit queue to dispatch, if its key allows a start."""
-        queue, turns = limit_queue.queue, limit_queue.turns
+        queue = limit_queue.queue
+        turns = limit_queue.turns
         if turns:
             turns.set_share(NO_TENANT, PartyShare(limiter.holders - limiter.tenant_holders))
             queue.turns.set_share(("", limiter.key), PartyShare(limiter.holders))
         row = turns.first() if turns else limit_queue.rows.head
-        offer, party = None, NO_TENANT
+        offer = None
+        party = NO_TENANT
         job = limit_queue.entries[row[1]] if row else None
         if row and job and not limiter.refusal(job.limit, job.has_rate):
             offer = row[0], row[1], limiter.key, job.id
@@ -284,7 +289,8 @@ class Limiters:
             self._add_offer(queue, party, offer)
         if limit_queue.offer is not None:
             self._remove_offer(queue, limit_queue.party, limit_queue.offer)
-        limit_queue.offer, limit_queue.party = offer, party
+        limit_queue.offer = offer
+        limit_queue.party = party
 
     def _add_offer(self, queue: FairQueue, party: Party, offer: Offer) -> None:
         tenant, shared_key = party
@@ -338,7 +344,8 @@ class Limiters:
         limiter = self.of(options.key)
         if self.views.in_use:
             self.views.before_change(options.key, limiter)
-        now_us, interval_us = lt * _US, options.interval_us
+        now_us = lt * _US
+        interval_us = options.interval_us
         limiter.tat_us = max(limiter.tat_us, now_us) + interval_us
         opens_us = limiter.tat_us - (options.burst - 1) * interval_us
         was_closed, limiter.closed = limiter.closed, opens_us > now_us

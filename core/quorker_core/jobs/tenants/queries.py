@@ -42,7 +42,8 @@ def tenants(tables: Tables, start: Start = 0, count: Count = 20, at_quota: Flag 
 
 def tenant(tables: Tables, name: Name) -> TenantRow:
     """Return the counts and the settings of a tenant, even of one that the store does not know."""
-    rule, own = tables.run_rules.effective("tenant", name), tables.run_rules.get(("tenant", name))
+    rule = tables.run_rules.effective("tenant", name)
+    own = tables.run_rules.get(("tenant", name))
     found = tables.queues.tenants.by_name.get(name) or Tenant(name, rule)
     oldest = found.enqueued.first()
     return TenantRow(
@@ -73,7 +74,8 @@ def rules(
 
 def rule(tables: Tables, kind: RuleKind, name: Key) -> RuleUseRow:
     """Return the rule of this tenant or limit key, and whether any job uses the tenant or key."""
-    own, queues = tables.run_rules.get((kind, name)), tables.queues
+    own = tables.run_rules.get((kind, name))
+    queues = tables.queues
     if kind == "tenant":
         is_used = name in queues.tenants.by_name and queues.tenants.by_name[name].unfinished > 0
     else:
@@ -90,7 +92,8 @@ def held_keys(tables: Tables, start: Start = 0, count: Count = 20) -> CountedPag
 
 
 def _held_key(tables: Tables, key: str, job_id: str) -> HeldKeyRow:
-    failure, waiting = tables.jobs[job_id].current, len(tables.ordered_keys[key]) - 1
+    failure = tables.jobs[job_id].current
+    waiting = len(tables.ordered_keys[key]) - 1
     assert failure is not None
     return HeldKeyRow(
         key=key,

@@ -93,7 +93,8 @@ class FairQueues(QueueTable[FairQueue]):
         return self.taken_in_turn[-1]
 
     def _pop_in_turn(self, queue: FairQueue, first_lane: Rank) -> str:
-        turns, outside = queue.turns, _rank_without_tenant(queue)
+        turns = queue.turns
+        outside = _rank_without_tenant(queue)
         is_outside = outside is not None and outside < first_lane
         offer = _next_offer(queue) if is_outside else turns.first()
         if offer and self._rules.sweeps and self._update_rules_of(offer):
@@ -169,7 +170,8 @@ class FairQueues(QueueTable[FairQueue]):
             self.tenants.count_job(options.tenant, old, new)
         if not options.ordered or (job := new or old) is None:
             return
-        lines, job_id = self._ordered_keys, job.id
+        lines = self._ordered_keys
+        job_id = job.id
         if lines.follow(options, job_id, old.state if old else None, new.state if new else None):
             self._set_behind(job_id, bool(new and lines.first_ahead_of(new)))
             self._set_behind(lines.first(options.key), False)
@@ -190,7 +192,8 @@ class FairQueues(QueueTable[FairQueue]):
             self.dispatch_opened()
 
     def _count_for_tenant(self, lease: Lease, change: int) -> None:
-        tenant, places = self.tenants.of(lease.tenant), [(lease.queue, "")]
+        tenant = self.tenants.of(lease.tenant)
+        places = [(lease.queue, "")]
         if lease.limit_key:
             places.append((lease.queue, lease.limit_key))
             self.limiters.of(lease.limit_key).tenant_holders += change
@@ -274,7 +277,8 @@ class FairQueues(QueueTable[FairQueue]):
 
     def _read_limiter(self, key: str, tat_us: int, closed: bool, due_lt: int) -> None:
         limiter = self.limiters.of(key)
-        limiter.tat_us, limiter.closed = tat_us, closed
+        limiter.tat_us = tat_us
+        limiter.closed = closed
         self.limiters.check_again_at(limiter, due_lt)
 
     def _read_limit_queue(self, name: str, key: str, entries: Row) -> None:

@@ -60,7 +60,9 @@ def note_wake_up(tables: Tables, job: Job) -> None:
 def _unfinished_if_crowded(tables: Tables, added: int) -> int:
     """Return the number of unfinished jobs, including `added` new ones, if they nearly fill the
     store. Otherwise return 0. Their size is estimated from the average of all jobs."""
-    limits, total, size = tables.limits, len(tables.jobs) + added, tables.state_bytes
+    limits = tables.limits
+    total = len(tables.jobs) + added
+    size = tables.state_bytes
     capacity = min(limits.max_jobs, total * limits.max_state_bytes // max(size, 1))
     allowed = capacity * CROWDED_PERCENT // 100
     if total <= allowed:
@@ -91,7 +93,8 @@ def _new_jobs(tables: Tables, jobs: tuple[NewJob, ...]) -> Iterator[NewJob]:
     states: list[str | None] = []
     last_in_line: dict[str, Kind | None] = {}
     for spec in jobs:
-        kind, line = kind_of(spec), debounce.ordered_key_of(spec)
+        kind = kind_of(spec)
+        line = debounce.ordered_key_of(spec)
         identity = kind if debounce.is_debounced(spec) else spec.unique_key
         if kind and line in last_in_line:
             is_new = last_in_line[line] != kind

@@ -33,7 +33,8 @@ class TurnRows(Table):
         self._rules = rules
 
     def freeze(self) -> FrozenRows:
-        queues, outdated = self._queues, sorted(self._outdated()) if self._rules.sweeps else []
+        queues = self._queues
+        outdated = sorted(self._outdated()) if self._rules.sweeps else []
         limited = (queues.limiters.by_key[key].queues[name] for name, key in sorted(queues.limiters.shared))
         # The order of tenants within a limit key decides which job the key offers to its queue, so
         # the rows of limit keys come before the rows of queues.
@@ -70,7 +71,8 @@ class TurnRows(Table):
     def _read_turns(self, name: str, key: str, now: int, outside_served: int, lanes: Row) -> None:
         limiters = self._queues.limiters
         turns = limiters.turns_within(limiters.by_key[key].queues[name]) if key else self._queues[name].turns
-        turns.now, turns.outside_served = now, outside_served
+        turns.now = now
+        turns.outside_served = outside_served
         for party, served in lanes:
             turns.set_served(party, served)
         if key:

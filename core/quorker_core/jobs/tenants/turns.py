@@ -96,9 +96,11 @@ class Turns(Generic[OfferT]):
         self._rerank(party)
 
     def _rerank(self, party: Party) -> None:
-        lane, rank = self.lanes[party], None
+        lane = self.lanes[party]
+        rank = None
         if lane.offers.head is not None and not lane.share.is_blocked:
-            urgency, position = lane.offers.head[0], lane.offers.head[1]
+            urgency = lane.offers.head[0]
+            position = lane.offers.head[1]
             rank = rank_of(party, urgency, position, lane.served, lane.share)
         if rank == lane.rank:
             return

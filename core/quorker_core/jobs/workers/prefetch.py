@@ -65,7 +65,8 @@ def serve_prefetches(tables: Tables) -> None:
 
 def _top_up(tables: Tables, session: Session, request: PrefetchJobs) -> None:
     total = min(session.slots + request.count, tables.limits.max_session_leases)
-    tasks, shares = frozenset(request.tasks).difference(session.versions), session.shares
+    tasks = frozenset(request.tasks).difference(session.versions)
+    shares = session.shares
     own = [tables.queues[name] for name in session.queues if name in tables.queues]
     while (count := min(total - session.busy, tables.tokens_left, tables.takes_left)) > 0:
         queues = [queue for queue in own if queue.has_next and not queue.paused]

@@ -31,7 +31,8 @@ Fits: TypeAlias = Callable[[Tables, Session, str, int], bool]
 
 def choose_session(tables: Tables, job: Job, queue: Queue, first_in_line: Session) -> Session | None:
     """Return the ready session that gets a job, or postpone the job and return None."""
-    task, version = job.spec.task, tables.steps.of(job.id).progress.version_needed
+    task = job.spec.task
+    version = tables.steps.of(job.id).progress.version_needed
     session: Session | None = first_in_line
     if not _can_run(task, version, first_in_line):
         session = _first_ready(tables, queue, _has_version if version else _has_task, task, version)

@@ -35,7 +35,8 @@ class DeploymentCluster(LinkedCluster):
         super().__init__(directory, case.voters, case.spares, case.seed)
         self.case = case
         self.ways: defaultdict[Link, Way] = defaultdict(Way)
-        self.held_down, self.freezes = Counter[str](), Counter[str]()
+        self.held_down = Counter[str]()
+        self.freezes = Counter[str]()
         self.starts: list[tuple[float, str]] = []
         self.ends: list[tuple[float, str]] = []
         self.remote = [name for name in case.hosts_of_clients if name[0] == "c"]
@@ -166,7 +167,8 @@ class DeploymentCluster(LinkedCluster):
     @contextmanager
     def frozen(self, name: str) -> Generator[None]:
         """Freeze the current process during the block, and during each block that overlaps it."""
-        process, nodes = self._newest[name], {int(name[1:])} if name[0] == "n" else set[int]()
+        process = self._newest[name]
+        nodes = {int(name[1:])} if name[0] == "n" else set[int]()
         self.freezes[name] += 1
         self.paused |= nodes
         process.pause()

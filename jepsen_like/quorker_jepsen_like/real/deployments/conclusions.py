@@ -149,7 +149,8 @@ class Comparison(NamedTuple):
 
 
 def compare(scenario: Scenario, simulated: Run, real: Conclusions) -> Comparison:
-    tolerance, own = Tolerance.of(simulated.case), simulated.case.seed
+    tolerance = Tolerance.of(simulated.case)
+    own = simulated.case.seed
     forecast = conclusions_of(simulated)
     rows = [*findings(forecast, real, tolerance)]
     differing = listed([f"“{row.name}”" for row in rows if not row.agrees])

@@ -45,15 +45,19 @@ class DeploymentNemesis:
     has their times. `holds` is a live view of the fetches and locks that workers have held."""
 
     def __init__(self, cluster: DeploymentCluster, holds: Iterable[Execution]) -> None:
-        self.struck, self.missed = Counter[str](), Counter[str]()
+        self.struck = Counter[str]()
+        self.missed = Counter[str]()
         self.log: list[Injected] = []
-        self._cluster, self._case, self._holds = cluster, cluster.case, holds
+        self._cluster = cluster
+        self._case = cluster.case
+        self._holds = holds
         self._of_disks: list[tuple[str, Fault]] = []  # the faults of disks that last now
         self._joined = {f"n{node}": trio.Event() for node in cluster.case.nodes[cluster.case.voters :]}
 
     def _record(self, word: str, names: Sequence[str], *, is_missed: bool) -> list[Injected]:
         (self.missed if is_missed else self.struck)[word] += 1
-        now, detail = trio.current_time(), NO_EFFECT if is_missed else LASTING
+        now = trio.current_time()
+        detail = NO_EFFECT if is_missed else LASTING
         roles: dict[str, list[int]] = {}
         for name in names:
             role = "member" if name[0] == "n" else "client" if name == self._cluster.remote[-1] else "worker"
@@ -87,7 +91,9 @@ class DeploymentNemesis:
 
     async def _targets(self, fault: Fault, due: float) -> list[str]:
         """Return whom a fault strikes, when it is `due`."""
-        cluster, names, leader = self._cluster, fault.group, None
+        cluster = self._cluster
+        names = fault.group
+        leader = None
         if fault.target in (Target.LEADER, Target.FOLLOWER):
             await trio.sleep_until(due - TARGET_SECONDS)  # Asking the members takes a moment.
             leader = await cluster.leader()
@@ -180,7 +186,9 @@ class DeploymentNemesis:
                 _end(entries, "" if is_made else "refused")
 
     async def _change(self, op: Op) -> bool:
-        cluster, name, is_added = self._cluster, f"n{op.node}", op.kind is not OpKind.REMOVE
+        cluster = self._cluster
+        name = f"n{op.node}"
+        is_added = op.kind is not OpKind.REMOVE
         if is_added:
             cluster.addresses[op.node] = cluster.all_addresses[op.node]
             self._joined[name].set()
@@ -231,4 +239,5 @@ class DeploymentNemesis:
 
 def _end(entries: Iterable[Injected], detail: str = "") -> None:
     for entry in entries:
-        entry.ended, entry.detail = trio.current_time(), detail
+        entry.ended = trio.current_time()
+        entry.detail = detail

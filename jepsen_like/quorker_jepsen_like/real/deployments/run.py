@@ -39,8 +39,10 @@ class Outcome(NamedTuple):
 def run_deployment(scenario: Scenario, seed: int, say: Say, reports: Path | None = None) -> Outcome:
     """Run the scenario both ways. With `reports`, keep its files and its report in a new directory
     there. A disagreement is printed, but only a broken guarantee or an idle fault is wrong."""
-    simulated, title = simulate(scenario, seed), f"{scenario.name}, seed {seed}, on real processes"
-    forecast, plans = conclusions_of(simulated), list[DeploymentPlan]()
+    simulated = simulate(scenario, seed)
+    title = f"{scenario.name}, seed {seed}, on real processes"
+    forecast = conclusions_of(simulated)
+    plans = list[DeploymentPlan]()
     say(f"{title}; the simulated run takes {forecast.end:.0f} s")
 
     async def run(directory: Path, seen: Observations | None = None) -> RealVerdict:

@@ -40,7 +40,8 @@ class Wire(Proxy):
 
     def __init__(self, target: str, there: Way, back: Way) -> None:
         super().__init__(target)
-        self._there, self._back = there, back
+        self._there = there
+        self._back = back
 
     async def _forward(self, near: trio.SocketStream) -> None:
         async with near:

@@ -36,7 +36,8 @@ class ClusterTable:
 
     def __init__(self, given: object, where: str) -> None:
         self._values = values = Values(table_at(given, where), where, CLUSTER)
-        members, workers = values.number("members", 1, NODES_MAX), values.number("workers", 0, WORKERS_MAX)
+        members = values.number("members", 1, NODES_MAX)
+        workers = values.number("workers", 0, WORKERS_MAX)
         profile: Profile = "fast" if values.word("profile", TIMINGS) == "fast" else "default"
         if values.flag("embedded") and workers > members:
             values.refuse("workers", f"embedded workers need as many members, and there are {members}")
@@ -63,7 +64,8 @@ class ClusterTable:
         )
 
     def _jobs(self, workers: int, profile: Profile) -> JobsKnobs:
-        values, is_embedded = self._values, self._values.flag("embedded")
+        values = self._values
+        is_embedded = self._values.flag("embedded")
         has_profiles_lease = is_embedded and "lease" not in values
         return JobsKnobs(
             clients=workers + 1,
@@ -95,7 +97,8 @@ class ClusterTable:
             if values.flag("embedded"):
                 values.refuse("worker_zones", "has no effect, because embedded workers are inside members")
             of_workers = self._zones_at("worker_zones", len(self.workers), "workers")
-        names, zones = [*self.members, *self.workers, self.client], [*of_members, *of_workers, of_members[0]]
+        names = [*self.members, *self.workers, self.client]
+        zones = [*of_members, *of_workers, of_members[0]]
         return dict(zip(names, zones, strict=True))
 
     def _zones_at(self, key: str, count: int, what: str) -> list[str]:
@@ -119,14 +122,16 @@ class ClusterTable:
                 yield RoundTrip(one, other, time_ns)
 
     def _between_zones(self, zones: set[str]) -> Mapping[frozenset[str], int]:
-        values, pairs = self._values, [*map(frozenset, combinations(sorted(zones), 2))]
+        values = self._values
+        pairs = [*map(frozenset, combinations(sorted(zones), 2))]
         if "round_trip" in values and not pairs:
             values.refuse("round_trip", "has no effect, because there is only one zone; leave `zones` out")
         if not isinstance(values["round_trip"], dict):
             return dict.fromkeys(pairs, values.ns("round_trip", 0, ROUND_TRIP_MAX_NS))
         if not self.zones:
             values.refuse("round_trip", 'names zones; add `zones`, or write one time, such as "30ms"')
-        where, keys = f"{values.where}.round_trip", dict.fromkeys(sorted(zones), Key(None, ""))
+        where = f"{values.where}.round_trip"
+        keys = dict.fromkeys(sorted(zones), Key(None, ""))
         times: dict[frozenset[str], int] = {}
         for one, row in Values(table_at(values["round_trip"], where), where, keys).given.items():
             others = Values(table_at(row, f"{where}.{one}"), f"{where}.{one}", keys)

@@ -43,7 +43,8 @@ from quorker_sim.cases.fault_table import YEAR_MS
 from quorker_sim.cases.units import duration_text
 from quorker_sim.world.units import MS, SECOND, US
 
-F, K = FaultKind, OpKind
+F = FaultKind
+K = OpKind
 OF_ALL_LINES: Final = dict.fromkeys(("at", "kind"), Key(None, ""))
 NEW_ID: Final = "new_id"  # Only the names of other scenario files say which id a new member has.
 MOVING_TARGETS: Final = (Target.LEADER, Target.FOLLOWER, Target.HOLDER)
@@ -78,7 +79,8 @@ def case_of_deployment(cluster: ClusterTable, items: Sequence[tuple[str, object]
 
 def _line(given: Table, where: str) -> Line:
     """Return a line in the words of the vocabulary, even if it is written with other names."""
-    words, name = [*FAULTS, *CHANGES, *OPS], given.get("kind")
+    words = [*FAULTS, *CHANGES, *OPS]
+    name = given.get("kind")
     if name is None:
         raise InvalidInput(f"{where}: 'kind' is missing")
     word, renamed, implied = ALIASES.get(str(name), Alias(str(name)))
@@ -145,14 +147,16 @@ def _changes(line: Line, cluster: ClusterTable) -> Iterator[Op]:
 
 
 def _faults(line: Line, cluster: ClusterTable) -> Iterator[Fault]:
-    word, values = FAULTS[line.word], line.values
+    word = FAULTS[line.word]
+    values = line.values
     target, names = _targets(line, cluster)
     for_ns = (
         values.ns("for", 0, HOUR_NS - line.at_ns, ", so that it ends within an hour")
         if "for" in values
         else FOREVER_NS
     )
-    others, amount = _other_side(line, cluster), _amount(line)
+    others = _other_side(line, cluster)
+    amount = _amount(line)
     if others and not {*others} - {*names}:
         values.refuse("kind", "has nobody on its other side; name fewer targets, or change `from`")
     for group in [(name,) for name in names] if word.of_each and names else [tuple(names)]:
@@ -162,7 +166,8 @@ def _faults(line: Line, cluster: ClusterTable) -> Iterator[Fault]:
 
 def _targets(line: Line, cluster: ClusterTable) -> tuple[Target, list[str]]:
     """Return a target that is chosen when the fault begins, or else the struck processes."""
-    word, values = FAULTS[line.word], line.values
+    word = FAULTS[line.word]
+    values = line.values
     given = [key for key in TARGETS if key in values]
     if not given and word.kind is F.POWER_CUT:
         return Target.ANY, cluster.members
@@ -211,7 +216,8 @@ def _in_zone(zone: str, word: FaultWord, cluster: ClusterTable) -> list[str]:
 
 
 def _other_side(line: Line, cluster: ClusterTable) -> tuple[str, ...]:
-    word, values = FAULTS[line.word], line.values
+    word = FAULTS[line.word]
+    values = line.values
     everybody = [*dict.fromkeys([*cluster.members, *cluster.workers, cluster.client])]
     if "from" not in values:
         return usual_side(line.word, everybody)
@@ -257,11 +263,9 @@ def _call(line: Line, cluster: ClusterTable) -> Op:
     )
     match word:
         case "enqueue":
-            work_ms, delay_ms, priority = (
-                values.ms("work"),
-                values.ms("delay"),
-                values.number("priority", -100, 100),
-            )
+            work_ms = values.ms("work")
+            delay_ms = values.ms("delay")
+            priority = values.number("priority", -100, 100)
             return Op(
                 at_ns,
                 K.ENQUEUE,
@@ -272,7 +276,8 @@ def _call(line: Line, cluster: ClusterTable) -> Op:
                 patience_ms=wait_ms,
             )
         case "fetch":
-            then, renew = values.word("then", ("acknowledge", "requeue", "forget")), values.flag("renew")
+            then = values.word("then", ("acknowledge", "requeue", "forget"))
+            renew = values.flag("renew")
             return Op(
                 at_ns, K.FETCH, caller, wait_for_ms=wait_ms, work_ms=values.ms("work"), renew=renew, then=then
             )

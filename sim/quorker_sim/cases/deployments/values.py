@@ -35,7 +35,9 @@ class Values:
         for key in given:
             if key not in keys:
                 raise InvalidInput(f"{where}: unknown key {key!r}; {advice(key, keys)}")
-        self.given, self.where, self._keys = given, where, keys
+        self.given = given
+        self.where = where
+        self._keys = keys
 
     def __contains__(self, key: str) -> bool:
         return key in self.given

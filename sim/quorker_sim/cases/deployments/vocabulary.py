@@ -9,7 +9,8 @@ from quorker_core.jobs.records.limits import DEFAULT_LIMITS
 from quorker_core.timing import CALL_SECONDS, LEASE_SECONDS, SHUTDOWN_SECONDS, TIMINGS
 from quorker_sim.cases.case import FaultKind, OpKind
 
-F, K = FaultKind, OpKind
+F = FaultKind
+K = OpKind
 
 
 class Key(NamedTuple):

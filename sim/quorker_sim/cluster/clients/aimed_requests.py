@@ -69,7 +69,8 @@ class AimedRequests(DrawnRequests):
 
 def _is_nearly_due(store: JobStore, job: Job) -> bool:
     """Return whether the job will soon be evicted, time out, lose its key, be due or expire."""
-    unique, lease = store.unique_keys.get(job.spec.unique_key), store.leases.get(job.token)
+    unique = store.unique_keys.get(job.spec.unique_key)
+    lease = store.leases.get(job.token)
     ends_lt = job.expires_lt, lease.deadline_lt if lease else 0, unique.expires_lt if unique else 0
     left_ms = [lt - store.lt for lt in ends_lt if lt]
     left_ms += [wt - store.wt for wt in (job.due_wt, store.start_by.get(job.id)) if wt]

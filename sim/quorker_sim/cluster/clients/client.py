@@ -108,7 +108,8 @@ class SimClient(SessionClient, EnqueuingClient):
     def start(self) -> None:
         self.takes_jobs = not 0 <= self._knobs.clients - self.id < self._knobs.visitors
         self._leaving = self._ends = False
-        self.worker, self._completed = RunningJobs(), []
+        self.worker = RunningJobs()
+        self._completed = []
         self.idle_ms = 0 if self.takes_jobs else IDLE_MS
         super().start()
 
@@ -139,7 +140,8 @@ class SimClient(SessionClient, EnqueuingClient):
     # ------------------------------------------------------------------ the connection
 
     def _on_sent(self, group: bytes, *, is_new_connection: bool) -> None:
-        sent, gaps = decode_group(group), self.oracles.lease_gaps
+        sent = decode_group(group)
+        gaps = self.oracles.lease_gaps
         seqs = [seq for seq, _ in sent.commands]
         gaps.on_sent(sent.session, seqs, self._world.kernel.now)
         if is_new_connection:
@@ -208,7 +210,8 @@ class SimClient(SessionClient, EnqueuingClient):
         after every command that was already answered."""
         if self.session.state is SessionState.CLOSED:
             self._open_session()
-        now, real_time = self.now_ms, self.oracles.real_time
+        now = self.now_ms
+        real_time = self.oracles.real_time
         floor = real_time.newest
         record = self.recorder.begin(type(command).__name__)
 
@@ -306,7 +309,8 @@ class SimClient(SessionClient, EnqueuingClient):
         return bool(member and member.raft and kind.OP in member.replica.store.at_level.commands)
 
     def _report_completed(self) -> None:
-        tokens, self._completed = tuple(self._completed), []
+        tokens = tuple(self._completed)
+        self._completed = []
         if tokens:
             member = self.connection and self._dialed
             level = member.replica.store.level if member and member.raft else 0
@@ -389,7 +393,8 @@ class SimClient(SessionClient, EnqueuingClient):
 
     def _wait_for_lock(self, resource: str, op: Op) -> None:
         """Take a lock in one call that ends with the grant, and hold it from then on."""
-        record, until_ms = self.recorder.begin("AcquireLock"), self.now_ms + op.wait_for_ms
+        record = self.recorder.begin("AcquireLock")
+        until_ms = self.now_ms + op.wait_for_ms
 
         def on_grant(token: int) -> None:
             record(token, None)

@@ -170,7 +170,8 @@ class DrawnRequests(Requests):
         """Send up to three commands about one job, with short pauses. A command with more fields
         is drawn more often. Few seeds use the storage API, because it takes jobs away from the
         other features."""
-        model, pause_ms = self.client.oracles.model, draw.choice((0, 1, 30, 200))
+        model = self.client.oracles.model
+        pause_ms = draw.choice((0, 1, 30, 200))
         left_out = (c.StorageCall, c.Transaction) if key(self.case.seed, "storage API") % 4 else ()
         kinds = [kind for kind in DRAWN if model is None or model.replays(kind)]
         weighted = [kind for kind in kinds if not issubclass(kind, left_out) for _ in fields_of(kind)]

@@ -91,7 +91,8 @@ class DurableClient(SimClient):
         self._executing[grant.token] = grant
         self._narrate(fill("continues {} by {}", job_id(grant.job_id), grant.token))
         for _ in range(0 if self.calm else self._draw.below(4)):
-            value, key = b"%d" % self._draw.below(1 << 32), self._draw.choice(("", "", "key"))
+            value = b"%d" % self._draw.below(1 << 32)
+            key = self._draw.choice(("", "", "key"))
             self._send_later(100, c.SignalJob(grant.job_id, self._draw.choice(NAMES), value, key))
         self._continue(grant, None, None)
 
@@ -101,7 +102,8 @@ class DurableClient(SimClient):
     def _advance(self, grant: c.JobGrant, *, has_failed: bool) -> None:
         """Write a step record, or end the run. An interrupted run releases its job and then tries a
         late write, which the store must refuse."""
-        draw, records = self._draw, self.oracles.current_store().steps.of(grant.job_id).records
+        draw = self._draw
+        records = self.oracles.current_store().steps.of(grant.job_id).records
         waits = tuple(place for place, record in records.items() if record.state == "waiting")
         is_closing = grant.steps is not None and grant.steps.closing  # Many jobs have nothing to undo.
         if (
@@ -127,7 +129,8 @@ class DurableClient(SimClient):
 
     def _write(self, grant: c.JobGrant, records: dict[str, StepRecord]) -> c.WriteStep:
         assert grant.steps is not None
-        draw, drawn = self._draw, self.drawn_requests.drawn
+        draw = self._draw
+        drawn = self.drawn_requests.drawn
         drawn.prepare(draw)
         write = partial(c.WriteStep, grant.job_id, grant.token)
         if due := next((each for each in records.values() if each.state == "due"), None):
@@ -138,7 +141,8 @@ class DurableClient(SimClient):
             kind = draw.choice([*ENCLOSABLE.values()]) if draw.below(4) else c.EnqueueJobs
             if command := drawn.command(kind, is_repeated=True):
                 return write(new("command"), command)
-        delay_ms, signals = draw.log_uniform(1, 200), (draw.choice(NAMES),)
+        delay_ms = draw.log_uniform(1, 200)
+        signals = (draw.choice(NAMES),)
         children = tuple(child for each in records.values() for child in each.children)
         choices = [
             new(state=draw.choice(("done", "done", "failed", "waiting")), tries=1, delay_ms=delay_ms),

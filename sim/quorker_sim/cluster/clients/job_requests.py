@@ -81,7 +81,8 @@ class JobRequests(Requests):
 
     def administer(self, op: Op) -> None:
         """Send one of the command sequences of an operator, with short pauses in between."""
-        draw, job_id = self.draw(op, "administer"), self.known_job(-1 - op.draw % 6) or "unknown"
+        draw = self.draw(op, "administer")
+        job_id = self.known_job(-1 - op.draw % 6) or "unknown"
         newest = self.client.known_jobs[-3:]
         sequences: tuple[tuple[Command, ...], ...] = (
             (c.DeleteJob(job_id), c.AppendAudit(f"Delete job {job_id}")),
@@ -115,9 +116,11 @@ class JobRequests(Requests):
         clock."""
         number = op.draw
         job, order = self.job(number | 1)
-        unique, unique_ms = f"brief {number >> 5 & 1}" if number & 16 else "", number & 255
+        unique = f"brief {number >> 5 & 1}" if number & 16 else ""
+        unique_ms = number & 255
         if unique and number >> 11 & 3 == 3:
-            unique, unique_ms = "next", UNTIL_START
+            unique = "next"
+            unique_ms = UNTIL_START
         order.brief, order.shared = True, bool(unique)
         at_wt = self.client.wall_ms() + (number & 127) if number & 1024 else None
         self.client.oracles.on_requested(at_wt or 0)
@@ -225,7 +228,8 @@ class JobRequests(Requests):
         """Return start options with the limits of one of the limit keys in `among`, and perhaps an
         expiry."""
         key = draw.choice(among)
-        within_ms, by_wt = 0, 0
+        within_ms = 0
+        by_wt = 0
         if not key or draw.chance(250_000):
             within_ms = draw.between(1, 800)
             by_wt = max(0, self.client.wall_ms() + draw.between(-50, 800)) if draw.chance(300_000) else 0
@@ -236,7 +240,9 @@ class JobRequests(Requests):
         draws its own limits."""
         if key != "mixed":
             draw = Stream(self.case.seed, "rules of a key", key)
-        limit, rate, rate_ms = draw.between(2, 3), draw.between(1, 5), draw.between(20, 150)
+        limit = draw.between(2, 3)
+        rate = draw.between(1, 5)
+        rate_ms = draw.between(20, 150)
         burst = draw.between(1, 3)
         rated = c.StartOptions(key, 0, rate, rate_ms, burst)
         options = {

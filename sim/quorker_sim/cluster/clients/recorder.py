@@ -28,7 +28,8 @@ class CallRecorder:
 
     def __init__(self, story: Story | None, client: int, is_dead: Callable[[], bool] = lambda: False) -> None:
         self._is_dead = is_dead  # The tasks of a killed process of the full stack still unwind.
-        self._story, self._lane = story, f"c{client}"
+        self._story = story
+        self._lane = f"c{client}"
         self._kind = ""  # of the operation that the client is performing
 
     def perform(self, kind: str, act: Callable[[], object]) -> None:
@@ -64,7 +65,8 @@ class CallRecorder:
     def begin(self, request: str, kind: str = "") -> Resolve:
         """Record that a request is sent, and return the function that records its answer. `kind`
         replaces that of the current operation."""
-        story, kind = self._story, str(kind) or self._kind
+        story = self._story
+        kind = str(kind) or self._kind
         if story is None or not kind:
             return unrecorded
         call = story.call(self._lane, kind, request)

@@ -152,7 +152,9 @@ class StoreRequests(Requests):
         self.submit(ops[0] if draw.chance(200_000) else c.Transaction(conditions, ops))
 
     def _operation(self, draw: Stream) -> c.StorageCall:
-        key, value, short_ms = draw.choice(KEYS), draw.choice(("a", "b", "c")), draw.between(0, 400)
+        key = draw.choice(KEYS)
+        value = draw.choice(("a", "b", "c"))
+        short_ms = draw.between(0, 400)
         options: tuple[c.StorageCall, ...] = (
             c.IncrementCounter(key, draw.between(-2, 3)),
             c.IncrementCounter(key, 1, short_ms),
@@ -248,7 +250,8 @@ class StoreRequests(Requests):
             self.query("counter", counter_of(op), linearizable=linearizable)
 
     def query(self, name: str, about: str, *, linearizable: bool) -> None:
-        client, connection = self.client, self.client.connection
+        client = self.client
+        connection = self.client.connection
         record = client.recorder.begin_read(name, about)
         if connection is None:
             record(None, NotApplied("the client has no connection"), 0)
@@ -275,7 +278,8 @@ class StoreRequests(Requests):
 
     def journal(self, op: Op) -> None:
         """Write progress and log lines for a job that this client runs or ran."""
-        draw, running = self.draw(op, "asks, of workers"), self.client.in_hand
+        draw = self.draw(op, "asks, of workers")
+        running = self.client.in_hand
         grant = draw.choice(running) if running and not draw.chance(200_000) else self._reported
         if grant is None:
             return
@@ -292,7 +296,8 @@ class StoreRequests(Requests):
         draw = self.draw(op, "asks, divided")
         weights = tuple([draw.between(1, 4) for _ in QUEUES]) if draw.chance(700_000) else ()
         each = tuple([draw.between(1, 2) for _ in QUEUES]) if draw.chance(500_000) else ()
-        slots, tasks = draw.between(1, 4), draw.choice(TASKS) if draw.chance(500_000) else ()
+        slots = draw.between(1, 4)
+        tasks = draw.choice(TASKS) if draw.chance(500_000) else ()
         self.submit(c.Subscribe(QUEUES, slots, weights, each, tasks))
         self.client.declares_tasks = bool(tasks)
 

@@ -31,12 +31,17 @@ class ScriptedFetch:
 
     def __init__(self, client: SimClient, op: Op, knobs: JobsKnobs, beliefs: Beliefs) -> None:
         self.has_deadline = False  # true while it works on a job that it renews
-        self._client, self._op, self._beliefs, self._knobs = client, op, beliefs, knobs
+        self._client = client
+        self._op = op
+        self._beliefs = beliefs
+        self._knobs = knobs
         self._is_over = False
         self._may_overlap = not op.renew or client.is_disturbed
         self._record = client.recorder.begin("FetchNext")
         self._wait_until_ms = client.now_ms + op.wait_for_ms
-        self._job_id, self._token, self._renewals = "", 0, 0
+        self._job_id = ""
+        self._token = 0
+        self._renewals = 0
 
     def start(self) -> None:
         self._client.fetches.append(self)
@@ -73,7 +78,8 @@ class ScriptedFetch:
             self._client.submit(c.RenewFetched(self._token), OUTCOME_MS, on_answer)
 
     def _on_renewed(self, sent_ms: int, is_held: Decoded, _: QuorkerError | None) -> None:
-        client, lease_ms = self._client, self._knobs.invisibility_ms
+        client = self._client
+        lease_ms = self._knobs.invisibility_ms
         self._renewals += 1
         left_ms = sent_ms + int(lease_ms * LEASE_SHARE) - client.now_ms
         if not is_held or left_ms <= 0 or client.may_have_expired:
@@ -97,7 +103,8 @@ class ScriptedFetch:
 
     def _end(self, then: str) -> None:
         if not self._is_over:
-            self._is_over, self.has_deadline = True, False
+            self._is_over = True
+            self.has_deadline = False
             self._beliefs.let_go(fetch_of(self._job_id), self._token)
             # A lost session is replaced only after its holders have stopped.
             self._client.later(0, partial(self._client.recorder.perform, then, partial(self._settle, then)))

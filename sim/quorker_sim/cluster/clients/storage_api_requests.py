@@ -162,9 +162,14 @@ class StorageApiRequests(Requests):
         self.submit(c.Transaction(conditions, ops), on_answer)
 
     def _operation(self, draw: Stream) -> c.StorageCall:
-        job_id, token, queue = self._job(draw), draw.choice((1, *self._tokens)), draw.choice(QUEUES)
-        state, short_ms, value = draw.choice(STATES), draw.between(0, 400), draw.choice(("a", "b", None))
-        resource, owner = draw.choice(RESOURCES), draw.choice(OWNERS)
+        job_id = self._job(draw)
+        token = draw.choice((1, *self._tokens))
+        queue = draw.choice(QUEUES)
+        state = draw.choice(STATES)
+        short_ms = draw.between(0, 400)
+        value = draw.choice(("a", "b", None))
+        resource = draw.choice(RESOURCES)
+        owner = draw.choice(OWNERS)
         options: tuple[c.StorageCall, ...] = (
             c.CreateJob(
                 draw.choice((*OWN_IDS, "")), "task", b"contract", queue, (("p", value),), short_ms * 8
@@ -201,7 +206,8 @@ class StorageApiRequests(Requests):
 
     def _job(self, draw: Stream) -> str:
         """Return a job id, usually of a job that storage API calls created."""
-        meddles, number = draw.chance(150_000), draw.below(1 << 16)
+        meddles = draw.chance(150_000)
+        number = draw.below(1 << 16)
         return (self.known_job(number) if meddles else None) or self._some_job(number)
 
     def _some_job(self, number: int) -> str:

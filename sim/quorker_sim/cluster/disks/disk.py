@@ -94,7 +94,8 @@ class DurableLog:
         continues = self.holds(snapshot.index, snapshot.term) and snapshot.index <= self.last
         self.entries = self.entries[snapshot.index + 1 - self.first :] if continues else []
         self.first = snapshot.index + 1
-        self.snapshot, self.state = snapshot, state
+        self.snapshot = snapshot
+        self.state = state
 
     def lose_from(self, index: int) -> None:
         """Damage the log, so that entries from `index` on are unreadable."""
@@ -106,8 +107,12 @@ class DurableLog:
     def image(self) -> DurableLog:
         """Return a copy of the disk's contents, like a backup."""
         twin = DurableLog(self.hard_state, self.snapshot, self.state)
-        twin.commit_synced, twin.first, twin.entries = self.commit_synced, self.first, list(self.entries)
-        twin.level, twin.files, twin.unmarked = self.level, self.files, self.unmarked
+        twin.commit_synced = self.commit_synced
+        twin.first = self.first
+        twin.entries = list(self.entries)
+        twin.level = self.level
+        twin.files = self.files
+        twin.unmarked = self.unmarked
         return twin
 
     def put_back(self, image: DurableLog) -> None:
@@ -115,9 +120,15 @@ class DurableLog:
         has promised since that backup."""
         self.lost |= dict.fromkeys(range(image.first, self.snapshot.index + 1), 0)
         self.lose_from(self.first)
-        self.hard_state, self.snapshot, self.state = image.hard_state, image.snapshot, image.state
-        self.commit_synced, self.first, self.entries = image.commit_synced, image.first, list(image.entries)
-        self.level, self.files, self.unmarked = image.level, image.files, image.unmarked
+        self.hard_state = image.hard_state
+        self.snapshot = image.snapshot
+        self.state = image.state
+        self.commit_synced = image.commit_synced
+        self.first = image.first
+        self.entries = list(image.entries)
+        self.level = image.level
+        self.files = image.files
+        self.unmarked = image.unmarked
 
     def lose_unsynced_commit(self) -> None:
         """Forget a commit index that was written without an fsync, as a crash may."""
@@ -126,7 +137,8 @@ class DurableLog:
 
     def become(self, found: DurableState, state: SnapshotState) -> None:
         """Take over the state that a recovery has read, without checking it."""
-        self.snapshot, self.state = found.snapshot, state
+        self.snapshot = found.snapshot
+        self.state = state
         self.first = found.snapshot.index + 1
         self.entries = list(found.entries)
         self._keep(found.hard_state, synced=True)
@@ -290,7 +302,9 @@ class SimDisk:
 
     def heal(self) -> None:
         """Ends all faults. Their effects stay."""
-        self.slowness, self.failing, self.full = 1, False, False
+        self.slowness = 1
+        self.failing = False
+        self.full = False
         self.resume()
 
     def scan(self) -> None:

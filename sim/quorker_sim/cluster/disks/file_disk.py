@@ -252,7 +252,8 @@ class FileDisk(SimDisk):
         return written
 
     def _interrupt(self) -> int:
-        storage, count = self.storage, self._flushing
+        storage = self.storage
+        count = self._flushing
         if storage is None or storage.failure:
             return 0
         if self.trouble.calls_left is None:
@@ -327,7 +328,8 @@ class FileDisk(SimDisk):
                 f"{self.name} finds damage that no fault has caused: {'; '.join(storage.notes)}{self._last_crash()}",
                 file=self.lane,
             )
-        found, promised = held_by(storage), storage.hard_state
+        found = held_by(storage)
+        promised = storage.hard_state
         self._check_marked(promised.forgotten)
         ledger = next((ledger for ledger in self._candidates() if self._explains(ledger, found)), None)
         if ledger is None and self._begins_anew(found, promised.forgotten):
@@ -348,7 +350,9 @@ class FileDisk(SimDisk):
         if storage.torn_path is not None:
             self.happened.append("torn tail cut")
         ledger.hard_state = replace(ledger.hard_state, forgotten=promised.forgotten)
-        self._acknowledged, self._doubtful, self._doubtful_snapshot = ledger, [], None
+        self._acknowledged = ledger
+        self._doubtful = []
+        self._doubtful_snapshot = None
         self.set_rejoin_flag(False)
         self.durable.become(storage.durable, self._decode(found.state))
         self.storage = storage
@@ -431,7 +435,8 @@ class FileDisk(SimDisk):
         states = [ledger.snapshots.get(found.snapshot) for ledger in known]
         if found.snapshot != NO_SNAPSHOT and found.state not in states:
             return Violation(SERVED, f"{self.name} reads a snapshot that was never written", file=self.lane)
-        last, acknowledged = found.snapshot.index + len(found.entries), self._acknowledged
+        last = found.snapshot.index + len(found.entries)
+        acknowledged = self._acknowledged
         promised = acknowledged.hard_state
         has = _stored_words(found.term, found.voted_for, last, found.snapshot.index)
         had = _stored_words(
@@ -502,10 +507,14 @@ class FileDisk(SimDisk):
     def _copy(self, image: Image) -> FileDisk:
         """Return a separate disk that has these files, and has acknowledged the same writes."""
         twin = copy(self)
-        twin.fs, twin.happened, twin.facts, twin.tell = ForgetfulFileSystem(image), [], None, ignore
+        twin.fs = ForgetfulFileSystem(image)
+        twin.happened = []
+        twin.facts = None
+        twin.tell = ignore
         twin.fs.before = twin.trouble = Trouble(twin.fs, twin.happened)
         twin.durable, twin._acknowledged = self.durable.image(), self._acknowledged.copy()
-        twin.failing, twin.supports = False, NEWEST
+        twin.failing = False
+        twin.supports = NEWEST
         return twin
 
     def nothing(self) -> DiskCopy:
@@ -515,8 +524,10 @@ class FileDisk(SimDisk):
         """Replace the data directory by a backup."""
         self.damaged = why
         self.fs.restore(backup.image)
-        self._acknowledged, self._opened = backup.acknowledged, backup.opened
-        self._doubtful, self._doubtful_snapshot = list(backup.doubtful), backup.doubtful_snapshot
+        self._acknowledged = backup.acknowledged
+        self._opened = backup.opened
+        self._doubtful = list(backup.doubtful)
+        self._doubtful_snapshot = backup.doubtful_snapshot
         self.durable.put_back(backup.durable)
 
     # ------------------------------------------------------------------ writing
@@ -542,7 +553,8 @@ class FileDisk(SimDisk):
         return [self._lane[position][:2] for position in range(self._flushing)]
 
     def _sync_group(self) -> bool:
-        storage, group = self.storage, self._group()
+        storage = self.storage
+        group = self._group()
         assert storage is not None
         try:
             with self._trouble():
@@ -591,7 +603,8 @@ class FileDisk(SimDisk):
     def load_snapshot(self) -> SnapshotState:
         """Load the newest snapshot. A damaged file ends the process, and the next process uses the
         snapshot before it."""
-        storage, meta = self.storage, self.durable.snapshot
+        storage = self.storage
+        meta = self.durable.snapshot
         assert storage is not None
         try:
             data = b"".join(storage.open_snapshot(meta))

@@ -59,7 +59,8 @@ class LogDamage(Faults):
         def spoil(durable: DurableLog) -> None:
             _damage_files(durable, RecordFiles.with_damaged_snapshot)
             left = DurableLog(replace(durable.hard_state, commit_index=0), SnapshotMeta(), self._empty)
-            left.files, left.unmarked = durable.files, durable.unmarked
+            left.files = durable.files
+            left.unmarked = durable.unmarked
             durable.put_back(left)
 
         return self._damage(node, fault, spoil)
@@ -132,7 +133,8 @@ class FileFaults(Faults):
         super().__init__(world, nodes)
         self._budget = 0 if world.case.spares else (world.case.voters - 1) // 2
         self.damaged: list[NodeId] = []
-        disks, draw = [*map(_files_of, nodes.values())], Stream(world.case.seed, "damaged copies")
+        disks = [*map(_files_of, nodes.values())]
+        draw = Stream(world.case.seed, "damaged copies")
         for disk in disks:
             disk.on_recovered = partial(check_damaged_copy, disks, draw)
 
@@ -275,8 +277,10 @@ def misdirect(fs: FilesAtRest, word: int) -> str:
     sizes = proven(fs, LOG)
     if not sizes:
         return ""
-    source, target = _pick(sizes, word), _pick(sizes, word >> 16)
-    source_at, target_at = _sector(word >> 32, sizes[source]), _sector(word >> 48, sizes[target])
+    source = _pick(sizes, word)
+    target = _pick(sizes, word >> 16)
+    source_at = _sector(word >> 32, sizes[source])
+    target_at = _sector(word >> 48, sizes[target])
     sector = fs.at_rest()[source][source_at : source_at + SECTOR_BYTES]
     fs.overwrite(source, bytes(len(sector)), source_at)
     if (source, source_at) != (target, target_at):

@@ -49,7 +49,8 @@ def check_damaged_copy(cluster: Sequence[FileDisk], draw: Stream, copy: FileDisk
     copy.damaged_files = {path for path in intact if files.image.get(path, False) != intact[path]}
     if not copy.damaged_files:
         return
-    copy.name, copy.damaged = f"{copy.name}, in a copy with {what},", "that damage"
+    copy.name = f"{copy.name}, in a copy with {what},"
+    copy.damaged = "that damage"
     copy.fs.restore(files.image)
     try:
         if not (copy.open() or copy.open()):
@@ -91,14 +92,16 @@ def shorten(files: Files, draw: Stream) -> str:
 
 def lengthen(files: Files, draw: Stream) -> str:
     """Append zeros or other bytes to a file."""
-    path, more = _pick(files.image, draw), draw.choice((b"\0", b"\xff")) * draw.log_uniform(1, SECTOR_BYTES)
+    path = _pick(files.image, draw)
+    more = draw.choice((b"\0", b"\xff")) * draw.log_uniform(1, SECTOR_BYTES)
     files.image[path] = files.read(path) + more
     return f"{len(more)} more bytes in {path}"
 
 
 def mix_up(files: Files, draw: Stream) -> str:
     """Replace a file by one of the same kind, from this directory or that of another member."""
-    path, source = _pick(files.image, draw), draw.choice([None, *files.others[:2]])
+    path = _pick(files.image, draw)
+    source = draw.choice([None, *files.others[:2]])
     image, whose = (source.fs.image(), f" of {source.name}") if source else (files.image, "")
     other = draw.choice([each for each in _used(image) if each[:4] == path[:4]] or [""])
     files.image[path] = image.get(other, b"")
@@ -141,7 +144,8 @@ def _last_write(files: Files, path: str) -> range:
 
 
 def _scan(files: Files, path: str) -> wal.Scan:
-    data, owner = files.read(path), decode_identity(files.read(IDENT), IDENT)
+    data = files.read(path)
+    owner = decode_identity(files.read(IDENT), IDENT)
     header = wal.decode_segment_header(data, owner, path)
     seed = wal.segment_seed(header.segment, owner.dir_uuid)
     return wal.scan_segment(data, seed, header.previous_batch, path)

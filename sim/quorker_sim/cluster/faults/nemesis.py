@@ -113,8 +113,10 @@ class Nemesis:
         trace.record(self._world.kernel.now, What.FAULT, node.id, len(fault.kind), fault.for_ns)
         if trace.story is None:
             return NOTHING
-        target, nodes = 0 if fault.kind in OF_NO_MEMBER else node.id, list(self._nodes)
-        told, who = replace(fault, for_ns=length_ns), self._name_of(fault, node)
+        target = 0 if fault.kind in OF_NO_MEMBER else node.id
+        nodes = list(self._nodes)
+        told = replace(fault, for_ns=length_ns)
+        who = self._name_of(fault, node)
         start = describe_fault(told, who, peer_of(fault, len(nodes)), nodes, self.node_words)
         return trace.story.enter(NEMESIS, EventKind.FAULT, start, node=target, **start.details(length_ns))
 

@@ -46,7 +46,8 @@ class Faults:
 
     def _repeat(self, act: Callable[[], int], heal: End) -> End:
         """Calls `act` now, and again after as many ns as it returns, until the fault ends."""
-        world, kernel = self._world, self._world.kernel
+        world = self._world
+        kernel = self._world.kernel
         ended = kernel.event()
 
         def repeat(pause: simpy.Timeout) -> ProcessGenerator:
@@ -221,7 +222,8 @@ def draws_of(fault: Fault, seed: int) -> Stream:
 def swizzled(fault: Fault, nodes: Sequence[NodeId], seed: int) -> Iterator[tuple[NodeId, int, int]]:
     """Yield each member whose messages a `swizzle` fault holds back, with the nanoseconds until the
     hold begins and until it ends."""
-    draw, half = draws_of(fault, seed), max(1, fault.for_ns // 2)
+    draw = draws_of(fault, seed)
+    half = max(1, fault.for_ns // 2)
     for node in draws_of(fault, seed).sample(nodes, (len(nodes) + 1) // 2):
         yield node, draw.below(min(half, 1 << 32)), half + draw.below(min(half, 1 << 32))
 

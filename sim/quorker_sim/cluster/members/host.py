@@ -83,7 +83,9 @@ class MemberHost(ABC):
             e.Fatal: self.observer.on_fatal,
             **self.performers(),
         }
-        disk.on_durable, disk.on_flushed, disk.on_failed = self._durable, self._flushed, self._fsync_failed
+        disk.on_durable = self._durable
+        disk.on_flushed = self._flushed
+        disk.on_failed = self._fsync_failed
         disk.on_broken = self._disk_broke
 
     @property
@@ -328,7 +330,8 @@ class MemberHost(ABC):
         """Performs effects and applies entries until the core is quiet."""
         raft = self.raft
         assert raft is not None
-        observer, perform = self.observer, self._perform
+        observer = self.observer
+        perform = self._perform
         while True:
             observer.on_step(raft)
             if self._catching_up:
@@ -409,7 +412,8 @@ class MemberHost(ABC):
         if self.disk.durable.snapshot != message.snapshot:
             self.later(MS, lambda raft: raft.snapshot_status(to, False))
             return
-        state, delay_ns = self.disk.load_snapshot(), self.disk.latency_ns()
+        state = self.disk.load_snapshot()
+        delay_ns = self.disk.latency_ns()
         if self.raft is None:
             return
         arrives = self._network.send(self.id, to, name_of(message), (message, state), delay_ns)

@@ -79,7 +79,8 @@ class MachineNode(MemberNode):
     def make_store(self, chunks: Sequence[bytes]) -> JobStore:
         if chunks:
             return self._store_type.restore(chunks)
-        store, (saved, version) = self._store_type(level=NEWEST), self._journal.first
+        store = self._store_type(level=NEWEST)
+        (saved, version) = self._journal.first
         if version:
             store.hosted.load(saved, version)
         return store
@@ -94,7 +95,9 @@ class MachineNode(MemberNode):
         self._do(lambda: submit_own(self.replica, SwitchCode(step)))
 
     def _on_change(self, wire: Decoded, reply: Reply) -> None:
-        story, store, process = self.world.trace.story, self.store, f"n{self.id}.{self.incarnation}"
+        story = self.world.trace.story
+        store = self.store
+        process = f"n{self.id}.{self.incarnation}"
         call = MachineCall(wire, store.lt, reply, self.world.kernel.now)
         self._journal.add_change(process, store.applied_index, call)
         if story is None or not story.is_first_to_apply(process, store.applied_index):

@@ -192,7 +192,8 @@ class MemberNode(MemberHost):
         )
 
     def _config(self) -> ReplicaConfig:
-        machine, groups = self.world.case.machine, self.knobs.pending_groups
+        machine = self.world.case.machine
+        groups = self.knobs.pending_groups
         config = ReplicaConfig(
             self.raft_config(),
             rounds_in_flight_max=self.knobs.rounds,
@@ -322,7 +323,8 @@ class MemberNode(MemberHost):
     @property
     def connected(self) -> list[NodeId]:
         """Return the peers that this member is connected to, like `Driver.connected`."""
-        running, network = self.world.running, self.world.network
+        running = self.world.running
+        network = self.world.network
         members = self.replica.raft.configuration.members()
         return [
             each for each in members if each != self.id and each in running and network.is_up(self.id, each)
@@ -435,7 +437,8 @@ class MemberNode(MemberHost):
         return resume
 
     def _send_to_client(self, effect: SendToClient[SimConnection]) -> None:
-        connection, said = effect.client, effect.message
+        connection = effect.client
+        said = effect.message
         client = connection.client
         match said:
             case Replies(replies):
@@ -517,7 +520,8 @@ class MemberNode(MemberHost):
         self.after(4 * self.disk.latency_ns(), partial(self._saved, effect))
 
     def _saved(self, effect: SaveSnapshot) -> None:
-        incarnation, self._saving = self.incarnation, False
+        incarnation = self.incarnation
+        self._saving = False
         size = self.world.case.machine.chunk_bytes
         content = b"".join(effect.view.chunks(size))  # read late, to test that the view is frozen
         self.check_snapshot(effect.meta.index, content)
@@ -528,7 +532,8 @@ class MemberNode(MemberHost):
         if saved:
             self.world.note("snapshot saved")
             self.observer.tell(EventKind.SNAPSHOT, f"has saved the snapshot to {effect.meta.index}")
-            keep_from, log = self.replica.snapshot_saved(effect.meta), self.replica.raft.log
+            keep_from = self.replica.snapshot_saved(effect.meta)
+            log = self.replica.raft.log
             self._log_share.on_saved(self.id, effect.meta.index, log.first_index, log.last_index)
             self._space_snapshots(content)
             self.disk.compact(keep_from)

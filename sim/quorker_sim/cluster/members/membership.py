@@ -90,7 +90,8 @@ def rows_of(change: ConfigChange) -> bytes:
 def check_addresses(replica: Replica) -> None:
     """Raise a violation if the address table and the Raft configuration disagree. Founding members
     need no row until a change names them."""
-    members, table = {*replica.raft.configuration.members()}, table_in(replica.store)
+    members = {*replica.raft.configuration.members()}
+    table = table_in(replica.store)
     wrong = members & table.removed | {*table.places} - members
     if wrong and not replica.is_changing_members:
         found = f"the members are {format_members(sorted(members))}, it has addresses of {format_members(sorted(table.places))}, "

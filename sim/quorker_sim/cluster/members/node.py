@@ -73,10 +73,13 @@ class SimNode(MemberHost):
 
     def boot(self) -> Raft:
         durable = self.disk.durable
-        self.state, self._applied_index = durable.state, durable.snapshot.index
+        self.state = durable.state
+        self._applied_index = durable.snapshot.index
         kind = WatchedRaft if self.world.case.prompt else Raft
         core = self._core = kind(self.raft_config(), durable.recovered(), self.now_ms)
-        self.drain, self.deadline, self.observe_core = core.drain, core.next_deadline, core.observe_time
+        self.drain = core.drain
+        self.deadline = core.next_deadline
+        self.observe_core = core.observe_time
         return core
 
     def forget(self) -> None:
@@ -141,7 +144,8 @@ class SimNode(MemberHost):
         return False
 
     def _applied_slowly(self) -> None:
-        incarnation, self._applying = self.incarnation, False
+        incarnation = self.incarnation
+        self._applying = False
         self.observe()
         self._apply_next()
         if incarnation == self.incarnation:
@@ -181,7 +185,8 @@ class SimNode(MemberHost):
             EventKind.SNAPSHOT, Note(f"installs the snapshot to {snapshot.index}", Trait.SNAPSHOT)
         )
         self.world.note_installed()
-        self.state, self._applied_index = self.loadable.pop(snapshot), snapshot.index
+        self.state = self.loadable.pop(snapshot)
+        self._applied_index = snapshot.index
         self.world.oracles.on_state(self.id, self._applied_index, self.state)
 
     def save_snapshot(self) -> None:

@@ -44,7 +44,10 @@ class Observer:
     """Watches one member through all its restarts. Its methods may raise `Violation`."""
 
     def __init__(self, world: SimWorld, node_id: NodeId, disk: SimDisk) -> None:
-        self._world, self._id, self._lane, self._disk = world, node_id, f"n{node_id}", disk
+        self._world = world
+        self._id = node_id
+        self._lane = f"n{node_id}"
+        self._disk = disk
         self._oracles, self._trace, self._story = world.oracles, world.trace, world.trace.story
         self.has_story = world.trace.story is not None
         self._seen = world.oracles.seen[node_id]
@@ -73,7 +76,8 @@ class Observer:
     def on_disk_used(self) -> None:
         """Add to the story what the real storage has run into since the last call."""
         if self._story is not None and isinstance(self._disk, FileDisk):
-            happened, self._told = self._disk.happened[self._told :], len(self._disk.happened)
+            happened = self._disk.happened[self._told :]
+            self._told = len(self._disk.happened)
             for what in filter(STORAGE_WORDS.__contains__, dict.fromkeys(happened)):
                 self._story.add(self._lane, EventKind.NOTE, STORAGE_WORDS[what])
 
@@ -150,7 +154,8 @@ class Observer:
             check_windows(raft)
 
     def on_role_changed(self, effect: e.RoleChanged, raft: Raft) -> None:
-        role, term = effect.role, effect.term
+        role = effect.role
+        term = effect.term
         self._record(What.ROLE, ROLE_CODES[role], term)
         if self._story is not None:
             self._story.add(

@@ -75,8 +75,10 @@ class ReplicaNode(MemberNode):
 
     def work(self) -> bool:
         has_more = super().work()
-        store, is_thorough = self.replica.store, self.world.case.thorough
-        index, intervals = store.applied_index, 1 if is_thorough else 1 + len(store.jobs) // JOBS_PER_INTERVAL
+        store = self.replica.store
+        is_thorough = self.world.case.thorough
+        index = store.applied_index
+        intervals = 1 if is_thorough else 1 + len(store.jobs) // JOBS_PER_INTERVAL
         # Round down to a power of two: an interval that grew with the index would keep dividing it.
         if index % (DIGEST_EVERY << (intervals.bit_length() - 1)) == 0 and index != self._compared_index:
             self._compared_index = index
@@ -127,7 +129,8 @@ class ReplicaNode(MemberNode):
         super().tick_core(now_ms)
 
     def _check_lateness(self, leadership: WatchedLeader) -> None:
-        late_ends, raft = self.jobs.late_ends, self.replica.raft
+        late_ends = self.jobs.late_ends
+        raft = self.replica.raft
         leader = raft.acting_as
         if late_ends is not None and isinstance(leader, Leader):
             bound = leader.transfer_to != NOBODY or self.id not in raft.progress
@@ -152,7 +155,9 @@ class ReplicaNode(MemberNode):
     def _survey(self, connection: SimConnection, query: SimQuery, floor: int) -> None:
         """Check the store's answers to all kinds of queries, and begin to wait for the three newest
         jobs to end."""
-        world, store, index = self.world, self.replica.store, self.replica.store_index
+        world = self.world
+        store = self.replica.store
+        index = self.replica.store_index
         world.oracles.on_read(self.id, index, floor)
         survey = Survey(store, Stream(world.case.seed, "survey", query.about))
         survey.check(self.jobs.model)

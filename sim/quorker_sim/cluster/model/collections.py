@@ -139,7 +139,8 @@ class ModelCollections:
         return len(items) - len(kept)
 
     def _set_range(self, op: c.SetRangeInHash) -> int:
-        fields, old = dict(op.fields), self.hashes.get(op.key, {})
+        fields = dict(op.fields)
+        old = self.hashes.get(op.key, {})
         if fields:
             self.hashes[op.key] = old | fields
         return len(set(fields) - set(old))

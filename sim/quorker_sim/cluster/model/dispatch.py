@@ -131,7 +131,8 @@ def defer(state: ModelState, job: ModelJob) -> None:
     """Postpone a job whose task no worker has, or quarantine it if it has waited too long.
     Postponing the job again adds nothing to its transitions."""
     if index := _postponed_at(job, job.deferred):
-        job.transitions, since = job.transitions[:-2], job.deferred[index]
+        job.transitions = job.transitions[:-2]
+        since = job.deferred[index]
     else:
         since = state.lt
     remove_from_queues(state, job.id)
@@ -307,7 +308,8 @@ def lend(state: ModelState, lender: ModelJob, borrower_id: str) -> ModelSession 
     job = state.jobs.get(borrower_id)
     if job is None or not _may_borrow(state, lender, job):
         return None
-    queue, own = job.spec.queue, state.holder(lender.id)
+    queue = job.spec.queue
+    own = state.holder(lender.id)
     takers = [own] if own and own.slots and queue in own.queues else []
     takers += _with_free_slot(state, queue)
     session = next((each for each in takers if not each.tasks or job.spec.task in each.tasks), None)
@@ -323,7 +325,8 @@ def lend(state: ModelState, lender: ModelJob, borrower_id: str) -> ModelSession 
 
 
 def _may_borrow(state: ModelState, lender: ModelJob, job: ModelJob) -> bool:
-    options, lent = state.start_options_of(job.id), state.start_options_of(lender.id)
+    options = state.start_options_of(job.id)
+    lent = state.start_options_of(lender.id)
     if any(each.token and each.token == state.lent.get(lender.token) for each in state.jobs.values()):
         return False
     if job.state != "Enqueued" or not state.is_queued(job.id) or job.spec.queue in state.paused:

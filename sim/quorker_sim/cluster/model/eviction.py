@@ -109,7 +109,8 @@ def evict_for(state: ModelState, jobs: int, needed: Collection[str] = ()) -> Non
         free = {job.id: job for job in evictable(state, needed)}
         first = next(iter(evictable(state, needed, surely=True)), None)
         actual = next(state.evicted, "no job")
-        job, rank = free.get(actual), _rank(state)
+        job = free.get(actual)
+        rank = _rank(state)
         if job is None or (first is not None and rank(first) < rank(job)):
             raise Violation(
                 ENDED_JOBS_GO,

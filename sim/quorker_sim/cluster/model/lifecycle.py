@@ -29,7 +29,9 @@ def set_state(state: ModelState, job: ModelJob, state_name: str, *, due: int = 0
     """Change a job's state, and update its unique key, its batch and its continuations."""
     was = job.state
     job.former_due = (0, 0) if job.has_extra_transition else (job.due_wt, job.due_lt)
-    job.former_start_by, job.deleted_with_parent, job.has_extra_transition = 0, False, False
+    job.former_start_by = 0
+    job.deleted_with_parent = False
+    job.has_extra_transition = False
     if was in ENDED and job.id in state.unresolved:
         state.unresolved.remove(job.id)
     job.state, job.entered, job.due_wt, job.due_lt, job.reported = state_name, state.change(), due, 0, 0

@@ -42,7 +42,8 @@ def startable(state: ModelState, queue: str) -> Iterator[QueueEntry]:
 
 def is_behind(state: ModelState, job_id: str) -> bool:
     """Return whether this job must wait behind an earlier job with the same ordered key."""
-    since, key = state.jobs[job_id].in_line_since, state.own_options_of(job_id).key
+    since = state.jobs[job_id].in_line_since
+    key = state.own_options_of(job_id).key
     return any(
         0 < job.in_line_since < since and state.own_options_of(job.id).key == key
         for job in state.jobs.values()
@@ -89,7 +90,8 @@ def count_start(state: ModelState, job: ModelJob) -> None:
         state.note("started after waiting for its key")
     if not options.rate:
         return
-    key, now = options.key, state.lt * 1000
+    key = options.key
+    now = state.lt * 1000
     each = (options.rate_ms * 1000 + options.rate - 1) // options.rate
     is_first = key not in state.used_until
     state.used_until[key] = max(state.used_until.get(key, 0), now) + each

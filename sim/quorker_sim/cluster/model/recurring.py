@@ -83,7 +83,9 @@ class ModelRecurring:
         entry = self.entries[name]
         if entry.paused == paused:
             return False
-        entry.paused, entry.since, entry.next_wt = paused, wt, None
+        entry.paused = paused
+        entry.since = wt
+        entry.next_wt = None
         return True
 
     def trigger(self, name: str, job_id: str) -> str:
@@ -147,14 +149,18 @@ class ModelRecurring:
             earliest = max(wt, entry.dates.start + 1) if entry.dates.start else wt
             if entry.declared.every_ms and (entry.next_wt or 0) > earliest:
                 back_ms = min(whole_ms, (entry.next_wt or 0) - earliest)
-                entry.since, entry.next_wt = entry.since - back_ms, (entry.next_wt or 0) - back_ms
+                entry.since = entry.since - back_ms
+                entry.next_wt = (entry.next_wt or 0) - back_ms
             elif entry.since > wt:
-                entry.since, entry.next_wt, entry.revision = wt, None, index
+                entry.since = wt
+                entry.next_wt = None
+                entry.revision = index
 
     def _fire(self, entry: ModelEntry, job_id: str) -> tuple[str, bool]:
         job_id, is_new = self._make(entry.declared.job, job_id)
         if is_new:
-            entry.fired, entry.last_job_id = entry.fired + 1, job_id
+            entry.fired = entry.fired + 1
+            entry.last_job_id = job_id
         return job_id, is_new
 
     def rows(self) -> dict[str, object]:

@@ -75,7 +75,8 @@ class ReferenceModel(ModelCommands):
     def on_entry(self, index: int, batch: CommandBatch, outcome: ApplyResult, term: int = 0) -> None:
         """Replay an entry, and compare its effects with the store's."""
         state = self.state
-        state.index, state.term = index, term
+        state.index = index
+        state.term = term
         back_ms = state.wt + max(0, batch.lt - state.lt) - batch.wt
         state.lt = max(state.lt, batch.lt)
         state.wt = batch.wt if state.follows_clock else max(state.wt, batch.wt)
@@ -176,7 +177,8 @@ class ReferenceModel(ModelCommands):
                 f"grants {found}", f"grant {right}", lock=[name for each in both for _, name in each]
             )
         if (ended := [to for to, _ in actual["session_closed"]]) != list(state.closed):
-            found, right = sessions_words(ended), sessions_words([*state.closed])
+            found = sessions_words(ended)
+            right = sessions_words([*state.closed])
             raise self.wrong(f"ends {found}", f"end {right}", session=[*ended, *state.closed])
         for _, lock in actual["lock"]:
             held = state.locks.get(lock.resource)
@@ -193,7 +195,8 @@ class ReferenceModel(ModelCommands):
                 raise self._wrong_grant(to, grant, (session.id, job.id))
             if grant.is_prefetched != (len(session.dispatched) >= session.slots):
                 ways = "for a free slot", "as prefetched"
-                found, right = ways[grant.is_prefetched], ways[not grant.is_prefetched]
+                found = ways[grant.is_prefetched]
+                right = ways[not grant.is_prefetched]
                 raise self.wrong(f"grants job {job.id} {found}", f"grant it {right}", job=job.id, session=to)
         for to, grant in given:
             raise self._wrong_grant(to, grant, None)
@@ -259,7 +262,8 @@ class ReferenceModel(ModelCommands):
     def compare_touched(self, store: JobStore) -> None:
         """Check the records that the last entry has named, or has changed in the store or in the
         model. A wrong record is often overwritten or removed before the run ends."""
-        state, recent = self.state, store.jobs.recent
+        state = self.state
+        recent = store.jobs.recent
         touched = state.touched.copy()
         if recent != self._compared:
             touched |= {job.id: None for job in recent.values() if self._compared.get(job.id) is not job}
@@ -300,7 +304,8 @@ class ReferenceModel(ModelCommands):
     def _compare_batches(self, store: JobStore) -> None:
         self._agree("batches", list(store.batches), list(self.state.batches))
         for batch_id, batch in self.state.batches.items():
-            kept, states = store.batches[batch_id], batch.states()
+            kept = store.batches[batch_id]
+            states = batch.states()
             counts = tuple(states.count(state) for state in COUNTED_IN_ORDER)
             self._agree(
                 f"state and job counts of batch {batch_id}",
@@ -333,7 +338,8 @@ class ReferenceModel(ModelCommands):
         for name, words in JOB_FIELDS:
             self._agree(words, getattr(kept, name), getattr(job, name), job_id)
         if kept.token != job.token:
-            found, right = tokens_words([kept.token]), tokens_words([job.token])
+            found = tokens_words([kept.token])
+            right = tokens_words([job.token])
             raise self.wrong(f"has {found} for job {job_id}", f"have {right}", job=job_id)
         if kept.due_wt != job.due_wt:
             found, right = (deadline_words(each, self.state.wt) for each in (kept.due_wt, job.due_wt))
@@ -355,7 +361,8 @@ class ReferenceModel(ModelCommands):
         for name in names:
             positions = self.state.queues.get(name, [])
             page: Decoded = store.query("enqueued_jobs", {"queue": name, "count": 1000})
-            found, right = [job_id for job_id, _ in page or ()], [position[2] for position in positions]
+            found = [job_id for job_id, _ in page or ()]
+            right = [position[2] for position in positions]
             if found != right:
                 raise self.differ(f"jobs in the queue {name}", found, right, job={*found} ^ {*right} or right)
         for state, count in self.state.stats.items():
@@ -366,10 +373,12 @@ class ReferenceModel(ModelCommands):
         for odd in sorted(state.sessions.keys() ^ store.sessions):
             raise self._wrong_presence(f"session {odd}", odd in store.sessions, session=odd)
         for session_id, session in state.sessions.items():
-            kept, tokens = store.sessions[session_id], [state.token_of(held) for held in session.held]
+            kept = store.sessions[session_id]
+            tokens = [state.token_of(held) for held in session.held]
             expected = (session.tasks, session.slots, tokens)
             if (kept.tasks, kept.slots, list(kept.leases)) != expected:
-                found, right = session_words(kept.tasks, kept.slots, [*kept.leases]), session_words(*expected)
+                found = session_words(kept.tasks, kept.slots, [*kept.leases])
+                right = session_words(*expected)
                 raise self.wrong(
                     f"gives session {session_id} {found}",
                     f"give it {right}",
@@ -384,10 +393,12 @@ class ReferenceModel(ModelCommands):
         for name in sorted(state.locks.keys() ^ store.locks):
             raise self._wrong_presence(f"the lock on {name}", name in store.locks, lock=name)
         for name, lock in state.locks.items():
-            own, tickets = store.locks[name], [ticket for ticket, _, _ in lock.waiters]
+            own = store.locks[name]
+            tickets = [ticket for ticket, _, _ in lock.waiters]
             actual = (own.session, own.token, own.owner, own.expires_lt, list(own.waiters))
             if actual != (modelled := (lock.session, lock.token, lock.owner, lock.expires, tickets)):
-                found, right = lock_words(actual, state.lt), lock_words(modelled, state.lt)
+                found = lock_words(actual, state.lt)
+                right = lock_words(modelled, state.lt)
                 raise self.wrong(f"has the lock on {name} {found}", f"have it {right}", lock=name)
         keys = {key: unique.job_id for key, unique in store.unique_keys.items()}
         self._agree(

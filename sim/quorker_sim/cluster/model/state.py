@@ -211,7 +211,8 @@ class ModelState:
         """Counts, by queue, how often each tenant has passed a (tenant, shared key, entry)."""
         self.evicts = False
         self.reserve_percent = DEFAULT_LIMITS.reserve_percent
-        self.jobs_max, self.locks_max = DEFAULT_LIMITS.max_jobs, DEFAULT_LIMITS.max_locks
+        self.jobs_max = DEFAULT_LIMITS.max_jobs
+        self.locks_max = DEFAULT_LIMITS.max_locks
         self.least_ms = self.least_since = 0  # the minimum retention, and since when it applies
         self.least_changed_lt = 0  # when one minimum retention last replaced another
         self.outlived_until = -1  # Jobs that ended by this time have outlived a former minimum retention.

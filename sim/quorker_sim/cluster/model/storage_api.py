@@ -28,7 +28,8 @@ from quorker_sim.cluster.model.state import ENDED, Fetched, ModelJob, ModelLock,
 
 def perform_call(state: ModelState, op: c.Command, actual: Decoded, session: int) -> object:
     """Apply a call and return its value. New ids and tokens come from the `actual` value."""
-    state.call_value, state.caller = actual, session
+    state.call_value = actual
+    state.caller = session
     return STORAGE_CALLS[type(op)](state, op)
 
 
@@ -75,7 +76,8 @@ def _add_state(state: ModelState, op: c.AddJobState) -> bool:
     job = state.jobs.get(op.job_id)
     if job is not None:
         add_transition(state, job, op.state)
-        job.has_extra_transition, job.former_due = True, (0, 0)
+        job.has_extra_transition = True
+        job.former_due = (0, 0)
     return job is not None
 
 

@@ -53,7 +53,8 @@ def quota_refusal(state: ModelState, jobs: Sequence[c.NewJob]) -> str | None:
     for tenant, count in new.items():
         unfinished = [job for job in state.jobs.values() if job.state not in ENDED]
         own = [job for job in unfinished if state.own_options_of(job.id).tenant == tenant]
-        total, quota = len(unfinished) + new.total(), state.setting("tenant", tenant, "waiting_max")
+        total = len(unfinished) + new.total()
+        quota = state.setting("tenant", tenant, "waiting_max")
         is_crowding = total * 10 > state.jobs_max * 9 and (len(own) + count) * 2 > total
         if sum(not job.deliveries for job in own) + count > quota if quota else is_crowding:
             return "over_quota"

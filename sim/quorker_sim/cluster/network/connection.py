@@ -132,7 +132,8 @@ class SimConnection:
     def _send(self, end: int, act: Act, arguments: tuple[object, ...]) -> None:
         story = self._world.trace.story
         if story is not None and self.up:
-            member, client = f"n{self.member.id}", f"c{self.client.id}"
+            member = f"n{self.member.id}"
+            client = f"c{self.client.id}"
             ends = (client, member) if end else (member, client)
             across(story, ends, act, arguments, lambda narrated: self._move(end, narrated, arguments))
         else:

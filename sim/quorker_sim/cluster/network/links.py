@@ -89,7 +89,8 @@ class Network:
         self.set_knobs(knobs)
 
     def set_knobs(self, knobs: NetworkKnobs) -> None:
-        self._table, self._median_ns = LATENCIES[knobs.latency], knobs.median_ns
+        self._table = LATENCIES[knobs.latency]
+        self._median_ns = knobs.median_ns
         self.knobs = knobs
         self._lost_below = -(-(knobs.loss_ppm << 20) // MILLION)  # The chance of a loss, scaled to 20 bits.
         self._misbehaves = bool(knobs.duplicate_ppm or knobs.late_ppm)
@@ -99,7 +100,8 @@ class Network:
     def connect(self) -> None:
         """Send messages over simulated connections until the network heals, so that a reset loses
         the messages in flight."""
-        self._connects, self._is_plain = True, False
+        self._connects = True
+        self._is_plain = False
 
     def send(
         self, source: int, target: int, name: int, item: object, size_delay_ns: int = 0, *, once: bool = False
@@ -237,7 +239,8 @@ class Network:
             now = self._kernel.now
             arrival = now + delay
             arrival = max(arrival, link.last_arrival_ns)
-            delay, rank = arrival - now, 1
+            delay = arrival - now
+            rank = 1
             link.last_arrival_ns = arrival
         if self._connects:
             self._kernel.after(delay, self._arrive, self._written(link, payload), 1 + rank)

@@ -80,7 +80,8 @@ class RecordingNetwork(Network):
     def send(
         self, source: int, target: int, name: int, item: Any, size_delay_ns: int = 0, *, once: bool = False
     ) -> bool:
-        story, message = self._story, item[0]
+        story = self._story
+        message = item[0]
         sent = message_to(lane_of(target), message)
         number = story.append(lane_of(source), EventKind.SEND, sent, to=sent.peer, **message_details(message))
         before, story.cause = story.cause, number
@@ -121,9 +122,11 @@ class RecordingNetwork(Network):
 
     def _receive(self, call: Callback) -> None:
         source, target, item = call.payload
-        story, number = self._story, item.number
+        story = self._story
+        number = item.number
         released, story.cause = story.cause, number
-        message, lane = item[0], lane_of(target)
+        message = item[0]
+        lane = lane_of(target)
         fate = "the process is down" if story.is_down(lane) else ""
         arrival = Message(lane_of(source), story[number].words, message, is_arrival=True, fate=fate)
         about = message_details(message)
@@ -137,7 +140,8 @@ class RecordingInbox(list[Callable[[], None]]):
 
     def __init__(self, story: Story, *, is_batch: bool) -> None:
         super().__init__()
-        self._story, self._is_batch = story, is_batch
+        self._story = story
+        self._is_batch = is_batch
 
     def append(self, arrived: Callable[[], None], /) -> None:
         story, cause, take = self._story, self._story.cause, self._story.within(arrived)

@@ -123,7 +123,8 @@ class Wire:
 
     def _check_flip_is_noticed(self, data: bytes, frames: int, word: int) -> None:
         """Check that the bytes, with one bit flipped, are not read as all of their frames."""
-        damaged, at = bytearray(data), (word >> 3) % len(data)
+        damaged = bytearray(data)
+        at = (word >> 3) % len(data)
         damaged[at] ^= 1 << (word & 7)
         with suppress(ProtocolError):
             if len(FrameReader(LIMITS.frame_peer_bytes).feed(bytes(damaged))) >= frames:

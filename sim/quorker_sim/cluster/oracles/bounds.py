@@ -147,7 +147,8 @@ class LogBounds:
             )
 
     def _is_due(self, index: int) -> bool:
-        since, config = self._snapshot_index, self._config
+        since = self._snapshot_index
+        config = self._config
         is_long = index - since >= config.snapshot_after_entries
         is_large = self._batch_bytes(since, index) >= config.snapshot_after_bytes
         return (is_long or is_large) and self._log_bytes(since, index) >= self.spacing

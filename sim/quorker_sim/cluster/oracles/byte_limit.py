@@ -32,7 +32,9 @@ class ByteLimitedStore(MeteredStore):
 
     def perform(self, seq: int, wire: Decoded) -> Reply:
         self._was_full_at_removal = False
-        size, count, limits = self.state_bytes, len(self.jobs), self.limits
+        size = self.state_bytes
+        count = len(self.jobs)
+        limits = self.limits
         self._unfinished = {job.id for job in self.jobs.values() if job.state not in ENDED}
         results = {*self.collections.hashes.evictable}
         evicted_before = len(self.outcome.evicted)

@@ -127,8 +127,10 @@ class Oracles:
                 term=max(seen.granted),
                 file=f"n{node_id}",
             )
-        seen.term, seen.commit_index = raft.term, raft.commit_index
-        seen.applied_index, seen.conf_state = applied_index, raft.conf_state
+        seen.term = raft.term
+        seen.commit_index = raft.commit_index
+        seen.applied_index = applied_index
+        seen.conf_state = raft.conf_state
 
     def on_leader(self, node_id: NodeId, term: int, raft: RaftView) -> None:
         """Check election safety (§5.2) and leader completeness (§5.4)."""
@@ -165,7 +167,8 @@ class Oracles:
     def _must_hold(self, node_id: NodeId, term: int, raft: RaftView, index: int) -> None:
         if index <= FIRST or index < raft.log.first_index:
             return
-        wanted, found = self.committed[index - FIRST - 1].term, raft.log.term_at(index)
+        wanted = self.committed[index - FIRST - 1].term
+        found = raft.log.term_at(index)
         if found != wanted:
             instead = "its log ends earlier" if found is None else f"it has one of term {found} there"
             raise Violation(
@@ -303,7 +306,8 @@ class Oracles:
     def _must_be_the_only_change(self, node_id: NodeId, change: Entry, previous_term: int | None) -> None:
         """Check that a configuration change is written only after the previous one is committed
         (§6)."""
-        index, term = change.index - 1, previous_term
+        index = change.index - 1
+        term = previous_term
         while index > self.commit_index and term is not None:
             earlier, before = self._written[index, term]
             if earlier.kind is not NORMAL and earlier.kind is not LEVEL:
@@ -312,7 +316,8 @@ class Oracles:
                     f"n{node_id} changes the members in entry {change.index}, but the change in entry {index} is not committed",
                     entry=(index, change.index),
                 )
-            index, term = index - 1, before
+            index = index - 1
+            term = before
 
     def on_durable(self, node_id: NodeId, problem: str) -> None:
         if problem:
@@ -353,7 +358,8 @@ class Oracles:
     # ------------------------------------------------------------------ the state machine
 
     def on_apply(self, node_id: NodeId, entries: Iterable[Entry]) -> None:
-        seen, disk = self.seen[node_id], self.disks[node_id]
+        seen = self.seen[node_id]
+        disk = self.disks[node_id]
         index = seen.applied_index
         for entry in entries:
             index += 1

@@ -48,7 +48,8 @@ def expire_all(store: JobStore, model: ReferenceModel, draw: Stream) -> None:
 def check_nothing_is_overdue(model: ReferenceModel) -> None:
     """Check that the time of no record in the model is over. Call this if the store asks for no
     maintenance."""
-    state, held = model.state, all_held(model.state)
+    state = model.state
+    held = all_held(model.state)
     ends = [
         *((job.expires, "job", job.id) for job in state.jobs.values() if job.id not in held),
         *((job.due_wt and state.lt + job.due_wt - state.wt, "job", job.id) for job in state.jobs.values()),
@@ -76,7 +77,9 @@ def _forgotten(template: str, kind: str, name: Any) -> Violation:
 
 
 def _maintain(store: JobStore, model: ReferenceModel, after_ms: int) -> None:
-    index, lt, wt = store.applied_index + 1, store.lt + after_ms, store.wt + after_ms
+    index = store.applied_index + 1
+    lt = store.lt + after_ms
+    wt = store.wt + after_ms
     commands = store.due(lt, wt, has_space=False)
     entry = encode_entry(lt, wt, [encode_group(0, 0, [(0, command) for command in commands])])
     outcome = store.apply(index, entry)
@@ -92,7 +95,8 @@ def _maintain(store: JobStore, model: ReferenceModel, after_ms: int) -> None:
 
 
 def _check_nothing_expires(model: ReferenceModel) -> None:
-    state, held = model.state, all_held(model.state)
+    state = model.state
+    held = all_held(model.state)
     left = [
         *(("job", job.id) for job in state.jobs.values() if job.expires and job.id not in held),
         *(("the timer of job", job.id) for job in state.jobs.values() if job.due_wt or job.start_by),

@@ -346,7 +346,8 @@ class AbsentSessions:
 
     def on_member_gone(self, replica: Replica, peer: NodeId, now_ns: int) -> None:
         """Record that `replica` has noticed that `peer` is gone."""
-        leader, store = replica.raft.acting_as, replica.store
+        leader = replica.raft.acting_as
+        store = replica.store
         # A follower, or a leader that is handing over, cannot propose to suspend the sessions.
         if not isinstance(leader, Leader) or leader.transfer_to != NOBODY:
             return
@@ -365,7 +366,8 @@ class AbsentSessions:
         else:
             entries_ahead = len(waiting) if replica._groups_bytes > replica.config.batch_bytes_max else 0
         # In a full queue, the suspension overtakes the waiting commands, which then undo it.
-        config, size = replica.config, replica._groups_bytes + SUSPENSION_BYTES
+        config = replica.config
+        size = replica._groups_bytes + SUSPENSION_BYTES
         is_full = len(waiting) >= config.pending_groups_max or size > config.pending_bytes_max
         overtaken = {each.session for each in waiting if is_full}
         for session_id, through in replica.connected_through.items():

@@ -41,7 +41,8 @@ class Journal:
 
     def add_change(self, process: str, index: int, call: MachineCall) -> None:
         if index > self._index:
-            self._index, self._first = index, process
+            self._index = index
+            self._first = process
         if (index, process) == (self._index, self._first):
             self.changes.append(call)
 

@@ -58,7 +58,8 @@ class CheckedMachine(HostedMachine):
 
     def __init__(self, machine: type[StateMachine], on_change: Callable[[Decoded, Reply], None]) -> None:
         super().__init__(machine, raise_error)
-        self._newest, self._on_change = machine, on_change
+        self._newest = machine
+        self._on_change = on_change
         self._never_saved = HostedMachine(machine, raise_error)
 
     def load(self, saved: bytes, version: int = 0) -> None:

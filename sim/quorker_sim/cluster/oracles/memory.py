@@ -29,8 +29,10 @@ AT_REST: Final = 16  # the most items of one kind that may wait in a healthy clu
 
 def weigh(node_id: int, replica: Replica, note: Callable[[str], None] = lambda _: None) -> None:
     """Check that the queues and stored replies of one member are within their limits."""
-    config, raft = replica.config, replica.raft
-    groups, held = replica._groups, sum(len(group.bytes) for group in replica._groups)
+    config = replica.config
+    raft = replica.raft
+    groups = replica._groups
+    held = sum(len(group.bytes) for group in replica._groups)
     if len(groups) >= config.pending_groups_max:
         note("leader's queue was full")
     _at_most(node_id, "groups that wait", len(groups), config.pending_groups_max + config.reserved_groups)
@@ -54,7 +56,8 @@ def weigh(node_id: int, replica: Replica, note: Callable[[str], None] = lambda _
 def _weigh_leader(node_id: int, raft: Raft, leader: Leader) -> None:
     for peer, known in raft.progress.items():
         _at_most(node_id, f"appends under way to n{peer}", len(known.inflight), known.inflight.max_messages)
-    log, limit = raft.log, raft.config.max_uncommitted_bytes
+    log = raft.log
+    limit = raft.config.max_uncommitted_bytes
     tail = log.entries(raft.applied_index + 1, raft.last_index + 1)
     _at_most(node_id, "bytes not committed, as they are counted", leader.uncommitted_bytes, _bytes(tail))
     own = [e for e in tail if e.index > raft.commit_index and e.term == raft.term]

@@ -85,7 +85,8 @@ class OwedJobs:
     def _is_held(self, job: Job) -> bool:
         """Return whether a pause, a fetched job of its tenant or a stuck first job of its ordered
         key holds the job back."""
-        store, rules = self._store, job.spec.start
+        store = self._store
+        rules = job.spec.start
         if rules is None:
             return False
         first = store.jobs.get(store.ordered_keys.first_ahead_of(job))

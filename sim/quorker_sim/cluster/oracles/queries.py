@@ -78,7 +78,8 @@ def _error(job: Job) -> tuple[object, object] | None:
 
 
 def _summary(job: Job, **more: object) -> Having | None:
-    spec, current = job.spec, job.current
+    spec = job.spec
+    current = job.current
     return having(
         job, "id created_wt failures deliveries due_wt", task=spec.task, args=spec.args, queue=spec.queue,
         tags=spec.tags, tenant=_rules(job).tenant, state=job.state or None, state_wt=_changed_wt(job),
@@ -93,8 +94,10 @@ class Survey:
 
     def __init__(self, store: JobStore, draw: Stream) -> None:
         self.checksum = 0
-        self._store, self._draw = store, draw
-        start, count = draw.choice((0, 0, 1, 3)), draw.choice((1, 2, 3, 20))
+        self._store = store
+        self._draw = draw
+        start = draw.choice((0, 0, 1, 3))
+        count = draw.choice((1, 2, 3, 20))
         self._page, self._rows = {"start": start, "count": count}, slice(start, start + count)
 
     @cached_property
@@ -163,7 +166,8 @@ class Survey:
     ) -> None:
         """Check a page that is requested by its start position, and the next page, which is
         requested by cursor."""
-        newest_first, count = self._draw.chance(HALF), self._page["count"]
+        newest_first = self._draw.chance(HALF)
+        count = self._page["count"]
         rows = [Having(id=each.id) for each in oldest_first][:: -1 if newest_first else 1]
         arguments |= {"newest_first": newest_first, **self._page}
         first = self._expect(query, Having(rows=rows[self._rows], total=len(rows)), **arguments)
@@ -193,8 +197,11 @@ class Survey:
 
     def check_job(self, job: Job) -> None:
         """Check only the queries about this job."""
-        store, rules, parameters = self._store, _rules(job), dict(job.parameters)
-        line, parent = list(store.ordered_keys.get(rules.key, ())), job.spec.parent_id
+        store = self._store
+        rules = _rules(job)
+        parameters = dict(job.parameters)
+        line = list(store.ordered_keys.get(rules.key, ()))
+        parent = job.spec.parent_id
         details = _summary(
             job,
             history=[having(each, "name reason at_wt") for each in reversed(job.states)],
@@ -244,7 +251,9 @@ class Survey:
             self._agree(f"whether job {job.id} has a blocker", is_explained, True)
 
     def _lists_with(self, job: Job) -> None:
-        task, state, tag = job.spec.task, job.state or MISSING, (*job.spec.tags, MISSING)[0]
+        task = job.spec.task
+        state = job.state or MISSING
+        tag = (*job.spec.tags, MISSING)[0]
         in_state = [each for each in self._by_change if each.state == state]
         self._expect("state_count", len(in_state), state=state)
         self._expect_two_pages("jobs_by_state", in_state, state=state)
@@ -287,7 +296,8 @@ class Survey:
     def _search_near(self, job: Job) -> None:
         chosen = dict(self._some(self._conditions_near(job).items(), self._draw.between(1, 3)))
         wanted = {name: value for name, (value, _) in chosen.items()}
-        count, examine = self._draw.choice((3, 50)), self._draw.choice((7, 500))
+        count = self._draw.choice((3, 50))
+        examine = self._draw.choice((7, 500))
         pages = [self._ask("search_jobs", count=count, examine=examine, **wanted)]
         while pages[-1]["next"] and len(pages) <= len(self._jobs):
             pages.append(
@@ -330,7 +340,8 @@ class Survey:
     # ------------------------------------------------------------------ the whole store
 
     def _totals(self) -> None:
-        store, states = self._store, Counter(job.state for job in self._jobs if job.state)
+        store = self._store
+        states = Counter(job.state for job in self._jobs if job.state)
         tasks = Counter(job.spec.task for job in self._jobs)
         counted = {name.lower(): states[name] for name in ("Enqueued", "Processing", "Failed", "Awaiting")}
         servers = len(self._ask("servers")) + sum(bool(each.asked) for each in store.sessions.values())
@@ -358,7 +369,8 @@ class Survey:
             )
 
     def _sessions(self) -> None:
-        sessions, paused = self._store.sessions, self._store.paused_workers
+        sessions = self._store.sessions
+        paused = self._store.paused_workers
         rows = {
             each.id: having(
                 each, "id name queues tasks busy", slots=each.asked, pause=having(paused.get(each.name), "reason"),
@@ -432,7 +444,8 @@ class Survey:
         if ("tenant", "") not in store.run_rules.sweeps:  # This list follows a rule for all in pieces.
             at_quota = [row for row in page if 0 < row["waiting_max"] <= row["waiting"]]
             self._expect_counted_page("tenants", at_quota, at_quota=True)
-        kind, paused = self._draw.choice(("tenant", "limit")), self._draw.chance(HALF)
+        kind = self._draw.choice(("tenant", "limit"))
+        paused = self._draw.chance(HALF)
         names = sorted(
             name for (of, name), rule in store.run_rules.items() if of == kind and rule.paused >= paused
         )
@@ -448,7 +461,8 @@ class Survey:
     # ------------------------------------------------------------------ compared with the model
 
     def _queue(self, state: ModelState, queue: str) -> None:
-        store, waiting = self._store, [job_id for _, _, job_id in state.queues.get(queue, ())]
+        store = self._store
+        waiting = [job_id for _, _, job_id in state.queues.get(queue, ())]
         leases = [each for each in store.leases.values() if each.queue == queue]
         self._expect("queue_counts", (len(waiting), len(leases)), queue=queue)
         self._expect_page("enqueued_jobs", [*map(self._entry, waiting)], queue=queue)

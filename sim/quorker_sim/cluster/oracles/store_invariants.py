@@ -82,7 +82,8 @@ def check_store(store: JobStore, restored: JobStore | None = None) -> None:
     """Raise `AssertionError` with the first ten broken invariants of the store, if any. Pass
     `restored` to reuse a store that was already restored from this store's snapshot."""
     restored = restored or JobStore.restore(store.snapshot().chunks())
-    kept, made = _of_object(store), _contents_once(restored)
+    kept = _of_object(store)
+    made = _contents_once(restored)
     problems = [
         *_differences((), {name: kept[name] for name in made}, made),  # A subclass may have more.
         *[problem for table in store.all_tables for problem in table.problems()],
@@ -205,7 +206,8 @@ def _differences(path: tuple[str, ...], kept: Any, made: Any) -> Iterator[str]:
 def _difference_words(path: tuple[str, ...], kept: Any, made: Any) -> str:
     """Describe the first part in which two unequal values differ."""
     if kept.__class__ is made.__class__:
-        ours, theirs = _parts(kept), _parts(made)
+        ours = _parts(kept)
+        theirs = _parts(made)
         for name in ours | theirs:
             if ours.get(name) != theirs.get(name):
                 return _difference_words((*path, name), ours.get(name), theirs.get(name))
@@ -243,7 +245,8 @@ def _jobs(store: Tables) -> Iterator[str]:
 def _overdue(store: Tables, job: Job, parent_state: str) -> bool:
     """Return whether this continuation is stuck: its parent's end should have released or deleted
     it, and no pending work will do so."""
-    parent_id, on = job.spec.parent_id, job.spec.on
+    parent_id = job.spec.parent_id
+    on = job.spec.on
     if job.id not in store.continuations.children.get(parent_id, ()) or parent_id in store.unresolved:
         return False
     return parent_state in ENDED and (is_met(on, parent_state) or is_hopeless(on, parent_state))
@@ -258,7 +261,8 @@ def _recurring(store: Tables) -> Iterator[str]:
 
 def _queues(store: Tables) -> Iterator[str]:
     entries = store.queues.tracked | {job.id: store.queues.entries_of(job) for job in store.jobs.values()}
-    found, queued = sum(map(len, entries.values())), sum(queue.length for queue in store.queues.values())
+    found = sum(map(len, entries.values()))
+    queued = sum(queue.length for queue in store.queues.values())
     if found != queued:
         yield f"the queues have {queued} entries, but {found} are found by job id"
     for queue in store.queues.values():
@@ -279,7 +283,8 @@ def _limits(store: Tables) -> Iterator[str]:
     lines = [line for limiter in store.queues.limiters.by_key.values() for line in limiter.queues.values()]
     for line, entry in [(each, entry) for each in lines for entry in each.entries.values()]:
         job = store.jobs[entry.id]
-        rules, is_behind = job.spec.start, bool(store.ordered_keys.first_ahead_of(job))
+        rules = job.spec.start
+        is_behind = bool(store.ordered_keys.first_ahead_of(job))
         is_woken = job.is_woken if _has_only_its_own_entry(store, job) else not entry.has_rate
         expected = rules and (
             rules.key,

@@ -106,8 +106,10 @@ class DrawnCommands(StateValues):
     def _choose_subject(self, kind: type[c.Command]) -> bool:
         """Choose the job and the lease that the command names. Return False if the command needs a
         lease and there is no suitable one."""
-        names, store = {field.name for field in fields_of(kind)}, self.store
-        self.job_id, self.lease = self.any_job_id(), None
+        names = {field.name for field in fields_of(kind)}
+        store = self.store
+        self.job_id = self.any_job_id()
+        self.lease = None
         if kind is c.SignalJob and not self.is_rare():
             running = [lease.job_id for lease in store.leases.values() if lease.job_id in store.steps]
             self.job_id = self.pick(self.draw.choice((running, [*store.steps])), self.job_id)
@@ -160,7 +162,8 @@ class DrawnCommands(StateValues):
         """Return a new job. Half of the jobs of a command differ only in their arguments from the
         one before them, or wait for the first one. An app has few kinds of jobs, so many others
         resemble a job of an earlier command."""
-        draw, job = self.draw, self._previous
+        draw = self.draw
+        job = self._previous
         if job is None or draw.below(2):
             job = self.record(c.NewJob)
             job = job._replace(task=DURABLE) if draw.chance(self._durable_ppm) else job
@@ -219,7 +222,8 @@ class DrawnCommands(StateValues):
     def _contest_for_a_key(self) -> tuple[c.NewJob, ...]:
         """Return a chain of jobs that may end at once, and a job of a tenant at its quota that may
         be a duplicate of one of them. The quota must foresee whether the key is free by then."""
-        draw, key = self.draw, f"key {self.number()}"
+        draw = self.draw
+        key = f"key {self.number()}"
         jobs: list[c.NewJob] = []
         for position in range(draw.between(1, 3)):
             parent_id = f"#{draw.below(position)}" if position else self.any_job_id()
@@ -264,7 +268,8 @@ class DrawnCommands(StateValues):
     def _schedule_step(self, step: c.ScheduleStep) -> c.ScheduleStep:
         """Return a step that is meant for the current plan of a schedule, as a leader with another
         clock or other time zones could send it."""
-        draw, plan = self.draw, self.draw.choice([*self.store.recurring.values()])
+        draw = self.draw
+        plan = self.draw.choice([*self.store.recurring.values()])
         first_wt = max(0, plan.next_wt)
         instants = [first_wt, plan.last_slot_wt, first_wt + draw.choice(DURATIONS_MS)]
         slots = tuple(draw.choice(instants) for _ in step.slots[draw.below(2) :])
@@ -274,7 +279,8 @@ class DrawnCommands(StateValues):
     def _step(self, command: c.WriteStep) -> c.WriteStep:
         """Return the command with a record that a worker could write next, or rarely with any
         record."""
-        draw, durable = self.draw, self.store.steps.of(command.job_id)
+        draw = self.draw
+        durable = self.store.steps.of(command.job_id)
         again = [each for each in durable.records.values() if each.state == "due" or self.is_rare()]
         if again:
             old = draw.choice(again)
@@ -296,7 +302,8 @@ class DrawnCommands(StateValues):
 
     def _of_kind(self, record: StepRecord, children: Sequence[str]) -> StepRecord:
         """Return the step record with the fields that its kind needs."""
-        draw, kind = self.draw, record.kind
+        draw = self.draw
+        kind = record.kind
         jobs = tuple(draw.sample(children, draw.between(1, 3))) or (self.reference(),)
         delay_ms = draw.choice(DURATIONS_MS)
         if kind in ("step", "sleep") or draw.below(2):

@@ -52,7 +52,8 @@ def _read_fields(record_type: TypeHint) -> tuple[Field, ...]:
         defaults = {name: record_type._field_defaults.get(name, MISSING) for name in record_type._fields}
     else:
         defaults = {each.name: each.default for each in fields(record_type)}
-    hints, found = get_type_hints(record_type), list[Field]()
+    hints = get_type_hints(record_type)
+    found = list[Field]()
     for name, default in defaults.items():
         types = alternatives(hints[name])
         nested = next((each for each in types if hasattr(each, "_fields") and default is not MISSING), None)

@@ -35,7 +35,8 @@ def spoiled(value: Decoded, draw: Stream) -> Decoded:
         alike = [each for each in STRANGE if type(each) is type(value)]
         return draw.choice(draw.choice((STRANGE, alike or STRANGE, _near(value) or STRANGE)))
     # Later parts are more often nested, and so have more to spoil.
-    at, way = max(draw.below(len(value)), draw.below(len(value))), draw.below(12)
+    at = max(draw.below(len(value)), draw.below(len(value)))
+    way = draw.below(12)
     if way == 0:
         return [*value[:-1]]
     if way == 1:
@@ -54,10 +55,13 @@ def check_spoiled_entries(drawn: DrawnCommands) -> None:
     """Apply any commands from any sender, most of them spoiled, and then entries whose frame is
     spoiled. No rule may raise an exception. That is the only check, so it can afford many commands,
     but the store of `drawn` must not be needed any more."""
-    store, draw, drawn.is_unusual = drawn.store, drawn.draw, True
+    store = drawn.store
+    draw = drawn.draw
+    drawn.is_unusual = True
     for kind in draw.sample([*COMMANDS.values()], COMMANDS_AT_ONCE):
         if command := drawn.command(kind):
-            session, wire = store.sessions.get(draw.choice([0, *store.sessions])), c.encode(command)
+            session = store.sessions.get(draw.choice([0, *store.sessions]))
+            wire = c.encode(command)
             seq = max([session.acked_below, *session.replies]) + 1 if session else 0
             wires = [wire, *(spoiled(wire, draw) for _ in range(SPOILED_COPIES))]
             numbered = [*enumerate(draw.sample(wires, SPOILED_COPIES), seq)]

@@ -35,7 +35,8 @@ def _hints(name: str) -> dict[str, TypeHint]:
 
 def check_drawn_queries(store: JobStore, loaded: JobStore, values: StateValues) -> None:
     """Ask `store` and `loaded`, a copy of it, the same queries."""
-    draw, digest = values.draw, loaded.digest()
+    draw = values.draw
+    digest = loaded.digest()
     with lowered(OF_QUERIES if draw.below(2) else (), draw):
         for _ in range(QUERIES_AT_ONCE):
             name = draw.choice(draw.choice((WEIGHTED, WEIGHTED, ABOUT_A_JOB)))
@@ -57,7 +58,8 @@ def check_drawn_queries(store: JobStore, loaded: JobStore, values: StateValues) 
 
 
 def _arguments(name: str, values: StateValues) -> dict[str, Decoded]:
-    draw, share_ppm = values.draw, values.draw.choice((100_000, 400_000))
+    draw = values.draw
+    share_ppm = values.draw.choice((100_000, 400_000))
     running = [lease.job_id for lease in values.store.leases.values() if "token" in QUERIES[name].arguments]
     values.job_id = values.pick(running, values.any_job_id())
     values.lease = (

@@ -51,7 +51,8 @@ class StoreRun:
     """Runs one case with `[store]`. Call `run` only once."""
 
     def __init__(self, case: Case, trace: Trace) -> None:
-        self.case, self.trace = case, trace
+        self.case = case
+        self.trace = trace
         self.sometimes: Counter[str] = Counter()
 
     def run(self) -> None:
@@ -97,7 +98,8 @@ class StoreRun:
             self.trace.record(self.store.lt, What.APPLIED, 1, int.from_bytes(self.store.chain[:7]))
 
     def _on_level(self) -> None:
-        store, model = self.store, self._model
+        store = self.store
+        model = self._model
         self._tell(LOG, EventKind.PHASE, f"the store has format level {store.level}")
         self._raised_order = store.order  # A new level may count the sizes of new jobs differently.
         self._schedules.level = store.level
@@ -109,7 +111,8 @@ class StoreRun:
             model.on_raise(store.applied_index, store.level)
 
     def _apply(self, data: bytes) -> None:
-        store, batch = self.store, decode_entry(data)
+        store = self.store
+        batch = decode_entry(data)
         if self._schedules.wall_follows and store.wt + batch.lt - store.lt - batch.wt > CLOCK_ERROR_MS:
             self._schedules.on_set_back()
         try:
@@ -160,7 +163,8 @@ class StoreRun:
         check_findings(self.store, loaded, Stream(self.case.seed, "health", self.store.applied_index))
         # These draws must not change the later moves, which the released versions replay too.
         drawn = DrawnCommands(loaded, draw.below(DRAW_MAX), has_model=False)
-        drawn.wt, drawn.disk = self.traffic.drawn.wt, self.traffic.drawn.disk
+        drawn.wt = self.traffic.drawn.wt
+        drawn.disk = self.traffic.drawn.disk
         check_drawn_queries(self.store, loaded, drawn)
         check_spoiled_entries(drawn)
         check_spoiled_snapshot(content, self.store.applied_index, draw)
@@ -189,7 +193,8 @@ class StoreRun:
             story.add(LOG, EventKind.COMMIT, fill("gets {}", text.entry(index)), first=index, last=index)
 
     def _tell_entry(self, batch: CommandBatch, outcome: ApplyResult) -> None:
-        index, replies = text.entry(self.store.applied_index), {each[:2]: each[2] for each in outcome.replies}
+        index = text.entry(self.store.applied_index)
+        replies = {each[:2]: each[2] for each in outcome.replies}
         for session, seq, wire in _commands_in(batch):
             call = text.hidden(Tag.CALL, call_of(session, seq))
             sender = fill("{} of {}{}", seq, text.session(session), call) if session else "a member"

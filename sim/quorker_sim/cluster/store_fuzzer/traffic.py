@@ -76,7 +76,8 @@ class Traffic:
         self.lt = 0
         self.drawn = DrawnCommands(store, case.seed, has_model=case.store.model, focus=case.store.focus)
         self.drawn.wt = self.drawn.draw.choice(BEGINNINGS_WT)
-        self._store, self._seed = store, case.seed
+        self._store = store
+        self._seed = case.seed
         self._is_known = ReferenceModel().replays if case.store.model else None
         if case.store.model:  # The reference model has no history.
             store.history.assume_empty()
@@ -190,7 +191,8 @@ class Traffic:
     def _work(self, count: int) -> Iterator[LogItem]:
         """Enqueue and finish jobs, as an app does. Only then do lines advance, tenants
         take turns and batches end."""
-        store, draw = self._store, self.drawn.draw
+        store = self._store
+        draw = self.drawn.draw
         for _ in range(count):
             yield from self._keep_workers()
             running = [each for each in store.leases.values() if each.token not in store.leases.fetched]
@@ -210,14 +212,17 @@ class Traffic:
     def _follow_job(self, count: int) -> Iterator[LogItem]:
         """Send a series of commands about one job, or about its relatives, and help it to run. Only
         then does a job fail, undo its steps, get requeued and run again within a short run."""
-        store, drawn, draw = self._store, self.drawn, self.drawn.draw
+        store = self._store
+        drawn = self.drawn
+        draw = self.drawn.draw
         running = [lease.job_id for lease in store.leases.values()]
         job_id = drawn.pick(running if draw.below(3) else (), drawn.any_job_id())
         kinds = self._some_kinds()
         is_patient = draw.chance(500_000)  # Operators leave the job alone until it has ended.
         for _ in range(count):
             yield from self._keep_workers()
-            job, drawn.job_id = store.jobs.get(job_id), job_id
+            job = store.jobs.get(job_id)
+            drawn.job_id = job_id
             subject = drawn.pick(drawn.relatives() if draw.chance(150_000) else (), job_id)
             if job is None and job_id not in drawn.disk:
                 return
@@ -230,7 +235,9 @@ class Traffic:
     def _nest(self, count: int) -> Iterator[LogItem]:
         """Let running jobs with limits wait for a job with the same limits, which may then do so
         too. Their workers lend their places as real ones do, and other commands get in between."""
-        store, drawn, draw = self._store, self.drawn, self.drawn.draw
+        store = self._store
+        drawn = self.drawn
+        draw = self.drawn.draw
         kinds = self._some_kinds()
         for _ in range(count):
             yield from self._keep_workers()
@@ -250,7 +257,9 @@ class Traffic:
                 self._lend(lender, drawn.reference())
 
     def _wait_for_child(self, lease: Lease, kinds: Sequence[type[c.Command]]) -> Iterator[LogItem]:
-        store, drawn, draw = self._store, self.drawn, self.drawn.draw
+        store = self._store
+        drawn = self.drawn
+        draw = self.drawn.draw
         if (parent := store.jobs.get(lease.job_id)) is None:
             return
         child = c.NewJob(parent.spec.task, drawn.unique_bytes(), draw.choice(QUEUES), start=parent.spec.start)
@@ -276,7 +285,8 @@ class Traffic:
     def _crash(self, count: int) -> Iterator[LogItem]:
         """Restart busy workers under their names. Their jobs lose a delivery each time, and so
         become suspects and end in quarantine."""
-        store, draw = self._store, self.drawn.draw
+        store = self._store
+        draw = self.drawn.draw
         for _ in range(count):
             if busy := [each for each in store.sessions.values() if each.leases]:
                 self._add(0, c.encode(c.OpenSession(draw.choice(busy).name, 60_000)))
@@ -290,7 +300,9 @@ class Traffic:
     def _deploy(self, count: int) -> Iterator[LogItem]:
         """Stop all workers, send a few kinds of commands about the jobs that pile up, and start the
         workers again. Only then does a worker get many jobs at once."""
-        store, drawn, draw = self._store, self.drawn, self.drawn.draw
+        store = self._store
+        drawn = self.drawn
+        draw = self.drawn.draw
         yield from self._keep_workers()
         for session in store.sessions.values():
             self._add(session.id, c.encode(c.Subscribe(QUEUES, 0)))
@@ -343,7 +355,8 @@ class Traffic:
     def _revive(self) -> None:
         """Remove one possible reason why no job runs. Random commands soon stop all work, with a
         pause, a limit or a worker that serves nothing, and the rest of the run would be wasted."""
-        store, drawn = self._store, self.drawn
+        store = self._store
+        drawn = self.drawn
         remedies: list[c.Command] = [
             *(c.SetQueuePaused(name, paused=False) for name, queue in store.queues.items() if queue.paused),
             *(c.SetServerPaused(name, paused=False) for name in store.paused_workers),
@@ -395,7 +408,8 @@ class Traffic:
 
     def _until_deadline_ms(self) -> int:
         """Return the time until the store's next deadline, or a millisecond less or more."""
-        draw, deadlines = self.drawn.draw, zip(self._store.next_due(), (self.lt, self.drawn.wt), strict=True)
+        draw = self.drawn.draw
+        deadlines = zip(self._store.next_due(), (self.lt, self.drawn.wt), strict=True)
         wait_ms = min((at - now for at, now in deadlines if at is not None and at > now), default=0)
         is_too_far = wait_ms > NEAR_MS and not draw.chance(150_000)
         return 0 if is_too_far else max(0, wait_ms + draw.choice((0, 0, 0, -1, 1)))

@@ -197,7 +197,8 @@ class StateValues(ABC):
 
     def of(self, owner: str, name: str, hint: TypeHint, default: object = None) -> Decoded:
         """Return a value for the field `name` of a record or query, if possible not `default`."""
-        draw, last = self.draw, name.rpartition(".")[2]
+        draw = self.draw
+        last = name.rpartition(".")[2]
         hint = draw.choice(alternatives(hint))
         origin: object = get_origin(hint)
         if origin is tuple and f"{owner}.{name}" not in self.sources:
@@ -224,7 +225,8 @@ class StateValues(ABC):
 
     def _from_pool(self, field: str, pool: Sequence[object]) -> object:
         """Draw from the pool. A name is often the last one of this field or its plural."""
-        value, field = self.draw.choice(pool), field.removesuffix("s")
+        value = self.draw.choice(pool)
+        field = field.removesuffix("s")
         if not isinstance(value, str):
             return value
         last, keeps_ppm = self._last_names.get(field) or (value, KEEPS_NAME_PPM[key(self._seed, field) % 4])
@@ -274,7 +276,8 @@ class StateValues(ABC):
 
     def relatives(self) -> list[str]:
         """Return the jobs that the subject waits for, has created, or holds back."""
-        store, job = self.store, self.store.jobs.get(self.job_id)
+        store = self.store
+        job = self.store.jobs.get(self.job_id)
         named = [each for record in store.steps.of(self.job_id).records.values() for each in record.jobs]
         named += store.continuations.children.get(self.job_id, ())
         if job is not None:
@@ -348,6 +351,7 @@ class StateValues(ABC):
 
     def stored_result(self) -> tuple[c.StorageCall, ...]:
         """Return the calls that store a result which a full store may evict."""
-        hash_key, ms = self.draw.choice((*KEYS, *NAMES)), self.draw.choice((1_000, 10**6, 10**6))
+        hash_key = self.draw.choice((*KEYS, *NAMES))
+        ms = self.draw.choice((1_000, 10**6, 10**6))
         lifetime = "long" if self.is_rare() else str(ms)
         return c.SetRangeInHash(hash_key, ((EVICTABLE_FIELD, lifetime),)), c.ExpireHash(hash_key, ms)

@@ -73,8 +73,10 @@ class Controls:
         links = _both_ways(member, *(each for each in nodes if each != member))
         link = [each for each in links if peer in each[1:] and peer != member]
         crash, pause, stall = (Damage(kind, member) for kind in (K.CRASH, K.PAUSE, K.DISK_STALL))
-        is_up, is_frozen = nodes[member].raft is not None, nodes[member].paused
-        has_jobs, is_active = self.case.jobs is not None, is_up and not is_frozen
+        is_up = nodes[member].raft is not None
+        is_frozen = nodes[member].paused
+        has_jobs = self.case.jobs is not None
+        is_active = is_up and not is_frozen
         effects = {
             "enqueue": [lambda: self._enqueue(member)] if self._has_worker(member) else [],
             "kill": self._begin(crash) + self._end(pause) if is_up else [],
@@ -121,7 +123,8 @@ class Controls:
         self._strike(fault)
 
     def _end_one(self, damage: Damage) -> None:
-        fault, end_ns = self._lasting.pop(damage), self._instant()
+        fault = self._lasting.pop(damage)
+        end_ns = self._instant()
         self._kernel.reschedule(fault.at_ns + fault.for_ns, end_ns)
         ended = replace(fault, for_ns=end_ns - fault.at_ns)
         self.case = replace(

@@ -81,7 +81,8 @@ class Guide:
     def rewind(self, at_ms: int) -> None:
         """Go back into the step that was running at an earlier time."""
         self._begun_ms = [begun_ms for begun_ms in self._begun_ms if begun_ms <= at_ms]
-        self.position, self.is_running = len(self._begun_ms) - 1, True
+        self.position = len(self._begun_ms) - 1
+        self.is_running = True
         self.playground.actions = [each for each in self.playground.actions if each.at_ms <= at_ms]
         self.playground.seek(at_ms)
 
@@ -92,7 +93,8 @@ class Guide:
         if self.job().deliveries == 1:
             self.cast["holder"] = self.job().worker
         if self.lesson.steps[self.position].until(self):
-            self.position, self.is_running = self.position + 1, False
+            self.position = self.position + 1
+            self.is_running = False
         return not self.is_running
 
     def view(self) -> dict[str, object]:
@@ -100,9 +102,12 @@ class Guide:
         lesson = self.lesson
         if self.is_over:
             outcome = "broken" if self.playground.violation else "held"
-            text, button = getattr(lesson, outcome), ""
+            text = getattr(lesson, outcome)
+            button = ""
         else:
-            outcome, text, button = "", lesson.steps[self.position].text, lesson.steps[self.position].button
+            outcome = ""
+            text = lesson.steps[self.position].text
+            button = lesson.steps[self.position].button
         return {
             "title": lesson.title,
             "safeguard": lesson.safeguard,

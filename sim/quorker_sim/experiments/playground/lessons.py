@@ -19,7 +19,8 @@ def _has_new_leader(now: Guide) -> bool:
 
 def _has_job(now: Guide, name: str) -> bool:
     """Return whether this member has committed the entry that created job A."""
-    entry, member = now.job().entry, now.member(name)
+    entry = now.job().entry
+    member = now.member(name)
     return entry is not None and entry in member.log and member.commit_index >= entry.index
 
 

@@ -48,7 +48,8 @@ def _commands_in(entry: Entry) -> list[c.Command]:
 
 
 def picture_of(cluster: AnyPhases, narration: Narration, can: Can) -> Data:
-    now_ns, network = cluster.world.kernel.now, cluster.world.network
+    now_ns = cluster.world.kernel.now
+    network = cluster.world.network
     views = [view_of(host) for host in cluster.nodes.values()]
     first = max(2, max(view.last_index for view in views) - COLUMNS + 1)
     flights = list(narration.in_flight.values())[-ROWS:]
@@ -85,7 +86,8 @@ def picture_of(cluster: AnyPhases, narration: Narration, can: Can) -> Data:
 
 def _headline(cluster: AnyPhases, views: list[NodeView]) -> str:
     """Say whether a leader can commit, which needs a majority that it can reach."""
-    leader, network = leader_of(cluster.nodes), cluster.world.network
+    leader = leader_of(cluster.nodes)
+    network = cluster.world.network
     if leader is None or leader.raft is None:
         return "There is no leader, so nothing can be committed."
     able = {view.id for view in views if view.role != DOWN and not view.is_paused}
@@ -99,7 +101,8 @@ def _headline(cluster: AnyPhases, views: list[NodeView]) -> str:
 
 def _member(host: MemberHost, view: NodeView, now_ns: int) -> Data:
     """Describe a member. `timer` is the share of its election timeout that is left."""
-    raft, timer = host.raft, 0.0
+    raft = host.raft
+    timer = 0.0
     if raft is not None and raft.leader != host.id and (deadline := raft.next_deadline()) is not None:
         now_ms = host.now_ms if host.paused else host.clock.monotonic_ms(now_ns)
         timer = min(1.0, max(0.0, (deadline - now_ms) / raft.randomized_election_timeout))

@@ -218,7 +218,8 @@ class Playground:
 
     def scenario(self) -> str:
         """Return a scenario file that repeats the session so far, and then checks the recovery."""
-        end_ns, case = (self.now_ms + 1) * MS, self.controls.case
+        end_ns = (self.now_ms + 1) * MS
+        case = self.controls.case
         ops = by_time(op for op in case.ops if op.at_ns < end_ns)
         case = replace(case, chaos_ns=end_ns, plan=by_time(self.controls.plan_until(end_ns)), ops=ops)
         return dump(Scenario("playground", case, "A session in the playground."))

@@ -97,8 +97,11 @@ class _Search:
     calls. An operation that never returned may be left out."""
 
     def __init__(self, key: Hashable, operations: list[Operation], model: Model) -> None:
-        self.verdict, self.steps = Verdict.UNKNOWN, 0
-        self._key, self._operations, self._model = key, operations, model
+        self.verdict = Verdict.UNKNOWN
+        self.steps = 0
+        self._key = key
+        self._operations = operations
+        self._model = model
         uses = (
             [*map(model.use, operations)] if isinstance(model, ModelWithUses) else len(operations) * [Use()]
         )
@@ -114,14 +117,17 @@ class _Search:
         self._longest_before: _Order = first  # the longest order that was found before this attempt
         self._seen: set[tuple[int, Hashable]] = set()  # states on the current path, or known dead ends
         self._path = [(first, iter([first]))]
-        self._luck, self._shuffled_share = Random(0), 0.0
+        self._luck = Random(0)
+        self._shuffled_share = 0.0
         self._progress_at = self._retreat_at = 0  # the step count when the search last made progress
 
     def run(self, until_steps: int) -> None:
         """Continue the search until it has a verdict or has made `until_steps` steps in total."""
-        path, seen = self._path, self._seen
+        path = self._path
+        seen = self._seen
         if self._longest is not self._longest_before:
-            self._longest_before, self._progress_at = self._longest, self.steps
+            self._longest_before = self._longest
+            self._progress_at = self.steps
             self._retreat_at = self.steps + 1
         elif self.steps >= self._retreat_at:
             self._retreat()
@@ -168,7 +174,8 @@ class _Search:
                 yield longer
                 return
         for number in self._changes_to_try(order, candidates & ~self._reads):
-            each, longer = self._operations[number], self._with(order, number)
+            each = self._operations[number]
+            longer = self._with(order, number)
             if longer is None or (longer.state == order.state and each.returned is None):
                 continue
             if not self._uses.is_dead_end(number, order.state, longer.state, longer.placed):
@@ -198,7 +205,8 @@ class _Search:
         state = self._model.step(order.state, self._operations[number])
         if state is None:
             return None
-        placed, returns = order.placed | 1 << number, order.returns
+        placed = order.placed | 1 << number
+        returns = order.returns
         while returns < len(self._returns) and placed >> self._returns[returns][1] & 1:
             returns += 1
         return _Order(placed, state, returns, number, order)

@@ -55,7 +55,9 @@ class StateUses:
     by their index in `operations`."""
 
     def __init__(self, operations: Sequence[Operation], uses: Sequence[Use], start: Hashable) -> None:
-        self._operations, self._uses, self._start = operations, uses, start
+        self._operations = operations
+        self._uses = uses
+        self._start = start
         self._needing: dict[Hashable, list[int]] = defaultdict(list)
         self._giving: dict[Hashable, list[int]] = defaultdict(list)
         for number, use in enumerate(uses):
@@ -78,10 +80,12 @@ class StateUses:
     def _starts_of_texts(self) -> list[tuple[int, str, int]]:
         """Return each read with the text that it got, and the operations that may have written the
         beginning of that text. The reads are sorted by the time of their return."""
-        operations, found = self._operations, list[tuple[int, str, int]]()
+        operations = self._operations
+        found = list[tuple[int, str, int]]()
         givers = [(number, use.gives) for number, use in enumerate(self._uses) if isinstance(use.gives, str)]
         for number in sorted(chain(*self._needing.values()), key=lambda each: _return_of(operations[each])):
-            text, end = str(self._uses[number].needs), _return_of(operations[number])
+            text = str(self._uses[number].needs)
+            end = _return_of(operations[number])
             starts = [
                 each for each, start in givers if text.startswith(start) and operations[each].called <= end
             ]
@@ -106,7 +110,8 @@ class StateUses:
         operation that depends on it."""
         found = [_return_of(each) for each in self._operations]
         for number in sorted(range(len(found)), key=found.__getitem__):
-            deadline, giver = found[number], self._only_giver(self._uses[number].needs)
+            deadline = found[number]
+            giver = self._only_giver(self._uses[number].needs)
             while giver is not None and deadline < found[giver]:
                 found[giver] = deadline
                 giver = self._only_giver(self._uses[giver].needs)
@@ -134,7 +139,8 @@ class StateUses:
 
     def _stretches(self) -> Iterator[Stretch]:
         for state in self._giving.keys() | self._needing.keys():
-            givers, is_start = self._giving.get(state, []), state == self._start
+            givers = self._giving.get(state, [])
+            is_start = state == self._start
             if isinstance(state, Wildcard) or len(givers) + is_start != 1:
                 continue
             numbers = [*givers, *self._needing.get(state, ())]

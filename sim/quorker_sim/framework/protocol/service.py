@@ -102,7 +102,8 @@ class ServiceWorkload(Workload):
             self._service.request(draw)
 
     def check(self, client: SimulatedClient) -> ProcessGenerator:
-        env, calm_ns = self.cluster.env, self.cluster.case.calm_ns
+        env = self.cluster.env
+        calm_ns = self.cluster.case.calm_ns
         deadline_ns = env.now + calm_ns
         with _located():
             while not self._service.has_recovered():

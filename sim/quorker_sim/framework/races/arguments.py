@@ -14,7 +14,8 @@ from quorker_sim.framework.on_programs import Programs
 from quorker_sim.framework.programs.processes.named import named_function
 from quorker_sim.world.units import MS, SECOND
 
-SETTLE_MIN_NS, SETTLE_MAX_NS = 10 * MS, 120 * SECOND
+SETTLE_MIN_NS = 10 * MS
+SETTLE_MAX_NS = 120 * SECOND
 BY_NAME: Final = 'pass a dict with a name for each call, as in {"redeem": function}'
 
 

@@ -26,7 +26,10 @@ DUE_SOON_NS: Final = 60 * SECOND  # This covers the first retries of a job.
 class Background:
     def __init__(self, run: ProgramRun, settle_ns: int) -> None:
         self.committed_ns = 0  # the time of the last commit that a call has caused
-        self._run, self._deployment, self._env, self._settle_ns = run, run.deployment, run.kernel, settle_ns
+        self._run = run
+        self._deployment = run.deployment
+        self._env = run.kernel
+        self._settle_ns = settle_ns
         self._programs: list[str] = []
 
     def supervise(self) -> None:
@@ -45,7 +48,9 @@ class Background:
     def wait(self, quiet_ns: int, after: str) -> Script[None]:
         """Wait until nothing is open, and nothing was committed for `quiet_ns`. Raises
         `InvalidInput`."""
-        env, began_ns, limit_ns = self._env, self._env.now, PATIENCE_NS + 2 * self._settle_ns
+        env = self._env
+        began_ns = self._env.now
+        limit_ns = PATIENCE_NS + 2 * self._settle_ns
         while env.now - began_ns < limit_ns:
             self._deployment.start(*self._programs)
             if (left_ns := max(began_ns, self.committed_ns) + quiet_ns - env.now) > 0:
@@ -72,7 +77,8 @@ class Background:
     def _open_job(self) -> str:
         if not self._deployment.installation.has_cluster:
             return ""
-        store, soon_ms = self._deployment.log.store, max(DUE_SOON_NS, self._settle_ns) // MS
+        store = self._deployment.log.store
+        soon_ms = max(DUE_SOON_NS, self._settle_ns) // MS
         for job in store.jobs.values():
             task = job.spec.task
             if job.state == SCHEDULED and job.due_wt - store.wt > soon_ms:

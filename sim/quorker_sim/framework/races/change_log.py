@@ -101,7 +101,8 @@ class ChangeLog:
     `InvalidInput`."""
 
     def __init__(self, bridge: Bridge, prefix: str) -> None:
-        self._bridge, self._not_valid = bridge, list[str]()
+        self._bridge = bridge
+        self._not_valid = list[str]()
         with bridge.unnoticed():
             self._backend = bridge.connect_as(ADMIN)
             self.ask(INSTALL)

@@ -25,8 +25,10 @@ Cell: TypeAlias = tuple[Column, str]
 Row: TypeAlias = tuple[Cell, ...]
 Differences: TypeAlias = dict[str, str]
 """Holds a sentence for each place that differs, such as "item.likes" or "item.<too many>"."""
-NULL, ANY = "NULL", "<any>"
-VALUE_CHARS_MAX, ROW_CHARS_MAX = 40, 110
+NULL = "NULL"
+ANY = "<any>"
+VALUE_CHARS_MAX = 40
+ROW_CHARS_MAX = 110
 PAIRED_ROWS_MAX: Final = 200  # Looking for the nearest row takes quadratic time.
 
 
@@ -125,9 +127,12 @@ class _Table:
 
     def differences(self, got: Change, wanted: Change) -> Iterator[tuple[str, str]]:
         """A row that only one side has removed still exists on the other side."""
-        mine, theirs = Counter([*got.added, *wanted.removed]), Counter([*wanted.added, *got.removed])
-        left, right = [*(mine - theirs).elements()], [*(theirs - mine).elements()]
-        extra, missing = self._unmatched(left, right), self._unmatched(right, left)
+        mine = Counter([*got.added, *wanted.removed])
+        theirs = Counter([*wanted.added, *got.removed])
+        left = [*(mine - theirs).elements()]
+        right = [*(theirs - mine).elements()]
+        extra = self._unmatched(left, right)
+        missing = self._unmatched(right, left)
         for row, serial in self._take_pairs(extra, missing):
             yield from self._cell_differences(row, serial)
         if count := got.growth - wanted.growth:
@@ -141,7 +146,8 @@ class _Table:
         return tuple(sorted(cell for cell in cells if not self._is_ignored(place_of(self._name, cell[0]))))
 
     def _unmatched(self, rows: Iterable[Row], others: Iterable[Row]) -> list[Row]:
-        twins, unmatched = Counter(map(self._compared, others)), list[Row]()
+        twins = Counter(map(self._compared, others))
+        unmatched = list[Row]()
         for row in rows:
             twins[cells := self._compared(row)] -= 1
             if twins[cells] < 0:
@@ -154,7 +160,8 @@ class _Table:
             [(row, {*self._compared(row)}) for row in side[:PAIRED_ROWS_MAX]] for side in (left, right)
         )
         pairs = ((len(a ^ b), one[:1] != other[:1], one, other) for one, a in ours for other, b in theirs)
-        free_left, free_right = Counter(left), Counter(right)
+        free_left = Counter(left)
+        free_right = Counter(right)
         for _, _, one, other in sorted(pairs):
             if free_left[one] and free_right[other]:
                 free_left[one] -= 1
@@ -164,9 +171,11 @@ class _Table:
                 yield one, other
 
     def _cell_differences(self, row: Row, serial: Row) -> Iterator[tuple[str, str]]:
-        mine, theirs = Counter(self._compared(row)), Counter(self._compared(serial))
+        mine = Counter(self._compared(row))
+        theirs = Counter(self._compared(serial))
         for column in sorted({column for column, _ in (mine - theirs) + (theirs - mine)}):
-            place, values = place_of(self._name, column), [_value_at(each, column) for each in (row, serial)]
+            place = place_of(self._name, column)
+            values = [_value_at(each, column) for each in (row, serial)]
             skipped = max(_common_length(*values) - VALUE_CHARS_MAX * 3 // 4, 0)
             dots = "…" if skipped else ""
             value, wanted = (dots + _cut(each[skipped:], VALUE_CHARS_MAX) for each in values)

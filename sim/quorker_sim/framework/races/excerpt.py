@@ -30,9 +30,11 @@ def finding_of(
     events: Sequence[StoryEvent],
     background: Collection[Origin],
 ) -> Finding:
-    struck, names = trial.struck, _names_of(trial)
+    struck = trial.struck
+    names = _names_of(trial)
     assert struck is not None
-    owners, texts = dict(_owners(trial, names, background)), _texts(trial, events)
+    owners = dict(_owners(trial, names, background))
+    texts = _texts(trial, events)
     relevant = _relevant(trial, owners, texts, is_pair=len(topic) > 1)
     shown = _most_telling(relevant, struck, verdict, texts)
     rows = [(event.number, 0, _line(owners, step, event)) for step in shown for event in texts[step]]

@@ -26,7 +26,8 @@ from quorker_sim.world.units import MS
 HOLD_MARGIN_NS: Final = 30 * MS
 SHORT_TOPIC: Final = 10  # So many disturbances of a topic are tried even if the time is over.
 # A program that chooses at random must not get a report by chance.
-CONFIRMING_TRIALS, CONFIRMING_REPETITIONS = 2, 5
+CONFIRMING_TRIALS = 2
+CONFIRMING_REPETITIONS = 5
 IN_MEMORY: Final = (
     "if the cause is a lock in memory or a server with one thread, "
     "they can still race between processes, so send the calls to two hosts"
@@ -44,7 +45,9 @@ class Explorer:
     """Adds to `tally` what it tries. Its scripts raise `InvalidInput`."""
 
     def __init__(self, run: ProgramRun, plan: Plan, tally: Tally, habits: Habits) -> None:
-        self.run, self._plan, self._tally = run, plan, tally
+        self.run = run
+        self._plan = plan
+        self._tally = tally
         self._trials = Trials(run, plan, tally, habits)
         self._serial = SerialRuns(self._trials, plan, tally)
         self._has_redis = not all(
@@ -67,7 +70,8 @@ class Explorer:
 
     def explore(self, topic: Topic, suspects: list[Suspect], is_over: Callable[[], bool]) -> Script[None]:
         """Try the disturbances of a topic. Add each suspect at once, so that no error loses it."""
-        oracle, trials = (yield from self._oracle_of(topic)), list[Trial]()
+        oracle = yield from self._oracle_of(topic)
+        trials = list[Trial]()
         for number, disturbance in enumerate(oracle.disturbances):
             if number >= SHORT_TOPIC and is_over():
                 self._tally.unfinished.append(topic)
@@ -125,7 +129,8 @@ class Explorer:
     # ------------------------------------------------------------------ the disturbances
 
     def _oracle_of(self, topic: Topic) -> Script[SerialOracle]:
-        orders, disturbances = [*dict.fromkeys(permutations(topic))], list[Disturbance]()
+        orders = [*dict.fromkeys(permutations(topic))]
+        disturbances = list[Disturbance]()
         if len(topic) == 1:
             disturbances += self._interruptions(topic[0])
         elif self._footprint(topic[0]).conflicts_with(self._footprint(topic[1])):
@@ -250,7 +255,8 @@ class Explorer:
 
     def _doubt_overlap(self, topic: Topic, trials: Iterable[Trial]) -> None:
         for trial in (each for each in trials if len(each.calls) > 1):
-            held, other = self._footprint(trial.calls[0].name), trial.calls[1]
+            held = self._footprint(trial.calls[0].name)
+            other = trial.calls[1]
             meanwhile = (step for step in trial.steps if other.began_ns < step.at_ns < trial.released_ns)
             if any(step.footprint.conflicts_with(held) for step in meanwhile):
                 return

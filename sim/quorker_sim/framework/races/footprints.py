@@ -82,7 +82,8 @@ class Schema:
     def footprint(self, words: frozenset[str]) -> Footprint:
         if words not in self._known:
             reached = self._reached(words)
-            used, written = {name for name, _ in reached}, {name for name, writes in reached if writes}
+            used = {name for name, _ in reached}
+            written = {name for name, writes in reached if writes}
             if "execute" in used:  # Its SQL is unknown.
                 used = written = {*self._tables}
             self._known[words] = Footprint(self._tables & used, self._tables & written)
@@ -90,7 +91,8 @@ class Schema:
 
     def _reached(self, words: frozenset[str]) -> set[tuple[str, bool]]:
         """Return all names behind these words, each with whether it may be written."""
-        reached, pending = set[tuple[str, bool]](), [*_uses(words, writes=False)]
+        reached = set[tuple[str, bool]]()
+        pending = [*_uses(words, writes=False)]
         while pending:
             name, writes = use = pending.pop()
             if use in reached:

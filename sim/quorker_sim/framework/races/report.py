@@ -34,9 +34,11 @@ class RaceReport:
     """The entries for the `accept` of `Races` that declare this report harmless."""
 
     def __init__(self, races: Races, findings: Sequence[Finding]) -> None:
-        self._races, self._findings = races, findings
+        self._races = races
+        self._findings = findings
         self._topics = tuple(dict.fromkeys(each.topic for each in findings))
-        self.title, self.differences = title_of(findings[0].topic), findings[0].differences
+        self.title = title_of(findings[0].topic)
+        self.differences = findings[0].differences
         entries = (entry_for(each.topic, place) for each in findings for place in each.differences)
         self.accept = [*dict.fromkeys(entries)]
 
@@ -55,7 +57,8 @@ class RaceReport:
         if first.errors:
             yield f"  errors: {', '.join(first.errors)}"
         for other in others:
-            title, is_same = title_of(other.topic), other.cause == first.cause
+            title = title_of(other.topic)
+            is_same = other.cause == first.cause
             yield f"  with the same cause, {title}:" if is_same else f"  also {title}: {other.how}"
             yield from _difference_lines(other)
         yield f"  if harmless: accept={self.accept!r}"

@@ -51,11 +51,13 @@ class RaceSearch:
     """The reasons why the search has shown less than it should."""
 
     def __init__(self, races: Races, topics: Sequence[Topic], tally: Tally, *, is_whole: bool) -> None:
-        self._races, self._tally = races, tally
+        self._races = races
+        self._tally = tally
         self._findings = sorted(tally.findings, key=lambda each: topics.index(each.topic))
         self._alone = [tally.alone[name] for name in races.plan.calls if name in tally.alone]
         self.reports = [RaceReport(races, findings) for findings in _by_cause(self._findings)]
-        self.trials, self.not_repeated = tally.trials, tally.unrepeated
+        self.trials = tally.trials
+        self.not_repeated = tally.unrepeated
         self.tried, self.skipped = (
             [title_of(t) for t in topics if t in each] for each in (tally.tried, tally.skipped)
         )
@@ -104,7 +106,8 @@ class RaceSearch:
 
     def evidence(self) -> str:
         """Return a few lines about what the search has tried, and what it cannot see."""
-        tally, pairs = self._tally, sum(len(each) > 1 for each in self._tally.tried)
+        tally = self._tally
+        pairs = sum(len(each) > 1 for each in self._tally.tried)
         verdict = counted(len(self.reports), "report") if self.reports else "no report"
         calls = counted(len(tally.tried) - pairs, "interrupted call")
         lines = [f"{verdict} from {counted(self.trials, 'trial')} of {counted(pairs, 'pair')} and {calls}"]

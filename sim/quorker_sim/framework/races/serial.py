@@ -37,7 +37,9 @@ class SerialRuns:
 
     def __init__(self, trials: Trials, plan: Plan, tally: Tally) -> None:
         self.of = defaultdict[Topic, list[Trial]](list, {(): [Trial()]})
-        self._trials, self._plan, self._tally = trials, plan, tally
+        self._trials = trials
+        self._plan = plan
+        self._tally = tally
 
     def alone(self, name: str) -> Trial:
         """Return the second repetition of a call, because the first one also fills caches."""
@@ -86,7 +88,8 @@ class SerialRuns:
         raise InvalidInput(f"{problem}. {REMEDY}")
 
     def _problem(self, order: Topic, trial: Trial) -> str:
-        first, alone = trial.calls[0], self.of[order[:1]]
+        first = trial.calls[0]
+        alone = self.of[order[:1]]
         if not alone and first.answer.has_failed:
             details = "; ".join(filter(None, [f"{first.answer.detail:.250}", *trial.errors]))
             return (

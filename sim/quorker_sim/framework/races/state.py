@@ -25,7 +25,8 @@ class State:
     the last `keep`."""
 
     def __init__(self, run: ProgramRun) -> None:
-        self._run, deployment = run, run.deployment
+        self._run = run
+        deployment = run.deployment
         self._deployment, bridges = deployment, bridges_of(deployment)
         self.logs = {
             each: ChangeLog(each, f"{each.process.name}." if len(bridges) > 1 else "") for each in bridges
@@ -48,7 +49,8 @@ class State:
             log.undo()
         for restore in self._restorers:
             restore()
-        now_ns, self._old_jobs = self._deployment.site.now_ns(), {*self._jobs()}
+        now_ns = self._deployment.site.now_ns()
+        self._old_jobs = {*self._jobs()}
         for name in self._names:
             clock = self._deployment.computers[name].clock
             clock.jump_wall(self._wall_ms + late_ns // MS - clock.wall_ms(now_ns))

@@ -54,7 +54,8 @@ def numbered(steps: Iterable[SqlStep]) -> Iterator[tuple[SqlStep, int]]:
 def without_long_loops(steps: Sequence[SqlStep]) -> set[SqlStep]:
     """Of a read that one line repeats often, keep the first, the second, the last and a few between
     them. A trial for each repetition would take quadratic time."""
-    kept, loops = {*steps}, defaultdict[Origin, list[SqlStep]](list)
+    kept = {*steps}
+    loops = defaultdict[Origin, list[SqlStep]](list)
     for step in (step for step in steps if not step.footprint.written):
         loops[step.origin].append(step)
     gaps = LOOP_HOLDS_MAX - 2
@@ -73,21 +74,27 @@ class StatementWatch:
     """Passes each step at a database to `on_step`, before a fault can strike there."""
 
     def __init__(self, bridge: Bridge, schema: Schema, on_step: Callable[[SqlStep], None]) -> None:
-        self._host, self._schema, self._on_step = bridge.process.name, schema, on_step
+        self._host = bridge.process.name
+        self._schema = schema
+        self._on_step = on_step
         self._writes = WeakKeyDictionary[SqlSession, tuple[str, Footprint]]()  # of each transaction
         self._began_ns = WeakKeyDictionary[SqlSession, int]()
-        bridge.on_step, bridge.process.wants_lines = self._describe, True
+        bridge.on_step = self._describe
+        bridge.process.wants_lines = True
 
     def _describe(self, step: Step, session: SqlSession) -> None:
         if step is Step.BEFORE_STATEMENT:
             shape, footprint = self._follow_statement(session)
         else:
             shape, footprint = self._writes.get(session, ("", Footprint()))
-        client, site = session.client, session.client.site
+        client = session.client
+        site = session.client.site
         spot = Spot(ANY_CLIENT if client.is_client else client.name, step, shape)
         event = 0 if site.trace.story is None else len(site.trace.story.events)
-        line, name = session.connection.other.line, (self._host, str(session))
-        began_ns, rows = self._began_ns.setdefault(session, site.now_ns()), blake2b()
+        line = session.connection.other.line
+        name = (self._host, str(session))
+        began_ns = self._began_ns.setdefault(session, site.now_ns())
+        rows = blake2b()
         session.on_row = rows.update
         self._on_step(SqlStep(spot, footprint, line, client.name, name, site.now_ns(), began_ns, event, rows))
 

@@ -23,7 +23,8 @@ class Timetable:
         self._due_ns = defaultdict[tuple[int, Origin], deque[int]](deque)  # since the start of the call
         for number in range(len(model.calls)):
             steps = [step for step in model.steps if _position(model, step)[0] == number]
-            held, late_ns = {step for step in without_long_loops(steps) if step.spot in slow}, 0
+            held = {step for step in without_long_loops(steps) if step.spot in slow}
+            late_ns = 0
             for step in (step for step in steps if not step.has_committed):
                 late_ns += hold_ns * (step in held)
                 self._due_ns[number, step.origin].append(_position(model, step)[1] + late_ns)

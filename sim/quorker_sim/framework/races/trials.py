@@ -93,9 +93,13 @@ class Trials:
     state: State
 
     def __init__(self, run: ProgramRun, plan: Plan, tally: Tally, habits: Habits) -> None:
-        self.habits, self._tally = habits, tally
+        self.habits = habits
+        self._tally = tally
         self.may_be_damaged = False  # whether a program has lost a connection since its start
-        self._run, self._plan, self._cluster, self._env = run, plan, run.timeline.cluster, run.kernel
+        self._run = run
+        self._plan = plan
+        self._cluster = run.timeline.cluster
+        self._env = run.kernel
         self._background = Background(run, plan.settle_ns)
         self._arguments: tuple[object, ...] = ()
         self._starts = Counter[str]()  # at the end of the setup
@@ -188,7 +192,8 @@ class Trials:
             counts[step.spot] += 1
             if (step.spot, counts[step.spot]) == (disturbance.spot, disturbance.nth):
                 for_ns = hold_ns if is_hold else DOWN_NS
-                self._trial.struck, self._trial.released_ns = step, step.at_ns + for_ns
+                self._trial.struck = step
+                self._trial.released_ns = step.at_ns + for_ns
                 self._strike(disturbance.kind, step, for_ns)
                 self._run.post(struck.succeed)
 
@@ -224,12 +229,17 @@ class Trials:
         self, script: Script[None], react: Callable[[SqlStep], None], late_ns: int = 0
     ) -> Script[Trial]:
         self.state.restore(late_ns)
-        trial, errors, starts = Trial(), self._cluster.evidence.errors.copy(), self._background.starts()
-        self._trial, self._react = trial, react
+        trial = Trial()
+        errors = self._cluster.evidence.errors.copy()
+        starts = self._background.starts()
+        self._trial = trial
+        self._react = react
         yield from script
-        self._trial, self._react = Trial(), None
+        self._trial = Trial()
+        self._react = None
         self._run.timeline.steps.clear()
-        trial.changes, trial.errors = self.state.changes(), [*(self._cluster.evidence.errors - errors)]
+        trial.changes = self.state.changes()
+        trial.errors = [*(self._cluster.evidence.errors - errors)]
         trial.restarted = tuple(self._background.starts() - starts)
         self._tally.trials += 1
         return trial
@@ -242,7 +252,8 @@ class Trials:
         def script() -> Script[None]:
             arguments = self._plan.calls[name], self._arguments, made.exchanges
             call = yield client.call(perform, *arguments, timeout_ms=CALL_MS)
-            made.answer, made.ended_ns = call.value if call.ok else made.answer, self._env.now
+            made.answer = call.value if call.ok else made.answer
+            made.ended_ns = self._env.now
             yield self._env.timeout(self.habits.tail_ns[name])
 
         return self._env.process(script())

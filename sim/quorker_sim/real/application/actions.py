@@ -78,23 +78,26 @@ class Actions:
     web request."""
 
     def __init__(self, program: Program, name: str, draw: Stream) -> None:
-        self._program, self._app, self._ledger = program, program.app, program.ledger
+        self._program = program
+        self._app = program.app
+        self._ledger = program.ledger
         self._intents = program.ledger.intents
-        self._name, self._draw, self._calls = name, draw, 0
+        self._name = name
+        self._draw = draw
+        self._calls = 0
         self._user = ApiUser(program, draw, self._call)
 
     def _call(
         self, tasks: Sequence[str] = PLAIN_TASKS, without: Collection[str] = (), **given: Any
     ) -> TaskCall:
         self._calls += 1
-        name, task = f"{self._name}-{self._calls}", self._draw.choice(tasks)
+        name = f"{self._name}-{self._calls}"
+        task = self._draw.choice(tasks)
         # Format levels below 6 have known bugs with debounce and tenants, so leave these options
         # out.
         if self._ledger.level < 6:
-            without, given = (
-                (*without, "debounce", "tenant"),
-                {key: given[key] for key in given if key != "debounce"},
-            )
+            without = (*without, "debounce", "tenant")
+            given = {key: given[key] for key in given if key != "debounce"}
             task = "workflow" if task in DURABLE_TASKS else task
         return self._ledger.features.call(name, task, without, **given)
 
@@ -150,7 +153,8 @@ class Actions:
 
     async def revise(self) -> None:
         """Make several calls with one key, each after the answer to the one before."""
-        key, task = self._draw.choice(KEYS), self._draw.choice(("plain", "plain", "workflow"))
+        key = self._draw.choice(KEYS)
+        task = self._draw.choice(("plain", "plain", "workflow"))
         ordered = {"ordered": OPTIONS["ordered"](self._draw)} if self._draw.below(3) else {}
         without = {*OPTIONS} - {"tags", "headers", "priority", "retry", "retention"}
         for _ in range(self._draw.between(3, 5)):
@@ -164,7 +168,8 @@ class Actions:
         await self._user.use(self._draw.choice(("Call.enqueue", "App.enqueue_many")))
 
     async def batch(self) -> None:
-        program, without = self._program, (*SHARED, "enqueue_timeout")
+        program = self._program
+        without = (*SHARED, "enqueue_timeout")
         event, on = self._draw.choice((("then", "success"), ("on_failure", "failure"), ("finally_", "any")))
         callbacks = [self._follower(on, PLAIN_TASKS) for _ in range(self._draw.between(1, 2))]
         calls = [self._call((*PLAIN_TASKS, "workflow"), without) for _ in range(self._draw.between(1, 5))]
@@ -208,7 +213,8 @@ class Actions:
             await self._user.use_some(self._draw.below(2), *CHANGES, target=job)
 
     async def _signal(self, job: AnyHandle, name: str, value: str) -> None:
-        era, asked = self._ledger.era, self._program.timeline.index
+        era = self._ledger.era
+        asked = self._program.timeline.index
         if not self._draw.below(6):
             await job.asignal(name, 7)  # The durable task skips this value, which has the wrong type.
         key = self._draw.choice((None, value))
@@ -283,7 +289,8 @@ class Actions:
 
     async def shorten_timeouts(self) -> None:
         """Let the calls of a client time out long before its lease, until all faults end."""
-        client, end = self._program.connection, self._program.process.site.case.chaos_ns / SECOND
+        client = self._program.connection
+        end = self._program.process.site.case.chaos_ns / SECOND
         if not isinstance(client, Client) or (usual := client.default_timeout) == SHORT_TIMEOUT_SECONDS:
             return
         client.default_timeout = client.driver.default_timeout = SHORT_TIMEOUT_SECONDS
@@ -339,7 +346,8 @@ class Actions:
     async def lend_mutex(self) -> None:
         """Enqueue a job that waits for one or two children with its mutex. With `lend=True`, the
         work after one wait may overlap with the other child, so only a single wait has it."""
-        draw, count = self._draw, self._draw.choice((1, 1, 2))
+        draw = self._draw
+        count = self._draw.choice((1, 1, 2))
         waits = (
             ChildWait(
                 draw.choice((300, 700, 2_000)),
@@ -415,7 +423,8 @@ class Actions:
 
     async def retain(self) -> None:
         """Change the limits of the store or of the history."""
-        connection, draw = self._program.connection, self._draw
+        connection = self._program.connection
+        draw = self._draw
         if draw.below(2):  # This rule lasts longer than the run, so it must not remove any job.
             await run(connection, history.set_retention(ACTOR, "queue", "default", keep_ms=HOUR_MS))
         match draw.below(8 if self._program.timeline.on_disk else 5):

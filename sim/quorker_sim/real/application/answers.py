@@ -142,7 +142,8 @@ def summary_of(row: Mapping[str, Any]) -> Having:
 
 def _details(use: Use) -> Having:
     job = _job(use, use["job_id"])
-    spec, retry = job.spec, job.spec.retry or RetryPolicy()
+    spec = job.spec
+    retry = job.spec.retry or RetryPolicy()
     states = [
         _having(each._asdict(), "state=name reason at=at_wt log_index", data=dict(each.data))
         for each in job.states

@@ -55,7 +55,10 @@ class ApiUser:
     """Makes drawn calls for one action, one after the other."""
 
     def __init__(self, program: Program, draw: Stream, new_call: Callable[..., TaskCall]) -> None:
-        self._program, self._ledger, self._draw, self._new_call = program, program.ledger, draw, new_call
+        self._program = program
+        self._ledger = program.ledger
+        self._draw = draw
+        self._new_call = new_call
         self._handles: dict[str, object] = {}  # the newest job and batch, which half of the calls use again
 
     async def use_some(self, count: int, *prefixes: str, target: object = None) -> None:
@@ -122,7 +125,9 @@ class ApiUser:
         self._program.tell(f"is told {use.outcome!r:.200}")
 
     async def _call(self, use: Use, *, is_sync: bool, **more: object) -> Any:
-        method, args, kwargs = use.operation.method, list[object](), use.given | more
+        method = use.operation.method
+        args = list[object]()
+        kwargs = use.given | more
         if use.operation.owner == "Task":
             name, key, parcel = use.calls[0].arguments
             by_name = self._draw.below(2)
@@ -145,7 +150,8 @@ class ApiUser:
         page: Any = await call()
         if page.__class__ != Page:
             return page
-        items, limit = list[object](), use["limit"]
+        items = list[object]()
+        limit = use["limit"]
         for number in range(1, 10 * PAGES_MAX):
             require(
                 len(page) <= limit,
@@ -190,7 +196,9 @@ class ApiUser:
 
     def _check_wait(self, use: Use, began: float, finished: float | None) -> None:
         """Check that a wait ends neither before its timeout nor long after its reason."""
-        intents, now, due = self._ledger.intents, trio.current_time(), began + ms_of(use["timeout"]) / 1000
+        intents = self._ledger.intents
+        now = trio.current_time()
+        due = began + ms_of(use["timeout"]) / 1000
         if not intents.is_quiet or not intents.is_fast or self._ledger.site.slow_readers:
             return
         is_early = isinstance(use.outcome, TimeoutError) and now - began < 0.9 * (

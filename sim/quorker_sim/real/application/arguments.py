@@ -44,12 +44,15 @@ class Arguments:
     """Fills in one `Use`. `new_call` returns a new `TaskCall`, as `Actions` draws it."""
 
     def __init__(self, use: Use, draw: Stream, new_call: Callable[..., TaskCall]) -> None:
-        self.use, self.draw, self._new_call = use, draw, new_call
+        self.use = use
+        self.draw = draw
+        self._new_call = new_call
         self._program = use.program
 
     def fill(self) -> None:
         """Draw what the use lacks. Each optional argument is passed to half of the calls."""
-        use, operation = self.use, self.use.operation
+        use = self.use
+        operation = self.use.operation
         use.target = use.target or TARGETS[operation.owner](self)
         parameters = [*operation.signature.parameters.values()][1:]
         is_required = {each.name: each.default is each.empty for each in parameters if _is_named(each)}
@@ -72,7 +75,8 @@ class Arguments:
         return states if states[1:] else states[0]
 
     def span(self) -> tuple[datetime | None, datetime | None]:
-        start, end = instant_in(-self.draw.between(300, 1_500)), instant_in(-self.draw.below(300))
+        start = instant_in(-self.draw.between(300, 1_500))
+        end = instant_in(-self.draw.below(300))
         return self.draw.choice(((start, None), (None, end), (start, end)))
 
     def job_id(self) -> str:
@@ -131,12 +135,14 @@ class Arguments:
             self.use.given.pop(name, None)
 
     def fit_follower(self) -> None:
-        call, link = self._new_call(IN_CHAINS, TIMING), {"after": self.use.target.id, "on": self.use["on"]}
+        call = self._new_call(IN_CHAINS, TIMING)
+        link = {"after": self.use.target.id, "on": self.use["on"]}
         self.use.given["call"] = self.prepared(replace(call, options={**call.options, **link}))
 
     def fit_requeue(self) -> None:
         """Run a durable job again only after its end, because its oracle follows one run."""
-        job_id, given = self.use.target.id, self.use.given
+        job_id = self.use.target.id
+        given = self.use.given
         records = self._program.ledger.store.steps.of(job_id).records
         places = [place for place in records if not place.startswith(NOTE_PREFIX)]
         if given.pop("from_step", None) and places:
@@ -152,7 +158,8 @@ class Arguments:
     def fit_timing(self) -> None:
         if self.one_of("cron", "every") == "every":
             self.drop("tz")
-        misfire, has_faults = self.use["misfire"], self._program.ledger.site.case.plan
+        misfire = self.use["misfire"]
+        has_faults = self._program.ledger.site.case.plan
         if misfire != "skip":
             self.drop("grace")
         # With faults, a jump of the wall clock would make more jobs than a run can finish.

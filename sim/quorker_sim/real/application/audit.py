@@ -77,7 +77,8 @@ async def read_published(program: Program, job: AnyHandle) -> None:
     """Read the value that a durable job has published, and check that it was not already replaced
     when the read began."""
     flow = program.timeline.workflows.get(job.id)
-    outdated, value = flow.outdated if flow else 0, await job.apublished(STAGE, str)
+    outdated = flow.outdated if flow else 0
+    value = await job.apublished(STAGE, str)
     if flow is not None and program.timeline.workflows.get(job.id) is flow:
         with program.process.judging():
             flow.on_read(value, outdated)
@@ -150,7 +151,8 @@ async def _check_large_steps(program: Program, job_id: str) -> None:
 
 async def _check_details(program: Program, job: Job) -> None:
     timeline = program.timeline
-    call, details = timeline.call_of(job), await program.app.monitoring.ajob(job.id)
+    call = timeline.call_of(job)
+    details = await program.app.monitoring.ajob(job.id)
     got = details.summary.tenant or None, [each.state for each in details.history]
     stored = call.tenant, [each.name for each in job.states]
     problem = f"{job.id} is shown with {mismatch(('tenant', 'states'), got, stored)}"
@@ -176,7 +178,8 @@ async def _check_log(program: Program, call: TaskCall, stored: Job) -> None:
         return  # A full store refuses them.
     job = program.app.job(stored.id)
     token = stored.current and dict(stored.current.data)["token"]
-    lines, progress = [each.text for each in (await job.alog()).lines], await job.aprogress()
+    lines = [each.text for each in (await job.alog()).lines]
+    progress = await job.aprogress()
     got = lines[-3:], progress and (progress.done, progress.total, progress.message)
     wrote = [f"works for {call.name}", f"ends {call.name}", f"as {token}"], (2, 2, call.name)
     require(got == wrote, RIGHT, f"{job.id} has {mismatch(('log', 'progress'), got, wrote)}", job=job.id)
@@ -185,7 +188,8 @@ async def _check_log(program: Program, call: TaskCall, stored: Job) -> None:
 async def check_drained(program: Program, slots: int) -> None:
     """Check that nothing counts as waiting or running any more, and that each worker takes as many
     jobs as at its start."""
-    app, workers = program.app, await program.app.workers.alist()
+    app = program.app
+    workers = await program.app.workers.alist()
     wrong = {each.name: each.slots for each in workers if each.slots != slots}
     asked = listed([f"{name} asks for {count} jobs" for name, count in wrong.items()])
     problem = f"{asked} while idle, instead of one for each of its {slots} slots"
@@ -219,7 +223,9 @@ daylight saving skips moves to the end of the skipped period."""
 
 
 async def check_calendar(program: Program, name: str, draw: Stream) -> None:
-    schedules, expression, zone = program.app.schedules, draw.choice([*EXPRESSIONS]), draw.choice(ZONES)
+    schedules = program.app.schedules
+    expression = draw.choice([*EXPRESSIONS])
+    zone = draw.choice(ZONES)
     call = program.prepare(TaskCall(name, "plain"), headers={HEADER: name})
     await schedules.aset(
         name, call, cron=expression, tz=zone if draw.below(2) else ZoneInfo(zone), misfire="skip"

@@ -72,7 +72,8 @@ _attempt: Final = ContextVar[Attempt]("attempt of a body")
 
 async def _execute(what: str, failures: int, work_ms: int) -> int:
     """Work, and fail in the first executions. Return how often this step or undo has run."""
-    attempt, key = _attempt.get(), f"{what} {current_job.step_id}"
+    attempt = _attempt.get()
+    key = f"{what} {current_job.step_id}"
     executions = attempt.program.ledger.executions
     executions[key] = count = executions[key] + 1
     attempt.program.tell(f"runs {key}")
@@ -83,7 +84,8 @@ async def _execute(what: str, failures: int, work_ms: int) -> int:
 
 
 async def _act(path: str, failures: int, work_ms: int, detail: Any, *, has_undo: bool) -> Parcel:
-    attempt, step_id = _attempt.get(), current_job.step_id
+    attempt = _attempt.get()
+    step_id = current_job.step_id
     await attempt.program.live()
     attempt.follow(lambda flow: flow.on_step(path, step_id, has_undo=has_undo))
     if has_undo and not crc32(f"{attempt.call.name} {path}".encode()) % FATAL_EVERY:
@@ -95,7 +97,8 @@ async def _act(path: str, failures: int, work_ms: int, detail: Any, *, has_undo:
 async def _cancel_and_die(attempt: Attempt, step_id: str) -> None:
     """Cancel the job and kill its worker during a step. The step then has no record, but must still
     be undone."""
-    program, ledger = attempt.program, attempt.program.ledger
+    program = attempt.program
+    ledger = attempt.program.ledger
     is_allowed = ledger.site.case.plan and not ledger.site.is_calm and program.process.name.startswith("c")
     if is_allowed and not ledger.executions[f"death {step_id}"]:
         ledger.executions[f"death {step_id}"] += 1
@@ -111,7 +114,8 @@ async def _cancel_and_die(attempt: Attempt, step_id: str) -> None:
 async def _watch_for_cancel(path: str, *, cancels: bool) -> bool:
     """Work for a long time, and check that a cancel is noticed soon. With `cancels`, the step first
     cancels its own job. Return whether all the work was done."""
-    attempt, turns_since_cancel = _attempt.get(), 0
+    attempt = _attempt.get()
+    turns_since_cancel = 0
     program = attempt.program
     if cancels:
         program.ledger.intents.cancelled.add(attempt.job_id)
@@ -132,7 +136,8 @@ async def _watch_for_cancel(path: str, *, cancels: bool) -> bool:
 async def _release(
     path: str, failures: int, work_ms: int, detail: Any = None, *, result: Parcel | None
 ) -> None:
-    attempt, step_id = _attempt.get(), current_job.step_id
+    attempt = _attempt.get()
+    step_id = current_job.step_id
     await attempt.program.live()
     if attempt.program.timeline.holds(attempt.job_id, attempt.token):
         running = attempt.program.timeline.running_children(attempt.job_id)
@@ -187,7 +192,9 @@ class DrawnBody:
     Each kind of line is a method, which gets the line's position (`path`) and a random stream."""
 
     def __init__(self, attempt: Attempt, restarts: int) -> None:
-        self._attempt, self._call, self._restarts = attempt, attempt.call, restarts
+        self._attempt = attempt
+        self._call = attempt.call
+        self._restarts = restarts
         self._ledger = attempt.program.ledger
         self._follow = attempt.follow
 
@@ -221,13 +228,16 @@ class DrawnBody:
 
     async def step(self, path: str, draw: Stream, key: str = "") -> str:
         step: Any = draw.choice((reserve, reserve, look_up))
-        failures, work_ms = draw.choice((0, 0, 0, 0, 0, 1, 1, 2)), draw.choice((1, 5, 5, 30, 30, 200))
+        failures = draw.choice((0, 0, 0, 0, 0, 1, 1, 2))
+        work_ms = draw.choice((1, 5, 5, 30, 30, 200))
         detail = draw.choice(
             (None, self._call.key, {"sizes": {3, 1}, "parcel": parcel_of(path, is_large=False)})
         )
-        is_slow, is_quiet = work_ms > 1000 * STEP_SECONDS, self._ledger.intents.is_quiet
+        is_slow = work_ms > 1000 * STEP_SECONDS
+        is_quiet = self._ledger.intents.is_quiet
         is_changed = not key and self._has_changed_code()
-        process, job_id = self._attempt.program.process, self._attempt.job_id
+        process = self._attempt.program.process
+        job_id = self._attempt.job_id
         try:
             result = await (step.using(key=key) if key else step)(
                 path, failures, work_ms, "new" if is_changed else detail

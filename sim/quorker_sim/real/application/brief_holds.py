@@ -25,7 +25,8 @@ CANCEL_SECONDS: Final = 2.1  # A cancelled call waits a second for each of at mo
 
 
 async def _repeat(program: Program, what: str, hold: Work, draw: Stream) -> None:
-    patience, end = draw.choice((0.3, 2, math.inf, math.inf)), trio.current_time() + BRIEF_HOLDS_MS / 1000
+    patience = draw.choice((0.3, 2, math.inf, math.inf))
+    end = trio.current_time() + BRIEF_HOLDS_MS / 1000
     program.tell(f"takes and gives back {what} for {BRIEF_HOLDS_MS} ms")
     while trio.current_time() < end:
         with trio.move_on_after(patience) as call:

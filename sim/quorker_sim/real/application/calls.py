@@ -226,7 +226,8 @@ class Features:
     task declares."""
 
     def __init__(self, seed: int) -> None:
-        draw, self._seed = Stream(seed, "features"), seed
+        draw = Stream(seed, "features")
+        self._seed = seed
         self._names = draw.sample([*OPTIONS], draw.between(5, len(OPTIONS)))
         self._has_large_values = bool(draw.below(3))
         not_declared = {*OPTIONS} - LimitOptions.__optional_keys__ | {"debounce", "expires"}
@@ -250,7 +251,8 @@ class Features:
         self, name: str, task: str, without: Collection[str] = (), tenant: str | None = None, **given: object
     ) -> TaskCall:
         """Return the call with this name. It has the `given` options, and none of `without`."""
-        draw, declared = Stream(self._seed, "call", name), self.declared[task]
+        draw = Stream(self._seed, "call", name)
+        declared = self.declared[task]
         using = self._options(draw, declared | given, without) | given
         if any(option in using for option in SHARED):
             using = {option: using[option] for option in using if option not in KEPT_BY_MERGE}

@@ -63,7 +63,8 @@ async def broadcast(program: Program, name: str, draw: Stream) -> None:
 async def recall_slowly(program: Program, job_id: str, draw: Stream) -> None:
     """Requeue a job through a member that is slow to read its history. Meanwhile, others may
     requeue the job, and it may return to the disk."""
-    site, node = program.process.site, draw.between(1, program.process.site.case.voters)
+    site = program.process.site
+    node = draw.between(1, program.process.site.case.voters)
     async with open_client(
         [address_of(node)], secret=SECRET, name="slow", default_timeout=4 * PATIENCE_SECONDS
     ) as client:
@@ -78,7 +79,8 @@ async def misconnect(program: Program, name: str, draw: Stream) -> None:
     """Check that a client with a wrong secret or the name of another cluster reads nothing. The
     secrets are in a file, as they usually are. Then do the same for members with wrong settings."""
     secret, cluster = draw.choice(((SECRET[::-1], "default"), (SECRET, "other"), (SECRET, "default")))
-    file, status = program.process.site.scratch / f"secret-{name}", None
+    file = program.process.site.scratch / f"secret-{name}"
+    status = None
     file.write_bytes(secret)
     file.chmod(0o600)
     opening = open_client(
@@ -128,7 +130,8 @@ async def _dial_as_wrong_members(address: str, draw: Stream) -> None:
 def _mistakes(member: PeerIdentity) -> list[tuple[Hello, Reason]]:
     """Return greetings of processes that an operator has set up wrongly, each with the reason for
     which `member` must refuse it. None has the id of another member, which it could displace."""
-    party, unknown = replace(member, node_id=STRANGER, rejoins=False), Reason.UNKNOWN_MEMBER
+    party = replace(member, node_id=STRANGER, rejoins=False)
+    unknown = Reason.UNKNOWN_MEMBER
     hello = Hello(DiallerRole.PEER, party)
     parties = (
         (party, unknown),

@@ -85,7 +85,8 @@ def _schedule(use: Use) -> object:
     require(not why, AS_ASKED, f"{use} stores a job with the {why}", key=use["recurring_id"])
     timing = use["cron"] or "", str(use["tz"] or "UTC"), ms_of(use["every"] or 0), use["misfire"] or "once"
     fields: Any = (use["recurring_id"], job, *timing, ms_of(use["grace"] or 60))
-    start_wt, end_wt = wt_of(use["start_date"]) or 0, wt_of(use["end_date"]) or 0
+    start_wt = wt_of(use["start_date"]) or 0
+    end_wt = wt_of(use["end_date"]) or 0
     if not start_wt and not end_wt:
         return schedules.SetRecurring(*fields)
     return replace(schedules.SetDatedRecurring(*fields), start_wt=start_wt, end_wt=end_wt)
@@ -145,7 +146,8 @@ def _check_command(use: Use) -> None:
 def _check_cancel(use: Use) -> None:
     """Also tell the oracle of a durable job that the job must stop."""
     _check_command(use)
-    job_id, timeline = use.target.id, use.program.timeline
+    job_id = use.target.id
+    timeline = use.program.timeline
     if use.outcome is True and job_id in timeline.workflows and job_id not in timeline.revived:
         use.program.record(
             lambda timeline: timeline.workflows[job_id].on_cancelled(timeline.jobs[job_id].state)
@@ -155,7 +157,8 @@ def _check_cancel(use: Use) -> None:
 def _check_requeue(use: Use) -> None:
     """Also check that a finished job can be requeued, whether it is in memory or on disk."""
     _check_command(use)
-    job, states = use.before.get(use.target.id), states_of(use["expected"]) or ENDED
+    job = use.before.get(use.target.id)
+    states = states_of(use["expected"]) or ENDED
     if use.outcome is False and job and job.state in ENDED and job.state in states and not use["from_step"]:
         has_changed = use.program.timeline.jobs[job.id] is not job
         require(has_changed, KEPT, f"{job.id} is {job.state}, but cannot be requeued", job=job.id)
@@ -239,7 +242,8 @@ def _may_be_in_queue(use: Use, job_id: str) -> bool:
 
 
 def _check_purge(use: Use) -> None:
-    states, sent = states_of(use["state"]), _changes(use)
+    states = states_of(use["state"])
+    sent = _changes(use)
     if not all(isinstance(each.command, c.DeleteJobs) for each in sent):
         refusals = [each for each in sent if isinstance(each.reply, Rejected)]
         require(
@@ -312,7 +316,8 @@ CRITERIA: Final[Mapping[str, Callable[[Use, Job, Any], object]]] = {
 
 def _check_search(use: Use) -> None:
     require(not isinstance(use.outcome, Exception), RIGHT, f"{use} raises {use.outcome!r}", who=use.caller)
-    found, counts = {each.id: each for each in use.outcome}, Counter(each.id for each in use.outcome)
+    found = {each.id: each for each in use.outcome}
+    counts = Counter(each.id for each in use.outcome)
     criteria = [(CRITERIA[name], use[name]) for name in use.operation.options if name in use.given]
     for job in _unchanged(use) if use.program.ledger.is_history_whole else ():
         matches = all(holds(use, job, value) for holds, value in criteria)

@@ -44,7 +44,8 @@ def _connect(program: Program, name: str) -> AbstractAsyncContextManager[Client]
 
 
 async def _hold(program: Program, client: Client, name: str, number: int) -> None:
-    storage, losses = StorageConnection(client), list[str]()
+    storage = StorageConnection(client)
+    losses = list[str]()
 
     def on_lost(reason: str) -> None:
         losses.append(reason)

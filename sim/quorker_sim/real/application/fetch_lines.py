@@ -27,7 +27,8 @@ QUERIES_PER_CALLER: Final = 3  # one when it arrives, and one by each caller tha
 
 class _CountingConnection:
     def __init__(self, connection: Connection) -> None:
-        self._connection, self.queries = connection, 0
+        self._connection = connection
+        self.queries = 0
 
     def __getattr__(self, name: str) -> object:
         return getattr(self._connection, name)
@@ -38,9 +39,11 @@ class _CountingConnection:
 
 
 async def fetch_in_line(program: Program, queue: str, draw: Stream) -> None:
-    counting, intents = _CountingConnection(program.connection), program.ledger.intents
+    counting = _CountingConnection(program.connection)
+    intents = program.ledger.intents
     storage = StorageConnection(cast("Connection", counting))
-    staying, leaving = draw.between(3, 5), draw.between(1, 2)
+    staying = draw.between(3, 5)
+    leaving = draw.between(1, 2)
 
     async def fetch(deadline: float) -> None:
         with trio.move_on_at(deadline), suppress(QuorkerError), program.holder.fetching(queue):

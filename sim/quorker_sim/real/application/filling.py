@@ -23,7 +23,8 @@ def _chains(program: Program, name: str, draw: Stream) -> dict[str, Call[object]
     """Return calls and short chains, by the name of their last `TaskCall`. With large arguments,
     the limits of bytes come before those of jobs."""
     chains: dict[str, Call[object]] = {}
-    is_large, queue = bool(draw.below(3)), {"queue": IDLE}
+    is_large = bool(draw.below(3))
+    queue = {"queue": IDLE}
     for number in range(JOBS_PER_COMMAND_MAX + draw.between(1, 120)):
         call = TaskCall(f"{name}-{number}", "plain", using=queue, options=queue, is_large=is_large)
         if chains and not draw.below(5):
@@ -37,8 +38,11 @@ def _chains(program: Program, name: str, draw: Stream) -> dict[str, Call[object]
 
 
 async def fill(program: Program, user: ApiUser, name: str, draw: Stream) -> None:
-    app, ledger, chains = program.app, program.ledger, _chains(program, name, draw)
-    era, batch = ledger.era, app.batch(name) if draw.below(2) else None
+    app = program.app
+    ledger = program.ledger
+    chains = _chains(program, name, draw)
+    era = ledger.era
+    batch = app.batch(name) if draw.below(2) else None
     program.tell(f"enqueues {len(chains)} calls and chains", Trait.ENQUEUE)
     if batch is None:
         handles = await app.aenqueue_many(chains.values())

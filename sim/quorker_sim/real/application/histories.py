@@ -49,7 +49,8 @@ def _records(node: Node) -> list[Record]:
 
 def settle(node: Node) -> None:
     """Write the queued records. Then open the history as a restart would, which must keep it."""
-    state, archive = node.replica.store.history, node.job_history.archive
+    state = node.replica.store.history
+    archive = node.job_history.archive
     for opened in (archive, Archive(archive.database)):
         opened.perform(lambda _: None, state.last, state.unwanted)
 
@@ -57,7 +58,8 @@ def settle(node: Node) -> None:
 def check_history(node: Node, timeline: JobTimeline, draw: Stream) -> None:
     """Check that a member's history has exactly the records that must be kept. The history must
     be settled and have no gap, and the member must have applied every move of jobs to disk."""
-    store, archive = node.replica.store, node.job_history.archive
+    store = node.replica.store
+    archive = node.job_history.archive
     stored = {each.number: each for each in _records(node) if each.job_id}
     for number, record in stored.items():
         is_current = timeline.on_disk.get(record.job_id) == record and number not in timeline.purged
@@ -100,7 +102,8 @@ def _one_page(ask: Ask, name: str, args: dict[str, object]) -> object:
 
 
 def _all_pages(ask: Ask, name: str, args: dict[str, object]) -> list[Decoded]:
-    rows, after = list[Decoded](), None
+    rows = list[Decoded]()
+    after = None
     while True:
         page = ask(name, {**args, "after": after})
         rows += page["rows"]
@@ -202,7 +205,8 @@ async def check_size_limit(program: Program, nodes: Sequence[Node], draw: Stream
     def is_limited(record: Record) -> bool:
         return not scope or getattr(record, scope) == name
 
-    most, last = 1 + sum(map(size_of, filter(is_limited, jobs))) // 2, program.timeline.last_record
+    most = 1 + sum(map(size_of, filter(is_limited, jobs))) // 2
+    last = program.timeline.last_record
     await run(
         program.connection,
         history.set_retention("audit", scope, name, max_bytes=most)
@@ -215,7 +219,8 @@ async def check_size_limit(program: Program, nodes: Sequence[Node], draw: Stream
     await trio.sleep(TRIM_SECONDS)
     for node, records in before.items() if last == program.timeline.last_record else ():
         limited = sorted(filter(is_limited, records), key=lambda each: each.changed if scope else each.number)
-        excess, removed = sum(map(size_of, limited)) - most, set[int]()
+        excess = sum(map(size_of, limited)) - most
+        removed = set[int]()
         while excess > 0:
             removed.add((oldest := limited.pop(0)).number)
             excess -= size_of(oldest)

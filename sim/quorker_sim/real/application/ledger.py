@@ -122,7 +122,10 @@ class Ledger:
         self.removed.clear()
         changed = sorted((job for job in changed if name_of(job)), key=lambda job: job.order)
         elapsed_ms = max(0, store.lt - self._lt, store.wt - self._wt) if self._wt else 0
-        self._order, self._lt, self._wt, self.level = store.order, store.lt, store.wt, store.level
+        self._order = store.order
+        self._lt = store.lt
+        self._wt = store.wt
+        self.level = store.level
         applied = AppliedEntry(position_of(store), elapsed_ms, changed, outcome.records, outcome.evicted)
         for job in changed:
             self._check_delay(job)
@@ -157,13 +160,15 @@ class Ledger:
         """Record what a raise from format level 3 does to delayed jobs. The raise adds `due_lt` to
         their current state and keeps their order, so `on_applied` does not see them as changed."""
         if self.level == LEVEL_3.level:
-            index, due_lts = position_of(store), {job_id: due_lt for due_lt, _, job_id in store.index.delays}
+            index = position_of(store)
+            due_lts = {job_id: due_lt for due_lt, _, job_id in store.index.delays}
             self.record(lambda timeline: timeline.on_delays_derived(index, due_lts))
 
     def _check_delay(self, job: Job) -> None:
         """Check that a worker did not keep a job too long without starting it, or a result without
         reporting it."""
-        old, intents = self.timeline.jobs.get(job.id), self.intents
+        old = self.timeline.jobs.get(job.id)
+        intents = self.intents
         if (
             old is None
             or not old.token
@@ -206,7 +211,9 @@ class Ledger:
             self.ended_by_restore.pop().cancel()
         self.intents.is_quiet = False
         self._facts, self.timeline = [*facts], self.timeline_of(facts)
-        self._order, self._lt, self._wt = backup.order, backup.lt, backup.wt
+        self._order = backup.order
+        self._lt = backup.lt
+        self._wt = backup.wt
         self.on_applied(restored, ApplyResult())
 
 

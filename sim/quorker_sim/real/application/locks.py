@@ -37,7 +37,8 @@ def answer_in_thread(request: Any, gateway: Gateway) -> Any:
 async def hold_eventful_lock(program: Program, name: str) -> None:
     """Use one lock object for two blocks. The first raises, and the second loses its lock by a
     command, which only the release can notice."""
-    lock, intents = program.app.lock(name, timeout=1), program.ledger.intents
+    lock = program.app.lock(name, timeout=1)
+    intents = program.ledger.intents
     with must_raise(Planned, f"the failing block of the lock {name}", lock=name):
         async with lock:
             with must_raise(InvalidInput, f"a second block of the lock {name}", lock=name):
@@ -59,27 +60,34 @@ class LockUser:
     """Takes one lock with drawn options, and holds it for a while."""
 
     def __init__(self, program: Program, draw: Stream, name: str = "") -> None:
-        self._program, self._ledger, self._draw = program, program.ledger, draw
+        self._program = program
+        self._ledger = program.ledger
+        self._draw = draw
         self._name = name or draw.choice((*LOCKS, LOCKS[0]))
         self._ttl_ms, self._timeout_ms = draw.choice((0, 0, 200, 900)), draw.choice((None, 0, 300, 1_200))
         self._era, self._began = self._ledger.era, self._ledger.site.seconds()
         self._losses: list[str] = []
-        self._holder, self._token = program.holder, 0
+        self._holder = program.holder
+        self._token = 0
         self._granted_ms: dict[int, int] = {}  # when each token of the lock was first seen
         self._is_brief = False
 
     async def hold_with_session(self) -> None:
         """Wait for the lock without a timeout, and hold it without a `ttl`."""
-        self._ttl_ms, self._timeout_ms = 0, None
+        self._ttl_ms = 0
+        self._timeout_ms = None
         await self.hold()
 
     async def hold_in_line(self, *, has_ttl: bool) -> None:
         """Wait for the lock without a timeout, and soon pass it on."""
-        self._ttl_ms, self._timeout_ms, self._is_brief = has_ttl * (self._ttl_ms or 200), None, True
+        self._ttl_ms = has_ttl * (self._ttl_ms or 200)
+        self._timeout_ms = None
+        self._is_brief = True
         await self.hold()
 
     async def hold(self) -> None:
-        draw, timeout_ms = self._draw, self._timeout_ms
+        draw = self._draw
+        timeout_ms = self._timeout_ms
         ttl: Any = written(self._ttl_ms, draw.below(4)) if self._ttl_ms else None
         timeout: Any = None if timeout_ms is None else written(timeout_ms, draw.below(4))
         self._program.tell(f"asks for the lock {self._name} with ttl={ttl} and timeout={timeout}")
@@ -149,7 +157,8 @@ class LockUser:
 
     def _check_options(self, held: HeldLock) -> None:
         if (row := self._row()) and row["token"] == held.fence:
-            left_ms, ttl_ms = row["expires_in_ms"], self._ttl_ms
+            left_ms = row["expires_in_ms"]
+            ttl_ms = self._ttl_ms
             is_right = bool(ttl_ms) != (left_ms is None) and (left_ms or 0) <= ttl_ms
             got = "without a ttl" if left_ms is None else f"for {left_ms} ms"
             asked = f"for {ttl_ms} ms" if ttl_ms else "without a ttl"

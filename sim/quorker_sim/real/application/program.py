@@ -38,7 +38,10 @@ class Program:
     """Stands for the application's code in one process, from its start to its end."""
 
     def __init__(self, app: App, process: Process, connection: Connection, ledger: Ledger) -> None:
-        self.app, self.process, self.connection, self.ledger = app, process, connection, ledger
+        self.app = app
+        self.process = process
+        self.connection = connection
+        self.ledger = ledger
         self.holder: Holder  # The operator's program has none.
         self.grace_seconds = (ledger.site.case.jobs or JobsKnobs()).grace_ms / 1000
         self.running: dict[int, str] = {}  # job ids, by token
@@ -116,8 +119,10 @@ class Attempt:
     """Stands for one run of a task, whether plain or durable."""
 
     def __init__(self, program: Program, call: TaskCall) -> None:
-        self.program, self.call = program, call
-        self.job_id, self.token = current_job.id, current_job.fence
+        self.program = program
+        self.call = call
+        self.job_id = current_job.id
+        self.token = current_job.fence
         self._era = program.ledger.era
         self._limit = program.timeline.limit_of(self.job_id, call)
         self._began = trio.current_time()
@@ -141,7 +146,8 @@ class Attempt:
             raise Violation(oracle, f"{self.program.holder.lane} {problem}", token=self.token)
 
     def check_arguments(self, key: str, parcel: Parcel) -> None:
-        call, headers = self.call, dict(current_job.headers)
+        call = self.call
+        headers = dict(current_job.headers)
         got = key, parcel, current_job.task, current_job.queue, current_job.tenant, headers
         own_headers = {**call.options.get("headers", {}), HEADER: call.name}
         sent = (
@@ -157,7 +163,8 @@ class Attempt:
 
     def check_context(self) -> None:
         """Check what the task reads about its job, and that the hooks of the App surround it."""
-        program, job = self.program, self.program.timeline.jobs.get(self.job_id)
+        program = self.program
+        job = self.program.timeline.jobs.get(self.job_id)
         is_wrapped = self.token in program.inside_hook or not program.app.job_hooks
         problem = f"starts {self.job_id} outside of the App's hooks"
         self._require(program.is_working and is_wrapped, IN_BOUNDS, problem)
@@ -178,7 +185,8 @@ class Attempt:
 
     def check_still_allowed(self) -> None:
         """Check that this task is not running past its timeout, or the deletion of its job."""
-        program, now = self.program, trio.current_time()
+        program = self.program
+        now = trio.current_time()
         if program.process.resumed_at + NOTICE_SECONDS > self._began:
             return
         late = now - self._began - self.call.options.get("timeout", now)
@@ -202,7 +210,8 @@ class Attempt:
 
     def check_cancellation(self) -> None:
         """Check that the worker has a reason to stop this task."""
-        program, now = self.program, trio.current_time()
+        program = self.program
+        now = trio.current_time()
         has_timed_out = now - self._began >= self.call.options.get("timeout", math.inf) - NOTICE_SECONDS
         is_grace_over = now - program.process.stopped_at >= program.grace_seconds - 0.001
         has_reason = has_timed_out or is_grace_over or not program.timeline.holds(self.job_id, self.token)
@@ -211,7 +220,9 @@ class Attempt:
 
     def check_limit(self) -> None:
         """Check that no more jobs work than their limit allows. A job that waits does not work."""
-        ledger, timeline, limit = self.program.ledger, self.program.timeline, self._limit
+        ledger = self.program.ledger
+        timeline = self.program.timeline
+        limit = self._limit
         working = {
             job_id
             for era, token, job_id, its_limit in ledger.at_work
@@ -222,7 +233,8 @@ class Attempt:
         require(is_within, WITHIN_LIMIT, problem, job=working)
 
     async def work(self, ms: int) -> None:
-        at_work, piece = self.program.ledger.at_work, (self._era, self.token, self.job_id, self._limit)
+        at_work = self.program.ledger.at_work
+        piece = (self._era, self.token, self.job_id, self._limit)
         at_work.append(piece)
         try:
             with self.program.process.judging():

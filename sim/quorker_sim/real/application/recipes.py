@@ -284,7 +284,8 @@ class RecipeJobs:
     async def enqueue(self, program: Program, draw: Stream) -> None:
         """Enqueue some hand-written durable tasks, and run `quorker job check` while they wait."""
         for recipe in (REMINDER, *draw.sample(CORRECT, 2), *draw.sample(MISTAKES, 4)):
-            era, task = program.ledger.era, program.app.tasks[recipe.body.__name__]
+            era = program.ledger.era
+            task = program.app.tasks[recipe.body.__name__]
             job = await task.aenqueue(NO_CALL, *recipe.arguments)
             if era == program.ledger.era:
                 self.jobs[job.id] = recipe

@@ -92,7 +92,8 @@ async def _collections(storage: StorageConnection, key: str, draw: Stream) -> li
 
 async def _job(storage: StorageConnection, queue: str, draw: Stream) -> list[Answer]:
     """Create a job in a queue that no worker serves, fetch it, and finish it."""
-    invocation, monitoring = Invocation("foreign", b"arguments", queue), storage.monitoring
+    invocation = Invocation("foreign", b"arguments", queue)
+    monitoring = storage.monitoring
     job_id = await storage.create_expired_job(invocation, {"culture": "en"}, HOUR_MS)
     await storage.set_job_parameter(job_id, "user", queue)
     async with storage.create_write_transaction() as write:
@@ -117,7 +118,8 @@ async def _job(storage: StorageConnection, queue: str, draw: Stream) -> list[Ans
         ]
     # Wait for a requeued job, because this process fetches nothing while an operator has paused it.
     fetch = storage.fetch_next_job if requeues and is_settled else storage.try_fetch_next_job
-    again, archived = await fetch([queue]), State("Archived", "done", {"by": queue})
+    again = await fetch([queue])
+    archived = State("Archived", "done", {"by": queue})
     async with again or nullcontext(), storage.create_write_transaction() as write:
         if again is not None:
             write.remove_from_queue(again)
@@ -126,7 +128,8 @@ async def _job(storage: StorageConnection, queue: str, draw: Stream) -> list[Ans
         write.set_job_state(job_id, archived)
         write.expire_job(job_id, HOUR_MS)
         values = await write.commit()
-    data, state = await storage.get_job_data(job_id), await storage.get_state_data(job_id)
+    data = await storage.get_job_data(job_id)
+    state = await storage.get_state_data(job_id)
     return [
         *answers,
         ("second fetched job", again and again.job_id, job_id if requeues else None),
@@ -141,7 +144,8 @@ async def _job(storage: StorageConnection, queue: str, draw: Stream) -> list[Ans
 async def _locks(storage: StorageConnection, resource: str, _: Stream) -> list[Answer]:
     async with await storage.acquire_distributed_lock(resource, 1):
         rival_token = await storage.try_lock(resource, "rival", HOUR_MS)
-    has_lock, has_it_twice = await storage.try_lock(resource, "owner", HOUR_MS) > 0, False
+    has_lock = await storage.try_lock(resource, "owner", HOUR_MS) > 0
+    has_it_twice = False
     with suppress(DistributedLockTimeout):
         async with storage.create_write_transaction() as write:
             await write.acquire_distributed_lock(resource, 0.05)
@@ -181,8 +185,11 @@ async def _server(storage: StorageConnection, name: str, _: Stream) -> list[Answ
 async def use_storage_api(program: Program, name: str, number: int) -> None:
     """Make the storage API calls that `number` seeds, and check their answers. The check is skipped
     if the session ends or a backup is restored meanwhile."""
-    connection, ledger, draw = program.connection, program.ledger, Stream(number, "storage API")
-    before, storage = (ledger.era, connection.session_id), StorageConnection(connection)
+    connection = program.connection
+    ledger = program.ledger
+    draw = Stream(number, "storage API")
+    before = (ledger.era, connection.session_id)
+    storage = StorageConnection(connection)
     # A restore cancels these calls, because a fetch would wait forever for a job that the backup
     # lacks.
     with trio.CancelScope() as calls, program.holder.asking(name), program.holder.fetching(name):

@@ -35,7 +35,8 @@ LONGEST_FETCH_MS: Final = 1_000  # No holder waits for the end of a longer lease
 
 
 async def hold_storage_lock(program: Program, draw: Stream) -> None:
-    storage, holder = StorageConnection(program.connection), program.holder
+    storage = StorageConnection(program.connection)
+    holder = program.holder
     with holder.asking(STORAGE_LOCK):
         async with await storage.acquire_distributed_lock(STORAGE_LOCK, 10) as lock:
             if not lock.is_lost:
@@ -86,7 +87,8 @@ async def _set_fetch_lease(program: Program) -> int:
 
 async def hold_renewed_fetch(program: Program, draw: Stream) -> None:
     """Work on a fetched job that is renewed in the background, and stop when it is lost."""
-    storage, holder = StorageConnection(program.connection), program.holder
+    storage = StorageConnection(program.connection)
+    holder = program.holder
     lease_ms = await _set_fetch_lease(program)
     async with await _offer_and_fetch(storage) as fetched:
         what, work = fetch_of(fetched.job_id), trio.CancelScope()
@@ -132,7 +134,9 @@ async def _fail(event: str, _program: Program, fetched: LeasedJob, _lease_ms: in
 async def _lose(event: str, program: Program, fetched: LeasedJob, lease_ms: int) -> None:
     """Take the job back. Its holder notices that by its next renewal or acknowledgement, and
     despite faults by its local deadline."""
-    what, intents, lane = fetch_of(fetched.job_id), program.ledger.intents, program.holder.lane
+    what = fetch_of(fetched.job_id)
+    intents = program.ledger.intents
+    lane = program.holder.lane
     with must_raise(
         LeaseLost, f"the block of {what}, which is lost,", oracle=TOLD_OF_LOSS, token=fetched.token
     ):
@@ -153,7 +157,8 @@ async def _settle_in_doubt(event: str, program: Program, fetched: LeasedJob, lea
     async with fetched.renewing() as lease:
         with trio.move_on_after(0):
             await settle()
-        was_lost, again = lease.is_lost, f"a new `renewing()` block of the settled job {fetched.job_id}"
+        was_lost = lease.is_lost
+        again = f"a new `renewing()` block of the settled job {fetched.job_id}"
         is_quiet = program.ledger.intents.is_quiet
         with must_raise(LeaseLost, again, when=is_quiet, oracle=TOLD_OF_LOSS, token=fetched.token):
             async with fetched.renewing():
@@ -177,7 +182,9 @@ _BLOCKS: Final[dict[str, Callable[[str, Program, LeasedJob, int], Awaitable[None
 
 
 async def _renew_through(event: str, program: Program, fetched: LeasedJob, lease_ms: int) -> None:
-    what, work, holder = fetch_of(fetched.job_id), trio.CancelScope(), program.holder
+    what = fetch_of(fetched.job_id)
+    work = trio.CancelScope()
+    holder = program.holder
     seconds = min(lease_ms, LONGEST_FETCH_MS) / 1000
     with trio.CancelScope() as block:
         async with fetched.renewing(on_lost=lambda: work.cancel()) as lease:

@@ -78,7 +78,8 @@ async def plain(name: str, key: str, parcel: Parcel) -> Parcel:
 
 async def _check_parent(attempt: Attempt, parent_id: str) -> None:
     with suppress(QuorkerError):
-        result, timeline = await current_job.aparent_result(), attempt.program.timeline
+        result = await current_job.aparent_result()
+        timeline = attempt.program.timeline
         parent = timeline.jobs.get(parent_id)
         if parent and parent_id not in timeline.revived and timeline.holds(attempt.job_id, attempt.token):
             with attempt.program.process.judging():
@@ -90,7 +91,9 @@ async def _check_parent(attempt: Attempt, parent_id: str) -> None:
 async def _wait_for_child(attempt: Attempt) -> None:
     """Wait for a child that has the limit of its parent, if the parent's limit can be shared. The
     child may still be at work when the wait times out, and the parent may work in a subtask."""
-    program, call, name = attempt.program, attempt.call, f"{attempt.call.name}/{attempt.token}"
+    program = attempt.program
+    call = attempt.call
+    name = f"{attempt.call.name}/{attempt.token}"
     program.has_lent_slots = True
     given: Options = {"delay": CHILD_SECONDS - 0.1} if call.work_ms > 20 else {}
     shared = {each: call.options[each] for each in ("concurrency", "mutex") if each in call.options}
@@ -114,7 +117,8 @@ async def _wait_for_children(attempt: Attempt) -> None:
 
 async def _wait_as_planned(attempt: Attempt, number: int, wait: ChildWait) -> None:
     """Wait for a child that needs the place of its parent, and use that place right afterwards."""
-    program, name = attempt.program, f"{attempt.call.name}/{attempt.token}/{number}"
+    program = attempt.program
+    name = f"{attempt.call.name}/{attempt.token}/{number}"
     if program.process.site.is_calm:
         return
     program.has_lent_slots = True
@@ -169,7 +173,8 @@ async def _on_worker_stop() -> None:
 
 
 def _around_job() -> Generator[None]:
-    inside, token = this_program.get().inside_hook, current_job.fence
+    inside = this_program.get().inside_hook
+    token = current_job.fence
     inside.add(token)
     try:
         yield
@@ -179,7 +184,8 @@ def _around_job() -> Generator[None]:
 
 def make_app(ledger: Ledger) -> App:
     sizes: Options = {} if ledger.has_default_sizes else {"payload_bytes_max": PAYLOAD_BYTES_MAX}
-    app, group = App("default", large_values=FOLDER, runs_in="trio", **sizes), TaskGroup()
+    app = App("default", large_values=FOLDER, runs_in="trio", **sizes)
+    group = TaskGroup()
     app.add_filter(Labelling())
     app.on_worker_start(_on_worker_start, runs_in="trio")
     app.on_worker_stop(_on_worker_stop, runs_in="trio")
@@ -213,7 +219,8 @@ class _ReportingExecutor(Executor):
     """Reports each attempt of any task to the oracle of overlaps."""
 
     async def run(self, task: RegisteredTask, job: GrantedJob, run: PrefetchRun | None) -> Done | Failure:
-        holder, grant = this_program.get().holder, job.grant
+        holder = this_program.get().holder
+        grant = job.grant
         holder.start_job(grant)
         try:
             return await super().run(task, job, run)
@@ -237,7 +244,8 @@ async def _work(program: Program, slots: int, until: trio.CancelScope) -> None:
     """Run jobs until the process stops or `until` is cancelled. All tasks run on trio, so the
     executor needs neither worker processes nor an asyncio loop."""
     program.slots = slots
-    app, nothing = program.app, SimpleNamespace(run=None)
+    app = program.app
+    nothing = SimpleNamespace(run=None)
     gateway: Any = app.gateway()
     executor = _ReportingExecutor(nothing, nothing, nothing, result_limit(app), app.large_values, gateway)  # type: ignore[arg-type]
     settings = WorkerSettings(slots, QUEUES, program.grace_seconds)

@@ -166,7 +166,8 @@ class JobTimeline:
     def on_acknowledged(self, name: str, job_id: str) -> None:
         problem = f"the call {name} returns {job_id}, which the log lacks"
         require(job_id in self.jobs, LOST, problem, job=job_id)
-        call, found = self._intents.calls[name], self.call_of(self.jobs[job_id])
+        call = self._intents.calls[name]
+        found = self.call_of(self.jobs[job_id])
         is_shared = "unique" in call.options and (call.task, call.key) == (found.task, found.key)
         problem = f"the call {name} returns {job_id}, which belongs to the call {found.name}"
         require(found is call or is_shared, LOST, problem, job=job_id)
@@ -218,7 +219,8 @@ class JobTimeline:
     # ------------------------------------------------------------------ the log
 
     def on_applied(self, applied: AppliedEntry) -> None:
-        self.index, self.clock_ms = applied.log_index, self.clock_ms + applied.elapsed_ms
+        self.index = applied.log_index
+        self.clock_ms = self.clock_ms + applied.elapsed_ms
         before = {job.id: self.jobs.get(job.id) for job in applied.changed}
         for job in applied.changed:
             self._update(before[job.id], job)
@@ -361,7 +363,8 @@ class JobTimeline:
             ends = [
                 next((each.name for each in parent.states if each.name in ENDED), "") for parent in parents
             ]
-            on, has_failed = call.options.get("on", "success"), {*ends} != {SUCCEEDED}
+            on = call.options.get("on", "success")
+            has_failed = {*ends} != {SUCCEEDED}
             is_released = all(ends) and (on == "any" or has_failed == (on != "success"))
             states = listed([end or "unfinished" for end in ends])
             problem = f"{job.id} starts despite `on={on}`, while its parents are {states}"
@@ -475,7 +478,9 @@ def _may_be_deleted(job: Job, call: TaskCall) -> bool:
 
 def _further_pairs(call: TaskCall, spec: NewJob) -> Iterator[tuple[str, object, object]]:
     """Like `_pairs`, for the options in which a debounced job can mix several calls."""
-    options, retry, asked = call.options, spec.retry or RetryPolicy(), call.retry
+    options = call.options
+    retry = spec.retry or RetryPolicy()
+    asked = call.retry
     delays: Any = asked.delays
     kept: Any = options.get("retention", 0)
     retention = ms_of(kept) if isinstance(kept, int | float) else RetentionByEnd(ms_of(kept[SUCCEEDED]))
@@ -495,10 +500,13 @@ def _further_pairs(call: TaskCall, spec: NewJob) -> Iterator[tuple[str, object, 
 
 def _pairs(call: TaskCall, spec: NewJob) -> Iterator[tuple[str, object, object]]:
     """Yield the name of each option, what the job has, and what the call has asked for."""
-    options, start, retry = call.options, spec.start or StartOptions(), spec.retry or RetryPolicy()
+    options = call.options
+    start = spec.start or StartOptions()
+    retry = spec.retry or RetryPolicy()
     debounce: Any = options.get("debounce", 0)
     wait, at_most = (0.1, 0.25) if isinstance(debounce, Debounce) else (debounce, 0)
-    ordered, rate = options.get("ordered"), options.get("rate")
+    ordered = options.get("ordered")
+    rate = options.get("rate")
     yield "priority", spec.priority, options.get("priority", 0)
     yield "on_exceed", retry.on_exceed, call.retry.on_exceed
     yield "tenant", start.tenant or None, call.tenant

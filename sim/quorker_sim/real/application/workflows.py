@@ -80,7 +80,8 @@ class Workflow:
             )
         if state != QUARANTINED or STEP_FAILED in self.outcomes.values():
             return Workflow(self.job_id, is_first=False)
-        self._step_ids, self._after_cancel = {}, None
+        self._step_ids = {}
+        self._after_cancel = None
         return self
 
     # ------------------------------------------------------------------ callers

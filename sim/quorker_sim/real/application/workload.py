@@ -85,7 +85,8 @@ class _Served:
     """Holds the running program of one client, and counts the calls that it has not finished."""
 
     def __init__(self, program: Program, cluster: Client | Node) -> None:
-        self.program, self.open_calls = program, 0
+        self.program = program
+        self.open_calls = 0
         self.driver = cluster.own if isinstance(cluster, Node) else cluster.driver
         self._requests, self._received = trio.open_memory_channel[Work](math.inf)
 
@@ -118,7 +119,9 @@ class AppWorkload(RealWorkload):
     checks the outcome."""
 
     def __init__(self, deployment: Deployment, operator: TrialOperator) -> None:
-        self._deployment, self._operator, self._site = deployment, operator, deployment.site
+        self._deployment = deployment
+        self._operator = operator
+        self._site = deployment.site
         self._ledger = Ledger(self._site)
         self._ledger.may_have_gaps |= _harms_disks(self._site.case)
         self.has_default_sizes = self._ledger.has_default_sizes
@@ -168,10 +171,12 @@ class AppWorkload(RealWorkload):
             self._act(op.node, op.action, op.draw)
 
     def _act(self, number: int, action: str, choice: int) -> None:
-        client, name = self._clients.get(number), self._name()
+        client = self._clients.get(number)
+        name = self._name()
         if client is None or not client.is_running:
             return
-        program, draw = client.program, Stream(self._site.case.seed, "action", choice)
+        program = client.program
+        draw = Stream(self._site.case.seed, "action", choice)
         others: dict[str, Work] = {
             "recipe": partial(self._recipes.enqueue, program, draw),
             "recall-many": partial(histories.recall_many, program, draw),
@@ -207,8 +212,10 @@ class AppWorkload(RealWorkload):
         self._operator.restore(choice)
 
     def _damage_history(self, draw: Stream) -> None:
-        self._ledger.may_have_gaps, self._damages = True, self._damages + 1
-        name, seconds = draw.choice(self._deployment.members), draw.between(300, 900) / 1000
+        self._ledger.may_have_gaps = True
+        self._damages = self._damages + 1
+        name = draw.choice(self._deployment.members)
+        seconds = draw.between(300, 900) / 1000
         if name not in self._deployment.processes:  # It was added, but has not started yet.
             return
         disk = self._deployment.processes[name].history
@@ -276,7 +283,9 @@ class AppWorkload(RealWorkload):
 
     def on_backup(self, backup: TakenBackup, contents: BackupContents) -> None:
         """Check that a backup has each job once, as it was at the backup's index."""
-        ledger, store, name = self._ledger, contents.store, f"the backup as of entry {backup.index}"
+        ledger = self._ledger
+        store = contents.store
+        name = f"the backup as of entry {backup.index}"
         facts = ledger.facts_until(position_of(store))
         timeline = ledger.timeline_of(facts)
         for job_id in backup.acknowledged:
@@ -387,7 +396,8 @@ class AppWorkload(RealWorkload):
 
     def _chores(self, program: Program, store: JobStore) -> Generator[Work]:
         """Yield what an operator must do so that all jobs can end."""
-        app, timeline = program.app, self._ledger.timeline
+        app = program.app
+        timeline = self._ledger.timeline
         yield from (
             partial(app.schedules.aremove, name) for name in store.recurring if name not in app.declared
         )
@@ -464,7 +474,8 @@ class AppWorkload(RealWorkload):
         return self._operator.connect(name, writes=writes, timeout=self._site.case.calm_ns / 1e9)
 
     async def _audit(self) -> None:
-        ledger, members = self._ledger, self._deployment.members
+        ledger = self._ledger
+        members = self._deployment.members
         if ledger.may_have_gaps:
             await self._uncover_damage()
         self._excuse_gaps()
@@ -487,7 +498,8 @@ class AppWorkload(RealWorkload):
     async def _audit_histories(self, reader: str) -> None:
         """Check the history database of each up-to-date member. The last audit of a run also brings
         many jobs back into memory, and then sets a size limit and checks its effect."""
-        ledger, site = self._ledger, self._site
+        ledger = self._ledger
+        site = self._site
         if not (nodes := self._settled_nodes()):
             return
         for node in nodes:
@@ -505,7 +517,8 @@ class AppWorkload(RealWorkload):
 
     def _settled_nodes(self) -> list[Node]:
         """Return the members that have written all records, or none if any history has a gap."""
-        timeline, running = self._ledger.timeline, self._deployment.nodes
+        timeline = self._ledger.timeline
+        running = self._deployment.nodes
         if not timeline.on_disk or any(self._gaps()):
             return []
         nodes = [running[name] for name in self._deployment.members if name in running]
@@ -535,7 +548,8 @@ class AppWorkload(RealWorkload):
     def _excuse_gaps(self) -> None:
         """Stop expecting the jobs in the reported gaps of the history, which no member has any
         more."""
-        ledger, gaps = self._ledger, self._gaps()[0]
+        ledger = self._ledger
+        gaps = self._gaps()[0]
         problem = f"the history lacks {gaps_words(gaps)}, although members have only crashed"
         require(ledger.may_have_gaps or not gaps, KEPT, problem, file=self._deployment.members)
         lost = [job_id for job_id, each in ledger.timeline.on_disk.items() if contains(gaps, each.number)]

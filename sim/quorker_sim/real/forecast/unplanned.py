@@ -30,7 +30,9 @@ class UnplannedEvents:
     """Watches the machines from time zero on."""
 
     def __init__(self, deployment: Deployment, faults: Sequence[PlannedFault]) -> None:
-        self._deployment, self._site, self._faults = deployment, deployment.site, faults
+        self._deployment = deployment
+        self._site = deployment.site
+        self._faults = faults
         self._lives = {name: self._life_of(name) for name in deployment.computers}
 
     def check(self, _: float) -> None:
@@ -42,7 +44,8 @@ class UnplannedEvents:
     def _unplanned(self) -> Iterator[tuple[str, str]]:
         site = self._site
         for name, computer in self._deployment.computers.items():
-            before, life = self._lives[name], self._life_of(name)
+            before = self._lives[name]
+            life = self._life_of(name)
             self._lives[name] = life
             if life != before and not self._may_change(name, before):
                 yield name, "starts" if before.is_dead else "stops"
@@ -65,7 +68,8 @@ class UnplannedEvents:
     def _may_change(self, name: str, before: Life) -> bool:
         """Return whether this process may start or stop now. After SIGTERM, it decides by itself
         when it ends."""
-        now_ns, is_shutting_down = self._site.run_ns(), not before.is_running and not before.is_dead
+        now_ns = self._site.run_ns()
+        is_shutting_down = not before.is_running and not before.is_dead
         change = OpKind.ADD_MEMBER if before.process is None else OpKind.REMOVE
         is_changed = any(
             (op.kind, f"n{op.node}") == (change, name) and op.at_ns <= now_ns for op in self._site.case.ops

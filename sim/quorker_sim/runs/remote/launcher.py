@@ -115,8 +115,11 @@ def _exit_code_within(process: subprocess.Popen[bytes], seconds: float) -> int |
 def _watch(process: subprocess.Popen[bytes], launch: Launch, folder: Path, worker: Any) -> int | None:
     """Return the exit code. Return None instead if the process has written all its records, or if
     the search has stopped during a slow run."""
-    task, stop = worker.state.tasks[worker.get_current_task()], _dask.Event(launch.stop_event)
-    count, progress_at, told_at = 0, time.monotonic(), time.monotonic()
+    task = worker.state.tasks[worker.get_current_task()]
+    stop = _dask.Event(launch.stop_event)
+    count = 0
+    progress_at = time.monotonic()
+    told_at = time.monotonic()
     while _exit_code_within(process, LOOK_SECONDS) is None and not (folder / slices.END).exists():
         if task.state == "cancelled" or worker.status.name in CLOSING:
             raise _dask.Reschedule  # If the slice is wanted after all, a part of it must not count.

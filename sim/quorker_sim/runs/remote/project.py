@@ -84,7 +84,8 @@ def _require_reachable(modules: Iterable[object], sent: Mapping[Path, Path]) -> 
     shared = {*own, *library_folders(), Path(sysconfig.get_path("stdlib")).resolve()}
     for module in modules:
         variables = getattr(module, "__dict__", {})  # Asking a lazy module would run its code.
-        name, file = str(variables.get("__name__")), variables.get("__file__")
+        name = str(variables.get("__name__"))
+        file = variables.get("__file__")
         if not isinstance(file, str) or name.partition(".")[0] in {
             *OF_THIS_PROCESS,
             *sys.stdlib_module_names,

@@ -50,7 +50,8 @@ def read_records(data: bytes, count: int) -> list[Any]:
 
 def serve() -> None:
     OWN_PROCESS.set()
-    folder, times = Path(sys.argv.pop()), list[float]()
+    folder = Path(sys.argv.pop())
+    times = list[float]()
     with (folder / RECORDS).open("wb") as records, (folder / TALLY).open("wb", buffering=0) as tally:
         for record in _records(folder):
             pickle.dump(record, records)
@@ -61,7 +62,8 @@ def serve() -> None:
 
 
 def _records(folder: Path) -> Iterator[object]:
-    order, is_stopped = io.BytesIO((folder / ORDER).read_bytes()), (folder / STOP).exists
+    order = io.BytesIO((folder / ORDER).read_bytes())
+    is_stopped = (folder / STOP).exists
     setting: Setting = pickle.load(order)
     if different := versions.differences(setting.versions, versions.installed()):
         yield f"has {different}: {versions.REMEDY}"

@@ -73,7 +73,8 @@ def _rank(events: Sequence[StoryEvent]) -> tuple[bool, bool, int]:
 
 
 def _sentence(story: Story, events: Sequence[StoryEvent]) -> Sentence:
-    first, last = events[0], events[-1]
+    first = events[0]
+    last = events[-1]
     sentence = step_of(story, last)
     installs = (each for each in story.events[first.number :] if Trait.SNAPSHOT in each.traits)
     if isinstance(last.body, InstallSnapshot) and all(each.lane != last.peer for each in installs):

@@ -56,9 +56,11 @@ class Breach:
 
     def _chosen(self) -> list[Sentence]:
         """Let each group in turn add its latest sentences, until the story is full."""
-        own, blamed = self._own_steps(), self._end.lane
+        own = self._own_steps()
+        blamed = self._end.lane
         operations = self._origins.operations()
-        related, since_ns = self._related_steps(own), own[0].at_ns if own else 0
+        related = self._related_steps(own)
+        since_ns = own[0].at_ns if own else 0
         faults = self._faults(self._lanes_in([*operations, *own, *related]), since_ns)
         leaders = [each for each in self._usual.values() if each.tone == "lead" and each.at_ns > since_ns]
         struck = [each for each in self._usual.values() if has_struck(self._story[each.event])]
@@ -112,7 +114,8 @@ class Breach:
         return _without_repeats(_in_order(steps))
 
     def _related_steps(self, own: Sequence[Sentence]) -> list[Sentence]:
-        wanted, told = self._related_things(own), {*map(_sort_of, own)}
+        wanted = self._related_things(own)
+        told = {*map(_sort_of, own)}
         steps = (each for each in self._steps if each.about & wanted and not each.is_minor)
         return _without_repeats([each for each in steps if _sort_of(each) not in told])
 
@@ -165,7 +168,8 @@ class Breach:
     def _last_steps(self, since_ns: int, *, is_alone: bool) -> list[Sentence]:
         """Return what the blamed process has last done or heard: a program's own operations, or
         else the direct cause. If these steps stand alone, they include messages and writes."""
-        story, end = self._story, self._end
+        story = self._story
+        end = self._end
         named = {str(lane) for _, lane in only(self._subjects, "who")}
         lanes = {*(lane for lane in named if lane[0] == "c"), *filter(is_process, [end.lane])} or named
         if not lanes:
@@ -244,7 +248,8 @@ def _without_repeats(sentences: Sequence[Sentence]) -> list[Sentence]:
         alike[_sort_of(each)].append(position)
     kept: dict[int, Sentence] = {}
     for positions in alike.values():
-        first, last = sentences[positions[0]], sentences[positions[-1]]
+        first = sentences[positions[0]]
+        last = sentences[positions[-1]]
         times = Text(f" ({len(positions)} times in all)", tag=Tag.COUNT) if positions[1:-1] else ""
         kept |= {positions[0]: first, positions[-1]: last._replace(text=Text(last.text, times))}
     return [kept[position] for position in sorted(kept)]

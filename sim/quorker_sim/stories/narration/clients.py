@@ -36,7 +36,10 @@ class ClientNews:
     ) -> None:
         self.first_members: dict[str, str] = {}
         self.stale_ns: list[int] = []  # the age of each stale read
-        self._lanes, self._ledger, self._board, self._say = lanes, ledger, board, say
+        self._lanes = lanes
+        self._ledger = ledger
+        self._board = board
+        self._say = say
         self._counters = counters
         self._newest: dict[str, tuple[int, str]] = {}  # each client's newest request, and its member
         self._sessions: dict[str, int] = {}  # of the running processes
@@ -86,7 +89,8 @@ class ClientNews:
                 self._on_session(value)
             elif isinstance(command, c.IncrementCounter) and command.delta and not refusal:
                 self._writes[command.key].append(written)
-                worker, key = client(self._ledger.worker(session)), tagged(Tag.KEY, command.key)
+                worker = client(self._ledger.worker(session))
+                key = tagged(Tag.KEY, command.key)
                 text = fill("{} adds {} to the counter `{}`.", worker, command.delta, key)
                 self._say(text, is_minor=True, is_write=True)
         for repeat in changes.repeats:
@@ -96,8 +100,10 @@ class ClientNews:
 
     def _on_session(self, session: int) -> None:
         """Tell if a process opens a session after the store has ended its last one."""
-        process, worker = process_lane(self._ledger.holder(session)), self._ledger.worker(session)
-        before, self._sessions[process] = self._sessions.get(process), session
+        process = process_lane(self._ledger.holder(session))
+        worker = self._ledger.worker(session)
+        before = self._sessions.get(process)
+        self._sessions[process] = session
         if before in self._ledger.expired and f"c{worker}" in self._lanes:
             self._say(fill("{} learns that its session has ended, and opens a new one.", client(worker)))
 

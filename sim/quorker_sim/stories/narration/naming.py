@@ -42,7 +42,8 @@ def as_in_sentence(text: str) -> str:
 def with_process_names(text: str, name_of: Callable[[str], str]) -> str:
     """Return a text with names such as "member 1", "members 1 and 2" and "worker 3" for its lanes.
     `name_of` names the clients."""
-    pieces, names = [*filter(None, _pieces(text))], list[str]()
+    pieces = [*filter(None, _pieces(text))]
+    names = list[str]()
     for position, piece in enumerate(pieces):
         if not _is_member(piece):
             names.append(name_of(piece) if isinstance(piece, Text) else piece)

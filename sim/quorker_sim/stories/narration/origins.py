@@ -29,7 +29,10 @@ class Origins:
     def __init__(
         self, story: Story, ledger: Ledger, steps: Sequence[Sentence], subjects: frozenset[Reference]
     ) -> None:
-        self._story, self._ledger, self._steps, self._subjects = story, ledger, steps, subjects
+        self._story = story
+        self._ledger = ledger
+        self._steps = steps
+        self._subjects = subjects
         self._end = violation_of(story)
         self._events = story.events[: self._end.number - 1]
         self._leases = [each for each in ledger.leases.values() if ("token", each.token) in subjects]
@@ -112,7 +115,8 @@ class Origins:
     def with_earlier_terms(self, sentences: Sequence[Sentence]) -> list[Sentence]:
         """Add to the last told election of the blamed member, or else of any member, that its
         winner has led before, unless the story tells that too."""
-        told, changed = {each.event for each in sentences}, [*sentences]
+        told = {each.event for each in sentences}
+        changed = [*sentences]
         elections = [each for each in sentences if each.tone == "lead"]
         of_blamed = [each for each in elections if self._story[each.event].lane == self._end.lane]
         for last in (of_blamed or elections)[-1:]:

@@ -80,7 +80,8 @@ def _format_held(what: str) -> str:
 
 
 def _format_message(event: StoryEvent) -> str:
-    peer, details = lane(event.peer), event.details
+    peer = lane(event.peer)
+    details = event.details
     if event.kind is K.DELIVER:
         return fill("hears from {}: “{}”", peer, event.words)
     lost = ", but the message is lost" if "lost" in details else ""
@@ -95,7 +96,8 @@ def steps_of_clients(story: Story, narration: FailureNarration) -> Iterator[Sent
     """Yield what clients do and hear about jobs, leases and calls. A store alone has none."""
     if not (story.facts.log_changes and story.facts.stores):
         return
-    told, leases = {each.event for each in narration.sentences if each.about}, narration.ledger.leases
+    told = {each.event for each in narration.sentences if each.about}
+    leases = narration.ledger.leases
     for event in filter(_is_of_client, story.events):
         things = narration.leases_among(event.about) | only(event.about, "lock")
         if things and not (event.kind is K.LET_GO and event.number in told):
@@ -116,7 +118,8 @@ def _is_of_client(event: StoryEvent) -> bool:
 def _messages_by_call(story: Story, narration: FailureNarration) -> dict[str, list[StoryEvent]]:
     """Return what clients send and hear for each command, and add those that were never committed
     to the narration's `calls`."""
-    found, sessions = defaultdict[str, list[StoryEvent]](list), dict[str, int]()
+    found = defaultdict[str, list[StoryEvent]](list)
+    sessions = dict[str, int]()
     for event in story.events:
         calls: list[str] = []
         match event.kind, event.body:
@@ -139,12 +142,14 @@ def _messages_by_call(story: Story, narration: FailureNarration) -> dict[str, li
 
 def _steps_of_calls(story: Story, narration: FailureNarration) -> Iterator[Sentence]:
     """Yield the messages of each call and its failure. They are minor if the call succeeds."""
-    committed, records = {*narration.calls}, defaultdict[tuple[str, str], list[CallRecord]](list)
+    committed = {*narration.calls}
+    records = defaultdict[tuple[str, str], list[CallRecord]](list)
     for record in story.calls:
         records[record.lane, record.request].append(record)
     for call, events in _messages_by_call(story, narration).items():
         name, things = narration.calls[call]
-        about, who = things | subjects_of(call=call), lane(_client_in(story, events[0].lane))
+        about = things | subjects_of(call=call)
+        who = lane(_client_in(story, events[0].lane))
         failure = _failure_of(records[who, name], events[0].at_ns)
         for event in events:
             if event.kind is K.SEND:

@@ -85,7 +85,9 @@ class Narration:
         self.clients = ClientNews(story.facts.hosts, counters, self.ledger, self.board, self._say)
         self.has_jobs = case.jobs is not None
         self.election_ms = (timing_of(case) if case.real else case.raft).election_ms
-        self._case, self._story, self._own_instants = case, story, own_instants
+        self._case = case
+        self._story = story
+        self._own_instants = own_instants
         self._events = self._deliveries = self._at_ns = self._number = 0
         self._roles: dict[str, str] = {}
         self._terms: dict[str, object] = {}  # in which each member took its role
@@ -130,9 +132,11 @@ class Narration:
 
     def follow(self, last: int | None = None) -> None:
         """Read the entries and events that are new since the last call, up to event `last`."""
-        events, self._events = self._story.events[self._events : last], last or len(self._story.events)
+        events = self._story.events[self._events : last]
+        self._events = last or len(self._story.events)
         for event in events:
-            self._at_ns, self._number = event.at_ns, event.number
+            self._at_ns = event.at_ns
+            self._number = event.number
             if event.kind is EventKind.CRASH:
                 self._roles.pop(event.lane, None)
                 self._ended.add(event.lane)
@@ -177,7 +181,8 @@ class Narration:
         self.clients.follow(changes)
 
     def _on_commit(self, event: StoryEvent) -> None:
-        committed, index = self._story.facts.committed, event.number_in("last")
+        committed = self._story.facts.committed
+        index = event.number_in("last")
         untold = map(committed.__getitem__, range(self.ledger.position, len(committed)))
         due = takewhile(lambda each: each.entry.index <= index and each.at_ns <= event.at_ns, untold)
         new = [each.entry for each in due]
@@ -221,7 +226,8 @@ class Narration:
 
     def _words_of_member(self, event: StoryEvent) -> str:
         """Return what a member does about its log, its disk or the configuration, or ""."""
-        who, text = lane(f"n{event.lane[1:]}"), event.tagged_text
+        who = lane(f"n{event.lane[1:]}")
+        text = event.tagged_text
         match event.kind:
             case EventKind.PERSIST if event.details.get("cut") and Trait.SNAPSHOT not in event.traits:
                 words = "{} drops its log from {} on, which was never committed"
@@ -331,11 +337,15 @@ class Narration:
         self.board.tell(lease, words, "warn", is_trouble=True)
 
     def _on_role(self, event: StoryEvent) -> None:
-        role, term, who = str(event.details["role"]), event.details["term"], lane(event.lane)
-        before, self._roles[event.lane] = self._roles.get(event.lane), role
+        role = str(event.details["role"])
+        term = event.details["term"]
+        who = lane(event.lane)
+        before = self._roles.get(event.lane)
+        self._roles[event.lane] = role
         if before == "leader" != role:
             self._say(fill("{} steps down as the leader{}.", who, self._why_it_steps_down(event)), "warn")
-        is_new_term, self._terms[event.lane] = term != self._terms.get(event.lane), term
+        is_new_term = term != self._terms.get(event.lane)
+        self._terms[event.lane] = term
         if role in ROLES and (role != before or (role == "candidate" and is_new_term)):
             text, tone = ROLES[role]
             self._say(fill(text, who, term), tone, is_minor=not tone)

@@ -49,7 +49,8 @@ class FailureNarration(Narration):
 
     def leases_among(self, things: Iterable[Reference]) -> frozenset[Reference]:
         """Return the jobs, and the numbers that are tokens."""
-        numbers, ledger = {value for kind, value in things if kind in (Tag.TOKEN, Tag.NUMBER)}, self.ledger
+        numbers = {value for kind, value in things if kind in (Tag.TOKEN, Tag.NUMBER)}
+        ledger = self.ledger
         tokens = (each for each in (*ledger.leases, *ledger.tickets) if each in numbers)
         return subjects_of(token=tokens) | only(things, "job")
 
@@ -68,7 +69,8 @@ class FailureNarration(Narration):
 
     def _name_for(self, part: Text) -> str | None:
         """Give a name to each job, token, session and call, even if no entry has created it."""
-        value, ledger = part.value, self.ledger
+        value = part.value
+        ledger = self.ledger
         if isinstance(value, str):
             if part.tag in (Tag.JOB, Tag.BATCH) and JOB.fullmatch(value):
                 self.board.name(value)
@@ -104,7 +106,8 @@ class FailureNarration(Narration):
         return event.kind in (EventKind.FAULT, EventKind.CRASH) or super()._is_news(event)
 
     def _follow_entry(self) -> None:
-        first, entry = len(self.sentences), self._story.facts.committed[self.ledger.position].entry
+        first = len(self.sentences)
+        entry = self._story.facts.committed[self.ledger.position].entry
         try:
             changes = self.ledger.apply_next()
             self._on_unanswered(entry, of_clients=False)
@@ -167,7 +170,8 @@ class FailureNarration(Narration):
             if (lease.ending is None and not is_reported) or (
                 lease.ending is Ending.NOT_RENEWED and is_early
             ):
-                lease.ending, what = None, "the lock on " if lease.kind == "lock" else ""
+                lease.ending = None
+                what = "the lock on " if lease.kind == "lock" else ""
                 words = "The store takes {what}{name} from {worker} before its lease is over, {occasion}."
                 self.board.tell(lease, words, what=what, occasion=self._occasion(changes))
         first = len(self.sentences)
@@ -189,7 +193,9 @@ class FailureNarration(Narration):
     def _on_command(self, answered: Answered, verb: str, *, is_minor: bool) -> None:
         """Tell a command. It is minor if another sentence tells what it has done."""
         session, command, value, refusal, seq = answered
-        name, call, things = type(command).__name__, call_of(session, seq), self._things_of(answered)
+        name = type(command).__name__
+        call = call_of(session, seq)
+        things = self._things_of(answered)
         self.calls.setdefault(call, (name, things))
         whose = self._sender(session, seq)
         if isinstance(command, c.OpenSession) and value:
@@ -219,7 +225,8 @@ class FailureNarration(Narration):
         self._say(text, is_minor=is_minor, about=about)
 
     def _follow_sessions(self, changes: Changes) -> None:
-        store, before = self.ledger.store, self._sessions
+        store = self.ledger.store
+        before = self._sessions
         self._sessions = self.ledger.sessions.keys() & store.sessions
         for session in sorted(before - self._sessions):
             how = "as expired" if session in self.ledger.expired else self._occasion(changes)
@@ -237,7 +244,8 @@ class FailureNarration(Narration):
 
     def _add_ends(self, first: int) -> None:
         """Add the end of a timed lease to the sentences about it, from position `first` on."""
-        store, before = self.ledger.store, self._ends_lt
+        store = self.ledger.store
+        before = self._ends_lt
         self._ends_lt = {each.token: each.expires_lt for each in store.locks.values() if each.expires_lt}
         for fetched in store.leases.fetched:
             self._ends_lt[fetched] = store.leases[fetched].since_lt + store.limits.invisibility_ms

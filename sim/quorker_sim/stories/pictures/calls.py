@@ -93,7 +93,8 @@ def _call(begin: StoryEvent, end: StoryEvent | None, last_ns: int) -> _Row:
     name = f"{begin.lane} {begin.text}"
     if end is None:
         return _Row(begin.at_ns, begin.number, last_ns, "unknown", name, "no answer yet")
-    outcome, result = str(end.details["outcome"]), str(end.details["result"])
+    outcome = str(end.details["outcome"])
+    result = str(end.details["result"])
     return _Row(begin.at_ns, begin.number, end.at_ns, outcome, name, result)
 
 
@@ -107,13 +108,15 @@ def _others(story: Story) -> list[_Row]:
 
 
 def _draw_row(axes: c.Drawing, row: _Row, y: float, least_ns: float) -> None:
-    name, left = c.printable(row.name, NAME_CHARS_MAX), row.from_ns / MS
+    name = c.printable(row.name, NAME_CHARS_MAX)
+    left = row.from_ns / MS
     axes.axhline(y, color=c.PALE, linewidth=0.6, zorder=0)
     if row.kind == "note":
         c.write_left(axes, y, name, color=c.GREEN, style="italic")
         axes.plot([left], [y], "D", color=c.GREEN, markersize=5, label="logged line")
         return
-    right, color = max(row.to_ns, row.from_ns + least_ns) / MS, COLORS[row.kind]
+    right = max(row.to_ns, row.from_ns + least_ns) / MS
+    color = COLORS[row.kind]
     c.write_left(axes, y, name, color=c.RED if row.kind == "fault" else c.INK)
     face = c.tint(color, 0.3 if row.kind == "fault" else 1)
     c.box(axes, left, right, y, 0.6, color=face, label=LEGEND.get(row.kind, row.kind))

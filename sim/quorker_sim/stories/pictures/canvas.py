@@ -28,8 +28,13 @@ CHAR_INCHES: Final = 0.072  # the average width of a character
 LABEL_CHARS_MAX: Final = 110
 LANES: Final = {"n": "member", "c": "worker"}
 FORMATS: Final = (".png", ".svg", ".pdf")
-INK, GREY, PALE = "#22272e", "#6b7280", "#e5e7eb"
-RED, GREEN, BLUE, AMBER = "#c62828", "#2e7d32", "#2f62a8", "#b45309"
+INK = "#22272e"
+GREY = "#6b7280"
+PALE = "#e5e7eb"
+RED = "#c62828"
+GREEN = "#2e7d32"
+BLUE = "#2f62a8"
+AMBER = "#b45309"
 TERM_COLORS: Final = ("#0f766e", "#6b7280", BLUE, "#d9730d", "#7c4dab", "#4d7c0f", "#b83280", "#8a5a2b")
 
 

@@ -116,7 +116,8 @@ def _draw_event(
     axes: c.Drawing, event: StoryEvent, y: float, columns: Mapping[str, float], *, is_key: bool
 ) -> None:
     marker, color, size, label = MARKS.get(event.kind, USUAL_MARK)
-    lane, text_x = _process(_lane(event)), max(columns.values(), default=0) + 0.7 * COLUMN_INCHES
+    lane = _process(_lane(event))
+    text_x = max(columns.values(), default=0) + 0.7 * COLUMN_INCHES
     if lane in columns:
         axes.plot([columns[lane]], [y], marker, color=color, markersize=size, zorder=6, label=label)
     if color == c.RED:
@@ -135,7 +136,8 @@ def _draw_message(
 ) -> None:
     """Draw an arrow, or a stump if the message does not arrive."""
     y = _height(send, rows)
-    start, end = columns.get(send.lane), columns.get(str(send.details.get("to")))
+    start = columns.get(send.lane)
+    end = columns.get(str(send.details.get("to")))
     if start is None or end is None:
         return
     if arrival is None:

@@ -36,7 +36,8 @@ def draw_faults(axes: c.Drawing, rows: list[list[StorySpan]], height: float) -> 
     for row, spans in enumerate(rows):
         y = (row + 0.5) * height
         for span in spans:
-            left, right = span.from_ns / MS, span.to_ns / MS
+            left = span.from_ns / MS
+            right = span.to_ns / MS
             c.box(axes, left, right, y, 0.85 * height, color=c.tint(c.RED, 0.16), linewidth=1)
             c.write(axes, left, y, span.text, (4, 0), color=c.RED)
     if rows:

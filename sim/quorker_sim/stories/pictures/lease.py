@@ -28,7 +28,8 @@ TROUBLES: Final = ("frozen", "down")
 
 def _leases_of(story: Story, ledger: Ledger, wanted: str | None) -> list[Lease]:
     """Return the leases of a job or lock, by default of the first with the most to see."""
-    by_subject, probes = dict[str, list[Lease]](), story.facts.probe_jobs
+    by_subject = dict[str, list[Lease]]()
+    probes = story.facts.probe_jobs
     for lease in ledger.leases.values():
         if lease.subject not in probes:
             by_subject.setdefault(lease.subject, []).append(lease)
@@ -54,15 +55,19 @@ def _leases_of(story: Story, ledger: Ledger, wanted: str | None) -> list[Lease]:
 
 def _interest(leases: Sequence[Lease]) -> tuple[bool, ...]:
     refused = [report.what for lease in leases for report in lease.reports if report.refusal]
-    is_lost, is_job = any(lease.ending for lease in leases), leases[0].kind != "lock"
+    is_lost = any(lease.ending for lease in leases)
+    is_job = leases[0].kind != "lock"
     return "result" in refused, bool(refused), is_lost, is_job, len(leases) > 1
 
 
 def draw_lease(figure: c.Drawing, story: Story, title: str, wanted: str | None) -> None:
     """Draw one row for each lease of the job or lock."""
     ledger = story.ledger or Ledger(story.facts).apply_all()
-    every, spans, last_ns = _leases_of(story, ledger, wanted), spans_of(story), story.events[-1].at_ns
-    leases, first = every[-LEASES_MAX:], every[0]
+    every = _leases_of(story, ledger, wanted)
+    spans = spans_of(story)
+    last_ns = story.events[-1].at_ns
+    leases = every[-LEASES_MAX:]
+    first = every[0]
     work = {story[span.number].details["token"]: span for span in spans if span.kind == "hold"}
     end_ns = max(
         [each.to_ns or last_ns for each in leases]
@@ -136,7 +141,8 @@ def _short_tokens(tokens: Sequence[str]) -> list[str]:
 def _draw_bar(
     axes: c.Drawing, lease: Lease, y: float, last_ns: int, char_ms: float, *, is_last: bool
 ) -> None:
-    left, right = lease.from_ns / MS, (lease.to_ns or last_ns) / MS
+    left = lease.from_ns / MS
+    right = (lease.to_ns or last_ns) / MS
     c.box(axes, left, max(right, left + char_ms / 4), y, 0.28, color=c.BLUE)
     noun = "lease" if lease.kind == "job" else lease.kind
     text = c.fitting([f"holds the {noun}", noun], (right - left) / char_ms)
@@ -152,7 +158,8 @@ def _draw_reports(axes: c.Drawing, lease: Lease, y: float, char_ms: float) -> No
     axes.vlines(sorted(each.at_ns / MS for each in renewals), y - 0.14, y - 0.08, color="white", zorder=5)
     reports = [each for each in lease.reports if each not in renewals]
     for report, following in zip(reports, [*reports[1:], None], strict=False):
-        x, color = report.at_ns / MS, c.RED if report.refusal else c.GREEN
+        x = report.at_ns / MS
+        color = c.RED if report.refusal else c.GREEN
         refusal = report.refusal.replace("_", " ")
         text = f"{report.what} refused: {refusal}" if refusal else f"{report.what} accepted"
         marker = "X" if report.refusal else "o"
@@ -171,7 +178,8 @@ def _draw_span(
     texts: list[str],
     color: str,
 ) -> None:
-    left, right = max(span.from_ns, window[0]) / MS, min(span.to_ns, window[1]) / MS
+    left = max(span.from_ns, window[0]) / MS
+    right = min(span.to_ns, window[1]) / MS
     if left < right:
         c.box(axes, left, right, y, 0.18, color=c.tint(color, 0.16))
         c.write(axes, left, y, c.fitting(texts, (right - left) / char_ms), (4, 0), color=color)

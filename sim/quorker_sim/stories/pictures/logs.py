@@ -39,7 +39,8 @@ def draw_logs(
         raise InvalidInput(
             f"{len(instants)} instants do not fit into one picture: pass at most {INSTANTS_MAX}"
         )
-    spans, lanes = spans_of(story), c.members_in(story)
+    spans = spans_of(story)
+    lanes = c.members_in(story)
     end_ns = story.events[-1].at_ns
     instants = [min(at_ns, end_ns) for at_ns in instants] or _telling_instants(story, spans)
     moments = [[_log_at(story, spans, lane, at_ns) for lane in lanes] for at_ns in instants]
@@ -68,7 +69,8 @@ def draw_logs(
 def _telling_instants(story: Story, spans: Sequence[StorySpan]) -> list[int]:
     """Return the instants just before the first fault, just before the first truncations or else
     the end of that fault, and at the end. Leave out those before anything was written."""
-    fault, changes = next(c.faults_among(story, spans), None), story.facts.log_changes
+    fault = next(c.faults_among(story, spans), None)
+    changes = story.facts.log_changes
     lengths: dict[int, int] = {}
     cuts: dict[tuple[int, ...], int] = {}  # Members that drop their entries for the same ones count once.
     for change in changes:

@@ -25,7 +25,8 @@ def draw_members(
     figure: c.Drawing, story: Story, title: str, begin_ns: int, end_ns: int | None, *, messages: bool
 ) -> c.Drawing:
     """Draw the time from `begin_ns` to `end_ns`, and return the axes."""
-    lanes, last_ns = c.members_in(story), story.events[-1].at_ns
+    lanes = c.members_in(story)
+    last_ns = story.events[-1].at_ns
     end_ns = max(last_ns, 1) if end_ns is None else end_ns
     if begin_ns >= end_ns or begin_ns > last_ns:
         raise InvalidInput(
@@ -59,8 +60,10 @@ def draw_members(
 
 
 def _draw_span(axes: c.Drawing, span: StorySpan, y: float, char_ms: float) -> None:
-    left, right = span.from_ns / MS, span.to_ns / MS
-    middle, chars = (left + right) / 2, (right - left) / char_ms
+    left = span.from_ns / MS
+    right = span.to_ns / MS
+    middle = (left + right) / 2
+    chars = (right - left) / char_ms
     if span.kind == "life" and span.term:
         color = c.tint(c.term_color(span.term), STRENGTHS.get(span.text, 0.22))
         c.box(axes, left, right, y, BAR, color=color)
@@ -79,10 +82,8 @@ def _draw_span(axes: c.Drawing, span: StorySpan, y: float, char_ms: float) -> No
 def _draw_events(axes: c.Drawing, events: list[StoryEvent], rows: Mapping[str, float]) -> None:
     commits = [event for event in events if event.kind is EventKind.COMMIT and event.lane in rows]
     if commits:
-        times, heights = (
-            [each.at_ns / MS for each in commits],
-            [rows[each.lane] + BAR * 0.7 for each in commits],
-        )
+        times = [each.at_ns / MS for each in commits]
+        heights = [rows[each.lane] + BAR * 0.7 for each in commits]
         axes.plot(times, heights, "|", color=c.INK, markersize=4, label="commits an entry")
     for event in events:
         if event.kind is EventKind.CRASH and event.lane in rows and event.at_ns < events[-1].at_ns:
@@ -103,7 +104,9 @@ def _draw_messages(axes: c.Drawing, events: list[StoryEvent], rows: Mapping[str,
         if cause in sent and cause == event.details.get("sent")
     ]
     for send, arrival in pairs[:MESSAGES_MAX]:
-        start, end, purpose = rows[send.lane], rows[arrival.lane], _purpose(send)
+        start = rows[send.lane]
+        end = rows[arrival.lane]
+        purpose = _purpose(send)
         edge = BAR / 2 if end > start else -BAR / 2
         color = MESSAGE_COLORS[purpose]
         c.arrow(axes, (send.at_ns / MS, start + edge), (arrival.at_ns / MS, end - edge), color)

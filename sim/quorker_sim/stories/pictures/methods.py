@@ -32,7 +32,8 @@ class Pictures(Questions):
             end: The last instant. The default is the end of the run.
             messages: Whether to draw an arrow for each message between members.
         """
-        picture, end_ns = Picture(f"members of {self.title}"), None if end is None else instant_ns(end)
+        picture = Picture(f"members of {self.title}")
+        end_ns = None if end is None else instant_ns(end)
         draw_members(picture.figure, self.story, self.title, instant_ns(begin), end_ns, messages=messages)
         return self._finished(picture)
 
@@ -83,7 +84,8 @@ class Pictures(Questions):
             kind: The only kind of calls to draw, such as "enqueue". The default is all kinds.
         """
         self._calls((kind,) if kind else ())  # It refuses an unknown kind.
-        picture, end_ns = Picture(f"calls of {self.title}"), None if end is None else instant_ns(end)
+        picture = Picture(f"calls of {self.title}")
+        end_ns = None if end is None else instant_ns(end)
         draw_calls(picture.figure, self.story, self.title, instant_ns(begin), end_ns, kind=kind)
         return self._finished(picture)
 

@@ -34,7 +34,8 @@ def draw_torn_write(figure: c.Drawing, story: Story, title: str, number: int) ->
     torn = _chosen(story, number)
     changed = torn.kept + torn.lost
     sectors = range(max(0, min(changed) - 1), max(changed) + 1)
-    left, right = sectors.start * SECTOR_BYTES, sectors.stop * SECTOR_BYTES
+    left = sectors.start * SECTOR_BYTES
+    right = sectors.stop * SECTOR_BYTES
     records = [record for record in _records(torn) if record.end > left and record.start < right]
     heading = f"{title}: the log file of n{torn.member} at {c.ms_text(torn.at_ns)}"
     last_index, caption = _recovery(story, torn)
@@ -46,7 +47,8 @@ def draw_torn_write(figure: c.Drawing, story: Story, title: str, number: int) ->
     axes = c.axes_of(figure, heading, TOP + len(stages) + 0.4, 0.62)
     axes.set_xlim(left, right)
     for row, shown in enumerate(stages):
-        y, lost = TOP + row + 0.5, torn.lost if row == CUT else ()
+        y = TOP + row + 0.5
+        lost = torn.lost if row == CUT else ()
         c.write_left(axes, y, STAGES[row], weight="bold")
         _draw_records(axes, shown, y, range(left, right), lost)
     _draw_sectors(axes, torn, sectors, len(stages))
@@ -68,7 +70,8 @@ def _chosen(story: Story, number: int) -> TornWrite:
 
 def _records(torn: TornWrite) -> Iterator[_Record]:
     segment, _ = wal.parse_segment_name(torn.path.rpartition("/")[2]) or (0, 0)
-    seed, start = wal.segment_seed(segment, torn.directory_id), wal.SEGMENT_HEADER_BYTES
+    seed = wal.segment_seed(segment, torn.directory_id)
+    start = wal.SEGMENT_HEADER_BYTES
     yield _Record(0, start, 0, is_new=False)
     while header := wal.header_at(torn.written, start, seed):
         end = wal.record_end(header, start)
@@ -98,7 +101,8 @@ def _draw_records(
     c.box(axes, shown.start, shown.stop, y, BAR, color="#f3f4f6", label="zeros", zorder=0)
     holes = [range(sector * SECTOR_BYTES, (sector + 1) * SECTOR_BYTES) for sector in lost]
     for record in records:
-        start, end = max(record.start, shown.start), min(record.end, shown.stop)
+        start = max(record.start, shown.start)
+        end = min(record.end, shown.stop)
         color, kind = (c.AMBER, "entry of this write") if record.is_new else (c.BLUE, "synced entry")
         face, label = (
             (color, kind) if record.index else (c.tint(c.GREY, 0.45), "end of a write, or other mark")

@@ -119,7 +119,9 @@ class _EventRecorder:
     def _drained(self, effects: Sequence[ReplicaEffect]) -> None:
         """Record the effects that `drain` returned. Their causes are all inputs since the previous
         `drain`, or a timer if there were no inputs."""
-        raft, since, first = self._replica.raft, self._since, len(self._story.events)
+        raft = self._replica.raft
+        since = self._since
+        first = len(self._story.events)
         self._since = []
         self._story.cause = since[-1] if since else NOTHING
         if not since:
@@ -168,7 +170,8 @@ def tell(recording: Recording) -> MemberStory:
     difference."""
     recorder = _EventRecorder(recording)
     recorder.told.difference = replay(recording, recorder.begin, recorder.on_input)
-    told, lane = recorder.told, f"n{recorder.told.node_id}"
+    told = recorder.told
+    lane = f"n{recorder.told.node_id}"
     told.story.cause = NOTHING
     if told.difference is not None:
         text = f"this core differs from the recorded one: {told.difference}"
@@ -233,7 +236,8 @@ def _shifts(parts: Sequence[MemberStory]) -> list[int]:
 
 def _ahead(one: MemberStory, other: MemberStory) -> int | None:
     """Return how far the clock of `other` is ahead, if messages went both ways."""
-    there, back = _fastest(one, other), _fastest(other, one)
+    there = _fastest(one, other)
+    back = _fastest(other, one)
     return None if there is None or back is None else (there - back) // 2
 
 

@@ -269,7 +269,8 @@ def _spans(profile: str, done: Iterable[Chunk]) -> list[range]:
 
 def _rest_of(chunk: Chunk, spans: Iterable[range]) -> Iterator[Chunk]:
     """Yield the parts of a chunk outside these ranges."""
-    first, end = chunk.first, chunk.first + chunk.count
+    first = chunk.first
+    end = chunk.first + chunk.count
     for span in (*spans, range(end, end)):
         if first < (until := min(span.start, end)):
             yield Chunk(chunk.profile, first, until - first)
@@ -292,7 +293,9 @@ def run_chunk(
 ) -> Totals:
     """Run the chunk's seeds and return their totals. Stop early when `is_stopped` returns true for
     the next seed, or at the first failure unless `keep_going` is set."""
-    begun, part, source = time.process_time(), Totals(), source_named(chunk.profile)
+    begun = time.process_time()
+    part = Totals()
+    source = source_named(chunk.profile)
     for seed in range(chunk.first, chunk.first + chunk.count):
         if (part.failures and not keep_going) or is_stopped(seed):
             break
@@ -341,7 +344,8 @@ class _SharedWork:
     learns the seed of a process that does not answer."""
 
     def __init__(self, plan: FuzzPlan, is_late: Callable[[], bool]) -> None:
-        self._plan, self._is_late = plan, is_late
+        self._plan = plan
+        self._is_late = is_late
         self._is_stopped: Any = SPAWN.RawValue("b", 0)
         self._seeds: Any = SPAWN.RawArray("Q", ANSWERS_AHEAD * plan.jobs)
 
@@ -379,7 +383,8 @@ class _SharedWork:
         sys.stderr.write(f"{task.chunk.profile} seed {self._seeds[task.slot]} is still running\n")
 
     def totals_of_dead(self, task: _Task, died: Died) -> Totals:
-        profile, seed = task.chunk.profile, self._seeds[task.slot]
+        profile = task.chunk.profile
+        seed = self._seeds[task.slot]
         oracle = "event budget" if died.has_hung else "exception"
         detail = f"its process {died.words}"
         failure = FailedSeed(profile, seed, oracle, detail, mutant=self._plan.mutant, has_ended=False)
@@ -464,7 +469,8 @@ def failure_path(folder: Path, failure: FailedSeed) -> Path:
 
 def write_failure(folder: Path, failure: FailedSeed) -> Path:
     """Writes the failing case as a scenario. Once the bug is fixed, it is a regression test."""
-    found, path = failure.as_failure(), failure_path(folder, failure)
+    found = failure.as_failure()
+    path = failure_path(folder, failure)
     profile = found.profile
     description = f"Saved from {failure.title}, which {breach_words(found.report)}\n"
     if profile:

@@ -43,7 +43,8 @@ class Schedule:
     """Plans the runs for these guarantees, with seeds from `first` on."""
 
     def __init__(self, guarantees: Sequence[Guarantee], first: int) -> None:
-        self._guarantees, self._first = guarantees, first
+        self._guarantees = guarantees
+        self._first = first
         self._costs: dict[str, int] = tomllib.loads(COSTS.read_text(encoding="utf-8"))
         self._planned = Counter[str]()
         self._first_sources = {each.name: first_source(each) for each in guarantees if each.mutant}

@@ -38,7 +38,9 @@ def rows_of(wanted: Sequence[Guarantee], totals: Totals) -> list[Row]:
 
 
 def _row(guarantee: Guarantee, totals: Totals) -> Row:
-    name, sentence, runs = guarantee.name, guarantee.sentence, totals.at_stake[guarantee.name]
+    name = guarantee.name
+    sentence = guarantee.sentence
+    runs = totals.at_stake[guarantee.name]
     if guarantee.command:
         return Row(name, sentence, 0, Verdict.NOT_TESTED, f"it needs {guarantee.needs}", guarantee.command)
     if any(guarantee_of(failure.oracle) == name for failure in totals.failures):

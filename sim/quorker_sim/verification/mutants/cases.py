@@ -184,7 +184,8 @@ def steady(seed: int) -> Case:
 def diverging(seed: int) -> Case:
     """Return a case in which leaders are cut off in turn while all members propose, with one entry
     per append."""
-    draw, case = Stream(seed, "diverging"), expand_plain(seed, FIVE if seed % 2 else TRIO)
+    draw = Stream(seed, "diverging")
+    case = expand_plain(seed, FIVE if seed % 2 else TRIO)
     ops = [
         op_from_number(at_ns, OpKind.PROPOSE, draw.between(1, case.voters), draw.choice((1, 1, 4)))
         for at_ns in _times(case, 20, 2)
@@ -219,7 +220,8 @@ def installing(seed: int) -> Case:
 def swapping(seed: int) -> Case:
     """Return a case in which voters are constantly swapped while leaders are isolated and members
     are slow to apply entries."""
-    draw, case = Stream(seed, "swapping"), expand_plain(seed, CHURN)
+    draw = Stream(seed, "swapping")
+    case = expand_plain(seed, CHURN)
     nodes = case.voters + case.spares
     kinds = (OpKind.SWAP, OpKind.SWAP, OpKind.ADD_VOTER, OpKind.REMOVE, OpKind.PROPOSE)
     ops = [
@@ -244,7 +246,8 @@ def swapping(seed: int) -> Case:
 def breaking(seed: int) -> Case:
     """Return a case that sends real bytes over connections that reset constantly, with snapshots
     and swapped voters."""
-    draw, case = Stream(seed, "breaking"), swapping(seed)
+    draw = Stream(seed, "breaking")
+    case = swapping(seed)
     resets = [
         Fault(at_ns, FaultKind.CONNECTION_RESET, MS, node=draw.between(1, len(case.nodes)))
         for at_ns in _times(case, 20, 15)
@@ -258,7 +261,8 @@ def breaking(seed: int) -> Case:
 
 def reading(seed: int) -> Case:
     """Return a case in which leaders are cut off repeatedly, while all members serve reads."""
-    draw, case = Stream(seed, "reading"), expand_plain(seed, TRIO)
+    draw = Stream(seed, "reading")
+    case = expand_plain(seed, TRIO)
     ops = [
         op_from_number(
             at_ns, draw.choice((OpKind.READ, OpKind.READ, OpKind.PROPOSE)), draw.choice((0, 1, 2, 3))
@@ -300,7 +304,8 @@ def forwarded_reads(seed: int) -> Case:
 def asking(seed: int) -> Case:
     """Return a case in which clients of isolated, frozen or slow members read those members' local
     state while other clients write."""
-    draw, case = Stream(seed, "asking"), expand_plain(seed, LONG_JOBS)
+    draw = Stream(seed, "asking")
+    case = expand_plain(seed, LONG_JOBS)
     kinds = (OpKind.READ_LOCAL, OpKind.READ_LOCAL, OpKind.READ_LINEAR, OpKind.ENQUEUE)
     ops = _draw_ops(draw, range(200 * MS, 1_500 * MS, 7 * MS), kinds, 5)
     ways = (FaultKind.ISOLATE, FaultKind.PAUSE, FaultKind.DEAF)
@@ -370,7 +375,8 @@ def in_batches(seed: int) -> Case:
 def keeping_time(seed: int) -> Case:
     """Return a case in which clients edit, pause, trigger and remove recurring jobs, while leaders
     are cut off."""
-    draw, case = Stream(seed, "keeping time"), expand_plain(seed, replace(TRIO_JOBS, chaos_ms=(2_000, 3_000)))
+    draw = Stream(seed, "keeping time")
+    case = expand_plain(seed, replace(TRIO_JOBS, chaos_ms=(2_000, 3_000)))
     ops = [
         op_from_number(at_ns, OpKind.RECUR, draw.between(1, 3), draw.below(1 << 16))
         for at_ns in _times(case, 200, 60)
@@ -393,7 +399,8 @@ def keeping_dates(seed: int) -> Case:
 
 def wrong_for_good(seed: int) -> Case:
     """Return a case in which all wall clocks jump ahead and stay there, while schedules fire."""
-    draw, case = Stream(seed, "wrong for good"), keeping_time(seed)
+    draw = Stream(seed, "wrong for good")
+    case = keeping_time(seed)
     declared = [
         replace(op_from_number(at_ms * MS, OpKind.RECUR, 1, 0), name=name, act=act)
         for at_ms, name, act in ((300, "tick", "cron"), (310, "tock", "every"))
@@ -412,7 +419,8 @@ def wrong_for_good(seed: int) -> Case:
 
 def cut_off(seed: int) -> Case:
     """Return a case in which workers are cut off repeatedly for about the length of a lease."""
-    draw, case = Stream(seed, "cut off"), expand_plain(seed, TRIO_JOBS)
+    draw = Stream(seed, "cut off")
+    case = expand_plain(seed, TRIO_JOBS)
     stall = FaultKind.LINE_STALL
     ways = (FaultKind.ISOLATE, FaultKind.DEAF, stall, stall, FaultKind.CLIENT_PAUSE)
     plan = [
@@ -460,7 +468,8 @@ def repeating(seed: int) -> Case:
 def unanswered(seed: int) -> Case:
     """Return a case in which all connections stall for about the length of a lease, while slow
     disks delay both the clients' last requests and the expiry of their sessions."""
-    draw, case = Stream(seed, "unanswered"), cut_off(seed)
+    draw = Stream(seed, "unanswered")
+    case = cut_off(seed)
     plan: list[Fault] = []
     ops: list[Op] = []
     for at_ns in _times(case, 1_000, 2_400):
@@ -532,7 +541,8 @@ def crowded(seed: int) -> Case:
 
 def editing(seed: int) -> Case:
     """Return a case like `crowded`, whose jobs have no options and get their arguments edited."""
-    case, draw = crowded(seed), Stream(seed, "editing")
+    case = crowded(seed)
+    draw = Stream(seed, "editing")
     edits = _draw_ops(draw, _times(case, 310, 30), (OpKind.SEND, OpKind.EDIT), _clients_of(case))
     return with_ops(case, edits)
 
@@ -540,7 +550,8 @@ def editing(seed: int) -> Case:
 def contending(seed: int) -> Case:
     """Return a case in which all clients request the same two locks and are cut off meanwhile. Some
     hold a lock, or wait for it, for longer than a session lasts."""
-    draw, case = Stream(seed, "contending"), cut_off(seed)
+    draw = Stream(seed, "contending")
+    case = cut_off(seed)
     ops = [
         op_from_number(at_ns, OpKind.LOCK, draw.between(1, 4), draw.below(1 << 10) | 2)
         for at_ns in _times(case, 200, 30)
@@ -550,12 +561,14 @@ def contending(seed: int) -> Case:
 
 def lagging(seed: int) -> Case:
     """Return a case in which members with slow disks are cut off and catch up by snapshots."""
-    draw, case = Stream(seed, "lagging"), cut_off(seed)
+    draw = Stream(seed, "lagging")
+    case = cut_off(seed)
     plan = [
         Fault(at_ns, FaultKind.ISOLATE, draw.between(100, 400) * MS, Target.FOLLOWER, draw.between(1, 3))
         for at_ns in _times(case, 300, 400)
     ]
-    machine, disk = MachineKnobs(snapshot_every=8), DiskKnobs(median_ns=8 * MS)
+    machine = MachineKnobs(snapshot_every=8)
+    disk = DiskKnobs(median_ns=8 * MS)
     return replace(case, plan=tuple(plan), machine=machine, disk=disk)
 
 
@@ -568,7 +581,8 @@ def trimming(seed: int) -> Case:
 def visiting(seed: int) -> Case:
     """Return a case in which clients that take no jobs hold locks for longer than idle sessions
     stay open."""
-    draw, case = Stream(seed, "visiting"), expand_plain(seed, TRIO_JOBS)
+    draw = Stream(seed, "visiting")
+    case = expand_plain(seed, TRIO_JOBS)
     ops = [
         replace(op, hold_ms=draw.between(500, 2_000))
         for op in _draw_ops(draw, _times(case, 100, 300), (OpKind.LOCK,), 4)
@@ -580,7 +594,8 @@ def visiting(seed: int) -> Case:
 def stalling(seed: int) -> Case:
     """Return a case in which followers' disks stall for so long that the followers need a snapshot.
     They then skip log entries that grant jobs to their workers. The workers also pull jobs."""
-    draw, case = Stream(seed, "stalling"), cut_off(seed)
+    draw = Stream(seed, "stalling")
+    case = cut_off(seed)
     plan = [
         Fault(at_ns, FaultKind.DISK_STALL, draw.between(100, 300) * MS, Target.FOLLOWER)
         for at_ns in _times(case, 300, 400)
@@ -597,7 +612,8 @@ def stalling(seed: int) -> Case:
 def napping(seed: int) -> Case:
     """Return a case in which workers freeze after a request, wake to the answer and are then cut
     off."""
-    draw, case = Stream(seed, "napping"), expand_plain(seed, TRIO_JOBS)
+    draw = Stream(seed, "napping")
+    case = expand_plain(seed, TRIO_JOBS)
     plan: list[Fault] = []
     ops = _enqueued(draw, _times(case, 200, 150))
     for at_ns in _times(case, 800, 2_400):
@@ -671,7 +687,8 @@ def saving(seed: int) -> Case:
 
 def damaging(seed: int) -> Case:
     """Return a case in which each run damages a disk and crashes its member."""
-    draw, case = Stream(seed, "damaging"), expand_plain(seed, FILES_TRIO)
+    draw = Stream(seed, "damaging")
+    case = expand_plain(seed, FILES_TRIO)
     at_ns = draw.between(case.chaos_ns // 4, case.chaos_ns)
     ways = (FaultKind.FILE_ROT, FaultKind.FILE_ROT, FaultKind.FILE_STALE, FaultKind.FILE_MISDIRECTED)
     blow = Fault(at_ns, draw.choice(ways), MS, node=draw.between(1, 3), amount=draw.below(1 << 31) * 2 + 1)
@@ -681,7 +698,9 @@ def damaging(seed: int) -> Case:
 def wiped(seed: int) -> Case:
     """Return a case in which a disk is wiped, and its member crashes repeatedly while it
     rejoins."""
-    draw, case = Stream(seed, "wiped"), expand_plain(seed, FILES_TRIO)
-    node, at_ns = draw.between(1, 3), draw.between(60, 150) * MS
+    draw = Stream(seed, "wiped")
+    case = expand_plain(seed, FILES_TRIO)
+    node = draw.between(1, 3)
+    at_ns = draw.between(60, 150) * MS
     deaths = [Fault(at_ns + after * MS, FaultKind.CRASH, MS, node=node) for after in range(4, 60, 6)]
     return _staged(case, plan=(Fault(at_ns, FaultKind.WIPE, MS, node=node), *deaths))

@@ -112,7 +112,8 @@ def _remember_group(member: Member[SimConnection], _: SimConnection, group: byte
 
 
 def _refuse_forwarded(member: Member[SimConnection], _: NodeId) -> None:
-    own_id, retry_ms = member.replica.node_id, member.replica.config.busy_retry_ms
+    own_id = member.replica.node_id
+    retry_ms = member.replica.config.busy_retry_ms
     for group in member.__dict__.pop("forwarded", []):
         member._on_refused(Refused(group, own_id, DropReason.LEADER_CHANGED, retry_ms))
 
@@ -328,7 +329,8 @@ def _send_as_new(session: ClientSession, seqs: Iterable[int]) -> None:
 
 def _repeat_unknown(session: ClientSession, reason: str) -> None:
     if session.state is not SessionState.LOST:
-        session.state, session.lost_reason = SessionState.LOST, reason
+        session.state = SessionState.LOST
+        session.lost_reason = reason
         session._send_again(list(session._outstanding))
 
 

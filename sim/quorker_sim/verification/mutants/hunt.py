@@ -103,7 +103,8 @@ def lost_mutant(scenario: Scenario) -> str:
     """Plant the bug of `expect.mutant`, if there is one. Return why no seed shows it, or ""."""
     if not scenario.expect.mutant:
         return ""
-    mutant, reports = MUTANTS[scenario.expect.mutant], list[RunReport]()
+    mutant = MUTANTS[scenario.expect.mutant]
+    reports = list[RunReport]()
     for case in scenario.cases():
         reports += run_with(mutant, [case])
         if not overlooked(scenario, mutant, reports[-1:]):

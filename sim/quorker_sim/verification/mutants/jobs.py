@@ -229,7 +229,8 @@ def _fetch_missing(tables: Tables, command: c.FetchNext) -> object:
     for name in command.queues:
         queue = tables.queues.get(name)
         if queue is not None and queue.has_next and not queue.paused:
-            job_id, token = tables.queues.pop_next(queue), tables.next_token()
+            job_id = tables.queues.pop_next(queue)
+            token = tables.next_token()
             holder = tables.session.id if tables.session else 0
             tables.leases.add([Lease(token, job_id, name, holder, LeaseKind.FETCHED, tables.lt, tables.wt)])
             return job_id, name, token
@@ -464,7 +465,8 @@ def _make_first(make: Callable[..., Reply], tables: Tables, command: c.EnqueueBa
 
 
 def _uncount(tables: Tables, batch_id: str, state: str) -> None:
-    batch, kind = tables.batches.get(batch_id), MEMBER_COUNTS.get(state, "pending")
+    batch = tables.batches.get(batch_id)
+    kind = MEMBER_COUNTS.get(state, "pending")
     if batch is not None:
         members.settle_batch(tables, batch, batch._replace(**{kind: getattr(batch, kind) - 1}))
 

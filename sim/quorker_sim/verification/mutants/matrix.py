@@ -49,7 +49,8 @@ def measure(name: str, runs_max: int = 0, shrinks: bool = False) -> Row:
     begun = time.process_time()
     finding = hunt(mutant, runs_max or (QUIET_RUNS if mutant.equivalent else 0))
     spent = time.process_time() - begun
-    violation, report = finding.violation, finding.report
+    violation = finding.violation
+    report = finding.report
     seed = finding.runs - 1  # The case that this seed selects may have another seed of its own.
     return Row(
         name=mutant.name,

@@ -59,7 +59,8 @@ def _with_any_session(why_lost: Original, connection: Argument, held: Argument) 
 
 
 def _forget_attempt(settlement: Argument, **_: object) -> None:
-    settlement.open_attempts, settlement.was_refused = 0, True
+    settlement.open_attempts = 0
+    settlement.was_refused = True
 
 
 def _trust_until_the_deadline(lease: Argument) -> bool:

@@ -219,7 +219,8 @@ def _write_without_sync(write: Original, writer: Argument) -> object:
 
 
 def _write_behind(writer: Argument, *_: object) -> None:
-    write, kept = writer.disk.write, list[Persist]()
+    write = writer.disk.write
+    kept = list[Persist]()
 
     def write_earlier(writes: list[Persist]) -> None:
         if kept and any(each.entries for each in writes):

@@ -89,7 +89,8 @@ def long_away(seed: int) -> Case:
 def joining_old(seed: int) -> Case:
     """Return a case in which the spare member becomes a learner just before the format level would
     rise. It then leaves and returns, repeatedly."""
-    draw, kinds = Stream(seed, "joining old"), (OpKind.ADD_LEARNER, OpKind.REMOVE)
+    draw = Stream(seed, "joining old")
+    kinds = (OpKind.ADD_LEARNER, OpKind.REMOVE)
     times = range(draw.between(1_300, 1_360), 1_800, draw.between(110, 140))
     return _upgraded(seed, [LAST_IS_DOWN], [Op(at * MS, kinds[turn % 2], 4) for turn, at in enumerate(times)])
 
@@ -118,7 +119,8 @@ def dying_again(seed: int) -> Case:
     """Return a case in which members 1 and 2 come back in turn, and die at their first commands.
     These subscribe a new session after a crash, and resume a suspended one after a partition."""
     kind, back_ms = (FaultKind.CRASH, (80, 160)) if seed % 2 else (FaultKind.ISOLATE, (60, 120))
-    draw, plan = Stream(seed, "dying again"), list[Fault]()
+    draw = Stream(seed, "dying again")
+    plan = list[Fault]()
     for node, at_ms in ((1, 500), (2, 1_200)):
         plan.append(Fault(at_ms * MS, kind, 60 * MS, node=node))
         plan.append(Fault((at_ms + draw.between(*back_ms)) * MS, FaultKind.CRASH, 400 * MS, node=node))

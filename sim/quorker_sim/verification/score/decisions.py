@@ -107,7 +107,8 @@ def _part(condition: Mutation) -> str:
 
 def by_floor(parts: Sequence[Reach]) -> list[Reach]:
     """Return the counts for each key of `FLOORS`, which adds up the small parts."""
-    total, decided = Counter[str](), Counter[str]()
+    total = Counter[str]()
+    decided = Counter[str]()
     for each in parts:
         part = each.part if each.part in FLOORS else REST
         total[part] += each.conditions
@@ -118,7 +119,8 @@ def by_floor(parts: Sequence[Reach]) -> list[Reach]:
 def fewest_reaching(decided: Mapping[T, Collection[str]]) -> list[T]:
     """Return a few runs in which all conditions decide that decide in any of the given runs. Each
     next run is the one that adds the most."""
-    left, chosen = set[str]().union(*decided.values()), list[T]()
+    left = set[str]().union(*decided.values())
+    chosen = list[T]()
     while left:
         chosen.append(max(decided, key=lambda run: len(left.intersection(decided[run]))))
         left.difference_update(decided[chosen[-1]])

@@ -80,7 +80,8 @@ class _Hits(bytearray):
 def _with_probes() -> tuple[list[tuple[Path, int]], _Hits, dict[Place, CodeType]]:
     """Return all statements, a flag for each that says whether it ran, and the functions' code,
     changed to set these flags."""
-    statements, trees = list[tuple[Path, int]](), dict[Path, ast.Module]()
+    statements = list[tuple[Path, int]]()
+    trees = dict[Path, ast.Module]()
 
     def with_probe(path: Path, statement: ast.stmt) -> Iterator[ast.stmt]:
         if _does_something(statement):
@@ -111,9 +112,11 @@ def executed_lines(profile: str, seeds: int) -> Lines:
 
 def shares_of(executed: Sequence[Lines]) -> list[LineCoverage]:
     """Return the line coverage of each package, over all these runs together."""
-    shares, ran = list[LineCoverage](), set[tuple[Path, int]]().union(*executed)
+    shares = list[LineCoverage]()
+    ran = set[tuple[Path, int]]().union(*executed)
     for package in GOALS:
-        directory, missed = _directory(package), dict[str, list[int]]()
+        directory = _directory(package)
+        missed = dict[str, list[int]]()
         statements = sorted(each for each in _with_probes()[0] if each[0].is_relative_to(directory))
         for path, line in (each for each in statements if each not in ran):
             missed.setdefault(path.relative_to(directory).as_posix(), []).append(line)

@@ -88,9 +88,11 @@ def _record(switches: Switches, runs: Runs) -> list[Baseline]:
     found: list[Baseline] = []
     for seed in runs.seeds:
         switches.effects = effects = Counter[str]()
-        case, begun = runs.case(seed), time.process_time()
+        case = runs.case(seed)
+        begun = time.process_time()
         report = run_case(case)
-        cpu_s, is_clean = time.process_time() - begun, report.violation is None
+        cpu_s = time.process_time() - begun
+        is_clean = report.violation is None
         weight = RAFT_RUNS if case.jobs else 1
         found.append(
             Baseline(runs.source, seed, report.digest, report.events, cpu_s, effects, is_clean, weight)
@@ -143,7 +145,8 @@ def _try(
         return Result(mutation, MutantVerdict.UNREACHED)
     switches.active = mutation.name
     signal.signal(signal.SIGPROF, signal.SIG_DFL)  # The signal ends the process.
-    changed, tried = "", 0
+    changed = ""
+    tried = 0
     for run in runs_for(mutation.name, baselines, runs):
         tried += 1
         where = f"{run.profile} seed {run.seed}"

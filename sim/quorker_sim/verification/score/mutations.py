@@ -98,7 +98,8 @@ class Mutator(ast.NodeTransformer):
 
     def __init__(self, file: str, chosen: Container[str] = ()) -> None:
         self.found: list[Mutation] = []
-        self._file, self._chosen = file, chosen
+        self._file = file
+        self._chosen = chosen
         self._function: Function | None = None
         self._in_line: Counter[int] = Counter()
 
@@ -224,7 +225,8 @@ def sample(mutations: Iterable[Mutation], count: int, seed: int) -> list[Mutatio
 @contextmanager
 def switchable(mutations: Sequence[Mutation]) -> Generator[Switches]:
     """Compile these mutants into the core for the block, all switched off."""
-    names, switches = {each.name for each in mutations}, Switches()
+    names = {each.name for each in mutations}
+    switches = Switches()
     trees = {
         file: Mutator(file, names).visit(parse(file)) for file in sorted({each.file for each in mutations})
     }

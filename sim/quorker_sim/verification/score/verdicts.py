@@ -47,7 +47,8 @@ class DetectedShare:
     def interval(self) -> tuple[float, float]:
         """Return the 95 % Wilson confidence interval of the share among all such mutants."""
         variance = self.detected * (self.total - self.detected) / max(self.total, 1)
-        center, radius = self.detected + Z_95**2 / 2, Z_95 * sqrt(variance + Z_95**2 / 4)
+        center = self.detected + Z_95**2 / 2
+        radius = Z_95 * sqrt(variance + Z_95**2 / 4)
         scale = self.total + Z_95**2
         return max(0.0, (center - radius) / scale), min(1.0, (center + radius) / scale)
 

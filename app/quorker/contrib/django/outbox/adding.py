@@ -108,7 +108,8 @@ class Outbox(BaseOutbox):
     def open_table(self) -> Generator[Table]:
         """Provide the table to a relay. A new connection is not from Django's pool, so it takes
         none from the views, and closing it replaces a broken one."""
-        table, connection = self._table(), connections[self.name]
+        table = self._table()
+        connection = connections[self.name]
         is_open = connection.connection is not None
         # A test keeps its own connection. Django closes only those of the main thread after tests.
         is_tests_own = connection.in_atomic_block or (is_open and current_thread() is main_thread())

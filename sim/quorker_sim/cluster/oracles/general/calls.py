@@ -89,7 +89,9 @@ class Calls:
 
     def on_entry(self, accepted: Accepted, outcome: ApplyResult, first_token: int) -> None:
         """Check an entry. The jobs that it has created have ids from `first_token` on."""
-        self._first_token, self._started, self._of_slots = first_token, [], set()
+        self._first_token = first_token
+        self._started = []
+        self._of_slots = set()
         for command, value in accepted:
             self._on_accepted(command, value)
         for notice in outcome.notices:
@@ -197,7 +199,8 @@ class Calls:
             self._allow_deletion(*record.children)
 
     def _on_call(self, spec: c.NewJob, job_id: str) -> None:
-        rules, job = spec.start or _NO_RULES, self.jobs.get(job_id)
+        rules = spec.start or _NO_RULES
+        job = self.jobs.get(job_id)
         may_be_deleted = bool(spec.parent_id or spec.batch_id or rules.within_ms or rules.by_wt)
         if job is None and number_of(job_id) >= self._first_token and job_id not in self._of_slots:
             self.jobs[job_id] = CalledJob(spec, self._store.applied_index, spec.args, may_be_deleted)
@@ -219,14 +222,17 @@ class Calls:
     def _on_slot(self, job_id: str) -> None:
         """Account for a slot of a schedule, which may be merged into a client's debounced job."""
         self._of_slots.add(job_id)
-        job, stored = self.jobs.get(job_id), self._store.jobs.get(job_id)
+        job = self.jobs.get(job_id)
+        stored = self._store.jobs.get(job_id)
         if job and stored and (job.spec.start or _NO_RULES).debounce:
             if (stored.spec.args, stored.spec.headers) != (job.args, job.spec.headers):
                 self._on_merged(job, stored.spec, job_id)
             job.may_be_deleted = True  # The slot may have brought a start deadline.
 
     def _on_merged(self, job: CalledJob, spec: c.NewJob, job_id: str) -> None:
-        job.args, job.is_owed, job.ended_index = spec.args, True, 0
+        job.args = spec.args
+        job.is_owed = True
+        job.ended_index = 0
         job.spec = job.spec._replace(headers=spec.headers)
         rules = spec.start or _NO_RULES
         if job_id in self._lines.get(rules.key, ()) and self._store.level >= DEBOUNCE_KEEPS_ORDER:
@@ -277,7 +283,8 @@ class Calls:
         self._started.append(grant.job_id)
 
     def _on_ended(self, job_id: str) -> None:
-        job, state = self.jobs.get(job_id), self._store.jobs.state_of(job_id)
+        job = self.jobs.get(job_id)
+        state = self._store.jobs.state_of(job_id)
         if job is None or job_id in self.foreign:
             return
         is_excused = state == QUARANTINED or (job.may_be_deleted and state in (DELETED, None))
@@ -287,7 +294,8 @@ class Calls:
                 f"job {job_id} is {state}, but has never run with its acknowledged arguments {format_record(job.args)}",
                 job=job_id,
             )
-        job.is_owed, job.ended_index = False, self._store.applied_index
+        job.is_owed = False
+        job.ended_index = self._store.applied_index
         holds_line = state in FAILURES and (job.spec.start or _NO_RULES).ordered == "hold"
         if not holds_line or self._store.outcome.finished.count(job_id) > 1:
             self._leave_line(job_id)

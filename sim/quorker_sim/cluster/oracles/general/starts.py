@@ -128,7 +128,8 @@ class Starts:
 
     def _obstacle(self, job: Job, before_token: int = 1 << 63) -> str:
         """Return the limit or pause that forbids a start of the job, or ""."""
-        store, rules = self._store, self._rules(job)
+        store = self._store
+        rules = self._rules(job)
         of_key, of_tenant = self._running(rules, before_token) if job.spec.start else (0, 0)
         if rules.key and 0 < rules.limit <= of_key:
             return f"{of_key} running jobs of the key {rules.key}"
@@ -167,7 +168,8 @@ class Starts:
     def _check_rate(self, job: Job) -> None:
         """Check a start against the job's rate limit, with the generic cell rate algorithm. A
         durable job that wakes up does not count as a new start."""
-        rules, now_us = self._rules(job), self._store.lt * 1000
+        rules = self._rules(job)
+        now_us = self._store.lt * 1000
         if self._may_have_woken(job):
             return
         pace = rules.rate, rules.rate_ms, rules.burst
@@ -204,7 +206,8 @@ class Starts:
         a rate, or several limits or tenants, because such jobs may have to wait for each other."""
         store = self._store
         # A job that this entry has changed is in `recent`, so the others need not be decoded again.
-        recent, known = store.jobs.recent, self._waiting
+        recent = store.jobs.recent
+        known = self._waiting
         waiting = [
             recent.get(job_id) or known.get(job_id) or store.jobs[job_id]
             for job_id in store.index.states[ENQUEUED].values()

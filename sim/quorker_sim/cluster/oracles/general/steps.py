@@ -96,7 +96,8 @@ class StepRecords:
         for notice in outcome.notices:
             if isinstance(notice.payload, c.JobGrant) and notice.session in self.store.sessions:
                 self._check_version(notice.payload, self.store.sessions[notice.session].versions)
-        self._tokens, self._level = {*self.store.leases}, self.store.level
+        self._tokens = {*self.store.leases}
+        self._level = self.store.level
 
     def _ledger(self, job_id: str) -> JobLedger:
         if job_id not in self._ledgers:
@@ -140,7 +141,8 @@ class StepRecords:
                 self._ledger(job_id).version_min = 0
             case c.EndRun(job_id, how=how):
                 ledger = self._ledger(job_id)
-                ledger.parked_at, ledger.ended_by = command.waits, how
+                ledger.parked_at = command.waits
+                ledger.ended_by = how
                 if how == "restart":
                     ledger.version_min = ledger.version
                 if command.waits:
@@ -158,7 +160,8 @@ class StepRecords:
 
     def _check_version(self, grant: c.JobGrant, versions: dict[str, int]) -> None:
         if grant.steps is not None and grant.job_id not in self._foreign:
-            ledger, version = self._ledger(grant.job_id), versions.get(grant.task, 0)
+            ledger = self._ledger(grant.job_id)
+            version = versions.get(grant.task, 0)
             ledger.version = ledger.version if grant.steps.records else grant.steps.version
             needed = max(grant.steps.version, ledger.version, ledger.version_min)
             ledger.require(version >= needed, RECORDED, f"of version {needed} goes to version {version}")
@@ -168,7 +171,8 @@ class StepRecords:
     # ------------------------------------------------------------------ what the store says
 
     def _check(self, ledger: JobLedger) -> None:
-        job, ledger.seen = self.store.jobs.get(ledger.job_id), self.store.steps.get(ledger.job_id)
+        job = self.store.jobs.get(ledger.job_id)
+        ledger.seen = self.store.steps.get(ledger.job_id)
         if job is not None and ledger.is_complete and job.id not in self._foreign:
             if ledger.seen or ledger.records or ledger.sent:
                 self._check_records(ledger)
@@ -179,13 +183,16 @@ class StepRecords:
                 ledger.was_restarted |= bool(ledger.restarts)
                 ledger.is_cancelled = False
             ledger.state = job.state
-        ledger.restarts, ledger.awaited, ledger.ended_by = [], [], ""
+        ledger.restarts = []
+        ledger.awaited = []
+        ledger.ended_by = ""
 
     def _query(self, name: str, ledger: JobLedger) -> Decoded:
         return self.store.query(name, {"job_id": ledger.job_id})
 
     def _check_records(self, ledger: JobLedger) -> None:
-        before, page = ledger.records, self._query("job_steps", ledger)
+        before = ledger.records
+        page = self._query("job_steps", ledger)
         records = [StepRecord(*row) for row in page["rows"]]
         ledger.records = {record.place: record for record in records}
         has_commit = any(record.kind == "commit" for record in records)
@@ -386,7 +393,8 @@ def split_at_restart(
     """Return the step records that must stay when an operator restarts a job in this state, and the
     keys of the records that must go. The record of a failed call must stay if the job has gone on
     after it. Otherwise it may stay or go."""
-    places, count = [*records], len(records)
+    places = [*records]
+    count = len(records)
     if isinstance(command, c.RestoreJob):
         return records, []
     if isinstance(command, c.RequeueJob) and command.from_step:

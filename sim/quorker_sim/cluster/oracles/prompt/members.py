@@ -151,7 +151,8 @@ class WatchedMember(Member[SimConnection]):
             raise self._broken(f"neither forwards, refuses nor appends {len(self._held)} groups of commands")
         if replica.now_ms - self._checked_ms < CHECK_EVERY_MS:
             return
-        self._checked_ms, sleep_ms = replica.now_ms, deadline_ms - replica.now_ms
+        self._checked_ms = replica.now_ms
+        sleep_ms = deadline_ms - replica.now_ms
         for wait in waits:
             self._check_wait(wait)
         if replica.is_leader:
@@ -169,7 +170,8 @@ class WatchedMember(Member[SimConnection]):
             )
 
     def _check_maintenance(self, sleep_ms: int) -> None:
-        replica, now = self.replica, self.replica.now_ms
+        replica = self.replica
+        now = self.replica.now_ms
         if (
             replica.store_index == replica.raft.last_index
             and sleep_ms > replica.config.maintenance_interval_ms
@@ -183,7 +185,8 @@ class WatchedMember(Member[SimConnection]):
                 raise self._broken(f"sleeps for {sleep_ms} ms, although maintenance is due earlier")
 
     def _check_snapshot(self) -> None:
-        replica, failed_ms = self.replica, self.snapshot_failed_ms
+        replica = self.replica
+        failed_ms = self.snapshot_failed_ms
         has_failed = failed_ms is not None and replica.now_ms < failed_ms + replica.config.full_disk_retry_ms
         if replica.raft.wants_snapshot and not (replica.saving or has_failed):
             raise self._broken("saves no snapshot for a follower that needs one")

@@ -91,11 +91,13 @@ class WatchedElections(Watched):
         super().become_candidate()
 
     def become_leader(self) -> Leader:
-        self._beat_at, self._answered_at = self.now, {}
+        self._beat_at = self.now
+        self._answered_at = {}
         return super().become_leader()
 
     def tick(self, now: int) -> None:
-        before, timeout = self.acting_as, self.config.election_timeout
+        before = self.acting_as
+        timeout = self.config.election_timeout
         if isinstance(before, Leader):
             self._tick_leader(now, before)
             return
@@ -112,7 +114,9 @@ class WatchedElections(Watched):
         self._check_deadline(now + 2 * timeout if self._is_fit else None)
 
     def _tick_leader(self, now: int, leader: Leader) -> None:
-        config, target, effects = self.config, leader.transfer_to, len(self.effects)
+        config = self.config
+        target = leader.transfer_to
+        effects = len(self.effects)
         super().tick(now)
         since = now - config.election_timeout
         if self.acting_as is not leader:
@@ -178,7 +182,9 @@ class WatchedElections(Watched):
             )
 
     def _step_request(self, request: m.RequestVote) -> None:
-        config, candidate, is_later = self.config, request.sender, request.term > self.term
+        config = self.config
+        candidate = request.sender
+        is_later = request.term > self.term
         has_leader = self.leader != NOBODY and self.now - self.timer_base < config.election_timeout
         is_loyal = is_later and config.check_quorum and has_leader and not request.transfer
         is_free = is_later or self.voted_for == candidate or self.voted_for == self.leader == NOBODY
@@ -203,7 +209,8 @@ class WatchedElections(Watched):
             self._quiet_since = self.now
 
     def _step_vote(self, vote: m.VoteResponse) -> None:
-        before, term = self.acting_as, self.term
+        before = self.acting_as
+        term = self.term
         super().step(vote)
         if self.leader != self.node_id and self.log.term_at(vote.commit_index) == vote.commit_term:
             self._require(self.commit_index >= vote.commit_index, "ignores the commit index of a voter")
@@ -220,7 +227,8 @@ class WatchedElections(Watched):
     # ------------------------------------------------------------------ transfers
 
     def _step_transfer(self, message: Message) -> None:
-        before, target = self.acting_as, self._target
+        before = self.acting_as
+        target = self._target
         super().step(message)
         if type(message) is m.ForwardTransfer and self.acting_as is before:
             self._check_transfer(message.target, target)
@@ -276,7 +284,8 @@ class WatchedReplication(Watched):
         return self.progress[peer].match_index if is_follower else 0
 
     def step(self, message: Message) -> None:
-        peer, before = message.sender, self._match_of(message.sender)
+        peer = message.sender
+        before = self._match_of(message.sender)
         super().step(message)
         index = self._match_of(peer)
         if index < before or (type(message) is m.AppendResponse and message.rejected):
@@ -327,7 +336,8 @@ class WatchedRequests(Watched):
     """Checks the proposals and membership changes of one member."""
 
     def propose(self, items: Sequence[bytes], context: int, kind: EntryKind = NORMAL) -> None:
-        obstacles, count = self._obstacles(), len(self.effects)
+        obstacles = self._obstacles()
+        count = len(self.effects)
         super().propose(items, context, kind)
         outcome = self.effects[count:]
         if outcome and type(outcome[-1]) is Dropped:
@@ -337,7 +347,9 @@ class WatchedRequests(Watched):
         self._check_outcome(outcome, obstacles)
 
     def propose_config(self, change: ConfigChange, context: int) -> None:
-        obstacles, count, leader = self._obstacles(), len(self.effects), self.acting_as
+        obstacles = self._obstacles()
+        count = len(self.effects)
+        leader = self.acting_as
         if isinstance(leader, Leader):
             is_pending = leader.pending_config_index > self.applied_index
             if is_pending or bool(self.conf_state.voters_outgoing) != _is_leaving(change):
@@ -383,7 +395,8 @@ class WatchedRequests(Watched):
 
     def applied(self, index: int) -> None:
         entries = self.log.entries(self.config_index + 1, index + 1)
-        members, last_index = self.conf_state, self.log.last_index
+        members = self.conf_state
+        last_index = self.log.last_index
         super().applied(index)
         for entry in entries:
             if entry.kind in CONFIG_KINDS and not self.is_silent:

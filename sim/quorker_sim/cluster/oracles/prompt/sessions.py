@@ -73,7 +73,8 @@ class WatchedSession(ClientSession):
     # ------------------------------------------------------------------ reasons to send
 
     def open(self, now_ms: int, nonce: int | None = None) -> None:
-        self._must_open, self._openings_ms = True, []
+        self._must_open = True
+        self._openings_ms = []
         super().open(now_ms, nonce)
 
     def submit(self, command: Command, now_ms: int, deadline_ms: int, resolve: Resolve | None) -> int:
@@ -98,7 +99,8 @@ class WatchedSession(ClientSession):
             raise self._broken("does not renew its session on its new route, so the leader takes it for gone")
 
     def _expect_all(self) -> None:
-        self._due, self._must_open = set(self._requests), True
+        self._due = set(self._requests)
+        self._must_open = True
         if self._pause_reason == NO_LEADER:
             self._pause_ends_ms = 0
 
@@ -107,8 +109,10 @@ class WatchedSession(ClientSession):
     ) -> None:
         super().on_refused(seqs, retry_after_ms, reason, leader)
         refused = self._requests.keys() & seqs
-        self._due, self._must_open = self._due | refused, True
-        self._pause_ends_ms, self._pause_reason = self.now_ms + retry_after_ms, reason
+        self._due = self._due | refused
+        self._must_open = True
+        self._pause_ends_ms = self.now_ms + retry_after_ms
+        self._pause_reason = reason
         if all(map(self._is_urgent, refused)):
             self._urgent_pause_ends_ms = self._pause_ends_ms
         for seq in refused:
@@ -222,7 +226,8 @@ class WatchedSession(ClientSession):
         self._is_ticking = False
         if late := [seq for seq, each in self._requests.items() if each.deadline_ms <= now_ms]:
             raise self._broken("lets {} wait beyond the deadline", *late)
-        oldest, overdue_ms = next(iter(self._requests.values()), None), now_ms - self.config.retransmit_ms
+        oldest = next(iter(self._requests.values()), None)
+        overdue_ms = now_ms - self.config.retransmit_ms
         if self.state is OPENING:
             self._must_open = self._must_open or self._openings_ms[-1] <= overdue_ms
         elif self.state is OPEN and oldest and oldest.sent_ms and oldest.sent_ms[-1] <= overdue_ms:

@@ -106,7 +106,9 @@ class _Connection(sqlite3.Connection):
         self, process: ProgramProcess, timeout: float, *, checks_thread: bool, is_in_memory: bool
     ) -> None:
         self._is_in_memory = is_in_memory
-        self._process, self._busy_seconds, self._has_read = process, timeout, False
+        self._process = process
+        self._busy_seconds = timeout
+        self._has_read = False
         self._thread = threading.current_thread() if checks_thread else None
         process.at_end.append(partial(_abandon, ref(self)))
         _Connection.set_authorizer(self, self._own_authorizer)  # A constructor may have set one.
@@ -205,7 +207,8 @@ class _Connection(sqlite3.Connection):
             self._repeat_while_busy(partial(super().executescript, "begin exclusive; commit"), may_wait=True)
         # SQLite does not let a reader wait to become a writer, because two of them would deadlock.
         may_wait = not (self.in_transaction and self._has_read) or bool(COMMITTING.match(sql))
-        changes, releases = self.total_changes, bool(RELEASING.match(sql))
+        changes = self.total_changes
+        releases = bool(RELEASING.match(sql))
         result = self._repeat_while_busy(call, may_wait=may_wait)
         commits |= not self.in_transaction and (releases or self.total_changes != changes)
         self._has_read = self.in_transaction and (self._has_read or bool(READING.search(sql)))
@@ -239,7 +242,8 @@ class _Connection(sqlite3.Connection):
         self._require_use()
 
     def _repeat_while_busy(self, call: Callable[[], T], *, may_wait: bool) -> T:
-        site, results = self._process.site, list[T]()
+        site = self._process.site
+        results = list[T]()
         deadline = site.seconds() + duration_of(self._busy_seconds)
 
         def attempt() -> bool:
@@ -331,7 +335,8 @@ def _replace_functions(connection: sqlite3.Connection, process: ProgramProcess) 
 
 def _date(process: ProgramProcess, name: str, *args: Any) -> Any:
     """Call SQLite's own function in another connection, with the time of the host for "now"."""
-    values, position = [*args], int(name == "strftime")
+    values = [*args]
+    position = int(name == "strftime")
     if str([*values, "now", "now"][position]).lower() == "now":
         values[position : position + 1] = [process.time_ns() / SECOND, "unixepoch"]
     with closing(_connect(":memory:")) as plain:
@@ -343,12 +348,15 @@ def _date(process: ProgramProcess, name: str, *args: Any) -> Any:
 
 def _open(real: Any, database: Any, *args: Any, **named: Any) -> sqlite3.Connection:
     """Replace `sqlite3.connect`."""
-    process, options = here(), dict(zip(ARGUMENTS, args, strict=False), **named)
+    process = here()
+    options = dict(zip(ARGUMENTS, args, strict=False), **named)
     if process.is_dead:
         die()
-    timeout, checks_thread = options.get("timeout", 5.0), options.get("check_same_thread", True)
+    timeout = options.get("timeout", 5.0)
+    checks_thread = options.get("check_same_thread", True)
     target = _target(process, os.fsdecode(database), is_uri=options.get("uri", False))
-    factory, is_in_memory = options.get("factory", sqlite3.Connection), "mode=memory" in target
+    factory = options.get("factory", sqlite3.Connection)
+    is_in_memory = "mode=memory" in target
     if is_in_memory and not isinstance(factory, type):  # It needs neither the disk nor a lock.
         plain: sqlite3.Connection = real(target, **{**options, "uri": True})
         return plain
@@ -369,7 +377,8 @@ def _file_name(path: str) -> str:
 def _check_other_copies(process: ProgramProcess, path: str) -> None:
     """Refuse a job that would change its client's copy of the database of a host, and warn of two
     hosts that may expect to share one. Replicas do not, and `data_dir` is a host's own."""
-    file, is_in_data_dir = _file_name(path), not overlay.name_of(path).startswith(overlay.ROOT)
+    file = _file_name(path)
+    is_in_data_dir = not overlay.name_of(path).startswith(overlay.ROOT)
     others = [each for each in process.peers.values() if each.name != process.name]
     with running_on(REAL):
         holders = [
@@ -409,13 +418,15 @@ def _prepare(name: str, file: Path, *, creates: bool) -> None:
     try:
         if overlay.real_kind(name) == stat.S_IFREG:  # It stays real, so that the program can read it.
             inode = overlay.inode_of(name)
-            is_new, inode.is_database = not inode.is_database, True
+            is_new = not inode.is_database
+            inode.is_database = True
         else:
             is_new = files.reserve_for_sqlite(name, creates=creates)
     except OSError as error:
         raise sqlite3.OperationalError(CANNOT_OPEN) from error
     for suffix in ("", "-wal", "-shm", "-journal") if is_new else ():
-        contents, copy = overlay.contents_of(name + suffix), Path(f"{file}{suffix}")
+        contents = overlay.contents_of(name + suffix)
+        copy = Path(f"{file}{suffix}")
         with running_on(REAL):
             file.parent.mkdir(parents=True, exist_ok=True)
             copy.unlink(missing_ok=True)

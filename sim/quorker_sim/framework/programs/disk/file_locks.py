@@ -46,7 +46,8 @@ def apply(inode: Inode, lock: FileLock) -> None:
                 rival.process.at_end.append(partial(wake, inode))
         return not rivals
 
-    may_wait, takes = not lock.operation & NOT_WAITING, not lock.operation & UNLOCK
+    may_wait = not lock.operation & NOT_WAITING
+    takes = not lock.operation & UNLOCK
     if takes and not wait_until(is_free, inode, lock.call, None if may_wait else 0):
         raise error_of(errno.EAGAIN)
     own = [each for each in inode.locks if each.owner is lock.owner]

@@ -209,7 +209,8 @@ def stop_unsimulated_code(target: str) -> None:
         place = "while it imports a shared module"
         remedy = "name the program by its file, and an installed package in `own_packages`"
     elif (process := TURNS.process_of_thread()) is not None:
-        place, remedy = "in an empty contextvars.Context", "use contextvars.copy_context instead"
+        place = "in an empty contextvars.Context"
+        remedy = "use contextvars.copy_context instead"
     elif (react := _reaction(None)) is not None:
         react(_reaching(target))
         raise ChangeRefused(target)
@@ -225,7 +226,8 @@ def stop_unsimulated_code(target: str) -> None:
 def outside(call: Callable[..., T], /, *args: Any, **named: Any) -> T:
     """Make a call for a program outside the simulation, and warn if it changes a real file or uses
     the network. A library that is imported there serves the test too, and may need both."""
-    process, before = here(), dict[str, object]()
+    process = here()
+    before = dict[str, object]()
 
     def warn(kind: str, deed: str) -> None:
         text = (

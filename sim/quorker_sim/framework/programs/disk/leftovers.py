@@ -104,7 +104,8 @@ def _hiding_refusals() -> Generator[None]:
 
 def drop_variables(*errors: object) -> None:
     """Drop the local variables in the tracebacks of errors and their causes. The lines remain."""
-    left, seen = [*errors], set[int]()
+    left = [*errors]
+    seen = set[int]()
     while left:
         if isinstance(error := left.pop(), BaseException) and id(error) not in seen:
             seen.add(id(error))

@@ -100,7 +100,8 @@ def _relative(whole: str) -> str:
 
 def _resolved(path: str, follows_link: bool) -> str:
     """Act like `realpath`, but ignore the links that the host has removed or replaced."""
-    whole, links = ROOT if path.startswith(ROOT) else os.getcwd(), 0
+    whole = ROOT if path.startswith(ROOT) else os.getcwd()
+    links = 0
     parts = [*filter(None, path.split("/"))]
     while parts:
         if parts[0] == os.pardir and not _is_directory(_relative(whole)):

@@ -42,7 +42,8 @@ class FaultDrawing:
     """Knows which kinds of fault can strike these hosts, and draws the faults of each seed."""
 
     def __init__(self, hosts: Sequence[str], *, is_beside_app: bool) -> None:
-        self._hosts, self._is_beside_app = hosts, is_beside_app
+        self._hosts = hosts
+        self._is_beside_app = is_beside_app
         self.possible = OF_ONE_HOST if is_beside_app else kinds_on(On.PROGRAMS)
         self.defaults = tuple(kind for kind in (*DRAWN, *OF_NETWORK_CLIENTS, K.HOLD) if kind in self.possible)
 
@@ -109,7 +110,8 @@ def draw_cancels(case: Case) -> Iterator[Fault]:
 def with_followers(case: Case) -> Case:
     """Move other requests close behind the cancelled ones, on the same client. What a
     cancellation leaves in a pool often harms only a call that comes at once."""
-    draw, steps = Stream(case.seed, "followers"), [*case.custom]
+    draw = Stream(case.seed, "followers")
+    steps = [*case.custom]
     cancels = [fault for fault in case.plan if fault.kind is K.CLIENT_CANCEL]
     aimed = {fault.at_ns + LEAD_NS for fault in cancels}
     free = [number for number, step in enumerate(steps) if step.at_ns not in aimed]

@@ -101,7 +101,8 @@ def with_slow_and_fast_periods(case: Case) -> Case:
 def with_gentle_faults(case: Case, faults: FaultDrawing, steps: Sequence[Step]) -> Case:
     """Return the case of a seed that is not harsh. `steps` are those that its programs can take."""
     clocks = case.clocks
-    case, has_database = without_faults(case), Step.BEFORE_STATEMENT in steps
+    case = without_faults(case)
+    has_database = Step.BEFORE_STATEMENT in steps
     match mix := mix_of(case.seed):
         case M.HOLDS:
             case = with_holds(case, LONG_HOLD_NS)

@@ -67,7 +67,8 @@ class _Selector(selectors.SelectSelector):
 
     def __init__(self, process: ProgramProcess, on_poll: Callable[[float], None]) -> None:
         super().__init__()
-        self._process, self._on_poll = process, on_poll
+        self._process = process
+        self._on_poll = on_poll
 
     def register(self, fileobj: Any, events: int, data: Any = None) -> selectors.SelectorKey:
         socket_of(self._process, fileobj)
@@ -124,7 +125,8 @@ class ProgramLoop(asyncio.SelectorEventLoop):
         super().set_debug(False)
         self._clock_resolution = RESOLUTION_SECONDS
         self._idle_seconds = 0.0
-        self._polled_at, self._polls = 0.0, 0
+        self._polled_at = 0.0
+        self._polls = 0
         self._spinning = ""  # where the newest callback of a loop that spins is
         self._is_stepping = False
         self._variables = Context().run(_variables_of, process)
@@ -147,7 +149,8 @@ class ProgramLoop(asyncio.SelectorEventLoop):
         self.process.spawn(step_and_rest)
 
     async def _rest(self) -> None:
-        clock, site = self.process.computer.clock, self.process.site
+        clock = self.process.computer.clock
+        site = self.process.site
         if self._idle_seconds == math.inf:
             await self.process.sleep_until(self._polling.next_change())
         elif idle_ms := math.ceil((self._idle_seconds - RESOLUTION_SECONDS / 2) * 1000):
@@ -182,9 +185,11 @@ class ProgramLoop(asyncio.SelectorEventLoop):
         """Do nothing, because the debug mode measures real time and checks real threads."""
 
     def _on_poll(self, idle_seconds: float) -> None:
-        site, self._idle_seconds = self.process.site, idle_seconds
+        site = self.process.site
+        self._idle_seconds = idle_seconds
         if self._polled_at != (now := site.seconds()):
-            self._polled_at, self._polls = now, 0
+            self._polled_at = now
+            self._polls = 0
         self._polls += 1
         if self._polls > ITERATIONS_MAX:
             detail = f"{self.process.name} never lets time pass at {now:.3f} s{self._spinning}"
@@ -381,7 +386,9 @@ async def _to_thread_of_anyio(
     _: object, function: Any, /, *args: Any, limiter: Any = None, **named: Any
 ) -> Any:
     """Replace `anyio.to_thread.run_sync`, whose idle threads all hosts would share."""
-    anyio, call, loop = sys.modules["anyio"], partial(function, *args), current_state().loop
+    anyio = sys.modules["anyio"]
+    call = partial(function, *args)
+    loop = current_state().loop
     async with limiter or anyio.to_thread.current_default_thread_limiter():
         if not isinstance(loop, ProgramLoop):
             return await in_thread(call)()

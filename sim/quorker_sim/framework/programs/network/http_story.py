@@ -21,24 +21,31 @@ CHUNKED: Final = re.compile(rb"\r\ntransfer-encoding:[^\r]*chunked", re.IGNORECA
 CHUNK_SIZE: Final = re.compile(rb"(?:^|\r\n)[0-9a-fA-F]+\r\n(?:\r\n$)?|\r\n$")
 LAST_CHUNK: Final = b"\r\n0\r\n\r\n"
 WITHOUT_BODY: Final = ("1", "204", "304")  # the beginnings of statuses
-KEPT_BYTES, TITLE_CHARS, BODY_BYTES = 16 << 10, 120, 80
+KEPT_BYTES = 16 << 10
+TITLE_CHARS = 120
+BODY_BYTES = 80
 
 
 class _Message:
     def __init__(self, event: StoryEvent, start: re.Match[bytes], *, answers_head: bool) -> None:
         title = (start[1] or start[2]).decode().strip()
         self.title = title[:TITLE_CHARS] + ("…" if len(title) > TITLE_CHARS else "")
-        self.event, self.last_ns = event, event.at_ns
-        self.is_complete, self.words = False, ""
+        self.event = event
+        self.last_ns = event.at_ns
+        self.is_complete = False
+        self.words = ""
         self._is_request, self._has_body = (
             bool(start[1]),
             not (answers_head or title.startswith(WITHOUT_BODY)),
         )
-        self._start, self._end, self._size = b"", b"", 0
+        self._start = b""
+        self._end = b""
+        self._size = 0
 
     def add(self, part: bytes, *, is_partial: bool) -> None:
         self._start += part[: KEPT_BYTES - len(self._start)]
-        self._end, self._size = (self._end + part)[-len(LAST_CHUNK) :], self._size + len(part)
+        self._end = (self._end + part)[-len(LAST_CHUNK) :]
+        self._size = self._size + len(part)
         head, gap, body = self._start.partition(b"\r\n\r\n")
         may_end = False  # whether only the end of the connection shows the end of the message
         if not gap:
@@ -50,7 +57,8 @@ class _Message:
         elif length := LENGTH.search(head):
             self.is_complete = self._size >= len(head + gap) + int(length[1])
         else:
-            self.is_complete, may_end = self._is_request, True
+            self.is_complete = self._is_request
+            may_end = True
         self.words = f"{self.title} {_quoted(body)}" if body else self.title
         if not self.is_complete and (is_partial or not may_end):
             self.words += f", unfinished after {self._size} bytes"
@@ -83,7 +91,8 @@ class HttpStory:
             words = f"more of {message.title}: {_quoted(data[:size])}"
             event.details |= {"outlined": int(is_apart), "words": words}
         message.add(data[:size], is_partial=size < len(data))
-        message.last_ns, message.event.details["words"] = event.at_ns, message.words
+        message.last_ns = event.at_ns
+        message.event.details["words"] = message.words
 
 
 _OVER_TLS: Final = WeakKeyDictionary[object, HttpStory]()

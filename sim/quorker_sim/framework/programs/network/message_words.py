@@ -31,7 +31,8 @@ class MessageWords:
     """Follows what one end of a connection sends. The kernel may take a message in parts."""
 
     def __init__(self, decode: Decoder | None) -> None:
-        self._decode, self._is_text = decode, True
+        self._decode = decode
+        self._is_text = True
 
     def of_start(self, message: bytes, size: int) -> str:
         """Describe a message, of which the first `size` bytes are sent."""

@@ -42,7 +42,8 @@ from quorker_sim.stories.events import EventKind
 
 T = TypeVar("T")
 Address: TypeAlias = tuple[str, int]
-ANY, LOOPBACK = "0.0.0.0", "127.0.0.1"
+ANY = "0.0.0.0"
+LOOPBACK = "127.0.0.1"
 ALIASES: Final = {"": ANY, ANY: ANY, "localhost": LOOPBACK, LOOPBACK: LOOPBACK}
 UNNAMED: Final = ("", 0)  # the address of both ends of a socket pair
 EPHEMERAL_PORTS: Final = range(32_768, 61_000)
@@ -54,7 +55,8 @@ USE_A_FAKE: Final = "replace it with a fake, or with a program on another host"
 def resolve(host: str | bytes | None) -> str:
     """Return the address of a name. An unknown name ends the run, because a program that retries
     would hide it."""
-    name, peers = host.decode() if isinstance(host, bytes) else host or "", here().peers
+    name = host.decode() if isinstance(host, bytes) else host or ""
+    peers = here().peers
     known = {**{key: each.address for each in peers.values() for key in (each.name, each.address)}, **ALIASES}
     if name.lower() not in known:
         refuse(f"looks for the host {name!r}", f"add a program of that name; there are {', '.join(peers)}")
@@ -113,7 +115,8 @@ class ProgramSocket(socket.socket):
 
     def _take_over(self, plain: ProgramSocket) -> None:
         """Become the owner of another socket's descriptor, instead of opening one."""
-        self._io_refs, self._closed = 0, False
+        self._io_refs = 0
+        self._closed = False
         vars(self).update(vars(plain))
         self.process.descriptors[self._number] = self
         if self.process.ports.get(self._address[1]) is plain:
@@ -201,14 +204,17 @@ class ProgramSocket(socket.socket):
     # ------------------------------------------------------------------ connecting
 
     def bind(self, address: Any, /) -> None:
-        host, port, ports = resolve(address[0]), address[1], self.process.ports
+        host = resolve(address[0])
+        port = address[1]
+        ports = self.process.ports
         if host not in (ANY, LOOPBACK, self.process.address):
             raise error_of(errno.EADDRNOTAVAIL)
         if port in ports:
             raise error_of(errno.EADDRINUSE)
         while not port or port in ports:
             port = self.process.draw.choice(EPHEMERAL_PORTS)
-        self._address, ports[port] = (host, port), self
+        self._address = (host, port)
+        ports[port] = self
 
     def listen(self, backlog: int = 0, /) -> None:
         if not self._address[1]:
@@ -266,11 +272,13 @@ class ProgramSocket(socket.socket):
         return 0
 
     def _cannot_reach(self, name: str) -> bool:
-        own, cuts = self.process.name, self.process.site.cuts
+        own = self.process.name
+        cuts = self.process.site.cuts
         return bool(cuts[own, name] or cuts[name, own]) or self.process.peers[name].computer.is_silent
 
     async def _dial(self, host: str, port: int, seconds: float) -> None:
-        process, site = self.process, self.process.site
+        process = self.process
+        site = self.process.site
         name = next((each.name for each in process.peers.values() if each.address == host), process.name)
         deadline = site.seconds() + seconds
         await trio.sleep(process.network_latency())
@@ -293,7 +301,8 @@ class ProgramSocket(socket.socket):
             address = LOOPBACK if host == LOOPBACK else process.address, self._address[1]
             near = Connection(process, address, self._options)
             near.other = Connection(listener.process, (host, port), {**listener._options})
-            near.other.other, self.connection = near, near
+            near.other.other = near
+            self.connection = near
             listener._backlog.append(near.other)
             listener.process.wake()
         self._is_connecting = False
@@ -381,9 +390,13 @@ class ProgramSocket(socket.socket):
 
 def socket_pair(_: int | None = None, type: int = socket.SOCK_STREAM, proto: int = 0) -> tuple[Any, Any]:  # noqa: A002
     """Replace `socket.socketpair` by a local connection, which no network fault breaks."""
-    one, other = ProgramSocket(-1, type, proto), ProgramSocket(-1, type, proto)
+    one = ProgramSocket(-1, type, proto)
+    other = ProgramSocket(-1, type, proto)
     near, far = (Connection(here(), UNNAMED, {**DEFAULTS}) for _ in range(2))
-    near.other, far.other, one.connection, other.connection = far, near, near, far
+    near.other = far
+    far.other = near
+    one.connection = near
+    other.connection = far
     return one, other
 
 

@@ -27,7 +27,8 @@ class StartingServers:
     """Knows the ports for which the clients of one run have waited in vain."""
 
     def __init__(self, cluster: SimulatedCluster) -> None:
-        self._cluster, self._is_over = cluster, not cluster.case.waits_for_servers
+        self._cluster = cluster
+        self._is_over = not cluster.case.waits_for_servers
         self._missed: dict[tuple[str, int], int] = {}  # when a client has last tried a host and port
 
     async def wait(

@@ -57,7 +57,8 @@ class Connection(Socket):
 
     def __init__(self, process: ProgramProcess, address: tuple[str, int], options: Options) -> None:
         super().__init__(process)
-        self.address, self.options = address, options
+        self.address = address
+        self.options = options
         self.line = ""  # of the code that has sent last; see `note_line`
         self.has_sent_eof = self._has_stopped_reading = False
         self._unread = 0  # the bytes that are under way to this end, or wait there
@@ -75,7 +76,8 @@ class Connection(Socket):
     def arrive(self, data: bytes, sent: Sequence[Sent]) -> None:
         super().arrive(data, sent)
         self._unread += len(data)
-        self._quiet_since, self._unanswered = self._inbox[-1][0], 0
+        self._quiet_since = self._inbox[-1][0]
+        self._unanswered = 0
         if self.other._is_aborted:
             self._aborted_at = min(self._aborted_at, self._inbox[-1][0])
         self.process.wake(self._inbox[0][0])
@@ -143,7 +145,8 @@ class Connection(Socket):
 
     def next_change(self) -> float:
         """Return when time alone may make this end ready."""
-        now, times = self._site.seconds(), (self._inbox[0][0] if self._inbox else math.inf, self._reset_at)
+        now = self._site.seconds()
+        times = (self._inbox[0][0] if self._inbox else math.inf, self._reset_at)
         again = now + RETRANSMIT_SECONDS if self._is_cut else math.inf
         return min(self._probe_at, *(due if due > now else again for due in times))
 
@@ -158,10 +161,12 @@ class Connection(Socket):
 
     def _probe(self) -> None:
         """Send a keepalive probe, or give up after too many without an answer."""
-        peer, self._quiet_since = self.other.process, self._site.seconds()
+        peer = self.other.process
+        self._quiet_since = self._site.seconds()
         if self._unanswered >= self.options[PROBES]:
             self.process.note(EventKind.NOTE, f"gets no answer to its keepalive probes from {peer.name}")
-            self._error, self._is_aborted = errno.ETIMEDOUT, True
+            self._error = errno.ETIMEDOUT
+            self._is_aborted = True
             self.close()
         elif peer.computer.is_silent or self._is_cut or self.other._is_cut:
             self._unanswered += 1
@@ -204,7 +209,9 @@ class Connection(Socket):
     def _send_in_steps(self, data: bytes) -> int:
         """Send a part of `data`, and let faults strike. A message has each of its steps once, even
         if the kernel takes it in parts."""
-        draw, size, cut = self.process.draw, min(len(data), WINDOW_BYTES - self.other._unread), None
+        draw = self.process.draw
+        size = min(len(data), WINDOW_BYTES - self.other._unread)
+        cut = None
         if not self._is_within_message:
             self._suffer(self._fault_at(Step.BEFORE_SEND))
             cut = self._fault_at(Step.MID_SEND) if len(data) > PACKET_BYTES else None
@@ -240,7 +247,8 @@ class Connection(Socket):
         self._busy_until = max(self._busy_until, self._site.seconds() + seconds)
 
     def _transmit(self, offered: bytes, size: int) -> None:
-        site, data = self._site, offered[:size]
+        site = self._site
+        data = offered[:size]
         # OpenSSL has its own random numbers, so encrypted bytes differ from run to run.
         site.trace.record(
             site.now_ns(), What.DELIVERED, 0, len(data), 0 if self._is_encrypted else crc32(data)
@@ -280,7 +288,8 @@ class Connection(Socket):
         """Return up to `size` bytes, b"" at the end of the stream, or raise `BlockingIOError`."""
         if not self.can_receive:
             raise error_of(errno.EAGAIN)
-        data, other = self.read_some(), self.other
+        data = self.read_some()
+        other = self.other
         is_reset = self._is_closed or (self._is_readable() and other._is_aborted and not other.has_sent_eof)
         if not data and is_reset and self._error:
             raise error_of(self._take_error())

@@ -78,7 +78,8 @@ class _Channel:
         return result
 
     def write(self, data: Any) -> int:
-        wait, process = self._waiter("write"), self._socket.process
+        wait = self._waiter("write")
+        process = self._socket.process
         size, self._interrupted = self._interrupted, 0
         if not size:
             size = self._complete(partial(self._tls.write, data), wait)
@@ -190,7 +191,8 @@ def _if_simulated(real: Any, sock: ssl.SSLSocket, /, *args: Any, **named: Any) -
 
 def _for_openssl(path: Any) -> Any:
     """Return a real file with the content that the program sees at `path`."""
-    content, site = _content_of(path), here().site
+    content = _content_of(path)
+    site = here().site
     with running_on(REAL):
         if content is None or content == _content_of(path):
             return path

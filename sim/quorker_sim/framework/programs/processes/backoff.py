@@ -20,7 +20,8 @@ class Backoff:
     """Holds the delay of one host: none at first, and then 1, 2, 4 seconds and so on."""
 
     def __init__(self) -> None:
-        self._seconds, self._restarted_at = 0.0, -math.inf
+        self._seconds = 0.0
+        self._restarted_at = -math.inf
         self._waiting = trio.CancelScope()
 
     async def wait(self) -> None:

@@ -42,7 +42,9 @@ class AppConnections:
     """Holds the connections of one run. Without an App, it refuses programs that connect."""
 
     def __init__(self, app: App | None, deployment: ProgramDeployment, proofs: Demands) -> None:
-        self._app, self._deployment, self._proofs = app, deployment, proofs
+        self._app = app
+        self._deployment = deployment
+        self._proofs = proofs
         self._installation = deployment.installation
         self._with_command = hosts_with_worker_command(self._installation.mains)
         self.outboxes = OutboxWatch(self._installation, self._has_relay, proofs)

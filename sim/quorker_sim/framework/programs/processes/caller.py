@@ -34,7 +34,9 @@ class Caller:
     """Performs the calls of a workload in the process of a client."""
 
     def __init__(self, deployment: ProgramDeployment, process: Process, cluster: SimulatedCluster) -> None:
-        self._deployment, self._process, self._cluster = deployment, process, cluster
+        self._deployment = deployment
+        self._process = process
+        self._cluster = cluster
         self._open: list[Done] = []
         process.at_end.append(self._on_died)
 
@@ -47,7 +49,9 @@ class Caller:
         self._process.spawn(partial(self._call, function, seconds, done))
 
     async def _call(self, function: Callable[[], object], seconds: float, done: Done) -> None:
-        process, site, errors = self._process, self._process.site, self._deployment.errors
+        process = self._process
+        site = self._process.site
+        errors = self._deployment.errors
         must_end = self._cluster.is_checking and seconds >= HANG_SECONDS and not errors.expects_timeouts
         ended: tuple[object, Exception | None] = None, Unknown("the time ran out")
         call = _Call(self._deployment, process)
@@ -72,7 +76,8 @@ class Caller:
             done(*ended)
 
     def _on_timeout(self, place: str, seconds: float, *, must_end: bool) -> None:
-        process, site = self._process, self._process.site
+        process = self._process
+        site = self._process.site
         where = f"; it waits in {place}" if place else ""
         process.tell(f"gives up a call after {seconds:g} s{where}")
         if must_end and not process.is_dead:
@@ -95,7 +100,8 @@ class _Call:
     """Runs one function, lets a fault cancel it, and knows where it waited at its timeout."""
 
     def __init__(self, deployment: ProgramDeployment, process: Process) -> None:
-        self._deployment, self._process = deployment, process
+        self._deployment = deployment
+        self._process = process
         self._awaited: object = None
         self._stack: Stack = ()
 

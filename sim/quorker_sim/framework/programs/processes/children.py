@@ -30,8 +30,11 @@ class ChildProcess(ProgramProcess):
         super().__init__(*shared, is_client=False)
         self.host, self.program, self.ended = host, program, trio.Event()
         self.main = program
-        self.files, self.inodes, self.before_call = host.files, host.inodes, host.before_call
-        self.ports, self.numbers = host.ports, host.numbers
+        self.files = host.files
+        self.inodes = host.inodes
+        self.before_call = host.before_call
+        self.ports = host.ports
+        self.numbers = host.numbers
         host.children.append(self)
         self.session_name = f"{host.name}:{len(host.children)}"
         host.at_end.append(self.kill)

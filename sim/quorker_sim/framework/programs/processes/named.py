@@ -155,7 +155,8 @@ def _programs_of(lines: Sequence[object]) -> tuple[NamedProgram, ...]:
 
 
 def _command_of(line: object) -> Command:
-    words, variables = shlex.split(line) if isinstance(line, str) else [str(line)], dict[str, str]()
+    words = shlex.split(line) if isinstance(line, str) else [str(line)]
+    variables = dict[str, str]()
     while isinstance(line, str) and words and VARIABLE.fullmatch(words[0]):
         name, _, variables[name] = words.pop(0).partition("=")
     is_for_python = bool(words) and words[0] in PYTHON

@@ -33,7 +33,9 @@ class OutboxWatch:
     def __init__(
         self, installation: Installation, has_relay: Callable[[ProgramProcess], bool], proofs: Demands
     ) -> None:
-        self._has_relay, self._proofs, mains = has_relay, proofs, installation.mains
+        self._has_relay = has_relay
+        self._proofs = proofs
+        mains = installation.mains
         self._has_any_relay = installation.has_real_workers or bool(hosts_with_worker_command(mains))
         self._servers = [name for name, main in mains.items() if isinstance(main, Postgres)]
         # For each table with rows, the time by which they were committed, if known.

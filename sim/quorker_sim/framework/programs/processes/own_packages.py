@@ -103,11 +103,13 @@ def hints_of_sharing(process: ProgramProcess) -> Iterator[str]:
     for command in (each for each in process.main.commands if not each.target.endswith(".py")):
         package = re.split("[.:]", command.entry_point)[0] or command.package
         if command.is_file or package in LAUNCHERS:
-            is_shared, name = not memory.has_own_module, "the package of its program"
+            is_shared = not memory.has_own_module
+            name = "the package of its program"
         else:
             is_fixed = is_always_shared(package) or package in OF_SIMULATOR
             is_own = is_fixed or memory.is_own(package) or any(map(is_users, places_of(package)))
-            is_shared, name = not is_own, repr(package)
+            is_shared = not is_own
+            name = repr(package)
         if is_shared:
             yield harmless(
                 f"{process.name} runs `{command}` from an installed package, whose variables all processes "

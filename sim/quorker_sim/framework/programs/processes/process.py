@@ -70,7 +70,8 @@ class ProgramProcess(Process):
         is_client: bool,
     ):
         super().__init__(site, computer)
-        self.steps, self.is_client = steps, is_client
+        self.steps = steps
+        self.is_client = is_client
         self.peers, self.data_dir = peers, os.path.abspath(data_dir)
         self.errors = errors
         self.copy_on_write: tuple[str, ...] = ()  # the real paths in which the host may change files
@@ -104,7 +105,8 @@ class ProgramProcess(Process):
         self._waiting: list[trio.CancelScope] = []
         self._left_behind: Directory | None = None
         earlier = peers.get(self.name)
-        self.started_ns, self.has_listened = site.now_ns(), False
+        self.started_ns = site.now_ns()
+        self.has_listened = False
         self.listened_ports: set[int] = set()
         self.wait_for_server: ServerWait | None = None  # delays the connections of a client
         self.is_server: bool = earlier is not None and (earlier.is_server or earlier.has_listened)
@@ -179,7 +181,8 @@ class ProgramProcess(Process):
         """End the process. Only a loss of power affects what was not synced."""
         if self.is_dead:
             return
-        files, before = self.files, self.files.image()
+        files = self.files
+        before = self.files.image()
         self.site.frozen.add(self)
         Context().run(super().kill, how)  # Tasks that this starts must not belong to the dead process.
         self.files = Directory(before)  # takes whatever the process still writes

@@ -28,14 +28,17 @@ from quorker_sim.stories.events import EventKind
 
 ITIMER_REAL: Final = 0  # These are as in the module `signal`, which lacks them on Windows.
 CPU_TIMERS: Final = {1: "ITIMER_VIRTUAL", 2: "ITIMER_PROF"}
-ALARM, WATCHDOG = "alarm", "watchdog"
+ALARM = "alarm"
+WATCHDOG = "watchdog"
 
 
 class _Timer:
     """Calls `ring` after `seconds`, and then after each `interval` unless that is 0."""
 
     def __init__(self, seconds: float, interval: float, ring: Callable[[], None]) -> None:
-        self._now, self._interval, self._ring = here().site.seconds, interval, ring
+        self._now = here().site.seconds
+        self._interval = interval
+        self._ring = ring
         self._due = self._now() + duration_of(seconds)
         self.scope = trio.CancelScope()
 
@@ -70,7 +73,8 @@ def _getitimer(which: int, /) -> tuple[float, float]:
 
 
 def _setitimer(which: int, seconds: float, interval: float = 0.0, /) -> tuple[float, float]:
-    process, before = here(), _getitimer(which)
+    process = here()
+    before = _getitimer(which)
     if not (seconds >= 0 and interval >= 0):
         raise signal.ItimerError(errno.EINVAL, os.strerror(errno.EINVAL))
     if which == ITIMER_REAL:
@@ -117,7 +121,9 @@ def _dump_traceback_later(timeout: float, repeat: bool = False, file: Any = None
 def _wait_for_signal(what: str, accepted: Iterable[int], timeout: float | None) -> int | None:
     """Return a signal of `accepted`, which then has no other effect. If `accepted` is empty, return
     any signal after its handler has run."""
-    numbers, waiters, arrived = frozenset(accepted), here().signal_waiters, list[int]()
+    numbers = frozenset(accepted)
+    waiters = here().signal_waiters
+    arrived = list[int]()
 
     def on_signal(number: int) -> None:
         arrived.append(number)
@@ -150,7 +156,8 @@ def _raise_signal(number: int) -> None:
 
 
 def _set_handler(number: int, handler: object) -> object:
-    before, here().handlers[number] = _get_handler(number), handler
+    before = _get_handler(number)
+    here().handlers[number] = handler
     return before
 
 

@@ -52,7 +52,9 @@ class Peer:
     """Buffers both directions of one simulated connection."""
 
     def __init__(self, connection: Connection) -> None:
-        self.connection, self.inbox, self.outbox = connection, bytearray(), bytearray()
+        self.connection = connection
+        self.inbox = bytearray()
+        self.outbox = bytearray()
         self.is_gone = False  # whether the other end will send nothing more
         self.is_closing = False  # whether this end closes once its outbox is empty
 
@@ -84,7 +86,8 @@ class Session(Peer):
 
     def __init__(self, connection: Connection, number: int) -> None:
         super().__init__(connection)
-        self.number, self.client = number, connection.other.process
+        self.number = number
+        self.client = connection.other.process
 
     def __str__(self) -> str:
         return f"{self.client.name}#{self.number}"
@@ -122,7 +125,8 @@ class Engine(ABC, Generic[S]):
 
     def tell(self, session: S, text: str, traits: Trait = NO_TRAIT, *, is_outlined: bool = True) -> None:
         """Add a line to the story. The outline shows these lines instead of the packets."""
-        name, site = self.process.name, self.process.site
+        name = self.process.name
+        site = self.process.site
         site.tell(
             name,
             EventKind.NOTE,
@@ -138,7 +142,8 @@ class Engine(ABC, Generic[S]):
         listener.setblocking(False)
         listener.bind((ANY, self._port))
         listener.listen()
-        process.is_service, self.sessions = True, []
+        process.is_service = True
+        self.sessions = []
         process.at_end.append(self.crash)
         process.up.set()
         while not process.is_dead:

@@ -41,7 +41,8 @@ def _pause_for_user() -> None:
     is_in_condition = False
     frame: FrameType | None = sys._getframe(2) if is_simulated_thread() else None  # pyright: ignore[reportPrivateUsage]
     while frame is not None and frame.f_globals.get("__name__") in ("threading", "queue", __name__):
-        name, frame = frame.f_code.co_qualname, frame.f_back
+        name = frame.f_code.co_qualname
+        frame = frame.f_back
         is_in_condition |= name.startswith("Condition.") and name != "Condition.__enter__"
     if frame is not None and is_users_frame(frame):
         pause(handles_signals=not is_in_condition)

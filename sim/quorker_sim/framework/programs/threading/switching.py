@@ -33,8 +33,10 @@ from quorker_sim.framework.programs.time.timeouts import duration_of
 from quorker_sim.framework.programs.verdict.lines import this_thread
 from quorker_sim.real.threads import Nap, call_in_loop, has_turn, in_loop, is_simulated_thread
 
-PAUSE_SECONDS_MIN, PAUSE_SECONDS_MAX = 1e-5, 5e-3
-CHANCE_FIRST, CHANCE_MIN = 1 / 2, 1 / 100
+PAUSE_SECONDS_MIN = 1e-5
+PAUSE_SECONDS_MAX = 5e-3
+CHANCE_FIRST = 1 / 2
+CHANCE_MIN = 1 / 100
 CALLS_TO_HALVE_CHANCE: Final = 16
 
 _waiting: Final[dict[object, list[Nap]]] = {}  # by the lock, queue or thread that they wait for

@@ -73,10 +73,8 @@ async def _finish(process: ProgramProcess, thread: threading.Thread) -> Any:
 
 def _on_stuck(process: ProgramProcess, frame: FrameType, spins: bool) -> None:
     if spins:
-        problem, remedy = (
-            f"has used about {PATIENCE_SECONDS} s of CPU time without waiting",
-            "let a loop sleep",
-        )
+        problem = f"has used about {PATIENCE_SECONDS} s of CPU time without waiting"
+        remedy = "let a loop sleep"
     else:
         problem = f"has had almost no CPU time for {PATIENCE_SECONDS} s of real time"
         remedy = "replace a call that really blocks by a fake, or check whether the machine is overloaded"
@@ -85,7 +83,8 @@ def _on_stuck(process: ProgramProcess, frame: FrameType, spins: bool) -> None:
 
 
 def _start(_: object, thread: threading.Thread) -> None:
-    process, own = here(), thread.run
+    process = here()
+    own = thread.run
     if process.is_dead:
         die()
     if thread.ident is not None:
@@ -121,7 +120,8 @@ def _join(real: Any, thread: threading.Thread, timeout: float | None = None) -> 
 def as_main_thread(main: Callable[[], object]) -> object:
     """Call a host's sync function, and then end as Python does, unless the result is to be
     awaited."""
-    process, this_thread.is_main = here(), True
+    process = here()
+    this_thread.is_main = True
     process.main_thread.thread = threading.current_thread()
     directly, process.in_main_thread = process.in_main_thread, partial(_interrupt, process)
     try:

@@ -75,7 +75,8 @@ def _switch(owner: type, name: str, simulated: Callable[..., Any]) -> dict[str, 
     def method(kind: type, /, *args: Any, **named: Any) -> Any:
         return (real if current() is None else simulated)(kind, *args, **named)
 
-    method.__name__, method.__qualname__ = name, real.__qualname__
+    method.__name__ = name
+    method.__qualname__ = real.__qualname__
     return {name: classmethod(method)}
 
 

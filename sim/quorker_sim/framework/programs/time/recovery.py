@@ -21,7 +21,8 @@ def tell_wrong_clocks(deployment: ProgramDeployment) -> None:
 def reset_clocks(deployment: ProgramDeployment, injected: Iterable[Fault]) -> None:
     """Give each host and client the true rate and the true time. Beside an App, the recovery of
     the cluster sets the wall clocks instead, because its jobs must become due."""
-    site, kept = deployment.site, _injected_jumps(injected)
+    site = deployment.site
+    kept = _injected_jumps(injected)
     for name, process in deployment.processes.items():
         if not isinstance(process, ProgramProcess):
             continue

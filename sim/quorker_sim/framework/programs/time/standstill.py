@@ -23,7 +23,8 @@ class Standstill:
     """Counts the calls of one process at the current instant."""
 
     def __init__(self) -> None:
-        self._instant, self._counts = 0.0, Counter[str]()
+        self._instant = 0.0
+        self._counts = Counter[str]()
 
     def is_too_many(self, kind: str, now: float) -> bool:
         """Count a call of this kind, and return whether it exceeds the limit."""

@@ -36,7 +36,8 @@ def seconds_to_timeout() -> float:
 
 def _seconds_to_timer(loop: Any) -> float:
     """asyncio does not say which task a timer cancels, so each timer counts. anyio does say it."""
-    timers, deadline = [each for each in loop._scheduled if not each.cancelled()], math.inf
+    timers = [each for each in loop._scheduled if not each.cancelled()]
+    deadline = math.inf
     if anyio := sys.modules.get("anyio._backends._asyncio"):
         timers = [each for each in timers if getattr(each._callback, "__module__", "") != anyio.__name__]
         deadline = sys.modules["anyio"].current_effective_deadline()

@@ -116,7 +116,8 @@ class ErrorJudge:
         """Judge the plain text of a message, if it begins an HTTP answer with status 5xx."""
         if not (found := SERVER_ERROR.match(data)) or process.is_dead or process.site.is_over:
             return
-        name, status = process.name, int(found[1])
+        name = process.name
+        status = int(found[1])
         self.evidence.server_errors[f"status {status} from {name}"] += 1
         if status in self._expected:
             return
@@ -192,7 +193,8 @@ class ErrorJudge:
         is_standard = type(error).__module__.partition(".")[0] in sys.stdlib_module_names
         is_mistake = is_standard and isinstance(error, MISTAKES)
         is_own = any(is_users_frame(frame) for frame, _ in walk_tb(error.__traceback__))
-        is_healthy, is_handled = self.is_healthy(), bool(fatal)
+        is_healthy = self.is_healthy()
+        is_handled = bool(fatal)
         if isinstance(error, OF_FAULTS):
             fails = is_mistake = False
         elif is_handled:
@@ -206,7 +208,8 @@ class ErrorJudge:
             _fail(process, error, remark + self.remark_on(process, error))
             return
         if is_mistake or (is_healthy and not is_handled and not follows_io_error(error)):
-            name, when = type(error).__name__, " before any fault" if is_healthy else ""
+            name = type(error).__name__
+            when = " before any fault" if is_healthy else ""
             remedy = f"{FOR_STORY}; {REMEDY}" if is_healthy else REMEDY
             text = f"{process.name} {verb} {error_repr(error):.200} at {line_of(error)}{when}: {remedy}"
             text += self.remark_on(process, error)
@@ -297,7 +300,9 @@ def _fail(process: Process, error: BaseException, remark: str = "") -> None:
 def _violation_of(process: Process, error: BaseException, remark: str) -> Violation:
     if isinstance(error, Violation):
         return error
-    name, text, line = process.name, str(error), line_of(error)
+    name = process.name
+    text = str(error)
+    line = line_of(error)
     if "bad yield" in text or "no running event loop" in text:
         text += ': pass runs_in="trio" or runs_in="asyncio" to Programs'
     if isinstance(error, OSError) and error.errno == errno.EBADF:

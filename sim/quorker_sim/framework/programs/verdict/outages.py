@@ -33,7 +33,8 @@ def is_of_outage(error: BaseException | None) -> bool:
     seen: set[int] = set()
     while error is not None and id(error) not in seen:
         seen.add(id(error))
-        package, name = _package_of(type(error).__module__), type(error).__name__
+        package = _package_of(type(error).__module__)
+        name = type(error).__name__
         is_ambiguous = package in DRIVERS and name in AMBIGUOUS
         if package in DRIVERS and (state := _sqlstate_of(error)):
             return state.startswith(STATES)

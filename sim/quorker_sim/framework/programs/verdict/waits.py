@@ -56,12 +56,16 @@ def place_of(stack: Stack) -> str:
     "" for a task of Python or of quorker."""
     users = library = primitive = ""
     for frame, line in stack:
-        name, package = frame.f_code.co_qualname.rpartition("<locals>.")[2], _package_of(frame)
+        name = frame.f_code.co_qualname.rpartition("<locals>.")[2]
+        package = _package_of(frame)
         place = f"{name} at {path_of(frame)}:{line}"
         if package in ("trio", "anyio") or (package in sys.stdlib_module_names and not is_users_frame(frame)):
             primitive = primitive or ("" if "__" in name else name)
         elif is_users_frame(frame):
-            users, library, primitive = place, "", ""
+            users = place
+            library = ""
+            primitive = ""
         elif not _is_quorkers(frame) and package != "outcome":
-            library, primitive = place, ""
+            library = place
+            primitive = ""
     return ", in ".join(filter(None, (users, library, primitive))) if users or library else ""

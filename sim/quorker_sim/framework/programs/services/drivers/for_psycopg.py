@@ -43,7 +43,8 @@ _ended_with_run: Final = weakref.WeakSet[Any]()
 
 def patch_pq(pq: Any, patches: Patches, relays: Relays) -> None:
     """Patch one of the three builds of `psycopg.pq`."""
-    kind, calls = pq.PGconn, _Calls(pq, relays)
+    kind = pq.PGconn
+    calls = _Calls(pq, relays)
     patches.switch(kind, "connect_start", calls.connect_start)
     patches.switch(kind, NOT_BLOCKING, calls.use)
     patches.switch(kind, STATEMENTS, calls.send)
@@ -63,7 +64,9 @@ class _Calls:
     """Holds the replacements for the methods of `PGconn`."""
 
     def __init__(self, pq: Any, relays: Relays) -> None:
-        self._parse, self._real_host, self._relays = pq.Conninfo.parse, pq.PGconn.__dict__["host"], relays
+        self._parse = pq.Conninfo.parse
+        self._real_host = pq.PGconn.__dict__["host"]
+        self._relays = relays
 
     def _host_of(self, pgconn: Any) -> str:
         return "" if pgconn.status == BAD else os.fsdecode(self._real_host.__get__(pgconn))
@@ -95,8 +98,10 @@ class _Calls:
     def get_cancel(self, real: Any, pgconn: Any) -> Any:
         if pgconn.status == BAD:
             return real(pgconn)
-        relay, backend = self._relays.own(self._host_of(pgconn)), pgconn.backend_pid
-        cancel, steps = partial(relay.cancel, backend), partial(relay.cancel_steps, backend)
+        relay = self._relays.own(self._host_of(pgconn))
+        backend = pgconn.backend_pid
+        cancel = partial(relay.cancel, backend)
+        steps = partial(relay.cancel_steps, backend)
         return SimpleNamespace(cancel=cancel, steps=steps, free=lambda: None)
 
     def finish(self, real: Any, pgconn: Any) -> None:
@@ -156,7 +161,8 @@ def patch_pool(module: Any, patches: Patches, _: Relays) -> None:
 
 
 def _use_pool(real: Any, pool: Any, /, *args: Any, **named: Any) -> Any:
-    workers, process = getattr(pool, "_workers", ()), here()
+    workers = getattr(pool, "_workers", ())
+    process = here()
     if workers and not process.is_dead and process.threads.keys().isdisjoint(workers):
         refuse_old_connection()
     return real(pool, *args, **named)

@@ -38,7 +38,9 @@ def patch_psycopg2(psycopg2: Any, patches: Patches, relays: Relays) -> None:
         act = f"connects with psycopg2 {psycopg2.__version__.split()[0]}, which cannot be simulated,"
         patches.forbid(psycopg2, "connect _connect", act, "install psycopg2 2.9 or psycopg 3")
         return
-    calls, connection, cursor = _Calls(psycopg2, relays), extensions.connection, extensions.cursor
+    calls = _Calls(psycopg2, relays)
+    connection = extensions.connection
+    cursor = extensions.cursor
     _patch_replication(psycopg2._psycopg, patches)
     patches.wrap(connection, "__init__", partial(calls.switched, calls.connect))
     patches.wrap(connection, OF_CONNECTION, partial(calls.switched, calls.use))
@@ -61,7 +63,8 @@ def patch_psycopg2(psycopg2: Any, patches: Patches, relays: Relays) -> None:
 def _patch_replication(module: Any, patches: Patches) -> None:
     """Refuse replication in programs, and keep it working for the test. Its constructor in C calls
     the constructor of `connection`, which leads back to the subclass while that is patched."""
-    construct_base, begun = module.connection.__init__, set[int]()
+    construct_base = module.connection.__init__
+    begun = set[int]()
 
     def construct(real: Any, connection: Any, /, *args: Any, **named: Any) -> None:
         if id(connection) in begun:
@@ -129,7 +132,9 @@ class _Calls:
     """Holds the replacements for the methods of connections and cursors."""
 
     def __init__(self, psycopg2: Any, relays: Relays) -> None:
-        self._extensions, self._error, self._relays = psycopg2.extensions, psycopg2.OperationalError, relays
+        self._extensions = psycopg2.extensions
+        self._error = psycopg2.OperationalError
+        self._relays = relays
         self._connecting: set[Relay] = set()
         self.callback = _callback_of(self._extensions)
 
@@ -180,7 +185,8 @@ class _Calls:
             return real(owner, *args, **named)
 
     def close(self, real: Any, connection: Any) -> None:
-        host, process = self._host_of(connection), current()
+        host = self._host_of(connection)
+        process = current()
         relay = self._relays.by_folder.get(host)
         if process is not None and (is_real(host) or relay is not None):
             self.use(real, connection)

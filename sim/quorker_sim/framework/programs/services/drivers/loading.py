@@ -69,7 +69,8 @@ class _Finder:
 
 class _Loader:
     def __init__(self, spec: ModuleSpec, finder: _Finder) -> None:
-        self._spec, self._finder = spec, finder
+        self._spec = spec
+        self._finder = finder
         self._real: Any = spec.loader
 
     def __getattr__(self, name: str) -> Any:

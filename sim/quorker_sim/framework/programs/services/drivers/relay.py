@@ -63,7 +63,8 @@ class Relay(ProgramSocket):
         self.lock = threading.RLock()
         self._untried = [*settings.targets]
         self._peer: Peer | None = None
-        self._far, self._far_number = _real_poll(), -1
+        self._far = _real_poll()
+        self._far_number = -1
         self._real = ExitStack()
         with on_real_machine():
             os.mkdir(folder, 0o700)
@@ -85,7 +86,8 @@ class Relay(ProgramSocket):
             self._near.setblocking(False)
         self._dial_next()
         self._far.register(descriptor, select.POLLIN)
-        self._far_number, self.process.descriptors[descriptor] = descriptor, self
+        self._far_number = descriptor
+        self.process.descriptors[descriptor] = self
 
     def try_next_host(self) -> bool:
         """Give up a host that has not accepted the connection, if the settings name another one."""

@@ -22,7 +22,8 @@ OF_PSYCOPG2: Final = frozenset(f"{COPYING} execute executemany callproc commit t
 
 
 def refuse_stored_methods() -> None:
-    pq, extensions = sys.modules.get("psycopg.pq"), sys.modules.get("psycopg2.extensions")
+    pq = sys.modules.get("psycopg.pq")
+    extensions = sys.modules.get("psycopg2.extensions")
     if pq is not None and not _may_be_bound(pq):
         pq = None
     if pq is None and extensions is None:

@@ -130,7 +130,8 @@ def _packages_in(folder: str) -> list[str]:
 
 
 def _modules_in(folder: str) -> Mapping[str, list[str]]:
-    modules, suffixes = defaultdict[str, list[str]](list), {"", *all_suffixes()}
+    modules = defaultdict[str, list[str]](list)
+    suffixes = {"", *all_suffixes()}
     for entry in _names_in(folder):
         if entry.removeprefix(name := entry.partition(".")[0]) in suffixes:
             modules[name].append(entry)

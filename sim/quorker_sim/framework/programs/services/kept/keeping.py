@@ -49,7 +49,8 @@ def _prepare_and_keep(host: str, now: Circumstances, prepare: Callable[[Recordin
 
 def _store(now: Circumstances, recording: Recording, prepared: Prepared) -> str:
     """Store a copy, and return why that has failed, or ""."""
-    salt, read = secrets.token_hex(16), sorted(recording.variables)
+    salt = secrets.token_hex(16)
+    read = sorted(recording.variables)
     manifest = copies.Manifest(salt, read, now.values(salt, read), recording.values, prepared.warnings)
     try:
         copies.store(Path(now.cache_dir), manifest, prepared.image)
@@ -60,8 +61,10 @@ def _store(now: Circumstances, recording: Recording, prepared: Prepared) -> str:
 
 def _find(now: Circumstances) -> Prepared | str:
     """Return the copy that fits, or why there is none."""
-    paths, survey = _copies_in(Path(now.cache_dir)), Survey(now)
-    reason, misses = f"{now.cache_dir} has no copy yet", list[list[Input]]()
+    paths = _copies_in(Path(now.cache_dir))
+    survey = Survey(now)
+    reason = f"{now.cache_dir} has no copy yet"
+    misses = list[list[Input]]()
     for path in paths:
         try:
             if not (changes := _changes(manifest := copies.manifest_of(path), now, survey)):
@@ -83,7 +86,8 @@ def _copies_in(folder: Path) -> list[Path]:
 
 
 def _changes(manifest: copies.Manifest, now: Circumstances, survey: Survey) -> list[Input]:
-    old, new = manifest.circumstances, now.values(manifest.salt, manifest.variables_read)
+    old = manifest.circumstances
+    new = now.values(manifest.salt, manifest.variables_read)
     changes = [each for each in new | old if old.get(each) != new.get(each)]
     return changes + [each for each, value in manifest.read.items() if survey.value_of(each) != value]
 

@@ -98,7 +98,8 @@ class Recording:
     def obstacles(self) -> Iterator[str]:
         """Yield the reasons why the values may not be what the setup has seen."""
         yield from self._obstacles
-        now, shared = Survey(self._circumstances), {file for _, file in loaded_code.shared_modules()}
+        now = Survey(self._circumstances)
+        shared = {file for _, file in loaded_code.shared_modules()}
         for each, value in self.values.items():
             if value == SPECIAL:
                 yield f"the setup reads {each.name}, which is {SPECIAL}"
@@ -188,7 +189,8 @@ class _WatchedInput:
     """Stands for `sys.stdin`, whose data no later command could compare."""
 
     def __init__(self, real: Any, obstacles: list[str]) -> None:
-        self._real, self._obstacles = real, obstacles
+        self._real = real
+        self._obstacles = obstacles
 
     @cached_property
     def buffer(self) -> _WatchedInput:

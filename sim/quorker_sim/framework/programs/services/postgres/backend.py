@@ -31,14 +31,17 @@ class Backend:
     """Holds a real connection, and knows which requests the server has still to answer."""
 
     def __init__(self, server: Server, startup: Message) -> None:
-        self.pid, self.status = 0, wire.IDLE
+        self.pid = 0
+        self.status = wire.IDLE
         self.owed = deque[Message]()
         self.replies: list[tuple[Message, Message]] = []  # each after its request
         self.is_ready = False  # whether no request has followed the last READY
         self.is_copying = False  # whether the server waits for the rows of COPY
         self.has_ended = self._is_ending = False
         self._is_skipping = False  # After an error, all requests up to the next SYNC are ignored.
-        self._server, self._unsent, self._unread = server, bytearray(), bytearray()
+        self._server = server
+        self._unsent = bytearray()
+        self._unread = bytearray()
         self._socket = socket.socket(socket.AF_UNIX)
         self._socket.connect(server.address)
         self._socket.setblocking(False)
@@ -86,7 +89,9 @@ class Backend:
     def settle(self, on_silence: Callable[[Backend], None] = lambda _: None) -> bool:
         """Let the backend run. Return True once it has answered everything, and False if it waits
         for a lock. Raises `QueryFailed` if it does neither."""
-        poll, log, deadline = select.poll(), self._server.log, time.monotonic() + PATIENCE_SECONDS
+        poll = select.poll()
+        log = self._server.log
+        deadline = time.monotonic() + PATIENCE_SECONDS
         poll.register(log, select.POLLIN)
         while self._send():
             poll.register(self._socket, select.POLLIN | (select.POLLOUT if self._unsent else 0))
@@ -132,9 +137,11 @@ class Backend:
             case wire.BACKEND_KEY:
                 self.pid = Reader(reply.body).number()
             case wire.READY:
-                self.status, self.is_ready = reply.body, not self._is_skipping
+                self.status = reply.body
+                self.is_ready = not self._is_skipping
             case wire.COPY_BEGINS:  # The server ignores a SYNC that is already on its way.
-                self.is_copying, self.owed = True, deque([request])
+                self.is_copying = True
+                self.owed = deque([request])
             case wire.ERROR if wire.LAST_REPLIES.get(request.kind) != (wire.READY,):
                 self._skip_to_sync()
             case _:
@@ -176,7 +183,8 @@ class Backend:
 
 
 def _rows_of(replies: Sequence[Message]) -> list[tuple[Any, ...]]:
-    rows, types = list[tuple[Any, ...]](), list[int]()
+    rows = list[tuple[Any, ...]]()
+    types = list[int]()
     for kind, body, _ in replies:
         if kind == wire.ERROR:
             raise QueryFailed(explained(Reader(body).fields()))

@@ -40,7 +40,9 @@ from quorker_sim.framework.programs.services.service import Engine
 from quorker_sim.world.text import Tag, Text, joined, tagged
 from quorker_sim.world.units import SECOND, US
 
-DELAY_CHANCE, DELAY_SECONDS_MIN, DELAY_SECONDS_MAX = 1 / 4, 1e-4, 2e-2
+DELAY_CHANCE = 1 / 4
+DELAY_SECONDS_MIN = 1e-4
+DELAY_SECONDS_MAX = 2e-2
 COMMIT: Final = re.compile(r"\s*(commit|end)\b", re.IGNORECASE)
 DEADLOCK: Final = "40P01"
 INTERRUPTED: Final = ("57014", "57P01")  # the errors after SIGINT and SIGTERM
@@ -62,7 +64,9 @@ class Bridge(Engine[SqlSession]):
         self.has_delays = True
         self.on_step: Callable[[Step, SqlSession], None] | None = None  # runs before a fault can strike
         self._undo = undo
-        self._server, self._database, self._doubts = server, database, doubts
+        self._server = server
+        self._database = database
+        self._doubts = doubts
         self._monitor = Monitor(undo.enter_context(closing(connect(server, catalog.ADMIN, database))))
         self._by_pid: dict[int, SqlSession] = {}
         self._reader: Backend | None = None
@@ -90,7 +94,8 @@ class Bridge(Engine[SqlSession]):
     def _close_sessions(self) -> None:
         """End all backends. A waiter that this frees is still stopped, and ends before it runs."""
         for each in self._living():
-            each.is_closing, each.is_parked = True, False
+            each.is_closing = True
+            each.is_parked = False
             if each.has_started:
                 each.backend.close()
 
@@ -153,7 +158,8 @@ class Bridge(Engine[SqlSession]):
                 f"connects as {catalog.ADMIN}, which belongs to the simulator: use another user"
             )
         backend = session.backend = Backend(self._server, wire.startup(timeouts.renamed(parameters), version))
-        session.has_started, self._by_pid[backend.pid] = True, session
+        session.has_started = True
+        self._by_pid[backend.pid] = session
         if not backend.has_ended:
             backend.run(f"SET seed = {self.process.draw.random():.15f}")
             session.read_timeouts()
@@ -175,7 +181,8 @@ class Bridge(Engine[SqlSession]):
 
     def _plan(self, session: SqlSession) -> None:
         """Decide when a batch starts. A statement may take time, as a thread may pause."""
-        session.starts_at, draw = self._now, self.process.pauses
+        session.starts_at = self._now
+        draw = self.process.pauses
         calls = [each for each in session.calls() if not is_of_driver(each)]
         if not calls:
             return
@@ -227,7 +234,8 @@ class Bridge(Engine[SqlSession]):
 
     def _settle(self, session: SqlSession) -> list[int]:
         """Return the process ids for which the backend waits in the end."""
-        backend, holders = session.backend, list[int]()
+        backend = session.backend
+        holders = list[int]()
         self._server.set_clock(
             Readings(session.transaction_us, session.statement_us, self._wall_us(), session.number)
         )
@@ -290,7 +298,8 @@ class Bridge(Engine[SqlSession]):
     def _simulated_error(
         self, session: SqlSession, error: dict[str, str], expired: Timeout | None
     ) -> dict[str, str]:
-        code, message = error[wire.CODE], explained(error)
+        code = error[wire.CODE]
+        message = explained(error)
         if code == catalog.REFUSAL:
             raise session.refusal(message)
         for timeout in (each for each in TIMEOUTS.values() if (each.code, each.message) == (code, message)):
@@ -298,7 +307,8 @@ class Bridge(Engine[SqlSession]):
                 f"has set a {timeout.name} in real time: use SET or set_config, not EXECUTE"
             )
         if expired is not None and code in INTERRUPTED:
-            code, message = expired.code, expired.message
+            code = expired.code
+            message = expired.message
             if expired is timeouts.LOCK and "PL/pgSQL function" in error.get(wire.CONTEXT, ""):
                 session.doubt(timeouts.IN_FUNCTION)
         if code == DEADLOCK and wire.DETAIL in error:

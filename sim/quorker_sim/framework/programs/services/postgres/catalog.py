@@ -15,7 +15,8 @@ from typing import Final, NamedTuple
 
 from quorker_sim.framework.programs.services.postgres.timeouts import PREFIX, TIMEOUTS
 
-ADMIN, READER = "quorker_admin", "quorker_reader"
+ADMIN = "quorker_admin"
+READER = "quorker_reader"
 CLOCK_FILE: Final = "quorker_clock"
 DIGITS: Final = 20
 REFUSAL: Final = "QK001"  # the SQLSTATE of a function that is not simulated

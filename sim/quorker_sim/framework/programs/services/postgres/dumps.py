@@ -34,9 +34,14 @@ class Query(NamedTuple):
 def queries_of(script: str) -> Iterator[Query]:
     """Yield the queries of a script, which may begin with a byte order mark. Raises
     `InvalidInput`."""
-    script, pieces, at, is_dump = script.removeprefix("\ufeff"), list[str](), 0, False
+    script = script.removeprefix("\ufeff")
+    pieces = list[str]()
+    at = 0
+    is_dump = False
     while tokens := _statement_at(script, at):
-        start, end, words = tokens[0].start, tokens[-1].end, " ".join(each.text.lower() for each in tokens)
+        start = tokens[0].start
+        end = tokens[-1].end
+        words = " ".join(each.text.lower() for each in tokens)
         for edge in DUMP_EDGE.finditer(script, at, start):
             is_dump = not edge[1]
             pieces.append("" if is_dump else AFTER_DUMP)
@@ -46,7 +51,8 @@ def queries_of(script: str) -> Iterator[Query]:
         elif COPIES_ROWS.match(words):
             rows = _rows_at(script, start, end)
             yield from (Query("".join(pieces)), Query(script[start:end], rows[1]))
-            pieces, end = [], rows.end()
+            pieces = []
+            end = rows.end()
         elif not (is_dump and words.startswith(LEFT_OUT)):
             pieces.append(script[at:end])
         at = end

@@ -191,7 +191,8 @@ class _InSetup(Service):
 
     def __init__(self, port: int, server: Server, database: str) -> None:
         super().__init__(port)
-        self._server, self._database = server, database
+        self._server = server
+        self._database = database
 
     def open(self, undo: ExitStack) -> Bridge:
         bridge = Bridge(self.port, self._server, self._database, {}, undo)

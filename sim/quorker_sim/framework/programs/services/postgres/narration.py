@@ -19,7 +19,11 @@ from quorker_sim.framework.programs.services.postgres.wire import Call, Message,
 from quorker_sim.stories.events import NO_TRAIT, Trait
 from quorker_sim.world.text import Tag, Text, fill, tagged
 
-SQL_CHARS_MAX, LIST_CHARS_MAX, VALUE_CHARS_MAX, ROW_CHARS_MAX, ROWS_MAX = 180, 50, 40, 70, 3
+SQL_CHARS_MAX = 180
+LIST_CHARS_MAX = 50
+VALUE_CHARS_MAX = 40
+ROW_CHARS_MAX = 70
+ROWS_MAX = 3
 WRITE_CHARS_MAX: Final = 500  # An ORM writes all columns, and any of them may be the stale one.
 OF_DRIVERS: Final = re.compile(
     r"""[\s;]*+(
@@ -31,7 +35,8 @@ OF_DRIVERS: Final = re.compile(
     )""",
     re.VERBOSE | re.IGNORECASE | re.DOTALL,
 )
-BEGINS, ENDS = ("BEGIN", "START TRANSACTION"), ("COMMIT", "ROLLBACK")
+BEGINS = ("BEGIN", "START TRANSACTION")
+ENDS = ("COMMIT", "ROLLBACK")
 COUNTED: Final = re.compile(r"[A-Z]+ (?:0 )?(\d+)")  # a tag such as "UPDATE 2" or "INSERT 0 1"
 PLAIN_NAME: Final = re.compile(r'"[a-z_][a-z0-9_]*"')
 
@@ -85,14 +90,18 @@ class Narrator:
         yield from (line for line in (Line(begin, Trait.BEGIN), Line(text, traits)) if line.text)
 
     def _on_reply(self, request: Message, reply: Message, has_committed: bool) -> Iterator[Line]:
-        call, reader = request.call, Reader(reply.body)
+        call = request.call
+        reader = Reader(reply.body)
         if reply.kind == wire.NOTIFICATION:
             reader.number()
             yield Line(f"is notified on {reader.text()}: {_literal(reader.text())}", Trait.NOTIFICATION)
         elif reply.kind == wire.ERROR:
             error = reader.fields()
             words = f"error {error[wire.CODE]}: {_cut(error[wire.MESSAGE], SQL_CHARS_MAX)}"
-            self._rows, self._count, self._results, self._tags = [], 0, [], []
+            self._rows = []
+            self._count = 0
+            self._results = []
+            self._tags = []
             if call:
                 yield from self._outlined(_with_result(call, words), Trait.ERROR)
             else:
@@ -103,7 +112,8 @@ class Narrator:
                 yield from self._finished(call, has_committed=has_committed)
 
     def _collect(self, call: Call, reply: Message) -> None:
-        statement, reader = call.statement, Reader(reply.body)
+        statement = call.statement
+        reader = Reader(reply.body)
         if reply.kind == wire.PARAMETER_TYPES:
             statement.parameter_types = reader.numbers(4)
         elif reply.kind == wire.COLUMNS:
@@ -116,7 +126,8 @@ class Narrator:
         elif reply.kind in (wire.COMPLETE, wire.SUSPENDED):
             self._tags.append(tag := reader.text())
             self._results.append(self._result(call, tag))
-            self._rows, self._count = [], 0
+            self._rows = []
+            self._count = 0
 
     def _result(self, call: Call, tag: str) -> str:
         if self._rows:
@@ -126,8 +137,10 @@ class Narrator:
         return "rolled back" if tag == "ROLLBACK" and tag not in call.statement.sql.upper() else ""
 
     def _finished(self, call: Call, *, has_committed: bool) -> Iterator[Line]:
-        results, tags = _cut("; ".join(filter(None, self._results)), SQL_CHARS_MAX), ";".join(self._tags)
-        self._results, self._tags = [], []
+        results = _cut("; ".join(filter(None, self._results)), SQL_CHARS_MAX)
+        tags = ";".join(self._tags)
+        self._results = []
+        self._tags = []
         text = _with_result(call, results)
         if tags in BEGINS:
             self._begin = text
@@ -144,7 +157,9 @@ def sql_words(call: Call) -> str:
     """Return a statement in one short line, with the parameters in their places."""
     values = decoded(call.parameters, call.statement.parameter_types, call.parameter_formats)
     literals = {f"${number}": _literal(value) for number, value in enumerate(values, 1)}
-    tokens, pieces, end = [*tokens_of(call.statement.sql)], list[str](), 0
+    tokens = [*tokens_of(call.statement.sql)]
+    pieces = list[str]()
+    end = 0
     names = [each.text[1:-1] if PLAIN_NAME.fullmatch(each.text) else each.text for each in tokens]
     needless = _needless(tokens, names)
     for at, token in enumerate(tokens):

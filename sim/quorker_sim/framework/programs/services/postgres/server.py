@@ -54,7 +54,9 @@ class Folder:
     """Holds a data directory that only `owner` can enter. None means our own user."""
 
     def __init__(self, path: str, owner: int | None, guard: int) -> None:
-        self.path, self._owner, self._guard = path, owner, guard
+        self.path = path
+        self._owner = owner
+        self._guard = guard
 
     def write(self, image: Image) -> None:
         """Fill the folder, and then give it to its owner."""
@@ -186,8 +188,11 @@ class Server:
 
     def __init__(self, folder: Folder, program: subprocess.Popen[bytes], clock: int) -> None:
         assert program.stderr is not None
-        self.log, self.address = program.stderr.fileno(), f"{folder.path}/.s.PGSQL.5432"
-        self._folder, self._program, self._clock = folder, program, clock
+        self.log = program.stderr.fileno()
+        self.address = f"{folder.path}/.s.PGSQL.5432"
+        self._folder = folder
+        self._program = program
+        self._clock = clock
         os.set_blocking(self.log, False)
 
     def read_log(self) -> bytes:

@@ -73,7 +73,8 @@ class SqlSession(Session):
         return False
 
     def drop_requests(self) -> None:
-        self.batch, self.starts_at = [], math.inf
+        self.batch = []
+        self.starts_at = math.inf
         self.inbox.clear()
 
     def calls(self) -> list[Call]:
@@ -81,7 +82,8 @@ class SqlSession(Session):
 
     def forward_batch(self, now: float, wall_us: int) -> None:
         if not self.backend.is_copying:
-            self._statement_at, self.statement_us = now, wall_us
+            self._statement_at = now
+            self.statement_us = wall_us
         if self.backend.is_idle:
             self._begin_transaction()
         self._sets_timeout |= any(map(_sets_timeout, self.calls()))
@@ -91,7 +93,8 @@ class SqlSession(Session):
             self.backend.put(request)
             if request.kind in COPY_ENDS or (is_pipeline and request.kind == wire.EXECUTE):
                 self.backend.put(Message(wire.FLUSH))
-        self.batch, self.starts_at = [], math.inf
+        self.batch = []
+        self.starts_at = math.inf
 
     def on_complete(self, tag: str) -> None:
         self.listens |= tag == "LISTEN"
@@ -99,7 +102,8 @@ class SqlSession(Session):
             self._begin_transaction()
 
     def _begin_transaction(self) -> None:
-        self._transaction_at, self.transaction_us = self._statement_at, self.statement_us
+        self._transaction_at = self._statement_at
+        self.transaction_us = self.statement_us
 
     def _translated(self, request: Message) -> Message:
         """Return the request with its call, and with SQL that follows the simulation."""
@@ -108,8 +112,10 @@ class SqlSession(Session):
             call, sql = self._rewritten(reader.text())
             body = wire.texts(sql) + reader.rest()
         elif kind == wire.PARSE:
-            name, (call, sql) = reader.text(), self._rewritten(reader.text())
-            body, self._statements[name] = wire.texts(name, sql) + reader.rest(), call
+            name = reader.text()
+            (call, sql) = self._rewritten(reader.text())
+            body = wire.texts(name, sql) + reader.rest()
+            self._statements[name] = call
             call.statement.parameter_types = reader.numbers(4)
         elif kind == wire.BIND:
             name = reader.text()

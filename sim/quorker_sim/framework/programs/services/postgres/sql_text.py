@@ -106,7 +106,8 @@ class Rewritten:
 
 
 def rewritten(sql: str) -> Rewritten:
-    result, lower = Rewritten(sql), sql.lower()
+    result = Rewritten(sql)
+    lower = sql.lower()
     result.sets_timeout = "set_config" in lower and any(name in lower for name in TIMEOUTS)
     if any(word in lower for word in WORDS):
         result.sql = _rewrite(sql, result, is_body=False)
@@ -124,7 +125,8 @@ def _rewrite(sql: str, result: Rewritten, *, is_body: bool) -> str:
             statements.append([])
         else:
             statements[-1].append(token)
-    pieces, done = list[str](), 0
+    pieces = list[str]()
+    done = 0
     for tokens in statements:
         statement = _Statement(tokens, result, is_body=is_body)
         for at, token in enumerate(tokens):
@@ -137,7 +139,9 @@ class _Statement:
     """Decides about each token between two semicolons, and adds its findings to `result`."""
 
     def __init__(self, tokens: list[Token], result: Rewritten, *, is_body: bool) -> None:
-        self._tokens, self._result, self._is_body = tokens, result, is_body
+        self._tokens = tokens
+        self._result = result
+        self._is_body = is_body
         words = self._words = [each.text.lower() for each in tokens]
         self._defines_code = bool(DEFINES_CODE.match(" ".join(words[:5])))
         self._is_definition = self._word(0) in ("alter", "create") and "update" not in words
@@ -188,7 +192,8 @@ class _Statement:
             )
 
     def _note_string(self, at: int) -> None:
-        value, caller = self._words[at].removeprefix("e").strip("'$"), self._word(at - 2)
+        value = self._words[at].removeprefix("e").strip("'$")
+        caller = self._word(at - 2)
         if value in TIMEOUTS and caller in ("set_config", "current_setting"):
             if caller == "set_config":
                 self._note_timeout(value)

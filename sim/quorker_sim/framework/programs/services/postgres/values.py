@@ -15,9 +15,19 @@ from uuid import UUID
 from quorker_core.errors import InvalidInput
 
 # These ids are the same in all versions.
-BOOL, BYTEA, NUMERIC, UUID_TYPE, JSON, JSONB = 16, 17, 1700, 2950, 114, 3802
-DATE, TIME, TIMESTAMP, TIMESTAMPTZ = 1082, 1083, 1114, 1184
-INTEGERS, FLOAT4, FLOAT8 = (20, 21, 23, 26), 700, 701
+BOOL = 16
+BYTEA = 17
+NUMERIC = 1700
+UUID_TYPE = 2950
+JSON = 114
+JSONB = 3802
+DATE = 1082
+TIME = 1083
+TIMESTAMP = 1114
+TIMESTAMPTZ = 1184
+INTEGERS = (20, 21, 23, 26)
+FLOAT4 = 700
+FLOAT8 = 701
 ORIGIN: Final = datetime(2000, 1, 1, tzinfo=UTC)
 NEGATIVE: Final = 0x4000
 _integer: Final = partial(int.from_bytes, signed=True)

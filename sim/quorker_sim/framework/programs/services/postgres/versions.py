@@ -29,7 +29,8 @@ def files_of(programs: Path, server: Server, database: str) -> Iterator[Input]:
     with closing(connect(server, catalog.ADMIN, database)) as backend:
         folders = dict(backend.run("SELECT name, setting FROM pg_catalog.pg_config"))
         extensions = backend.run("SELECT extname::text FROM pg_catalog.pg_extension")
-    scripts, libraries = Path(folders["SHAREDIR"], "extension"), Path(folders["PKGLIBDIR"])
+    scripts = Path(folders["SHAREDIR"], "extension")
+    libraries = Path(folders["PKGLIBDIR"])
     files = [programs / "postgres", programs / "initdb", Path("/etc/localtime")]
     files.append(Path(folders["BINDIR"], "postgres"))  # The other one may be a script.
     for (name,) in extensions:

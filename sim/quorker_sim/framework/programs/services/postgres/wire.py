@@ -7,14 +7,38 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 # What a client sends. Its first message has no kind.
-STARTUP, QUERY, FUNCTION_CALL, TERMINATE = "", "Q", "F", "X"
-PARSE, BIND, DESCRIBE, EXECUTE, CLOSE, FLUSH, SYNC = "P", "B", "D", "E", "C", "H", "S"
-COPY_DATA, COPY_DONE, COPY_FAIL = "d", "c", "f"
+STARTUP = ""
+QUERY = "Q"
+FUNCTION_CALL = "F"
+TERMINATE = "X"
+PARSE = "P"
+BIND = "B"
+DESCRIBE = "D"
+EXECUTE = "E"
+CLOSE = "C"
+FLUSH = "H"
+SYNC = "S"
+COPY_DATA = "d"
+COPY_DONE = "c"
+COPY_FAIL = "f"
 
 # What the server sends.
-READY, ERROR, NOTIFICATION, BACKEND_KEY, SETTING = "Z", "E", "A", "K", "S"
-PARSED, BOUND, CLOSED, PARAMETER_TYPES, COLUMNS, NO_COLUMNS = "1", "2", "3", "t", "T", "n"
-ROW, COMPLETE, EMPTY, SUSPENDED, COPY_BEGINS = "D", "C", "I", "s", "G"
+READY = "Z"
+ERROR = "E"
+NOTIFICATION = "A"
+BACKEND_KEY = "K"
+SETTING = "S"
+PARSED = "1"
+BOUND = "2"
+CLOSED = "3"
+PARAMETER_TYPES = "t"
+COLUMNS = "T"
+NO_COLUMNS = "n"
+ROW = "D"
+COMPLETE = "C"
+EMPTY = "I"
+SUSPENDED = "s"
+COPY_BEGINS = "G"
 
 LAST_REPLIES: Final = {
     **dict.fromkeys((STARTUP, QUERY, FUNCTION_CALL, SYNC), (READY,)),
@@ -78,7 +102,8 @@ class Reader:
     """Reads the fields of a body. Past the end they are empty, and the server will complain."""
 
     def __init__(self, body: bytes) -> None:
-        self._body, self._at = body, 0
+        self._body = body
+        self._at = 0
 
     def take(self, size: int) -> bytes:
         self._at += size

@@ -54,12 +54,14 @@ class RedisEngine(Engine[RedisSession]):
 
     def __init__(self, port: int, *, is_durable: bool) -> None:
         super().__init__(port)
-        self._is_durable, self._has_started = is_durable, False
+        self._is_durable = is_durable
+        self._has_started = False
         self._blocked: list[RedisSession] = []
 
     async def serve(self) -> None:
         if not (self._has_started and self._is_durable):
-            self._server, self._has_started = Server(), True
+            self._server = Server()
+            self._has_started = True
         await super().serve()
 
     def accept(self, connection: Connection, number: int) -> RedisSession:
@@ -90,7 +92,8 @@ class RedisEngine(Engine[RedisSession]):
         """Perform the commands of a session until one blocks, and return whether there was any."""
         has_advanced = False
         while (command := self._next_command(session)) is not None:
-            session.command, has_advanced = command, True
+            session.command = command
+            has_advanced = True
             if command and not self._perform(session):
                 self._blocked.append(session)
                 self.tell(session, f"{command_text(command)} waits", is_outlined=not is_of_library(command))

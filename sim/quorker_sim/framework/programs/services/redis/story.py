@@ -39,7 +39,8 @@ class Narrator:
 
     def line(self, command: Sequence[bytes], replies: Sequence[Reply]) -> tuple[str, bool]:
         """Return the line of a command that has ended, and whether the outline has it."""
-        name, answer = command[0].upper(), ", ".join(map(reply_text, replies)) or "no reply"
+        name = command[0].upper()
+        answer = ", ".join(map(reply_text, replies)) or "no reply"
         text = _with_answer(command, answer)
         if (name, answer) == (b"MULTI", "OK"):
             self._queued = []

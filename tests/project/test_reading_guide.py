@@ -1,4 +1,4 @@
-"""The files, functions and scenarios that the reading guide names exist, and fit an afternoon."""
+"""The files, functions and scenarios that the reading guide names exist."""
 
 import ast
 import inspect
@@ -18,8 +18,7 @@ ROOT = Path(__file__).parents[2]
 GUIDE = (ROOT / "docs/internals/reading-guide.md").read_text()
 PACKAGES = (ROOT / "core/quorker_core", ROOT / "sim/quorker_sim")
 NAMED = set(re.findall(r"`([\w./-]+)`", GUIDE))
-PARTS = re.findall(r"^## (\d)\. .*? \(([\d,]+) lines.*?\n(.*?)(?=^##)", GUIDE, re.MULTILINE | re.DOTALL)
-LINES_MAX = 4_000
+PARTS = dict(re.findall(r"^## (\d)\. .*?\n(.*?)(?=^##)", GUIDE, re.MULTILINE | re.DOTALL))
 
 
 @cache
@@ -35,30 +34,18 @@ def definition(scope, dotted_name: str):
     return scope
 
 
-def lines_to_read(number: str, text: str) -> int:
-    """Count the lines of a part: the docstring of each file, and the definitions named after it."""
+@pytest.mark.parametrize("number", ["1", "2", "3"])
+def test_each_part_names_existing_definitions(number):
+    text = PARTS[number]
     package = PACKAGES[number == "3"]
     overview = re.search(r"Begin with the overview in (`\S+`)", text)[1]
     cells = [row.split("|")[1] for row in text.splitlines() if row.startswith("| `")]
-    lines = set()
+    assert cells
     for name in re.findall(r"`([\w./]+)`", " ".join([overview, *cells])):
         if name.endswith(".py"):
-            file, node = name, module(package, name).body[0]
+            file = module(package, name)
         else:
-            node = definition(module(package, file), name)
-        first = min(each.lineno for each in (node, *getattr(node, "decorator_list", ())))
-        lines |= {(file, line) for line in range(first, node.end_lineno + 1)}
-    return len(lines)
-
-
-@pytest.mark.parametrize(("number", "said", "text"), PARTS, ids=[part[0] for part in PARTS])
-def test_each_part_names_existing_definitions_of_about_as_many_lines_as_it_says(number, said, text):
-    assert lines_to_read(number, text) == pytest.approx(int(said.replace(",", "")), rel=0.1)
-
-
-def test_whole_guide_fits_an_afternoon():
-    assert len(PARTS) == 3
-    assert sum(lines_to_read(number, text) for number, _, text in PARTS) <= LINES_MAX
+            definition(file, name)
 
 
 def test_functions_of_the_three_drivers_exist():

@@ -83,10 +83,6 @@ class ConfigChange:
     def enters_joint(self) -> bool:
         return self.transition is not Transition.AUTO or len(self.changes) > 1
 
-    @property
-    def leaves_by_itself(self) -> bool:
-        return self.transition is not Transition.EXPLICIT
-
 
 @dataclass(frozen=True, slots=True)
 class Configuration:

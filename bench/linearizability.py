@@ -16,7 +16,7 @@ from pathlib import Path
 
 from quorker_jepsen_like.random_histories import ORDERS, THINGS, busy_history, with_old_answer
 from quorker_sim.framework.linearizability.histories import Operation, register_history, text_map_history
-from quorker_sim.framework.linearizability.search import Model, Register, TextMap, Verdict, judge
+from quorker_sim.framework.linearizability.search import HistoryVerdict, Model, Register, TextMap, judge
 
 SEEDS = 5
 GOAL_MS = 1000
@@ -51,7 +51,9 @@ def main() -> int:
         start = time.perf_counter()
         found = judge(history, model)
         spent_ms = (time.perf_counter() - start) * 1000
-        is_right = found.verdict is (Verdict.LINEARIZABLE if linearizable else Verdict.NOT_LINEARIZABLE)
+        is_right = found.verdict is (
+            HistoryVerdict.LINEARIZABLE if linearizable else HistoryVerdict.NOT_LINEARIZABLE
+        )
         wrong, slowest_ms = wrong + (not is_right), max(slowest_ms, spent_ms)
         print(
             f"{name:36} {found.verdict:17} {'as known' if is_right else 'WRONG':9}"

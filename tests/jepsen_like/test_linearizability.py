@@ -25,12 +25,19 @@ from quorker_sim.framework.linearizability.histories import (
     register_history,
     text_map_history,
 )
-from quorker_sim.framework.linearizability.search import FencedLock, Model, Register, TextMap, Verdict, judge
+from quorker_sim.framework.linearizability.search import (
+    FencedLock,
+    HistoryVerdict,
+    Model,
+    Register,
+    TextMap,
+    judge,
+)
 from tests.support.transcript.vectors import VECTORS_VARIABLE, vectors_root
 
 pytestmark = pytest.mark.slow
 
-GOOD, BAD = Verdict.LINEARIZABLE, Verdict.NOT_LINEARIZABLE
+GOOD, BAD = HistoryVerdict.LINEARIZABLE, HistoryVerdict.NOT_LINEARIZABLE
 HISTORIES: Final = 800  # random histories for each model
 States: TypeAlias = Callable[[Any, Operation], Iterator[Any]]
 
@@ -39,7 +46,7 @@ def op(function: str, argument: object, result: object, called: int, returned: i
     return Operation(called, function, argument, result, called, returned)
 
 
-def verdict(model: Model, *history: Operation) -> Verdict:
+def verdict(model: Model, *history: Operation) -> HistoryVerdict:
     return judge(history, model).verdict
 
 
@@ -137,7 +144,7 @@ class PlainMap(TextMap):
 
 
 def test_search_that_exceeds_its_step_limit_gives_the_verdict_unknown() -> None:
-    assert judge(hard_history(), PlainMap(), steps_max=1_000).verdict is Verdict.UNKNOWN
+    assert judge(hard_history(), PlainMap(), steps_max=1_000).verdict is HistoryVerdict.UNKNOWN
 
 
 @pytest.mark.parametrize("bad", ["a", "z"])
@@ -262,7 +269,7 @@ SUBJECTS = {
 
 @pytest.mark.parametrize("subject", SUBJECTS.values(), ids=SUBJECTS)
 def test_checker_agrees_with_a_brute_force_search_over_all_orders(subject: Subject) -> None:
-    found: Counter[Verdict] = Counter()
+    found: Counter[HistoryVerdict] = Counter()
     for seed in range(HISTORIES):
         history = subject.history(Random(seed))
         expected = GOOD if subject.has_order(frozenset(history), {}) else BAD
@@ -302,7 +309,7 @@ def test_history_may_write_the_same_value_twice(order: str) -> None:
 def test_search_optimizations_change_no_verdict(name: str, monkeypatch) -> None:
     monkeypatch.setattr(linearizability, "STEPS_A_TURN", 5)
     thing, model = THINGS[name]
-    found: Counter[Verdict] = Counter()
+    found: Counter[HistoryVerdict] = Counter()
     for seed in range(300):
         random, history = Random(seed), busy_history(thing(), seed, "at random", clients=4, size=14)
         one = random.choice(history)

@@ -19,7 +19,7 @@ from quorker_jepsen_like.real.clients import CallLog
 from quorker_sim.cases.case import Op
 from quorker_sim.framework.linearizability import search as linearizability
 from quorker_sim.framework.linearizability.histories import HistoryLine, Operation, operations
-from quorker_sim.framework.linearizability.search import FencedLock, Judgement, TextMap, Verdict
+from quorker_sim.framework.linearizability.search import FencedLock, HistoryVerdict, Judgement, TextMap
 
 OF_LOCKS: Final = frozenset({"acquire", "release"})
 OF_REGISTERS: Final = frozenset({"put", "get"})
@@ -59,7 +59,7 @@ class RealVerdict(RunVerdict):
         return [f"{count} {what}" for what, count in self.wrong.items()] + [
             f"{what}: {judgement}"
             for what, judgement in judged.items()
-            if judgement.verdict is not Verdict.LINEARIZABLE
+            if judgement.verdict is not HistoryVerdict.LINEARIZABLE
         ]
 
 

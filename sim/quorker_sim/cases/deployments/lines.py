@@ -50,7 +50,7 @@ NEW_ID: Final = "new_id"  # Only the names of other scenario files say which id 
 MOVING_TARGETS: Final = (Target.LEADER, Target.FOLLOWER, Target.HOLDER)
 
 
-class Line(NamedTuple):
+class FileLine(NamedTuple):
     word: str
     at_ns: int
     values: Values
@@ -77,7 +77,7 @@ def case_of_deployment(cluster: ClusterTable, items: Sequence[tuple[str, object]
     return replace(case, chaos_ns=max(1, planned_ns(case)), round_trips=round_trips)
 
 
-def _line(given: Table, where: str) -> Line:
+def _line(given: Table, where: str) -> FileLine:
     """Return a line in the words of the vocabulary, even if it is written with other names."""
     words = [*FAULTS, *CHANGES, *OPS]
     name = given.get("kind")
@@ -104,7 +104,7 @@ def _line(given: Table, where: str) -> Line:
         del table["target"]
     keys = {**OF_ALL_LINES, **_keys_of(word), **({NEW_ID: Key(None, "")} if NEW_ID in table else {})}
     values = Values({**implied, **table}, where, keys)
-    return Line(word, values.ns("at"), values)
+    return FileLine(word, values.ns("at"), values)
 
 
 def _keys_of(word: str) -> Mapping[str, Key]:
@@ -123,7 +123,7 @@ def _zone(values: Values, cluster: ClusterTable) -> str:
 # ---------------------------------------------------------------------- changes of the members
 
 
-def _changes(line: Line, cluster: ClusterTable) -> Iterator[Op]:
+def _changes(line: FileLine, cluster: ClusterTable) -> Iterator[Op]:
     """Yield the operator's steps, and add a new member to `cluster`."""
     word, at_ns, values = line
     zone = _zone(values, cluster) if "zone" in values else cluster.zones.get(cluster.client)
@@ -146,7 +146,7 @@ def _changes(line: Line, cluster: ClusterTable) -> Iterator[Op]:
 # ---------------------------------------------------------------------- faults
 
 
-def _faults(line: Line, cluster: ClusterTable) -> Iterator[Fault]:
+def _faults(line: FileLine, cluster: ClusterTable) -> Iterator[Fault]:
     word = FAULTS[line.word]
     values = line.values
     target, names = _targets(line, cluster)
@@ -164,7 +164,7 @@ def _faults(line: Line, cluster: ClusterTable) -> Iterator[Fault]:
         yield Fault(line.at_ns, kind, for_ns, target, amount=amount, others=others, group=group)
 
 
-def _targets(line: Line, cluster: ClusterTable) -> tuple[Target, list[str]]:
+def _targets(line: FileLine, cluster: ClusterTable) -> tuple[Target, list[str]]:
     """Return a target that is chosen when the fault begins, or else the struck processes."""
     word = FAULTS[line.word]
     values = line.values
@@ -215,7 +215,7 @@ def _in_zone(zone: str, word: FaultWord, cluster: ClusterTable) -> list[str]:
     return [name for name in names if cluster.zones[name] == zone]
 
 
-def _other_side(line: Line, cluster: ClusterTable) -> tuple[str, ...]:
+def _other_side(line: FileLine, cluster: ClusterTable) -> tuple[str, ...]:
     word = FAULTS[line.word]
     values = line.values
     everybody = [*dict.fromkeys([*cluster.members, *cluster.workers, cluster.client])]
@@ -228,7 +228,7 @@ def _other_side(line: Line, cluster: ClusterTable) -> tuple[str, ...]:
     return tuple(dict.fromkeys(sides[values.word("from", sides)]))
 
 
-def _amount(line: Line) -> int:
+def _amount(line: FileLine) -> int:
     """Return the amount in the unit of the fault's kind."""
     match FAULTS[line.word].kind:
         case F.SLOW_PAIR:
@@ -246,7 +246,7 @@ def _amount(line: Line) -> int:
 # ---------------------------------------------------------------------- calls
 
 
-def _call(line: Line, cluster: ClusterTable) -> Op:
+def _call(line: FileLine, cluster: ClusterTable) -> Op:
     word, at_ns, values = line
     holds = word in ("fetch", "lock")
     if (holds or "worker" in values) and not cluster.workers:

@@ -27,7 +27,7 @@ STEPS_MAX: Final = 3_000_000
 STEPS_A_TURN: Final = 2_000
 
 
-class Verdict(StrEnum):
+class HistoryVerdict(StrEnum):
     LINEARIZABLE = "linearizable"
     NOT_LINEARIZABLE = "not linearizable"
     UNKNOWN = "unknown"  # The search gave up, which never counts as a success.
@@ -39,7 +39,7 @@ class Judgement:
     not linearizable, either `stuck` has the operations that did not fit next, or `conflict` has
     operations that contradict each other."""
 
-    verdict: Verdict
+    verdict: HistoryVerdict
     steps: int
     key: Hashable = None
     placed: tuple[Operation, ...] = ()
@@ -47,7 +47,7 @@ class Judgement:
     conflict: tuple[Operation, ...] = ()
 
     def __str__(self) -> str:
-        if self.verdict is not Verdict.NOT_LINEARIZABLE:
+        if self.verdict is not HistoryVerdict.NOT_LINEARIZABLE:
             return str(self.verdict)
         of = "" if self.key is None else f" for key {self.key!r}"
         if self.conflict:
@@ -65,11 +65,11 @@ def judge(history: Sequence[Operation], model: Model, *, steps_max: int = STEPS_
     for steps in chain(range(STEPS_A_TURN, steps_max, STEPS_A_TURN), [steps_max]):
         for search in undecided:
             search.run(steps)
-            if search.verdict is Verdict.NOT_LINEARIZABLE:
+            if search.verdict is HistoryVerdict.NOT_LINEARIZABLE:
                 return search.judgement(sum(each.steps for each in searches))
-        undecided = [search for search in undecided if search.verdict is Verdict.UNKNOWN]
+        undecided = [search for search in undecided if search.verdict is HistoryVerdict.UNKNOWN]
         if not undecided:
-            return Judgement(Verdict.LINEARIZABLE, sum(each.steps for each in searches))
+            return Judgement(HistoryVerdict.LINEARIZABLE, sum(each.steps for each in searches))
     return undecided[0].judgement(sum(each.steps for each in searches))
 
 
@@ -97,7 +97,7 @@ class _Search:
     calls. An operation that never returned may be left out."""
 
     def __init__(self, key: Hashable, operations: list[Operation], model: Model) -> None:
-        self.verdict = Verdict.UNKNOWN
+        self.verdict = HistoryVerdict.UNKNOWN
         self.steps = 0
         self._key = key
         self._operations = operations
@@ -136,7 +136,7 @@ class _Search:
             if order is None:
                 path.pop()
             elif order.returns == len(self._returns):
-                self.verdict = Verdict.LINEARIZABLE
+                self.verdict = HistoryVerdict.LINEARIZABLE
                 return
             elif order[:2] not in seen:
                 seen.add(order[:2])
@@ -144,7 +144,7 @@ class _Search:
                 if order.placed.bit_count() > self._longest.placed.bit_count():
                     self._longest = order
         if not path or self._conflict:
-            self.verdict = Verdict.NOT_LINEARIZABLE
+            self.verdict = HistoryVerdict.NOT_LINEARIZABLE
 
     def _retreat(self) -> None:
         """Undo many of the latest choices after a stretch without progress, and make some of them
@@ -214,7 +214,7 @@ class _Search:
     def judgement(self, steps: int) -> Judgement:
         """Return why the history is not linearizable, or that the search gave up."""
         operations = self._operations
-        if self.verdict is Verdict.UNKNOWN:
+        if self.verdict is HistoryVerdict.UNKNOWN:
             return Judgement(self.verdict, steps, self._key)
         if self._path:
             conflict = tuple(operations[number] for number in self._conflict)

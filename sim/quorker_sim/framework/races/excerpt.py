@@ -7,11 +7,11 @@ from typing import Final
 
 from quorker_sim.cases.case import FaultKind, Step
 from quorker_sim.framework.races.footprints import joined
-from quorker_sim.framework.races.oracle import Verdict
+from quorker_sim.framework.races.oracle import RaceVerdict
 from quorker_sim.framework.races.plan import Disturbance, Origin, Topic
 from quorker_sim.framework.races.serial import order_words
 from quorker_sim.framework.races.statements import SqlStep
-from quorker_sim.framework.races.tally import Finding, Line
+from quorker_sim.framework.races.tally import Finding, ReportLine
 from quorker_sim.framework.races.trials import Trial
 from quorker_sim.framework.summary import harmless
 from quorker_sim.stories.events import StoryEvent, Trait
@@ -26,7 +26,7 @@ def finding_of(
     topic: Topic,
     disturbance: Disturbance,
     trial: Trial,
-    verdict: Verdict,
+    verdict: RaceVerdict,
     events: Sequence[StoryEvent],
     background: Collection[Origin],
 ) -> Finding:
@@ -39,17 +39,17 @@ def finding_of(
     shown = _most_telling(relevant, struck, verdict, texts)
     rows = [(event.number, 0, _line(owners, step, event)) for step in shown for event in texts[step]]
     act, how = _disturbance_words(disturbance.kind, struck, names)
-    rows.append((struck.event, 1, Line(owners[struck], act, is_fault=True)))
+    rows.append((struck.event, 1, ReportLine(owners[struck], act, is_fault=True)))
     story = [line for _, _, line in sorted(rows)]
     if omitted := len(relevant) - len(shown):
-        story.append(Line("", f"({omitted} more not shown)"))
+        story.append(ReportLine("", f"({omitted} more not shown)"))
     answers = [f"{name}: {call.answer}" for name, call in zip(names, trial.calls, strict=True)]
     nearest = order_words(verdict.order)
     cause = (struck.origin, *dict.fromkeys(step.origin for step in texts if _has_failed(texts[step])))
     return Finding(topic, cause, how, answers, nearest, verdict.differences, trial.errors, story)
 
 
-def _line(owners: dict[SqlStep, str], step: SqlStep, event: StoryEvent) -> Line:
+def _line(owners: dict[SqlStep, str], step: SqlStep, event: StoryEvent) -> ReportLine:
     """An UPDATE keeps its length, because any of its values may be the stale one."""
     callers = {each.session: who for each, who in owners.items() if each.event < event.number}
 
@@ -59,7 +59,7 @@ def _line(owners: dict[SqlStep, str], step: SqlStep, event: StoryEvent) -> Line:
         is_long_insert = part.upper().startswith("INSERT") and len(part) > 2 * INSERT_END_CHARS
         return f"{part[:INSERT_END_CHARS]}…{part[-INSERT_END_CHARS:]}" if is_long_insert else None
 
-    return Line(owners[step], str(rewritten(event.words, shown)), harmless(step.line))
+    return ReportLine(owners[step], str(rewritten(event.words, shown)), harmless(step.line))
 
 
 def _names_of(trial: Trial) -> list[str]:
@@ -129,7 +129,7 @@ def _relevant(
 
 
 def _most_telling(
-    steps: list[SqlStep], struck: SqlStep, verdict: Verdict, texts: dict[SqlStep, list[StoryEvent]]
+    steps: list[SqlStep], struck: SqlStep, verdict: RaceVerdict, texts: dict[SqlStep, list[StoryEvent]]
 ) -> list[SqlStep]:
     """Prefer errors and waits, then the tables that differ, then writes, then what is near the
     disturbance. A read that repeats an earlier one with the same result comes last."""

@@ -15,7 +15,7 @@ from quorker_sim.stories.words import shortened
 NAMES_MAX: Final = 8
 
 
-class Line(NamedTuple):
+class ReportLine(NamedTuple):
     """Holds one line of a report's story. All its texts are safe to print."""
 
     who: str
@@ -32,7 +32,7 @@ class Finding(NamedTuple):
     nearest: str
     differences: Differences
     errors: list[str]
-    story: list[Line]
+    story: list[ReportLine]
 
 
 class Alone(NamedTuple):

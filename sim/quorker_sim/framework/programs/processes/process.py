@@ -49,7 +49,7 @@ STAYING: Final = "programs stay in the simulation"
 TRIO_THREADS: Final = 40  # trio's default limit
 
 
-class Died(SystemExit):
+class ProcessCrashed(SystemExit):
     """Ends code whose process has crashed in the middle of a call. asyncio lets it pass."""
 
 
@@ -235,7 +235,7 @@ class ProgramProcess(Process):
             return
         if handler is signal.SIG_DFL:
             in_loop(partial(self.kill, f"ends on {signal.Signals(number).name}"))
-            raise Died
+            raise ProcessCrashed
         self.tell(f"gets {signal.Signals(number).name}")
         if handler is not signal.SIG_IGN:
             handler(number, None)
@@ -362,7 +362,7 @@ def count_call(kind: str) -> None:
     in_loop(partial(process.site.fail, Violation("liveness", detail)))
     if is_simulated_thread():
         call_in_loop(trio.sleep_forever)  # The end of the run cancels this, or abandons the thread.
-    raise Died
+    raise ProcessCrashed
 
 
 def refuse(act: str, remedy: str) -> NoReturn:

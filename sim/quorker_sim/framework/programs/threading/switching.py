@@ -21,7 +21,7 @@ import trio
 
 from quorker_sim.cases.case import Step
 from quorker_sim.framework.programs.processes.process import (
-    Died,
+    ProcessCrashed,
     ProgramProcess,
     block,
     count_call,
@@ -76,7 +76,7 @@ def die() -> NoReturn:
     """Stop code whose process has crashed. A thread stays frozen until the end of the run."""
     if is_simulated_thread():
         call_in_loop(trio.lowlevel.checkpoint)
-    raise Died
+    raise ProcessCrashed
 
 
 def wait_until(attempt: Callable[[], bool], thing: object, what: str, seconds: float | None) -> bool:

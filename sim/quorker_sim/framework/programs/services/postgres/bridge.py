@@ -29,7 +29,7 @@ from quorker_sim.framework.programs.services.postgres import catalog, timeouts, 
 from quorker_sim.framework.programs.services.postgres.backend import Backend, QueryFailed, connect, explained
 from quorker_sim.framework.programs.services.postgres.catalog import Readings
 from quorker_sim.framework.programs.services.postgres.monitor import Monitor
-from quorker_sim.framework.programs.services.postgres.narration import Line, is_of_driver
+from quorker_sim.framework.programs.services.postgres.narration import NarratedLine, is_of_driver
 from quorker_sim.framework.programs.services.postgres.server import Server
 from quorker_sim.framework.programs.services.postgres.session import SqlSession
 from quorker_sim.framework.programs.services.postgres.sql_text import rewritten
@@ -332,7 +332,7 @@ class Bridge(Engine[SqlSession]):
         )
         self._tell_all(session, session.narrator.waits(session.backend.owed, joined(" and ", names)))
 
-    def _tell_all(self, session: SqlSession, lines: Iterable[Line]) -> None:
+    def _tell_all(self, session: SqlSession, lines: Iterable[NarratedLine]) -> None:
         """Most runs record no story, and so never produce the lines."""
         for text, topics, is_outlined in () if self.process.site.trace.story is None else lines:
             self.tell(session, text, topics, is_outlined=is_outlined)

@@ -41,7 +41,7 @@ COUNTED: Final = re.compile(r"[A-Z]+ (?:0 )?(\d+)")  # a tag such as "UPDATE 2" 
 PLAIN_NAME: Final = re.compile(r'"[a-z_][a-z0-9_]*"')
 
 
-class Line(NamedTuple):
+class NarratedLine(NamedTuple):
     text: str
     traits: Trait = NO_TRAIT
     is_outlined: bool = True
@@ -65,7 +65,9 @@ class Narrator:
         self._tags: list[str] = []
         self._begin = ""  # It is told only before a statement that is outlined.
 
-    def lines(self, replies: Sequence[tuple[Message, Message]], *, has_committed: bool) -> Iterator[Line]:
+    def lines(
+        self, replies: Sequence[tuple[Message, Message]], *, has_committed: bool
+    ) -> Iterator[NarratedLine]:
         lines = [line for request, reply in replies for line in self._on_reply(request, reply, has_committed)]
         is_told = any(reply == wire.COMMITTED for _, reply in replies)
         if has_committed and not is_told:
@@ -74,10 +76,10 @@ class Narrator:
                 if lines
                 else ("commits", NO_TRAIT)
             )
-            lines[-1:] = [Line(text, traits | Trait.COMMIT)]
+            lines[-1:] = [NarratedLine(text, traits | Trait.COMMIT)]
         yield from lines
 
-    def waits(self, owed: Sequence[Message], holders: str) -> Iterator[Line]:
+    def waits(self, owed: Sequence[Message], holders: str) -> Iterator[NarratedLine]:
         """The server holds back its first replies, so PARSE may be owed although EXECUTE waits."""
         calls = (call for kind, _, call in owed if kind == wire.EXECUTE)
         call = next(calls, owed[0].call if owed else None)
@@ -85,16 +87,20 @@ class Narrator:
             fill("waits for a lock of {}{}", holders, f": {sql_words(call)}" if call else ""), Trait.WAIT
         )
 
-    def _outlined(self, text: str, traits: Trait = NO_TRAIT) -> Iterator[Line]:
+    def _outlined(self, text: str, traits: Trait = NO_TRAIT) -> Iterator[NarratedLine]:
         begin, self._begin = self._begin, ""
-        yield from (line for line in (Line(begin, Trait.BEGIN), Line(text, traits)) if line.text)
+        yield from (
+            line for line in (NarratedLine(begin, Trait.BEGIN), NarratedLine(text, traits)) if line.text
+        )
 
-    def _on_reply(self, request: Message, reply: Message, has_committed: bool) -> Iterator[Line]:
+    def _on_reply(self, request: Message, reply: Message, has_committed: bool) -> Iterator[NarratedLine]:
         call = request.call
         reader = Reader(reply.body)
         if reply.kind == wire.NOTIFICATION:
             reader.number()
-            yield Line(f"is notified on {reader.text()}: {_literal(reader.text())}", Trait.NOTIFICATION)
+            yield NarratedLine(
+                f"is notified on {reader.text()}: {_literal(reader.text())}", Trait.NOTIFICATION
+            )
         elif reply.kind == wire.ERROR:
             error = reader.fields()
             words = f"error {error[wire.CODE]}: {_cut(error[wire.MESSAGE], SQL_CHARS_MAX)}"
@@ -136,7 +142,7 @@ class Narrator:
             return {"0": "no rows", "1": "1 row"}.get(counted[1], f"{counted[1]} rows")
         return "rolled back" if tag == "ROLLBACK" and tag not in call.statement.sql.upper() else ""
 
-    def _finished(self, call: Call, *, has_committed: bool) -> Iterator[Line]:
+    def _finished(self, call: Call, *, has_committed: bool) -> Iterator[NarratedLine]:
         results = _cut("; ".join(filter(None, self._results)), SQL_CHARS_MAX)
         tags = ";".join(self._tags)
         self._results = []
@@ -145,10 +151,10 @@ class Narrator:
         if tags in BEGINS:
             self._begin = text
         elif tags in ENDS and self._begin:
-            yield Line(f"{self._begin}; {text}", Trait.BEGIN, is_outlined=False)
+            yield NarratedLine(f"{self._begin}; {text}", Trait.BEGIN, is_outlined=False)
             self._begin = ""
         elif not has_committed and tags not in ENDS and is_of_driver(call):
-            yield Line(text, is_outlined=False)
+            yield NarratedLine(text, is_outlined=False)
         else:
             yield from self._outlined(text, Trait.COMMIT if tags.endswith("COMMIT") else NO_TRAIT)
 

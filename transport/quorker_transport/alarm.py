@@ -38,5 +38,6 @@ class Alarm:
             if self.at_ms != NEVER:
                 self._schedule(self.at_ms)
             await trio.sleep_forever()
-        due_ms, self.at_ms, self._sleep = self.at_ms, NEVER, None
+        due_ms, self.at_ms = self.at_ms, NEVER
+        self._sleep = None
         return max(0, monotonic_ms() - due_ms)

@@ -95,7 +95,9 @@ class LockWaits:
 
     def on_granted(self, resource: str, ticket: int) -> None:
         callers = self._callers.get(resource)
-        for place in callers.tickets if callers else ():
+        if not callers:
+            return
+        for place in callers.tickets:
             if place.subject == ticket:
                 place.wake()
                 return

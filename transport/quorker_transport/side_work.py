@@ -68,7 +68,8 @@ class SideWork:
         self._counts[key] += 1
         if now_ms < self._due_ms.get(key, now_ms):
             return
-        self._due_ms[key], count = now_ms + REPEAT_MS, self._counts[key]
+        self._due_ms[key] = now_ms + REPEAT_MS
+        count = self._counts[key]
         self.logger.log(
             logging.WARNING if self.expected else logging.ERROR,
             "%s failed%s, and the process goes on: %.300r",

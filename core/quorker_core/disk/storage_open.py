@@ -328,7 +328,8 @@ def _log(log: RecoveredLog) -> Iterator[str]:
     for header in log.headers:
         yield f"segment {wal.segment_name(header.segment, header.next_index)}: {header.size} bytes"
     shape = log.shape
-    yield f"entries {shape.first_index} to {shape.last_index}, in {log.last_batch + (log.tail is not None)} batches ever"
+    batches = log.last_batch if log.tail is None else log.last_batch + 1
+    yield f"entries {shape.first_index} to {shape.last_index}, in {batches} batches ever"
     if log.torn is not None:
         yield f"torn tail: {len(log.torn.data)} bytes at byte {log.torn.offset} of {log.torn.path} ({log.torn.why})"
     elif log.dirty:

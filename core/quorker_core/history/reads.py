@@ -88,7 +88,8 @@ def _one_job(tables: Tables, name: str, args: Fields) -> Read | None:
 def _results(tables: Tables, name: str, args: Fields) -> Read | None:
     if all(job_id in tables.jobs for job_id in args["job_ids"]):
         return None
-    known, loaded = catalogue.run(tables, name, args), _empty_like(tables)
+    known = catalogue.run(tables, name, args)
+    loaded = _empty_like(tables)
 
     def read(archive: Archive) -> object:
         rows: list[Fields | None] = []
@@ -178,7 +179,8 @@ def _page(tables: Tables, name: str, args: Fields) -> Read | None:
     """Return the function that reads a page of the jobs of a state, task, tag or batch, or None if
     the disk has no jobs in that state. The records on disk decide which in-memory jobs are on the
     page, so the function gets a copy of the in-memory jobs."""
-    (field, value), index = next(iter(args.items())), tables.index
+    field, value = next(iter(args.items()))
+    index = tables.index
     if field == "state" and value not in tables.history.states:
         return None
     listings = {"state": index.states, "task": index.tasks, "tag": index.tags, "batch_id": index.batches}
@@ -190,7 +192,8 @@ def _page(tables: Tables, name: str, args: Fields) -> Read | None:
     scan = RecordScan(by, page_end(start, args["count"]), args["newest_first"], label=label)
     if after is not None:
         scan = scan._replace(below=after) if scan.descending else scan._replace(above=after)
-    listing, jobs = listing.copy(), tables.jobs.frozen_map()
+    listing = listing.copy()
+    jobs = tables.jobs.frozen_map()
 
     def read(archive: Archive) -> object:
         rows = listing.before(scan.below) if scan.descending else listing.after(scan.above)

@@ -69,10 +69,9 @@ def check_capacity(tables: Tables, jobs: int, needed: Iterable[str] = ()) -> Rep
         return None
     limits = tables.limits
     count = len(tables.jobs)
-    size = tables.state_bytes
     if count + jobs > limits.max_jobs:
         return rejected("store_full", f"the store holds {count} jobs of {limits.max_jobs}")
-    return rejected("store_full", f"the store holds {size} of {limits.max_state_bytes} bytes")
+    return rejected("store_full", f"the store holds {tables.state_bytes} of {limits.max_state_bytes} bytes")
 
 
 def fits_next_entry(tables: Tables, jobs: int) -> bool:
@@ -129,7 +128,8 @@ def _enough(tables: Tables, jobs: int, needed: Iterable[str], evicted: int) -> l
 
     for each in _candidates(tables, most, set(needed), wants_bytes):
         found.append(each)
-        too_many -= not isinstance(each, _Result)
+        if not isinstance(each, _Result):
+            too_many -= 1
         too_large -= each.size
         if tables.steps and isinstance(each, Job):
             too_large -= tables.steps.bytes_of(each.id)
@@ -159,8 +159,10 @@ def _results(
 ) -> Iterator[_Result]:
     """Yield the stored results whose minimum retention is over, oldest first. If `old` is true,
     yield those that are at least `OLD_RESULT_MS` old, and otherwise the younger ones."""
+    if not tables.at_level.evicts_results:
+        return
     hashes = tables.collections.hashes
-    for stored_lt, key in hashes.evictable if tables.at_level.evicts_results else ():
+    for stored_lt, key in hashes.evictable:
         age_ms = tables.lt - stored_lt
         if not wants_bytes() or age_ms < max(least_retention_ms(tables), OLD_RESULT_MS if old else 0):
             return

@@ -118,7 +118,12 @@ class BackupEncoder:
     """
 
     def __init__(self, origin: Origin, *, has_log_tail: bool = False, has_history: bool = False) -> None:
-        magic = MAGIC_WITH_HISTORY if has_history else MAGIC_WITH_LOG_TAIL if has_log_tail else MAGIC
+        if has_history:
+            magic = MAGIC_WITH_HISTORY
+        elif has_log_tail:
+            magic = MAGIC_WITH_LOG_TAIL
+        else:
+            magic = MAGIC
         self._blocks = BlockEncoder(crc32(magic))
         self.header = magic + self._blocks.block(CHUNK, pack(astuple(origin)))
 

@@ -44,8 +44,11 @@ def take_commands(store: JobStore, group: bytes, room: int, *, is_first: bool) -
     scan = queues // ITEMS_PER_UNIT if queues >= store.limits.max_queues else 0
     try:
         unpacker.feed(group)
-        _, session_id, acked_below = unpacker.read_array_header(), unpacker.unpack(), unpacker.unpack()
-        count, start = unpacker.read_array_header(), unpacker.tell()
+        unpacker.read_array_header()
+        session_id = unpacker.unpack()
+        acked_below = unpacker.unpack()
+        count = unpacker.read_array_header()
+        start = unpacker.tell()
         for taken in range(count):
             end = unpacker.tell()
             more = scan + work_of(store, session_id, unpacker.unpack()[1])

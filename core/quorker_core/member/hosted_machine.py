@@ -64,7 +64,8 @@ class SavedMachine(Table):
 
     def freeze(self) -> FrozenRows:
         unapplied = [(UNAPPLIED_ROW, *each) for each in self.unapplied]
-        version, saved = self.version, b"".join(self.pieces)
+        version = self.version
+        saved = b"".join(self.pieces)
         return lambda: _rows(version, pieces_of(saved), unapplied)
 
     def readers(self) -> RowReaders:
@@ -237,7 +238,8 @@ class HostedMachine(SavedMachine):
             return done(self._guarded(method, lambda: pack_value(call(), "its result", size)))
         except MachineError as error:
             if isinstance(cause := error.__cause__, Rejected):
-                reason, detail = getattr(cause, "reason", ""), getattr(cause, "detail", "")
+                reason = getattr(cause, "reason", "")
+                detail = getattr(cause, "detail", "")
                 return rejected(REFUSED + self._text(reason), self._text(detail))
             return self._failed(method, error)
 

@@ -35,13 +35,12 @@ class JobCounts:
 
     def on_applied(self, store: JobStore) -> None:
         """Count the jobs of the entry just applied. `bench/metrics_cost.py` measures the cost."""
-        jobs = store.jobs
         queues = self._queues
         tasks = self._tasks
         for queue in store.made_in:
             self.enqueued[queues[queue]] += 1
         if store.outcome.finished:
-            ended = filter(None, map(jobs.get, store.outcome.finished))
+            ended = filter(None, map(store.jobs.get, store.outcome.finished))
             ends = [
                 (job.spec.queue, job.spec.task, _end_of(job))
                 for job in ended

@@ -95,7 +95,8 @@ class SavedMachineStore(JobStore):
                 return super().perform(seq, wire)
 
     def change_machine(self, wire: Decoded) -> Reply:
-        self.changed_index, perform = self.applied_index, partial(self.table.perform, wire, self.lt)
+        self.changed_index = self.applied_index
+        perform = partial(self.table.perform, wire, self.lt)
         return at_fixed_depth(perform) if self.level >= MACHINE_LEVEL else perform()
 
     def on_compare(self) -> None:

@@ -170,7 +170,8 @@ class Waits:
         self._reads += 1
         self.request_at_ms = NEVER
         if self._unasked:
-            self._asked[self._reads], self._unasked = self._unasked, {}
+            self._asked[self._reads] = self._unasked
+            self._unasked = {}
         self._freshness.on_asked(self._reads, self._replica.now_ms)
         self._replica.read(self._reads)
 

@@ -507,7 +507,8 @@ class Replica:
             case RoleChanged():
                 self._on_role(effect)
             case LeaderChanged(leader):
-                self.leader_changes += leader != NOBODY
+                if leader != NOBODY:
+                    self.leader_changes += 1
                 self._effects.append(effect)
             case Truncated():
                 pass  # on `LeaderChanged`, sessions resend the commands that got no reply
@@ -538,9 +539,8 @@ class Replica:
     def _latest_stamp(self) -> tuple[int, int]:
         """Return the highest (log time, wall time) of the job store and the newest batch in the
         log, whether or not that batch is committed."""
-        log = self.raft.log
         for index in range(self.raft.last_index, max(self.store_index, self.raft.first_index - 1), -1):
-            (entry,) = log.entries(index, index + 1)
+            (entry,) = self.raft.log.entries(index, index + 1)
             stamp = stamp_of(entry)
             if stamp is not None:
                 return max(stamp[0], self.store.lt), max(stamp[1], self.store.wt)

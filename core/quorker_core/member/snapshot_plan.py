@@ -88,9 +88,11 @@ class SnapshotPlan:
         """Return the first entry that each follower lacks, or will lack after its current
         snapshot."""
         raft = self._raft
+        if not isinstance(raft.acting_as, Leader):
+            return []
         return [
             max(known.match_index, known.pending_snapshot) + 1
-            for peer, known in (raft.progress.items() if isinstance(raft.acting_as, Leader) else ())
+            for peer, known in raft.progress.items()
             if peer != raft.node_id and (of_all or known.recent_active or known.pending_snapshot)
         ]
 
@@ -130,7 +132,8 @@ class SnapshotPlan:
         self._last_order = self._replica.store.order
         self._store_bytes.append(self._replica.store.state_bytes)
         self.index = index
-        self._bytes_before, self._bytes = self._bytes, 0
+        self._bytes_before = self._bytes
+        self._bytes = 0
 
     def on_loaded(self, index: int) -> None:
         self._last_record = self._replica.store.history.last

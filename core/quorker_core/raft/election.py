@@ -202,12 +202,10 @@ def on_lower_term(raft: RaftState, message: Message) -> None:
     config = raft.config
     if isinstance(message, (AppendEntries, Heartbeat)):
         if config.check_quorum or config.pre_vote or not _would_request_vote(raft, message.sender):
-            life = raft.rejoin_name
-            raft.hold(
-                AppendResponse(
-                    raft.node_id, message.sender, raft.term, 0, session=message.session, rejoin=life
-                )
+            response = AppendResponse(
+                raft.node_id, message.sender, raft.term, 0, session=message.session, rejoin=raft.rejoin_name
             )
+            raft.hold(response)
     elif isinstance(message, RequestVote):
         answer = VoteResponse(raft.node_id, message.sender, raft.term, False, message.pre_vote)
         if message.pre_vote:

@@ -46,7 +46,8 @@ def verify(raft: RaftState, index: int) -> None:
     waits = raft.rejoining
     if waits is not None:
         known = waits.verified if waits.verified_term == raft.term else 0
-        waits.verified_term, waits.verified = raft.term, max(known, index)
+        waits.verified_term = raft.term
+        waits.verified = max(known, index)
 
 
 def believable_commit(raft: RaftState, commit_index: int) -> int:

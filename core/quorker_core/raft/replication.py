@@ -107,11 +107,18 @@ def send_append(raft: RaftState, peer: NodeId, send_if_empty: bool = True) -> bo
     else:
         return False
     commit = raft.commit_index
-    me = raft.node_id
-    term = raft.term
-    session = known.session
-    flight = known.flight
-    raft.send(AppendEntries(me, peer, term, previous_index, previous_term, entries, commit, session, flight))
+    append = AppendEntries(
+        raft.node_id,
+        peer,
+        raft.term,
+        previous_index,
+        previous_term,
+        entries,
+        commit,
+        known.session,
+        known.flight,
+    )
+    raft.send(append)
     known.on_append_sent(len(entries), payload_bytes(entries) if entries else 0, commit)
     return True
 
@@ -297,16 +304,19 @@ def _reject(raft: RaftState, message: AppendEntries) -> None:
 def _respond(
     raft: RaftState, message: AppendEntries, index: int, rejected: bool, hint: tuple[int, int]
 ) -> None:
-    me = raft.node_id
-    term = raft.term
-    commit = raft.commit_index
-    life = raft.rejoin_name
-    flight = message.flight
-    raft.hold(
-        AppendResponse(
-            me, message.sender, term, index, rejected, *hint, commit, message.session, life, flight
-        )
+    response = AppendResponse(
+        raft.node_id,
+        message.sender,
+        raft.term,
+        index,
+        rejected,
+        *hint,
+        raft.commit_index,
+        message.session,
+        raft.rejoin_name,
+        message.flight,
     )
+    raft.hold(response)
 
 
 def on_heartbeat(raft: RaftState, message: Heartbeat) -> None:

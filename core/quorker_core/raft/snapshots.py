@@ -46,16 +46,14 @@ def on_install_snapshot(raft: RaftState, message: InstallSnapshot) -> None:
         return
     index = raft.log.last_index if _restore(raft, message.snapshot) else raft.commit_index
     rejoin.verify(raft, index)
-    commit = raft.commit_index
-    life = raft.rejoin_name
     response = AppendResponse(
         raft.node_id,
         message.sender,
         raft.term,
         index,
-        commit_index=commit,
+        commit_index=raft.commit_index,
         session=message.session,
-        rejoin=life,
+        rejoin=raft.rejoin_name,
     )
     raft.hold(response)
 

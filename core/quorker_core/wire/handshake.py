@@ -537,6 +537,7 @@ def _party(values: list[Decoded], *, whole: bool) -> PeerIdentity:
     name its cluster, node and directory."""
     cluster_id, node_id, dir_uuid, incarnation, instance, *rest = values
     needs = checked_int(rest[1]) if len(rest) > 1 else 0
+    epoch = rest[2] if len(rest) > 2 else 0
     party = PeerIdentity(
         checked_bytes(cluster_id),
         checked_int(node_id),
@@ -545,7 +546,7 @@ def _party(values: list[Decoded], *, whole: bool) -> PeerIdentity:
         checked_bytes(instance),
         rejoins=bool(rest) and rest[0] is True,
         state_machine=needs,
-        restore_epoch=0 if len(rest) < 3 else None if rest[2] is None else checked_int(rest[2]),
+        restore_epoch=None if epoch is None else checked_int(epoch),
         supports=checked_int(rest[3]) if len(rest) > 3 else needs,
         backup_id=checked_int(rest[4]) if len(rest) > 4 else 0,
         first_index=checked_int(rest[5]) if len(rest) > 5 else 0,

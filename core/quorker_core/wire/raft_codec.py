@@ -121,7 +121,8 @@ class RaftEncoder:
             return _NO_ENTRIES
         known = self._entries
         if len(entries) != len(known) or not all(map(is_, entries, known)):
-            self._entries, self._packed = entries, _pack_entries(entries)
+            self._packed = _pack_entries(entries)
+            self._entries = entries
         return self._packed
 
 

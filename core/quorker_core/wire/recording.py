@@ -201,8 +201,7 @@ def state_fingerprint(raft: Raft, store_index: int) -> int:
     """Return a checksum of a member's Raft state and of the log index that its store has
     applied."""
     role = _ROLES[raft.role]
-    leader = raft.leader
-    state = _STATE.pack(raft.term, role, leader, raft.commit_index, raft.last_index, store_index)
+    state = _STATE.pack(raft.term, role, raft.leader, raft.commit_index, raft.last_index, store_index)
     return crc32(state)
 
 

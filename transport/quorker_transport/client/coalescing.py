@@ -83,8 +83,9 @@ class SendCounts:
         self.seconds["" if error is None else type(error).__name__].add(
             this_machine().perf_counter() - since, calls
         )
-        for job in command.jobs if error is None else ():
-            self.jobs[self._queues[job.queue]] += 1
+        if error is None:
+            for job in command.jobs:
+                self.jobs[self._queues[job.queue]] += 1
 
 
 def _is_independent(job: NewJob) -> bool:

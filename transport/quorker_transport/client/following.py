@@ -35,7 +35,8 @@ async def follow_members(
         await trio.sleep(POLL_SECONDS)
         if not route.may_have_new_leader and trio.current_time() < since + REFRESH_SECONDS:
             continue
-        route.may_have_new_leader, since = False, trio.current_time()
+        route.may_have_new_leader = False
+        since = trio.current_time()
         status = await read_status()
         if status is None:
             continue

@@ -57,7 +57,8 @@ class DiskCall(Generic[T]):
         report_end = None if on_end is None else _from_any_thread(on_end)
 
         def deliver(result: Callable[[], T]) -> None:
-            self.result, self.ended = result, machine.perf_counter()
+            self.ended = machine.perf_counter()
+            self.result = result
             self._over.set()
             if report_end is not None:
                 report_end()
@@ -84,7 +85,8 @@ class DiskCall(Generic[T]):
 
 def _from_any_thread(function: Callable[[], None]) -> Callable[[], None]:
     """Return a function with which any thread can have the running event loop call `function`."""
-    token, thread = trio.lowlevel.current_trio_token(), threading.get_ident()
+    token = trio.lowlevel.current_trio_token()
+    thread = threading.get_ident()
 
     def call() -> None:
         if threading.get_ident() == thread:  # A simulated disk has no thread of its own.

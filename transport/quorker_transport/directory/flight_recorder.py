@@ -172,7 +172,8 @@ _INPUTS: Final = (
 
 
 def _recorded(name: str) -> Callable[..., object]:
-    method, kind = getattr(Replica, name), InputKind[name.upper()]
+    method = getattr(Replica, name)
+    kind = InputKind[name.upper()]
 
     def call(self: RecordedReplica, *arguments: object, **options: object) -> object:
         result = method(self, *arguments, **options)

@@ -35,11 +35,13 @@ class MemberHistory:
         """Begin to receive the history, or return None if no job was ever moved there. Call this
         after `copy_store` has begun."""
         try:
-            (start, stop), is_pinned = unpack_answer(await source.copy_history()), True
+            start, stop = unpack_answer(await source.copy_history())
+            is_pinned = True
         except Rejected as error:
             if error.reason != "unsupported":
                 raise
-            (start, stop), is_pinned = await _expected_numbers(source), False
+            start, stop = await _expected_numbers(source)
+            is_pinned = False
         return cls(source, start, stop, is_pinned=is_pinned) if stop > 1 else None
 
     @property
@@ -48,7 +50,8 @@ class MemberHistory:
         return count_of(self._lacking) + self._returned
 
     async def parts(self) -> AsyncIterator[Copy]:
-        async for part in self._pinned_parts() if self._is_pinned else self._changing_parts():
+        parts = self._pinned_parts() if self._is_pinned else self._changing_parts()
+        async for part in parts:
             self._lacking = without(self._lacking, part.covered)
             self._returned += sum(bool(each.replaces) for each in part.records if each.number >= self._stop)
             yield part

@@ -129,7 +129,12 @@ class NodeConfig:
     @property
     def shared_settings(self) -> dict[str, str]:
         """Return the settings that should be equal on all members, as text."""
-        guard = "TLS" if self.tls else "a secret" if self.secret else "none"
+        if self.tls:
+            guard = "TLS"
+        elif self.secret:
+            guard = "a secret"
+        else:
+            guard = "none"
         return {"election timeout": f"{self.timing.election_ms} ms", "authentication": guard}
 
     def validate(self) -> None:

@@ -79,7 +79,8 @@ async def _runs_at(address: str, config: NodeConfig, files: LockedDirectory) -> 
     if IDENT not in files.listdir(""):
         return False
     with suppress(OSError, ConnectionLost, ConnectionRefused, QuorkerError):
-        identity, endpoint = read_identity(GuardedFileSystem(files)), parse_endpoint(address)
+        identity = read_identity(GuardedFileSystem(files))
+        endpoint = parse_endpoint(address)
         credentials = Credentials(open_secrets(config.secret), Tls(config.tls) if config.tls else None)
         hello = Hello(DiallerRole.OBSERVER, PeerIdentity(identity.cluster_id))
         hosts = await look_up(endpoint)

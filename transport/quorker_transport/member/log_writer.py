@@ -259,7 +259,8 @@ class CommitTimer:
         self._began = 0.0
 
     def start(self) -> None:
-        self.index, self._began = self._replica.raft.last_index, this_machine().perf_counter()
+        self.index = self._replica.raft.last_index
+        self._began = this_machine().perf_counter()
 
     def check(self) -> None:
         """Record the time if the write is committed, or drop it if this member no longer leads."""

@@ -265,7 +265,6 @@ class MemoryConnection:
 
     def status_now(self) -> Status:
         index = self._memory.store.applied_index
-        level = self._memory.store.level
         return Status(
             node_id=1,
             cluster_id="memory",
@@ -279,7 +278,7 @@ class MemoryConnection:
             lag=0,
             leader_contact_age_ms=0,
             faulted="",
-            level=level,
+            level=self._memory.store.level,
         )
 
     async def wait_applied(self, index: int) -> None:

@@ -124,7 +124,8 @@ class Outbox:
         """Deliver the messages to clients. Replies normally go before notices. If nothing was
         delivered for `PAUSE_MS`, notices go first, because no caller is then waiting to send its
         next command."""
-        messages, before_ms, self._sent_ms = self.messages, self._sent_ms, now_ms
+        messages = self.messages
+        before_ms, self._sent_ms = self._sent_ms, now_ms
         if type(messages[-1].message) is Notices:
             self._deferred.on_client_waits(now_ms)
         first = messages[0]
@@ -134,7 +135,8 @@ class Outbox:
         self._only_caller = last if is_one_reply else None
         if first.client is not last and self._sent_ms > before_ms + PAUSE_MS:
             messages.sort(key=lambda effect: effect.client is not last)
-        for effect in _with_joined_notices(messages) if count > 2 else messages:
+        effects = _with_joined_notices(messages) if count > 2 else messages
+        for effect in effects:
             effect.client.deliver(effect.message)
         messages.clear()
 

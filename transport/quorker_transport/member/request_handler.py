@@ -169,7 +169,9 @@ class RequestHandler:
         self._node.member.connect(self._clients[client])
 
     def on_client_requests(self, client: ClientLink, requests: list[ClientRequest]) -> None:
-        for request in requests if client in self._clients else ():
+        if client not in self._clients:
+            return
+        for request in requests:
             self._clients[client].on_request(request, is_alone=len(requests) == 1)
 
     async def wait_sent(self) -> None:

@@ -22,7 +22,8 @@ class SecondCluster:
     def on_refusal(self, refusal: Refusal) -> None:
         """Take note of a refused handshake, whichever side dialled or refused."""
         if refusal.detail.startswith(TWO_CLUSTERS):
-            self._summary, self._until_ms = refusal.detail, monotonic_ms() + REMEMBERED_MS
+            self._until_ms = monotonic_ms() + REMEMBERED_MS
+            self._summary = refusal.detail
 
     def findings(self) -> list[Finding]:
         is_recent = self._summary and monotonic_ms() < self._until_ms

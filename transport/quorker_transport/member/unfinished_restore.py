@@ -52,7 +52,8 @@ def restoring(directory: Path, *, is_piped: bool = False) -> Generator[Path]:
     directory.mkdir(DIRECTORY_MODE, parents=True, exist_ok=True)
     with ExitStack() as locks:
         locks.enter_context(_locked(directory, directory))
-        leftovers, was_marked = _leftovers(directory), aside.exists()
+        leftovers = _leftovers(directory)
+        was_marked = aside.exists()
         if (directory / LOCK).exists():
             locks.enter_context(_locked(directory / LOCK, directory))
         aside.mkdir(DIRECTORY_MODE, exist_ok=True)

@@ -90,7 +90,8 @@ def _make_contexts(paths: TlsPaths) -> _Contexts:
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         _load(context, paths)
     try:
-        chain, authorities = paths.certificate.read_bytes(), paths.authority.read_bytes()
+        chain = paths.certificate.read_bytes()
+        authorities = paths.authority.read_bytes()
     except OSError as error:
         raise ConfigurationError(f"tls file {error.filename} cannot be read: {error}") from error
     return _Contexts(server, client, read_lifetimes(chain, authorities), read_dns_names(chain))
@@ -134,7 +135,8 @@ class TlsPipe:
         """The dialling side passes the `host` that the other side's certificate must name."""
         self.on_partial_record: Callable[[], None] = lambda: None
         self._inner = inner
-        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._incoming = ssl.MemoryBIO()
+        self._outgoing = ssl.MemoryBIO()
         context = tls.server if host is None else tls.client
         self._ssl = context.wrap_bio(self._incoming, self._outgoing, host is None, host)
 

@@ -241,7 +241,14 @@ def new_jobs_to_wire(jobs: Iterable[NewJob]) -> list[Wire]:
 def grant_to_wire(grant: JobGrant) -> tuple[object, ...]:
     """Return the fields of a grant in order. `batch_id`, `parent_id` and `is_prefetched` are left
     off the end if they have their defaults."""
-    left_out = 0 if grant.is_prefetched else 1 if grant.parent_id else 2 if grant.batch_id else 3
+    if grant.is_prefetched:
+        left_out = 0
+    elif grant.parent_id:
+        left_out = 1
+    elif grant.batch_id:
+        left_out = 2
+    else:
+        left_out = 3
     return tuple(grant[: len(grant) - left_out])
 
 

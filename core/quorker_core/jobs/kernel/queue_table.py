@@ -263,7 +263,8 @@ class QueueTable(dict[str, QueueT], Table):
         return self.names.size * QUEUE_BYTES + entries
 
     def freeze(self) -> FrozenRows:
-        heads, levels = self._freeze_heads(), self._freeze_levels()
+        heads = self._freeze_heads()
+        levels = self._freeze_levels()
         return lambda: chain(heads, levels())
 
     def _freeze_heads(self) -> list[Row]:

@@ -135,7 +135,9 @@ class Sessions(dict[int, Session], Table):
             session.leases = dict.fromkeys(sorted(session.leases))
             session.locks = dict(sorted(session.locks.items()))
             session.waits = dict(sorted(session.waits.items()))
-            for name in session.queues if session.turn else ():
+            if not session.turn:
+                continue
+            for name in session.queues:
                 if session.shares is None or session.shares.has_capacity(name):
                     self._queues[name].ready[session.id] = None
 

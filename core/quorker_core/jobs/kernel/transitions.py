@@ -66,7 +66,9 @@ def create(
     jobs: list[Job] = []
     for job_id, spec, order in zip(ids, specs, orders, strict=True):
         job = blank.copy()
-        job.id, job.spec, job.size = job_id, spec, size + spec_size(weights, spec)
+        job.id = job_id
+        job.spec = spec
+        job.size = size + spec_size(weights, spec)
         job.created = job.order = order
         jobs.append(job)
     kernel.jobs.add(jobs, is_named=is_named)
@@ -156,7 +158,8 @@ def enter_all(
         new.order = order
         new.token = token
         new.due_wt = due_wt
-        new.deliveries += token > 0
+        if token > 0:
+            new.deliveries += 1
         new.expires_lt = expiry_of(kernel, job.spec, name) if has_ended else 0
         if failures != KEEP:
             new.failures = failures

@@ -219,7 +219,10 @@ def set_queue_paused(tables: Tables, command: SetQueuePaused) -> Reply:
     queue.paused = command.paused
     queue.reason = command.reason if command.paused else ""
     queue.author = command.author if command.paused else ""
-    queue.paused_wt = (tables.wt if changed else queue.paused_wt) if command.paused else 0
+    if not command.paused:
+        queue.paused_wt = 0
+    elif changed:
+        queue.paused_wt = tables.wt
     tables.queues.to_dispatch[queue.name] = None
     return YES if changed else NO
 

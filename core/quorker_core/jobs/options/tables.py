@@ -190,7 +190,12 @@ class Continuations(Table):
         for by_parent in (self.children, self.deleted_children):
             if not by_parent.get(parent_id, True):
                 del by_parent[parent_id]
-        self._count_readers(parent_id, bool(new and _reads_parent(new)) - bool(old and _reads_parent(old)))
+        change = 0
+        if new and _reads_parent(new):
+            change += 1
+        if old and _reads_parent(old):
+            change -= 1
+        self._count_readers(parent_id, change)
         self.use_weights(self.weights)
 
     def use_weights(self, weights: Weights) -> None:
@@ -200,7 +205,9 @@ class Continuations(Table):
     def keep_parents(self) -> None:
         """From now on, keep jobs and members of batches while a continuation may read them."""
         readers, self._readers = self._readers, None
-        for parent_id in readers.elements() if readers else ():
+        if not readers:
+            return
+        for parent_id in readers.elements():
             self._count_readers(parent_id, 1)
 
     def _count_readers(self, parent_id: str, change: int) -> None:
@@ -228,11 +235,10 @@ def _awaits_parent(job: Job) -> bool:
 def _is_deleted_with_parent(job: Job) -> bool:
     """Return whether the job was deleted because its parent was. This relies on the text of the
     reason, which is the same at every format level."""
-    parent_id = job.spec.parent_id
     record = job.current
     if record is None or record.name != DELETED:
         return False
-    return record.reason.endswith(f" of {parent_id}, which is {DELETED}")
+    return record.reason.endswith(f" of {job.spec.parent_id}, which is {DELETED}")
 
 
 def _reads_parent(job: Job) -> bool:

@@ -85,10 +85,9 @@ def query(answer: Callable[..., object]) -> DeclaredQuery:
     hints = get_type_hints(answer, include_extras=True)
     _, *parameters = signature(answer).parameters.values()
     has_page = bool(parameters) and hints[parameters[-1].name] is PageChoice
-    arguments = {
-        each.name: Argument(hints[each.name].__metadata__[0], each.default)
-        for each in (parameters[:-1] if has_page else parameters)
-    }
+    if has_page:
+        parameters.pop()
+    arguments = {each.name: Argument(hints[each.name].__metadata__[0], each.default) for each in parameters}
     if has_page:
         types = get_type_hints(PageChoice, include_extras=True)
         arguments |= {

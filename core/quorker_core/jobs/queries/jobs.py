@@ -135,7 +135,7 @@ def job_details(tables: Tables, job_id: AnyJobId) -> JobDetailRow | None:
         result=found.result,
         expires_in_ms=found.expires_lt - tables.lt if found.expires_lt else None,
         expires_wt=wall_time_at(tables, found.expires_lt),
-        leases=tables.index.fetched.get(job_id, 0) + bool(found.token),
+        leases=tables.index.fetched.get(job_id, 0) + (1 if found.token else 0),
         lease=_lease_fields(tables, lease) if lease else None,
         queues=sorted({entry.queue for entry in tables.queues.entries_of(found)}),
         parent=_parent_fields(tables, found),

@@ -103,8 +103,7 @@ def history(
     now = datetime.fromtimestamp(min(tables.wt, LAST_INSTANT_MS) // 1000, UTC)
     step, form = _UNITS[unit]
     labels = [(now - step * back).strftime(form) for back in range(count)]
-    value = tables.collections.counters.value
-    return [(label, value(f"stats:{what}:{label}")) for label in labels]
+    return [(label, tables.collections.counters.value(f"stats:{what}:{label}")) for label in labels]
 
 
 _UNITS: Final = {"day": (timedelta(days=1), "%Y-%m-%d"), "hour": (timedelta(hours=1), "%Y-%m-%d-%H")}

@@ -185,7 +185,8 @@ def full_row(job: Job) -> Row:
 
 def from_full_row(row: Row) -> Job:
     job = Job(*row)
-    job.spec, job.states = with_records(NewJob(*job.spec)), tuple(map(StateRecord._make, job.states))
+    job.spec = with_records(NewJob(*job.spec))
+    job.states = tuple(map(StateRecord._make, job.states))
     job.current = _decode_current(job.current, job.states)
     return job
 

@@ -142,18 +142,18 @@ class JobMap(MutableMapping[str, Job]):
     def frozen_map(self) -> JobMap:
         """Copy the mapping quickly, so that another thread can look up jobs."""
         other = JobMap()
-        other.recent, other._numbered, other._named = (
-            self.recent.copy(),
-            self._numbered.copy(),
-            self._named.copy(),
-        )
+        other.recent = self.recent.copy()
+        other._numbered = self._numbered.copy()
+        other._named = self._named.copy()
         other._option_sets = self._option_sets
         other.count = self.count
         return other
 
     def frozen_jobs(self) -> Callable[[], Iterator[Job | PackedJob]]:
         """Copy the mapping quickly, and return a function that yields the jobs of that copy."""
-        objects, numbered, named = self.recent.copy(), self._numbered.copy(), self._named.copy()
+        objects = self.recent.copy()
+        numbered = self._numbered.copy()
+        named = self._named.copy()
         readded = self._readded.copy()
 
         def visible(rows: Iterable[tuple[str, bytes]]) -> Iterator[Job | PackedJob]:

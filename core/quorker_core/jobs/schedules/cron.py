@@ -205,7 +205,8 @@ def _first_change(zone: tzinfo, after: datetime, until: datetime, offset: timede
     low = after
     high = min(after + _DAY, until)
     while low < until and _offset(zone, high) == offset:
-        low, high = high, min(high + _DAY, until)
+        low = high
+        high = min(high + _DAY, until)
     if low >= until:
         return None
     while high - low > _SECOND:
@@ -243,8 +244,8 @@ def _normalized_field(cron: str, name: str, part: str) -> str:
     if part == "?" and name.startswith("day"):
         return "*"
     terms = part.split(",")
-    for term in terms if name == "day of month" else ():
-        if _NEAR_A_DAY.fullmatch(term):
+    for term in terms:
+        if name == "day of month" and _NEAR_A_DAY.fullmatch(term):
             raise BadSchedule(
                 f"cron {cron!r}: {term} is not supported as day of month; L is the last day and LW the last "
                 "weekday of a month"

@@ -123,7 +123,8 @@ class RecurringJobs(dict[str, Recurring], Table):
             self.plan.remove((entry.next_wt, entry.id))
 
     def freeze(self) -> FrozenRows:
-        entries, fired_slots = list(self.values()), self.fired_slots.copy()
+        entries = list(self.values())
+        fired_slots = self.fired_slots.copy()
 
         def rows() -> Iterator[Row]:
             for entry in entries:

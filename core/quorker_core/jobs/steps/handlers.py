@@ -24,7 +24,7 @@ from quorker_core.jobs.options.unique_keys import is_taken
 from quorker_core.jobs.records.jobs import PARKED, Job
 from quorker_core.jobs.records.lifecycle import AWAITING, DELETED, FINISHED, QUARANTINED
 from quorker_core.jobs.records.sessions import Lease
-from quorker_core.jobs.steps.commands import StepRecord
+from quorker_core.jobs.steps.commands import StepRecord, StepState
 from quorker_core.jobs.steps.lifecycle import (
     begin_generation,
     is_cancelled_run,
@@ -146,13 +146,13 @@ def _make_room(tables: Tables, command: c.WriteStep) -> Reply | None:
 
 def _stamped(tables: Tables, job: Job, record: StepRecord, old: StepRecord | None) -> StepRecord:
     """Return the step record with the fields filled in that the store sets, not the worker."""
-    state = (
-        record.state
-        if record.kind == "step"
-        else "done"
-        if record.kind in ("command", "commit")
-        else "waiting"
-    )
+    state: StepState
+    if record.kind == "step":
+        state = record.state
+    elif record.kind in ("command", "commit"):
+        state = "done"
+    else:
+        state = "waiting"
     delay_ms = record.delay_ms
     return record._replace(
         state=state,

@@ -188,7 +188,8 @@ class Steps(dict[str, DurableJob], Table):
     def _index(self, job_id: str, job: DurableJob, record: StepRecord, change: int) -> None:
         """Add a record to the indexes (1), or remove it from them (-1)."""
         if record.jobs and not job.progress.is_finished:
-            for reference in record.jobs[:1] if record.kind in ("all", "cancel") else record.jobs:
+            references = record.jobs[:1] if record.kind in ("all", "cancel") else record.jobs
+            for reference in references:
                 self._keep(reference, change)
         if not job.is_open(record):
             return

@@ -58,7 +58,11 @@ def is_due(tables: Tables, record: StepRecord) -> bool:
 
 
 def _state_when_due(record: StepRecord) -> StepState:
-    return "done" if record.kind == "sleep" else "due" if record.kind == "step" else "timed_out"
+    if record.kind == "sleep":
+        return "done"
+    if record.kind == "step":
+        return "due"
+    return "timed_out"
 
 
 def _with_outcome(tables: Tables, job_id: str, record: StepRecord) -> StepRecord:

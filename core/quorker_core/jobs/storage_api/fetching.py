@@ -29,7 +29,8 @@ def fetch_next(tables: Tables, call: calls.FetchNext) -> tuple[str, str, int] | 
     for queue in filter(None, map(tables.queues.get, call.queues)):
         while queue.has_next and not queue.paused and tables.tokens_left and tables.takes_left:
             job_id = tables.queues.pop_next(queue)
-            tables.takes_left -= job_id != NO_ENTRY
+            if job_id != NO_ENTRY:
+                tables.takes_left -= 1
             job = tables.jobs.get(job_id)
             if job is not None and (job.spec.start is None or tables.may_start(job, queue)):
                 return _fetch(tables, queue.name, job)

@@ -84,7 +84,8 @@ class TenantCounts:
     def count_job(self, name: str, old: Job | None, new: Job | None) -> None:
         """Count that a job of a tenant was created, changed or removed."""
         tenant = self.of(name)
-        (was_unfinished, was_waiting), (unfinished, waiting) = counts_of(old), counts_of(new)
+        was_unfinished, was_waiting = counts_of(old)
+        unfinished, waiting = counts_of(new)
         tenant.unfinished += unfinished - was_unfinished
         tenant.waiting += waiting - was_waiting
         assert not self_checks.ON or 0 <= tenant.waiting <= tenant.unfinished, (

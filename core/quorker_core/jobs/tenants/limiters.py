@@ -92,7 +92,8 @@ class LimitQueue:
     def copy(self) -> LimitQueue:
         """Return a copy of the waiting jobs for a snapshot."""
         other = LimitQueue(self.queue, self.key)
-        other.rows, other.entries = self.rows.copy(), self.entries.copy()
+        other.rows = self.rows.copy()
+        other.entries = self.entries.copy()
         other.behind = self.behind and self.behind.copy()
         return other
 
@@ -280,7 +281,10 @@ class Limiters:
         job = limit_queue.entries[row[1]] if row else None
         if row and job and not limiter.refusal(job.limit, job.has_rate):
             offer = row[0], row[1], limiter.key, job.id
-            party = ("", limiter.key) if turns else (job.tenant, "") if job.tenant else NO_TENANT
+            if turns:
+                party = ("", limiter.key)
+            elif job.tenant:
+                party = (job.tenant, "")
         if offer == limit_queue.offer and party == limit_queue.party:
             return
         # Add the new offer before removing the old one. A tenant or key without any offer would be

@@ -244,7 +244,8 @@ class FairQueues(QueueTable[FairQueue]):
         return super().size() + entries + self.limiters.bytes + self.tenants.bytes
 
     def freeze(self) -> FrozenRows:
-        heads, levels = self._freeze_heads(), self._freeze_levels()
+        heads = self._freeze_heads()
+        levels = self._freeze_levels()
         limiters = self.limiters.views.take(self.limiters.by_key)
         lanes = {
             (queue.name, tenant): lane.offers.to_tuple()

@@ -62,8 +62,7 @@ def _unfinished_if_crowded(tables: Tables, added: int) -> int:
     store. Otherwise return 0. Their size is estimated from the average of all jobs."""
     limits = tables.limits
     total = len(tables.jobs) + added
-    size = tables.state_bytes
-    capacity = min(limits.max_jobs, total * limits.max_state_bytes // max(size, 1))
+    capacity = min(limits.max_jobs, total * limits.max_state_bytes // max(tables.state_bytes, 1))
     allowed = capacity * CROWDED_PERCENT // 100
     if total <= allowed:
         return 0  # Return early, because counting jobs by state would force an update of the index.

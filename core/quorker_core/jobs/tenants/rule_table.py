@@ -69,7 +69,11 @@ class RunRules(dict[tuple[RULE_KIND, str], Rule], Table):
             self[kind, name] = rule
         self.names[kind].toggle((name,), was=old != NO_RULE, now=rule != NO_RULE)
         self.paused.toggle((name,), was=old.paused, now=rule.paused)
-        self._bytes += ((rule != NO_RULE) - (old != NO_RULE)) * (RULE_BYTES + len(name))
+        size = RULE_BYTES + len(name)
+        if old != NO_RULE:
+            self._bytes -= size
+        if rule != NO_RULE:
+            self._bytes += size
 
     def effective(self, kind: RULE_KIND, name: str) -> Rule:
         """Return the rule of a tenant or limit key. Unset values come from the default tenant `*`,
@@ -83,7 +87,8 @@ class RunRules(dict[tuple[RULE_KIND, str], Rule], Table):
         return Rule._make(first or second for first, second in zip(own, wider, strict=True))
 
     def freeze(self) -> FrozenRows:
-        rules, sweeps = self.copy(), [(SWEEP_ROW, *each) for each in self.sweeps.items()]
+        rules = self.copy()
+        sweeps = [(SWEEP_ROW, *each) for each in self.sweeps.items()]
         return lambda: chain(((RULE_ROW, *name, *rule) for name, rule in rules.items()), sweeps)
 
     def readers(self) -> RowReaders:

@@ -98,7 +98,7 @@ def drawn(case: Case, actions: Sequence[str], faults_max: int, ops_max: int) -> 
         clients=2,
         colocated=0 if changes_members else draw.below(2),
         slots=draw.choice((2, 2, 4)),
-        supports=NEWEST - (not is_quiet and not draw.below(5)),
+        supports=NEWEST if is_quiet or draw.below(5) else NEWEST - 1,
     )
     every = draw.choice((0, 25, 25, 80))
     machine = replace(case.machine, snapshot_every=every, snapshot_failure_ppm=draw.choice((0, 300_000)))

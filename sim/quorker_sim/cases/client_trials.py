@@ -160,4 +160,5 @@ def _uses(draw: Stream, client: int, actions: Iterable[str]) -> list[Op]:
 
 
 def _fault(at: int, kind: FaultKind, length: int, *, client: int = 1, node: int = 1) -> Fault:
-    return Fault((START_MS + at) * MS, kind, length * MS, node=node, client=client * (kind in OF_CLIENTS))
+    struck = client if kind in OF_CLIENTS else 0
+    return Fault((START_MS + at) * MS, kind, length * MS, node=node, client=struck)

@@ -55,7 +55,8 @@ class Trial:
         self._start = draw.between(400, 600)
         self._aftermath = 600
         self._pause = 250
-        self._victim, self._either = draw.between(2, 3), draw.choice((LEADER, FOLLOWER))
+        self._victim = draw.between(2, 3)
+        self._either = draw.choice((LEADER, FOLLOWER))
         self._case = Case(
             seed,
             calm_ns=15 * SECOND,

@@ -61,7 +61,7 @@ def deployment_sections() -> Iterator[Section]:
         "[cluster]", "At time zero, it is healthy and has a leader.", _rows_of_keys(CLUSTER), _OF_KEYS
     )
     faults = tuple(
-        (name, ", ".join(word.keys), word.meaning + " (members only)" * (not word.of_workers))
+        (name, ", ".join(word.keys), word.meaning if word.of_workers else f"{word.meaning} (members only)")
         for name, word in FAULTS.items()
     )
     yield Section(
@@ -144,7 +144,9 @@ def _default(slot: FieldSpec) -> str:
     if isinstance(slot.default, bool):
         return str(slot.default).lower()
     value = slot.unit.write(slot.default) if isinstance(slot.default, int) else slot.default
-    return f'"{value}"' if isinstance(value, str) else "" if value == () else str(value)
+    if isinstance(value, str):
+        return f'"{value}"'
+    return "" if value == () else str(value)
 
 
 def _rows_of_words(words: type[Enum]) -> Iterator[tuple[str, ...]]:

@@ -158,7 +158,7 @@ class _Trial:
         if self._draw.below(2):
             case = self._case
             lead_ns = 20 * DISTANT_MS * MS
-            ops = (replace(op, at_ns=op.at_ns - lead_ns * (op.at_ns < 0)) for op in case.ops)
+            ops = (replace(op, at_ns=op.at_ns - lead_ns) if op.at_ns < 0 else op for op in case.ops)
             self._case = replace(
                 case, ops=tuple(ops), network=replace(case.network, median_ns=DISTANT_MS * MS)
             )
@@ -202,7 +202,8 @@ class _Trial:
     def _drop_connections(self) -> None:
         """The connections to the only member go silent, which alone must cost no lease."""
         self._length = self._draw.choice(DROPPED_LEASES_MS)
-        self._aftermath, self._may_add_event = LEASE_MS, not self._draw.below(2)
+        self._aftermath = LEASE_MS
+        self._may_add_event = not self._draw.below(2)
         self._set(ttl_ms=self._length)
         self._fault(0, F.LINE_DROP, 1)
 
@@ -239,8 +240,9 @@ class _Trial:
             self._stop_worker(0, RIVAL)
             return
         self._outlast_shutdown()
-        for at in (-2, -1) if self._held is not Held.ARRIVING else ():  # Grants cross the worker's stop.
-            self._use(at, "work", RIVAL)
+        if self._held is not Held.ARRIVING:
+            for at in (-2, -1):  # Grants cross the worker's stop.
+                self._use(at, "work", RIVAL)
 
     def _killed(self) -> None:
         """The process restarts within its lease, or the lease must end on time under new leaders. A
@@ -271,7 +273,8 @@ class _Trial:
         """Calls time out or are cancelled while they acquire, hold or release something."""
         draw = self._draw
         self._length = int(draw.choice(OUTAGE_TIMEOUTS) * CALL_SECONDS * 1_100) + draw.between(100, 900)
-        self._aftermath, self._fetch_percents = LEASE_MS, (1_000,)  # An expiry would hide a leftover.
+        self._aftermath = LEASE_MS
+        self._fetch_percents = (1_000,)  # An expiry would hide a leftover.
         self._may_add_event = not draw.below(2)  # So would the end of a session.
         self._interrupt_service()
         if self._held in OF_CALLERS:

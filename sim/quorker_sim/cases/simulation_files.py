@@ -64,7 +64,8 @@ def import_file(reference: str) -> ModuleType:
 
 def import_variable(reference: str) -> object:
     """Like `import_file`, but return the named variable."""
-    (file, name), module = split(reference), import_file(reference)
+    file, name = split(reference)
+    module = import_file(reference)
     if not hasattr(module, name):
         raise InvalidInput(
             f"{file} has no variable {name!r}: add `{name} = Simulation(...)`, or write {file}:NAME"

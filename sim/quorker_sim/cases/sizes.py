@@ -62,7 +62,9 @@ def resized(sizes: SizeKnobs) -> Generator[None]:
     with ExitStack() as undo:
         for knob, (constant, modules) in CONSTANTS.items():
             value = getattr(sizes, knob)
-            for module in modules if value else ():
+            if not value:
+                continue
+            for module in modules:
                 undo.callback(setattr, module, constant, getattr(module, constant))
                 setattr(module, constant, value)
         yield

@@ -54,7 +54,8 @@ def with_timing(case: Case, written: Table, where: str) -> Case:
 def keep_timeouts(case: Case, table: Table) -> None:
     """Add to the table of a case the default values that `with_timing` would replace."""
     table["calm"] = duration_text(case.calm_ns)
-    for section in ("raft", "jobs") if case.jobs else ("raft",):
+    sections = ("raft", "jobs") if case.jobs else ("raft",)
+    for section in sections:
         knobs = getattr(case, section)
         for slot in slots_of(knobs.__class__):
             value = getattr(knobs, slot.attribute)

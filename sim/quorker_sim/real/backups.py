@@ -131,7 +131,8 @@ async def _store(archive: Archive, part: Copy) -> None:
 
 async def take_backup(deployment: Deployment, client: Client) -> TakenBackup:
     """Return a backup that the workload has checked."""
-    content, acknowledged = bytearray(), deployment.workload.acknowledged()
+    content = bytearray()
+    acknowledged = deployment.workload.acknowledged()
 
     async def receive(data: bytes) -> None:
         content.extend(data)

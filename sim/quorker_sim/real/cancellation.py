@@ -126,7 +126,8 @@ class _TrioSubtasks(trio.abc.Instrument):
     """Counts the moments of the trio tasks in the nurseries that the `with` block opens."""
 
     def __init__(self, moments: _Moments) -> None:
-        self._moments, self._parent = moments, trio.lowlevel.current_task()
+        self._moments = moments
+        self._parent = trio.lowlevel.current_task()
         self._outer = self._parent.child_nurseries
 
     def __enter__(self) -> None:

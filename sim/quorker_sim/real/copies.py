@@ -65,7 +65,8 @@ def _committed_at(deployment: Deployment, name: str) -> int:
 async def check_stale_backup(deployment: Deployment, name: str, client: Client) -> None:
     """Check that a stale backup, which needs no majority, has every committed entry in its member's
     log."""
-    content, before = bytearray(), await client.status()
+    content = bytearray()
+    before = await client.status()
     process = deployment.processes[name]
     least = _last_batch(each for each in deployment.log.entries if each.index <= before.applied_index)
     least = max(least, _committed_at(deployment, name) if before.node_id == int(name[1:]) else 0)
@@ -91,7 +92,8 @@ def check_copied_files(deployment: Deployment, name: str) -> None:
         return
     lost = Stream(deployment.site.now_ns(), "lost files").choice(LOST_FILES)
     with TemporaryDirectory(prefix="quorker-sim-") as root, running_on(REAL):
-        stopped, restored = Path(root, "stopped"), Path(root, "restored")
+        stopped = Path(root, "stopped")
+        restored = Path(root, "restored")
         stopped.mkdir(0o700)
         for path, content in sorted(process.files.image().items()):
             (stopped / path).mkdir(exist_ok=True) if content is None else (stopped / path).write_bytes(
@@ -121,7 +123,8 @@ def _back_up_and_restore(name: str, stopped: Path, restored: Path, applied_index
         if (last := source.store.applied_index) < applied_index:
             problem = f"{name} has applied entry {applied_index}, but its files end at entry {last}"
             raise Violation(LOST, problem, file=name, entry=applied_index)
-        jobs, encoder = {*source.store.jobs}, BackupEncoder(source.origin)
+        jobs = {*source.store.jobs}
+        encoder = BackupEncoder(source.origin)
         with new_file(file := stopped.with_name("backup")) as write:
             write(b"".join([encoder.header, *map(encoder.chunk, source.store.snapshot().chunks())]))
             write(encoder.footer())

@@ -191,8 +191,7 @@ class MemberWatch:
 
     def _check_promise(self, message: Message) -> None:
         disk = self.node.disk
-        harm = self.process.computer.harm
-        if harm.must_rejoin or (disk.hard_state.forgotten and has_a_say(message)):
+        if self.process.computer.harm.must_rejoin or (disk.hard_state.forgotten and has_a_say(message)):
             detail = (
                 f"{self._name} has lost data, but sends {format_message(message)} before it has caught up"
             )

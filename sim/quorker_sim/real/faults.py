@@ -243,10 +243,9 @@ class Strike:
     async def upgrade(self) -> None:
         """Restart the target with the next version, or with the former one if the log allows it."""
         deployment = self._deployment
-        process = self._process
         level = deployment.knobs.upgrades_to if self._fault.kind is K.UPGRADE else deployment.knobs.supports
         if level >= deployment.level_in_logs():
-            deployment.install(process.name, level, crashes=self._fault.amount == 1)
+            deployment.install(self._process.name, level, crashes=self._fault.amount == 1)
 
     downgrade = upgrade
 
@@ -331,7 +330,8 @@ class Strike:
         self._process.computer.clock.jump_wall(self._fault.amount)
 
     async def clock_wrong_for_good(self) -> None:
-        for name in self._members if self._fault.target is Target.ALL else [self._process.name]:
+        names = self._members if self._fault.target is Target.ALL else [self._process.name]
+        for name in names:
             self._undo.enter_context(self._wall_ahead(name))
 
     async def wall_strobe(self) -> None:

@@ -126,10 +126,12 @@ class LeaderDelays:
     """
 
     def __init__(self, site: Site) -> None:
-        self._site, self._ms = site, _longest_millisecond(site.case.rates_ppm)
+        self._site = site
+        self._ms = _longest_millisecond(site.case.rates_ppm)
         timer_error_ms = TIMER_MS_MAX * fastest_ppm(site.case) / MILLION
         self._patience = (MAINTENANCE_MS + ROUNDING_MS + timer_error_ms) * self._ms
-        self._newest, self._made_at = (0, 0), 0.0  # the term and index of the newest entry, and its time
+        self._newest = (0, 0)  # the term and index of the newest entry
+        self._made_at = 0.0  # the time of that entry
         self._first: tuple[Phrase, int] | None = None  # the lease that ends first, once that entry is applied
         self._waiting_for: object = None
         self._waited = self._excused = 0.0

@@ -62,7 +62,8 @@ class LeaseChecks:
         self._overdue = Counter[Phrase]()  # for how many entries each lease has been overdue
         self._term = 0
         self._leftovers = Leftovers(site, self.situations)
-        self._local_deadlines, self._leader_delays = LocalDeadlines(site, self.holders), LeaderDelays(site)
+        self._local_deadlines = LocalDeadlines(site, self.holders)
+        self._leader_delays = LeaderDelays(site)
 
     def on_term(self, term: int) -> None:
         """Note the term of a committed entry. Each leader gets its own time to end a lease, because
@@ -200,12 +201,14 @@ class Holder:
     """Implements `Believer` for the process of client `id`, which holds jobs and locks."""
 
     def __init__(self, number: int, process: Process, connection: Connection, leases: LeaseChecks) -> None:
-        self.id, self.slots = number, 0  # With `slots`, the worker must end up with that many.
+        self.id = number
+        self.slots = 0  # With `slots`, the worker must end up with that many.
         self.process = process
         self._site = process.site
         self._connection = connection
         self._leases = leases
-        self.asking, self.fetching = OpenCalls(), OpenCalls()  # for locks, and for the jobs of queues
+        self.asking = OpenCalls()  # for locks
+        self.fetching = OpenCalls()  # for the jobs of queues
         self.tokens: dict[int, str] = {}  # what it holds with each token
         self.worker: Worker | None = None  # the newest one
         self._used_session: Session | None = None

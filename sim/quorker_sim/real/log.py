@@ -124,7 +124,9 @@ class CommittedLog:
             require_invariants(f"n{node}", store)
         first = max(self._seen.get(node, self._first) + 1, raft.log.first_index)
         self._seen[node] = raft.commit_index
-        for entry in raft.log.entries(first, raft.commit_index + 1) if first <= raft.commit_index else ():
+        if first > raft.commit_index:
+            return
+        for entry in raft.log.entries(first, raft.commit_index + 1):
             if entry.index == self.commit_index + 1:
                 self._on_committed(node, entry)
             elif entry != self.entries[entry.index - self._first - 1]:

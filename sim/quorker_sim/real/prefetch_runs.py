@@ -38,7 +38,8 @@ class PrefetchRuns:
             run.cut_short()
             await trio.sleep_until(now + seconds)
         elif run.following:
-            self._start_by[run], job.ended = start_by, trio.current_time()
+            self._start_by[run] = start_by
+            job.ended = trio.current_time()
             self._gather(run)
 
     def _gather(self, run: PrefetchRun) -> None:

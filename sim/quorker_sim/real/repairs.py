@@ -66,7 +66,8 @@ def damage_files(process: Process, act: Callable[[FilesAtRest], str]) -> None:
     computer = process.computer
     files = Directory(computer.image) if process.is_dead else process.files
     if what := act(files):
-        computer.image, computer.harm = files.image(), Harm(damage=what)
+        computer.image = files.image()
+        computer.harm = Harm(damage=what)
         process.site.note("disk damaged")
         process.site.tell(process.name, EventKind.NOTE, damaged_disk(what))
 

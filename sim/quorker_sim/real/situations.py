@@ -39,7 +39,9 @@ class Situations:
         self.unstarted: dict[int, Held] = {}  # the granted jobs that have not started, by token
         self._has_leader = False
         self._is_fault_new = False
-        self._site, self._holders, self._store = site, holders, JobStore()
+        self._site = site
+        self._holders = holders
+        self._store = JobStore()
         self._at_fault: dict[Holder, set[Held]] = {}
         self._at_entry: dict[int, Held] = {}
         self._answered_at: dict[int, float] = {}  # when each session last had a command committed

@@ -33,7 +33,8 @@ from quorker_transport.machine import REAL, running_on
 
 T = TypeVar("T")
 PATIENCE_SECONDS: Final = 60  # in real time, between two looks at a thread that makes no request
-BUSY, IDLE = 0.9, 0.02  # the CPU time of a thread that spins or blocks, as a share of that period
+BUSY = 0.9  # the CPU time of a thread that spins, as a share of that period
+IDLE = 0.02  # the same for a thread that blocks
 ENDING_SECONDS: Final = 0.001  # in real time, between two looks at a thread that ends
 CANCELLATIONS_MAX: Final = 1_000  # A thread that catches so many is abandoned.
 _thread: Final = threading.local()  # not a context variable, because `asyncio.to_thread` replaces those
@@ -79,8 +80,11 @@ class SimulatedThread:
     def __init__(
         self, call: Callable[[], object], on_stuck: Callable[[FrameType, bool], None] | None
     ) -> None:
-        self._call, self._on_stuck, self._context = call, on_stuck, copy_context()
-        self._requests, self._answers = SimpleQueue[Any](), SimpleQueue[Any]()
+        self._call = call
+        self._on_stuck = on_stuck
+        self._context = copy_context()
+        self._requests = SimpleQueue[Any]()
+        self._answers = SimpleQueue[Any]()
         self._request: Any = None
         self._result: Any = None  # the outcome of the call, while the thread may still run finalizers
         self._real: threading.Thread
@@ -109,7 +113,8 @@ class SimulatedThread:
             contexts.clear()
             _put(self._requests, results.pop())
 
-        self._real, self._request = thread, first or _Call(int)
+        self._real = thread
+        self._request = first or _Call(int)
         # `run` stays a method: Sentry's wrapper of `Thread.start` unbinds it, and calls it.
         vars(thread).update(run=MethodType(main, thread), _bootstrap=bootstrap)
         # An abandoned thread must not keep Python from exiting, but new threads inherit `daemon`.
@@ -175,7 +180,8 @@ class SimulatedThread:
                 return request
             self._result = request
         with running_on(REAL):
-            for _ in range(int(PATIENCE_SECONDS / ENDING_SECONDS)) if self._on_stuck else count():
+            looks = range(int(PATIENCE_SECONDS / ENDING_SECONDS)) if self._on_stuck else count()
+            for _ in looks:
                 threading.Thread.join(self._real, ENDING_SECONDS)
                 if not self._requests.empty():
                     return _get(self._requests)

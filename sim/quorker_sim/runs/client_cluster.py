@@ -121,7 +121,9 @@ class ClientCluster(Phases[NodeT], Generic[NodeT, ClientT]):
         """Return the process that a fault of clients strikes. That of a member is struck only if
         the fault names a client that lives there."""
         client = self.clients[struck_client(fault, self.knobs)]
-        return client if client.home is None else client.home if fault.client else None
+        if client.home is None:
+            return client
+        return client.home if fault.client else None
 
     def _is_alive(self, fault: Fault) -> bool:
         return self.clients[struck_client(fault, self.knobs)].alive

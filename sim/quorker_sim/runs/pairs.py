@@ -85,7 +85,9 @@ def _elections(cluster: JobsCluster) -> list[int]:
 
 def _meetings(oracles: JobOracles, elections: list[int]) -> Iterator[Meeting]:
     events = {SNAPSHOT: oracles.loaded_at, RESTART: oracles.restarted_at, NEW_LEADER: elections}
-    for job in oracles.general.calls.jobs.values() if oracles.general else ():
+    if not oracles.general:
+        return
+    for job in oracles.general.calls.jobs.values():
         life = range(job.created_index, job.ended_index)
         occasions = [name for name, indexes in events.items() if any(index in life for index in indexes)]
         for pair in combinations(features_of(job.spec), 2):

@@ -68,7 +68,8 @@ def _possible(jobs: int) -> int:
 
 def _end_with_parent(begin: Callable[..., object], args: tuple[object, ...]) -> None:
     """Start a pool process that exits with its parent, because a killed parent cannot stop it."""
-    parent, exit_now = parent_process(), os._exit  # A simulated run replaces functions of `os`.
+    parent = parent_process()
+    exit_now = os._exit  # A simulated run replaces functions of `os`.
     assert parent is not None
 
     def end() -> None:
@@ -116,7 +117,9 @@ class Pool(Generic[TaskT, AnswerT]):
     def __init__(
         self, work: Callable[[TaskT], AnswerT], tasks: Iterator[TaskT], start: Start = Start.SPAWN
     ) -> None:
-        self._work, self._unassigned, self._how = work, enumerate(tasks), start
+        self._work = work
+        self._unassigned = enumerate(tasks)
+        self._how = start
         self._tasks: dict[int, TaskT] = {}  # by their numbers, until their answers are taken
         self._answers: dict[int, AnswerT | Died | _Raised] = {}
         self._processes: dict[Connection, BaseProcess] = {}
@@ -126,7 +129,8 @@ class Pool(Generic[TaskT, AnswerT]):
         """Start and prepare up to `jobs` processes, and return the first problem. After a problem
         or an abandoned preparation, the pool must get no task."""
         pipes = (self._start(preparation.call) for _ in range(_possible(jobs)))
-        for pipe in [*pipes] if preparation.starts_together else pipes:
+        started = [*pipes] if preparation.starts_together else pipes
+        for pipe in started:
             problem = self._let_prepare(pipe, preparation)
             if problem is not None or preparation.is_abandoned():
                 return problem
@@ -178,7 +182,8 @@ class Pool(Generic[TaskT, AnswerT]):
         room = min(jobs - len(self._busy), ANSWERS_AHEAD * jobs - len(self._tasks))
         for number, task in islice(self._unassigned, room):
             pipe = next(each for each in self._processes if each not in self._busy)
-            self._tasks[number], self._busy[pipe] = task, number
+            self._tasks[number] = task
+            self._busy[pipe] = number
             with suppress(OSError):  # `_receive` reports a dead process.
                 pipe.send(task)
 

@@ -157,7 +157,8 @@ class _Shrinker:
     tried: set[Case] = field(default_factory=set[Case])
 
     def run(self, report: RunReport) -> Shrunk:
-        self.report, self.has_stopped = report, isinstance(report.violation, Hang)
+        self.report = report
+        self.has_stopped = isinstance(report.violation, Hang)
         if self.report.violation is None:
             raise NothingToShrink(f"the case of seed {self.case.seed} breaks no guarantee")
         self.oracle = self.report.violation.oracle
@@ -223,8 +224,9 @@ class _Shrinker:
                 )
         for knob in _unusual_knobs(self.case):
             self._first_of(_milder(self.case, *knob), reseeds)
-        for smaller, what in () if self.case.store else _less_chaos(self.case):
-            self._try(smaller, what, reseeds)
+        if not self.case.store:
+            for smaller, what in _less_chaos(self.case):
+                self._try(smaller, what, reseeds)
 
     # ------------------------------------------------------------------ trying
 
@@ -347,7 +349,8 @@ def _weight(ns: int) -> int:
     """Return how much a duration adds to the size of a case. Shorter times and powers of two add
     less."""
     ms = ns // MS
-    return 2 * ms.bit_length() + (ms & (ms - 1) > 0)
+    weight = 2 * ms.bit_length()
+    return weight + 1 if ms & (ms - 1) > 0 else weight
 
 
 def _with_defaults(op: Op) -> Op:
@@ -360,9 +363,11 @@ def _unusual_knobs(case: Case) -> list[tuple[str, str, Any]]:
     found: list[tuple[str, str, Any]] = []
     for section in fields(case):
         knobs = getattr(case, section.name)
+        if not is_dataclass(knobs):
+            continue
         found += [
             (section.name, each.name, each.default)
-            for each in (fields(knobs) if is_dataclass(knobs) else ())
+            for each in fields(knobs)
             if each.name not in COUNTED and getattr(knobs, each.name) != each.default
         ]
     if _has_slow_runs(case) and case.network.median_ns < NetworkKnobs().median_ns:
@@ -454,7 +459,8 @@ def _all_at_once(case: Case) -> Candidates[Case]:
     """Yield the case without its idle time at both ends, first with the default settings too."""
     starts = [each.at_ns for each in _timed(case)]
     ends = [fault.at_ns + fault.for_ns for fault in case.plan]
-    first_ns, last_ns = min(starts, default=0), max([0, *starts, *ends])
+    first_ns = min(starts, default=0)
+    last_ns = max([0, *starts, *ends])
     chaos_ns = max(MS, min(case.chaos_ns - first_ns, (last_ns - first_ns) // MS * MS + MS))
     plain = short = replace(_retimed(case, lambda ns: ns - first_ns), chaos_ns=chaos_ns)
     for knob in _unusual_knobs(case):

@@ -64,7 +64,9 @@ def case_of_deployment(cluster: ClusterTable, items: Sequence[tuple[str, object]
     )
     changes = [op for line in lines if line.word in CHANGES for op in _changes(line, cluster)]
     faults = [(line, fault) for line in lines if line.word in FAULTS for fault in _faults(line, cluster)]
-    for line, _ in [each for each in faults if each[1].kind is F.WIPE][cluster.case.voters >= 3 :]:
+    wipes = [line for line, fault in faults if fault.kind is F.WIPE]
+    wipes_max = 1 if cluster.case.voters >= 3 else 0
+    for line in wipes[wipes_max:]:
         line.values.refuse("kind", "may strike one member in a file, and needs at least three members")
     calls = [_call(line, cluster) for line in lines if line.word in OPS]
     case = replace(
@@ -159,7 +161,8 @@ def _faults(line: FileLine, cluster: ClusterTable) -> Iterator[Fault]:
     amount = _amount(line)
     if others and not {*others} - {*names}:
         values.refuse("kind", "has nobody on its other side; name fewer targets, or change `from`")
-    for group in [(name,) for name in names] if word.of_each and names else [tuple(names)]:
+    groups = [(name,) for name in names] if word.of_each and names else [tuple(names)]
+    for group in groups:
         kind = kind_of(line.word, target, group)
         yield Fault(line.at_ns, kind, for_ns, target, amount=amount, others=others, group=group)
 

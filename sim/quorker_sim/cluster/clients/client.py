@@ -50,7 +50,9 @@ SHUTDOWN_NS: Final = 500 * MS
 # This replaces a lock's ticket (its number in the waiting list) once the lock is granted.
 GRANTED: Final = -1
 REBORN_NS: Final = 40 * MS
-FAIL, RELEASE = 8, 9  # The outcome of a job is drawn as one of ten numbers. The other eight mean success.
+# The outcome of a job is drawn as one of ten numbers. The other eight mean success.
+FAIL = 8
+RELEASE = 9
 # With `jobs.reliable`, this replaces a job's random number, so that the job takes `work_ms` and
 # succeeds.
 RELIABLE: Final = 256
@@ -412,7 +414,8 @@ class SimClient(SessionClient, EnqueuingClient):
                 record(None, error)
                 return
             state, ticket = value
-            self._wanted[resource], self._on_grant[resource] = ticket, on_grant
+            self._wanted[resource] = ticket
+            self._on_grant[resource] = on_grant
             if state == "granted":
                 self._on_locked(resource, ticket)
             self._after(max(0, until_ms - self.now_ms) * MS, lambda: stop_waiting(ticket))

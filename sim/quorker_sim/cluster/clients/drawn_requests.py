@@ -61,7 +61,8 @@ class ClientCommands(DrawnCommands):
     def __init__(self, client: Requester, case: Case) -> None:
         super().__init__(client.oracles.store, case.seed, has_model=client.oracles.model is not None)
         self.always: Sequence[str] = ()
-        self._client, knobs = client, case.jobs or JobsKnobs()
+        self._client = client
+        knobs = case.jobs or JobsKnobs()
         # A cluster runs fewer seeds than a store alone, so each seed turns more options on.
         self._share_ppm = self.draw.choice((250_000, 500_000, 900_000))
         tasks = 9 * ["task"]
@@ -79,7 +80,9 @@ class ClientCommands(DrawnCommands):
         """Let the next commands use this stream and the newest state. Those that are drawn as
         repeated commands name this job, or any job."""
         store = self._client.oracles.current_store()
-        self.draw, self.wt, self.always = draw, self._client.wall_ms(), ()
+        self.draw = draw
+        self.wt = self._client.wall_ms()
+        self.always = ()
         self.job_id = job_id or self.any_job_id()
         job = store.jobs.get(self.job_id)
         self.lease = store.leases.get(job.token) if job else None
@@ -107,7 +110,8 @@ class ClientCommands(DrawnCommands):
             job = job._replace(retry=job.retry._replace(base_ms=job.retry.base_ms or RETRY_MS))
         job = job._replace(timeout_ms=job.timeout_ms and max(job.timeout_ms, TIMEOUT_MS_MIN))
         named, order = self._client.new_job(Op(0, OpKind.ENQUEUE if job.retry else OpKind.SEND, 0))
-        order.shared, order.brief = bool(job.unique_key), bool(job.retention_ms)
+        order.shared = bool(job.unique_key)
+        order.brief = bool(job.retention_ms)
         return job._replace(args=named.args)
 
     def _edited_args(self) -> bytes:

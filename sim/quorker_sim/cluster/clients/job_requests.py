@@ -121,7 +121,8 @@ class JobRequests(Requests):
         if unique and number >> 11 & 3 == 3:
             unique = "next"
             unique_ms = UNTIL_START
-        order.brief, order.shared = True, bool(unique)
+        order.brief = True
+        order.shared = bool(unique)
         at_wt = self.client.wall_ms() + (number & 127) if number & 1024 else None
         self.client.oracles.on_requested(at_wt or 0)
         job = job._replace(

@@ -36,8 +36,9 @@ class RaftCalls:
         elif node.raft is None or node.paused:
             call.end(call.called_ns, FAILED, f"the member is {'frozen' if node.raft else 'down'}")
         else:
-            for key in (context,) if is_read else (context, last_entry):
-                self._open[node.id, node.incarnation, key] = call
+            self._open[node.id, node.incarnation, context] = call
+            if not is_read:
+                self._open[node.id, node.incarnation, last_entry] = call
 
     def _on_answer(self, node: SimNode, answer: Answer) -> None:
         match answer:

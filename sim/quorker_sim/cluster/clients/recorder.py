@@ -88,7 +88,8 @@ class CallRecorder:
         story = self._story
         if story is None or not self._kind:
             return unrecorded
-        record, asked_ns = self.begin(f"{name} of {about}"), story.now()
+        record = self.begin(f"{name} of {about}")
+        asked_ns = story.now()
 
         def on_answer(value: Decoded, error: QuorkerError | None, index: int) -> None:
             record(value, error)

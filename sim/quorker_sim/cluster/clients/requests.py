@@ -136,8 +136,9 @@ class StoreRequests(Requests):
         self.submit(c.FetchJobs(queues, count), self._on_fetched, OUTCOME_MS)
 
     def _on_fetched(self, value: Decoded, error: QuorkerError | None) -> None:
-        for wire in value if error is None else ():
-            self.client.on_grant(c.grant_from_wire(wire))
+        if error is None:
+            for wire in value:
+                self.client.on_grant(c.grant_from_wire(wire))
 
     def increment(self, op: Op) -> None:
         self.submit(c.IncrementCounter(counter_of(op), 1), None, op.patience_ms)

@@ -64,7 +64,8 @@ class StorageApiRequests(Requests):
             self._offer_reliably(op)
             return
         draw = self.draw(op, "asks by contract", "offer")
-        queue, expire_ms = draw.choice(QUEUES), draw.between(200, 3_000)
+        queue = draw.choice(QUEUES)
+        expire_ms = draw.between(200, 3_000)
         create = c.CreateJob("", "task", b"contract", queue, (("culture", "de"),), expire_ms)
         self._do(create, lambda job_id: self.submit(enqueueing(job_id, queue)))
 
@@ -136,7 +137,8 @@ class StorageApiRequests(Requests):
     def owned_lock(self, op: Op) -> None:
         """Acquire or renew a lock, and usually release it before it expires."""
         draw = self.draw(op, "asks by contract", "owned lock")
-        resource, owner = draw.choice(RESOURCES), draw.choice(OWNERS)
+        resource = draw.choice(RESOURCES)
+        owner = draw.choice(OWNERS)
 
         def release(token: int) -> None:
             if token and draw.chance(700_000):

@@ -132,8 +132,7 @@ class DurableLog:
 
     def lose_unsynced_commit(self) -> None:
         """Forget a commit index that was written without an fsync, as a crash may."""
-        state = self.hard_state
-        self.hard_state = replace(state, commit_index=self.commit_synced)
+        self.hard_state = replace(self.hard_state, commit_index=self.commit_synced)
 
     def become(self, found: DurableState, state: SnapshotState) -> None:
         """Take over the state that a recovery has read, without checking it."""
@@ -341,7 +340,8 @@ class SimDisk:
         return False
 
     def _finish_group(self) -> None:
-        flush_id, count, self._flushing = self._flush_id, self._flushing, 0
+        flush_id = self._flush_id
+        count, self._flushing = self._flushing, 0
         seq = 0
         for _ in range(count):
             record, state, _ = self._lane.popleft()

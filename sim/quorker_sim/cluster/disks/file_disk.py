@@ -512,7 +512,8 @@ class FileDisk(SimDisk):
         twin.facts = None
         twin.tell = ignore
         twin.fs.before = twin.trouble = Trouble(twin.fs, twin.happened)
-        twin.durable, twin._acknowledged = self.durable.image(), self._acknowledged.copy()
+        twin.durable = self.durable.image()
+        twin._acknowledged = self._acknowledged.copy()
         twin.failing = False
         twin.supports = NEWEST
         return twin
@@ -586,7 +587,8 @@ class FileDisk(SimDisk):
     # ------------------------------------------------------------------ snapshots
 
     def save_snapshot(self, meta: SnapshotMeta, state: SnapshotState) -> bool:
-        storage, data = self.storage, self._encode(state)
+        storage = self.storage
+        data = self._encode(state)
         assert storage is not None
         self._doubtful_snapshot = (meta, data)
         self.trouble.dies_renaming = self._may_die(16) == 1 and not self._healed

@@ -140,7 +140,8 @@ class NetworkFaults(Faults):
 
     def throttle(self, node: MemberHost, fault: Fault) -> End:
         """Limits the target's links to `amount` bytes per second."""
-        hardships, width = self._world.network.hardships(self._around(node)), max(1, fault.amount)
+        hardships = self._world.network.hardships(self._around(node))
+        width = max(1, fault.amount)
         for hardship in hardships:
             hardship.widths.append(width)
 

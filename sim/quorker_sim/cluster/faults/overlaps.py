@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from functools import partial
 from typing import Final
 
@@ -29,9 +29,9 @@ class Overlaps:
     """
 
     def __init__(self, case: Case) -> None:
-        self._kinds = (
-            (ON_REAL_STACK if case.real else OF_SWITCHES) if case.simulation or case.deployment else ()
-        )
+        self._kinds: Container[FaultKind] = ()
+        if case.simulation or case.deployment:
+            self._kinds = ON_REAL_STACK if case.real else OF_SWITCHES
         self._open = Counter[object]()
         self._held: dict[object, list[Callable[[], None]]] = {}
 
@@ -45,5 +45,6 @@ class Overlaps:
     def _end(self, key: object, end: Callable[[], None]) -> None:
         self._open[key] -= 1
         self._held.setdefault(key, []).append(end)
-        for held in () if self._open[key] else self._held.pop(key):
-            held()
+        if not self._open[key]:
+            for held in self._held.pop(key):
+                held()

@@ -48,7 +48,9 @@ class Observer:
         self._id = node_id
         self._lane = f"n{node_id}"
         self._disk = disk
-        self._oracles, self._trace, self._story = world.oracles, world.trace, world.trace.story
+        self._oracles = world.oracles
+        self._trace = world.trace
+        self._story = world.trace.story
         self.has_story = world.trace.story is not None
         self._seen = world.oracles.seen[node_id]
         self._thorough = world.case.thorough

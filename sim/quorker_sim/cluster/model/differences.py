@@ -19,7 +19,8 @@ MAINTAINED: Final = (
     "locks expired", "collections expired", "unused queues removed",
 )  # fmt: skip
 """Names the counts in the reply to `Maintain`."""
-LEASES, LOCKS = 2, 3  # places in `MAINTAINED`
+LEASES = 2  # places in `MAINTAINED`
+LOCKS = 3
 OBSTACLES: Final = {
     "not too late [J23]": "its latest start has passed",
     "one holder [J3]": "a worker already holds it",
@@ -135,8 +136,10 @@ def pairs_words(template: str, pairs: Sequence[tuple[int, str]], otherwise: str)
 
 def deadline_words(at_ms: int, now_ms: int) -> str:
     """Describe a log time or a wall time by its distance from the present. 0 means never."""
+    if not at_ms:
+        return "never"
     distance = format_duration(abs(at_ms - now_ms) * MS)
-    return "never" if not at_ms else f"in {distance}" if at_ms >= now_ms else f"{distance} ago"
+    return f"in {distance}" if at_ms >= now_ms else f"{distance} ago"
 
 
 def lock_words(lock: tuple[int, int, str, int, list[int]], lt: int) -> str:

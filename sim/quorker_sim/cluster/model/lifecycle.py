@@ -34,7 +34,11 @@ def set_state(state: ModelState, job: ModelJob, state_name: str, *, due: int = 0
     job.has_extra_transition = False
     if was in ENDED and job.id in state.unresolved:
         state.unresolved.remove(job.id)
-    job.state, job.entered, job.due_wt, job.due_lt, job.reported = state_name, state.change(), due, 0, 0
+    job.state = state_name
+    job.entered = state.change()
+    job.due_wt = due
+    job.due_lt = 0
+    job.reported = 0
     job.entered_lt = state.lt
     if state_name in ENDED and not holds_its_key(job):
         job.in_line_since = 0

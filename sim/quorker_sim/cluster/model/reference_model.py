@@ -104,14 +104,16 @@ class ReferenceModel(ModelCommands):
             state, int(self.collections.hashes.get(SETTINGS_KEY, {}).get(LEAST_RETENTION) or 0)
         )
         self._judge_notices(outcome)
-        for name, count in (+state.ended).items() if state.ended else ():
-            self.collections.count_ended(name, count, state.wt)
+        if state.ended:
+            for name, count in (+state.ended).items():
+                self.collections.count_ended(name, count, state.wt)
         self._remember(index)
 
     def on_raise(self, index: int, level: int) -> None:
         """Switch to the rules of this format `level` from the entry at `index` on."""
         state = self.state
-        state.index, state.level = index, max(state.level, level)
+        state.index = index
+        state.level = max(state.level, level)
         if not state.follows_clock:
             self._begin_level_4()
 
@@ -150,7 +152,9 @@ class ReferenceModel(ModelCommands):
     def _explain(self, outcome: ApplyResult) -> Violation | None:
         """Return a violation if the store has started a job that must not start, or else None. That
         violation explains more than one about a wrong reply."""
-        for notice in outcome.notices if self.promise == ANY_ANSWER else ():
+        if self.promise != ANY_ANSWER:
+            return None
+        for notice in outcome.notices:
             if isinstance(notice.payload, JobGrant) and what_forbids(self.state, notice.payload.job_id):
                 return self._wrong_grant(notice.session, notice.payload, None)
         return None
@@ -194,9 +198,8 @@ class ReferenceModel(ModelCommands):
             if grant is None or (to, grant.job_id) != (session.id, job.id):
                 raise self._wrong_grant(to, grant, (session.id, job.id))
             if grant.is_prefetched != (len(session.dispatched) >= session.slots):
-                ways = "for a free slot", "as prefetched"
-                found = ways[grant.is_prefetched]
-                right = ways[not grant.is_prefetched]
+                found = "as prefetched" if grant.is_prefetched else "for a free slot"
+                right = "for a free slot" if grant.is_prefetched else "as prefetched"
                 raise self.wrong(f"grants job {job.id} {found}", f"grant it {right}", job=job.id, session=to)
         for to, grant in given:
             raise self._wrong_grant(to, grant, None)

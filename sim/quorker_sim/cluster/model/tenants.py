@@ -41,7 +41,8 @@ def needs_level_5(command: object) -> bool:
 
 
 def note_new_job(state: ModelState, job: ModelJob) -> None:
-    job.created_wt, options = state.wt, state.start_options_of(job.id)
+    job.created_wt = state.wt
+    options = state.start_options_of(job.id)
     state.has_tenants |= bool(options.tenant)
     if options.key:
         state.tenants_by_key[options.key].add(options.tenant)

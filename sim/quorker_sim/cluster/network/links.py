@@ -211,8 +211,9 @@ class Network:
     def degrade(self, knobs: NetworkKnobs) -> None:
         """Give a healed network these settings, including their bandwidth."""
         self.set_knobs(knobs)
-        for hardship in self.hardships(self._links) if knobs.bytes_per_s else ():
-            hardship.widths.append(knobs.bytes_per_s)
+        if knobs.bytes_per_s:
+            for hardship in self.hardships(self._links):
+                hardship.widths.append(knobs.bytes_per_s)
 
     def _endure(self, hardship: Hardship, kind: int, item: object) -> int:
         """Return the extra delay of a message; -1 if it is lost."""

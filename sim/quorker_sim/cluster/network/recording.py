@@ -144,7 +144,9 @@ class RecordingInbox(list[Callable[[], None]]):
         self._is_batch = is_batch
 
     def append(self, arrived: Callable[[], None], /) -> None:
-        story, cause, take = self._story, self._story.cause, self._story.within(arrived)
+        story = self._story
+        cause = self._story.cause
+        take = self._story.within(arrived)
 
         def take_in() -> None:
             before = len(story.events)

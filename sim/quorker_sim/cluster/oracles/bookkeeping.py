@@ -44,7 +44,7 @@ def check_size(job: Job, weights: Weights) -> None:
         + weights.header * len(spec.headers)
         + weights.tag * len(spec.tags)
         + weights.parameter * len(job.parameters)
-        + weights.link * bool(spec.parent_id or spec.batch_id or spec.start)
+        + (weights.link if spec.parent_id or spec.batch_id or spec.start else 0)
         + sum(len(text) for text in texts if isinstance(text, (str, bytes)))
     )
     if job.size != size:

@@ -93,7 +93,8 @@ class CheckedMachine(HostedMachine):
         """Perform a call on this state machine and on two copies. Return the packed state before
         the call, and the outcome."""
         try:
-            before, again = self.save(), self.save()
+            before = self.save()
+            again = self.save()
             copies = [self._copy(before), self._copy(before)]
             hint = _differing_attributes(self.machine, copies[0].machine)
             own, first, second = (Outcome(perform(each), each.save()) for each in (self, *copies))

@@ -56,9 +56,8 @@ def weigh(node_id: int, replica: Replica, note: Callable[[str], None] = lambda _
 def _weigh_leader(node_id: int, raft: Raft, leader: Leader) -> None:
     for peer, known in raft.progress.items():
         _at_most(node_id, f"appends under way to n{peer}", len(known.inflight), known.inflight.max_messages)
-    log = raft.log
     limit = raft.config.max_uncommitted_bytes
-    tail = log.entries(raft.applied_index + 1, raft.last_index + 1)
+    tail = raft.log.entries(raft.applied_index + 1, raft.last_index + 1)
     _at_most(node_id, "bytes not committed, as they are counted", leader.uncommitted_bytes, _bytes(tail))
     own = [e for e in tail if e.index > raft.commit_index and e.term == raft.term]
     largest = max((len(entry.data) for entry in own), default=0)

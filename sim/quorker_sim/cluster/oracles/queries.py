@@ -98,7 +98,8 @@ class Survey:
         self._draw = draw
         start = draw.choice((0, 0, 1, 3))
         count = draw.choice((1, 2, 3, 20))
-        self._page, self._rows = {"start": start, "count": count}, slice(start, start + count)
+        self._page = {"start": start, "count": count}
+        self._rows = slice(start, start + count)
 
     @cached_property
     def _jobs(self) -> list[Job]:
@@ -265,12 +266,11 @@ class Survey:
     def _conditions_near(self, job: Job) -> dict[str, tuple[object, Callable[[Job], bool]]]:
         """Return search arguments based on `job`. Each maps to its value and to a function that
         says whether a job matches."""
-        spec, tag, wt = (
-            job.spec,
-            (*job.spec.tags, MISSING)[0],
-            self._draw.choice((job.created_wt, _changed_wt(job))),
-        )
-        task, states = self._draw.choice((spec.task, "t*k", "t?ck")), sorted({job.state or MISSING, "Failed"})
+        spec = job.spec
+        tag = (*job.spec.tags, MISSING)[0]
+        wt = self._draw.choice((job.created_wt, _changed_wt(job)))
+        task = self._draw.choice((spec.task, "t*k", "t?ck"))
+        states = sorted({job.state or MISSING, "Failed"})
         conditions: dict[str, tuple[object, Callable[[Job], bool]]] = {
             "states": (states, lambda each: each.state in states),
             "task": (task, lambda each: fnmatchcase(each.spec.task, task)),
@@ -501,7 +501,9 @@ class Survey:
             self._agree(f"waiting of limit_jobs({key})", sorted(row["id"] for row in listed), waiting)
 
     def _collections(self, model: ModelCollections, key: str) -> None:
-        scores, items, fields = model.sets.get(key, {}), model.lists.get(key, []), model.hashes.get(key)
+        scores = model.sets.get(key, {})
+        items = model.lists.get(key, [])
+        fields = model.hashes.get(key)
         values = sorted(scores, key=lambda value: (scores[value], value))
         ranks = {"first": self._rows.start, "last": self._rows.stop - 1}
         self._expect("set_items", values, key=key)

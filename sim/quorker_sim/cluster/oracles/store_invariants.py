@@ -228,9 +228,8 @@ def _parts(value: Any) -> dict[str, Any]:
 
 def _jobs(store: Tables) -> Iterator[str]:
     for job in store.jobs.values():
-        state = job.state
         if job.token and job.token not in store.leases:
-            yield f"{job.id} is {state} with token {job.token}, but that token has no lease"
+            yield f"{job.id} is {job.state} with token {job.token}, but that token has no lease"
         entries = [1, *[record.log_index for record in job.states], store.applied_index]
         # A restored cluster begins a new log, so the order of indexes is checked only before a
         # restore.

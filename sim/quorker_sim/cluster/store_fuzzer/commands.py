@@ -100,7 +100,8 @@ class DrawnCommands(StateValues):
     def command_about(self, kind: type[c.Command], job_id: str) -> c.Command | None:
         """Return a command about this job and its lease, or None if none is well-formed."""
         leases = (each for each in self.store.leases.values() if each.job_id == job_id)
-        self.job_id, self.lease = job_id, self.pick([*leases], None)
+        self.lease = self.pick([*leases], None)
+        self.job_id = job_id
         return self.command(kind, is_repeated=True)
 
     def _choose_subject(self, kind: type[c.Command]) -> bool:
@@ -150,7 +151,8 @@ class DrawnCommands(StateValues):
         if (record_type, option) not in self._chances_ppm:
             draw = Stream(self._seed, "option", record_type.__name__, option)
             is_on = record_type is not c.NewJob or draw.chance(self._share_ppm)
-            self._chances_ppm[record_type, option] = is_on * draw.choice((100_000, 300_000, 800_000))
+            chance_ppm = draw.choice((100_000, 300_000, 800_000))
+            self._chances_ppm[record_type, option] = chance_ppm if is_on else 0
         return self.draw.chance(self._chances_ppm[record_type, option] >> self._failures // 2)
 
     def _field(self, record_type: type, field: Field) -> object:

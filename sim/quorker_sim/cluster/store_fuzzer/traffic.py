@@ -172,14 +172,14 @@ class Traffic:
 
     def _keep_workers(self) -> Iterator[LogItem]:
         """Start a worker if too many sessions have ended. The first one also sends settings."""
-        sessions = self._store.sessions
-        if len(sessions) < min(self._workers, self._store.limits.max_sessions):
+        if len(self._store.sessions) < min(self._workers, self._store.limits.max_sessions):
             is_first = not self._sequences
             self._send(c.OpenSession)
             yield from self._greet(c.Subscribe)
-            rules = [c.SetRule] * 3 if "tenants" in self.drawn.features else []
-            for kind in (c.SetLimits, c.ConfigureHistory, *rules) if is_first else ():
-                self._send(kind)
+            if is_first:
+                rules = [c.SetRule] * 3 if "tenants" in self.drawn.features else []
+                for kind in (c.SetLimits, c.ConfigureHistory, *rules):
+                    self._send(kind)
 
     def _greet(self, *kinds: type[c.Command]) -> Iterator[LogItem]:
         """Yield the next entry, and send these commands in each session that it opens."""
@@ -236,7 +236,6 @@ class Traffic:
         """Let running jobs with limits wait for a job with the same limits, which may then do so
         too. Their workers lend their places as real ones do, and other commands get in between."""
         store = self._store
-        drawn = self.drawn
         draw = self.drawn.draw
         kinds = self._some_kinds()
         for _ in range(count):
@@ -254,7 +253,7 @@ class Traffic:
                 self._send_about(lease.job_id, kinds)
             yield from self.flush()
             for lender in [each for each in store.leases.values() if each.lent_to]:
-                self._lend(lender, drawn.reference())
+                self._lend(lender, self.drawn.reference())
 
     def _wait_for_child(self, lease: Lease, kinds: Sequence[type[c.Command]]) -> Iterator[LogItem]:
         store = self._store
@@ -285,10 +284,9 @@ class Traffic:
     def _crash(self, count: int) -> Iterator[LogItem]:
         """Restart busy workers under their names. Their jobs lose a delivery each time, and so
         become suspects and end in quarantine."""
-        store = self._store
         draw = self.drawn.draw
         for _ in range(count):
-            if busy := [each for each in store.sessions.values() if each.leases]:
+            if busy := [each for each in self._store.sessions.values() if each.leases]:
                 self._add(0, c.encode(c.OpenSession(draw.choice(busy).name, 60_000)))
                 yield from self._greet(c.ReplaceSessions, c.Subscribe)
             else:

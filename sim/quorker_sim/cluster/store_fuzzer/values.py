@@ -137,7 +137,9 @@ class StateValues(ABC):
     """
 
     def __init__(self, store: JobStore, seed: int, *, has_model: bool) -> None:
-        self.store, self.draw, self.has_model = store, Stream(seed, "values"), has_model
+        self.store = store
+        self.draw = Stream(seed, "values")
+        self.has_model = has_model
         self.is_repeated = self.is_unusual = False
         self._seed = seed
         self._last_names: dict[str, tuple[object, int]] = {}  # by field, with the chance to be kept
@@ -327,7 +329,7 @@ class StateValues(ABC):
         names = [each.name for each in fields(StoreLimits)][: len(self.store.limits.values())]
         share_ppm = self.draw.choice((100_000, 300_000))
         # Many rules work in pieces, so that limit is lowered more often.
-        chances = (share_ppm + 300_000 * (name == "piece") for name in names)
+        chances = (share_ppm + 300_000 if name == "piece" else share_ppm for name in names)
         return tuple(
             self._limit(name) if self.draw.chance(ppm) else None
             for name, ppm in zip(names, chances, strict=True)

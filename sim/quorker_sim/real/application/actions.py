@@ -147,9 +147,10 @@ class Actions:
         jobs = await self._enqueue(
             *(short(call, work_ms=500 if call in slow else draw.below(3)) for call in calls)
         )
-        for job in jobs[-3:] if draw.below(2) else ():
-            await self._pause(60)
-            await self._user.use("JobHandle.delete", job, expected=())
+        if draw.below(2):
+            for job in jobs[-3:]:
+                await self._pause(60)
+                await self._user.use("JobHandle.delete", job, expected=())
 
     async def revise(self) -> None:
         """Make several calls with one key, each after the answer to the one before."""

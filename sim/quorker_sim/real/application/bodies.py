@@ -286,7 +286,8 @@ class DrawnBody:
             for number in range(2):
                 nursery.start_soon(call, f"{path}.{number}.0")
         has_retries = not all(outcome.rstrip(".").endswith(" 1") for outcome in outcomes.values())
-        return " ".join(outcomes[own] for own in (sorted(outcomes) if has_retries else outcomes))
+        paths = sorted(outcomes) if has_retries else list(outcomes)
+        return " ".join(outcomes[own] for own in paths)
 
     async def long_step(self, path: str, draw: Stream) -> str:
         is_done = await watch_for_cancel(path, cancels=not draw.below(3))
@@ -336,7 +337,8 @@ class DrawnBody:
         return "slept"
 
     async def receive(self, path: str, draw: Stream) -> str:
-        name, ms = draw.choice(SIGNALS), draw.log_uniform(5, 300)
+        name = draw.choice(SIGNALS)
+        ms = draw.log_uniform(5, 300)
         try:
             value = await current_job.areceive(name, str, timeout=ms / 1000)
         except WaitTimeout:

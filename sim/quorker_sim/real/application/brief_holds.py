@@ -45,7 +45,8 @@ async def _work(draw: Stream) -> None:
 async def hold_locks_briefly(program: Program, name: str, draw: Stream) -> None:
     """Use a lock of the App, of the storage API or of a transaction. Callers without a `ttl` may
     share their lock, so that some of them have tickets."""
-    storage, timeout = StorageConnection(program.connection), draw.choice((0, 1, 60))
+    storage = StorageConnection(program.connection)
+    timeout = draw.choice((0, 1, 60))
     kind, ttl = draw.choice((("App", None), ("App", LONG_TTL_SECONDS), ("storage", None), ("commit", None)))
     resource = draw.choice((name, name, name, "turnstile")) if timeout and not ttl else name
 

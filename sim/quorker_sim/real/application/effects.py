@@ -265,7 +265,9 @@ def _check_purge(use: Use) -> None:
 
 
 def _check_restore_of_queue(use: Use) -> None:
-    since_wt, jobs, sent = use.began_wt - ms_of(use["within"]), use.program.timeline.jobs, _changes(use)
+    since_wt = use.began_wt - ms_of(use["within"])
+    jobs = use.program.timeline.jobs
+    sent = _changes(use)
 
     def was_deleted(job: Job) -> bool:
         return any(each.name == DELETED and each.at_wt >= since_wt for each in job.states)
@@ -277,7 +279,9 @@ def _check_restore_of_queue(use: Use) -> None:
         require(is_right or not use.program.ledger.intents.is_quiet, AS_ASKED, problem, job=job.id)
     restored = sum(_is_accepted(reply) for _, reply in sent)
     _require_outcome(use, restored, is_audited=restored)
-    for job in _unchanged(use) if use.program.ledger.is_history_whole else ():
+    if not use.program.ledger.is_history_whole:
+        return
+    for job in _unchanged(use):
         matches = job.state == DELETED and _is_in_queue(use, job) and was_deleted(job)
         require(job.id in tried or not matches, AS_ASKED, f"{use} does not restore {job.id}", job=job.id)
 
@@ -319,7 +323,9 @@ def _check_search(use: Use) -> None:
     found = {each.id: each for each in use.outcome}
     counts = Counter(each.id for each in use.outcome)
     criteria = [(CRITERIA[name], use[name]) for name in use.operation.options if name in use.given]
-    for job in _unchanged(use) if use.program.ledger.is_history_whole else ():
+    if not use.program.ledger.is_history_whole:
+        return
+    for job in _unchanged(use):
         matches = all(holds(use, job, value) for holds, value in criteria)
         if job.id in found:
             why = disagreement(found[job.id], summary_of(summary(job)))

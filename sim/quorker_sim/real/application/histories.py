@@ -92,7 +92,8 @@ def _compare_answers(
         # A limit of bytes ends a page early, but must not change what all pages have together.
         most = len(records) * draw.between(60, 300) if name in PAGED and draw.below(2) else 1 << 30
         with patch.multiple(reads, EXAMINED_BYTES_MAX=most, RESULTS_BYTES_MAX=most):
-            answer, expected = ask(from_both), ask(from_memory)
+            answer = ask(from_both)
+            expected = ask(from_memory)
         problem = f"the history answers the query {name} {args} with {answer!r:.600}, not {expected!r:.600}"
         require(answer == expected, SAME_ANSWERS, problem, file=member, job=str(args.get("job_id", "")))
 
@@ -217,7 +218,9 @@ async def check_size_limit(program: Program, nodes: Sequence[Node], draw: Stream
     await trio.sleep(APPLY_SECONDS)
     before = {node: records for node, records in before.items() if node.replica.store.applied_index >= index}
     await trio.sleep(TRIM_SECONDS)
-    for node, records in before.items() if last == program.timeline.last_record else ():
+    if last != program.timeline.last_record:
+        return
+    for node, records in before.items():
         limited = sorted(filter(is_limited, records), key=lambda each: each.changed if scope else each.number)
         excess = sum(map(size_of, limited)) - most
         removed = set[int]()

@@ -210,7 +210,8 @@ class Ledger:
         while self.ended_by_restore:
             self.ended_by_restore.pop().cancel()
         self.intents.is_quiet = False
-        self._facts, self.timeline = [*facts], self.timeline_of(facts)
+        self._facts = [*facts]
+        self.timeline = self.timeline_of(facts)
         self._order = backup.order
         self._lt = backup.lt
         self._wt = backup.wt

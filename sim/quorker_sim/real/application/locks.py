@@ -64,8 +64,10 @@ class LockUser:
         self._ledger = program.ledger
         self._draw = draw
         self._name = name or draw.choice((*LOCKS, LOCKS[0]))
-        self._ttl_ms, self._timeout_ms = draw.choice((0, 0, 200, 900)), draw.choice((None, 0, 300, 1_200))
-        self._era, self._began = self._ledger.era, self._ledger.site.seconds()
+        self._ttl_ms = draw.choice((0, 0, 200, 900))
+        self._timeout_ms = draw.choice((None, 0, 300, 1_200))
+        self._era = self._ledger.era
+        self._began = self._ledger.site.seconds()
         self._losses: list[str] = []
         self._holder = program.holder
         self._token = 0
@@ -80,7 +82,7 @@ class LockUser:
 
     async def hold_in_line(self, *, has_ttl: bool) -> None:
         """Wait for the lock without a timeout, and soon pass it on."""
-        self._ttl_ms = has_ttl * (self._ttl_ms or 200)
+        self._ttl_ms = (self._ttl_ms or 200) if has_ttl else 0
         self._timeout_ms = None
         self._is_brief = True
         await self.hold()

@@ -97,12 +97,14 @@ class Program:
         try:
             handles = await send()
         except (NotApplied, Rejected):
-            for call in calls if era == self.ledger.era else ():
-                self.record(lambda timeline, name=call.name: timeline.on_refused(name))  # type: ignore[misc]
+            if era == self.ledger.era:
+                for call in calls:
+                    self.record(lambda timeline, name=call.name: timeline.on_refused(name))  # type: ignore[misc]
             raise
         self.tell(f"is told {', '.join(handle.id for handle in handles[:4])} for {calls[0].name}")
-        for call, handle in zip(with_handles(calls), handles, strict=True) if era == self.ledger.era else ():
-            self._on_acknowledged(call.name, handle.id)
+        if era == self.ledger.era:
+            for call, handle in zip(with_handles(calls), handles, strict=True):
+                self._on_acknowledged(call.name, handle.id)
         return handles
 
     def _on_acknowledged(self, name: str, job_id: str) -> None:

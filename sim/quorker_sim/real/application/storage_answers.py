@@ -49,7 +49,9 @@ _WRITES: Final[tuple[Callable[[str, str], Write], ...]] = (
 
 def _reads(model: ModelCollections, key: str) -> list[tuple[str, tuple[object, ...], object]]:
     """Return each method that reads a collection, with its arguments and its expected answer."""
-    scores, items, fields = model.sets.get(key, {}), model.lists.get(key, []), model.hashes.get(key, {})
+    scores = model.sets.get(key, {})
+    items = model.lists.get(key, [])
+    fields = model.hashes.get(key, {})
     ranked = sorted(scores, key=lambda value: (scores[value], value))
     return [
         ("get_counter", (key,), model.counters.get(key, 0)),

@@ -91,7 +91,8 @@ async def hold_renewed_fetch(program: Program, draw: Stream) -> None:
     holder = program.holder
     lease_ms = await _set_fetch_lease(program)
     async with await _offer_and_fetch(storage) as fetched:
-        what, work = fetch_of(fetched.job_id), trio.CancelScope()
+        what = fetch_of(fetched.job_id)
+        work = trio.CancelScope()
 
         def on_lost(reason: str) -> None:
             work.cancel()

@@ -36,7 +36,9 @@ class UnplannedEvents:
         self._lives = {name: self._life_of(name) for name in deployment.computers}
 
     def check(self, _: float) -> None:
-        for name, what in () if self._site.is_calm else self._unplanned():
+        if self._site.is_calm:
+            return
+        for name, what in self._unplanned():
             self._site.fail(
                 Violation(ORACLE, f"{name} {what}, although no line of the file says so", who=name)
             )

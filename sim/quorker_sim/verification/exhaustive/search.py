@@ -116,9 +116,9 @@ def _follow(known: MemberStates, visit: Visit, node_id: NodeId, action: Action) 
     newly_committed = member.committed[len(state.committed) :]
     after = ClusterState(
         members=(*state.members[: node_id - 1], number, *state.members[node_id:]),
-        elections=state.elections - (action == "campaign"),
-        proposals=state.proposals - isinstance(action, bytes),
-        crashes=state.crashes - (action == "crash"),
+        elections=state.elections - 1 if action == "campaign" else state.elections,
+        proposals=state.proposals - 1 if isinstance(action, bytes) else state.proposals,
+        crashes=state.crashes - 1 if action == "crash" else state.crashes,
         leaders=state.leaders | {(member.term, node_id)} if member.is_leader else state.leaders,
         committed=state.committed + tuple((entry, member.term) for entry in newly_committed),
     )

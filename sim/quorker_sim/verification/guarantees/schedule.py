@@ -56,10 +56,12 @@ class Schedule:
         yield from self._until_at_stake(tested, OPENING_MS)
         rates = self._runs_per_round()
         main = {profile for each in self._guarantees for profile in each.mainly}
-        for rounds in count(1) if is_endless and self.sources else range(1, ROUNDS + 1):
+        round_numbers = count(1) if is_endless and self.sources else range(1, ROUNDS + 1)
+        for rounds in round_numbers:
             for source in self.sources:
                 must_run = source.name in main or source.kind is SourceKind.SCENARIO
-                yield from self._up_to(source, max(int(rounds * rates[source.name]), must_run))
+                runs_min = 1 if must_run else 0
+                yield from self._up_to(source, max(int(rounds * rates[source.name]), runs_min))
             if rounds == ROUNDS:
                 for source in self.sources:
                     yield from self._up_to(source, source.runs_min)

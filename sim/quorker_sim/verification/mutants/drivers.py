@@ -75,8 +75,9 @@ def _refuse_appended(replica: Replica, _: RoleChanged) -> None:
 
 
 def _reverse_sessions(replica: Replica, _: int, __: bytes) -> None:
-    for queue in replica.store.queues.values() if replica.node_id % 2 else ():
-        queue.ready = dict(reversed(queue.ready.items()))
+    if replica.node_id % 2:
+        for queue in replica.store.queues.values():
+            queue.ready = dict(reversed(queue.ready.items()))
 
 
 def _wake_at_once(wait: Callable[..., int | None], replica: Replica) -> int | None:

@@ -94,9 +94,10 @@ def _take_deleted(tables: Tables, queue: FairQueue) -> Job | None:
 
 def _drop_some(tables: Tables, command: c.EnqueueJobs) -> Reply:
     reply: Reply = enqueue.enqueue_jobs(tables, command)
-    for job_id in reply[1] if reply[0] == 0 and tables.applied_index % 16 == 3 else ():
-        if tables.jobs[job_id].state == "Enqueued":
-            tables.remove_job(tables.jobs[job_id])
+    if reply[0] == 0 and tables.applied_index % 16 == 3:
+        for job_id in reply[1]:
+            if tables.jobs[job_id].state == "Enqueued":
+                tables.remove_job(tables.jobs[job_id])
     return reply
 
 

@@ -198,7 +198,9 @@ def _forget_the_session(lease: Argument, *_: object) -> None:
 
 
 def _dial_again(route: Argument) -> None:
-    route._avoided, route._turn = [], route._turn - bool(route._avoided)
+    if route._avoided:
+        route._turn -= 1
+    route._avoided = []
 
 
 def _query_locally(query: Original, *args: object, **_: object) -> object:

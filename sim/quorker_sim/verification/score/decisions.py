@@ -89,7 +89,11 @@ def undecided(watched: Sequence[Mutation], profiles: Sequence[str], seeds: int, 
 def _run_seeds(switches: Switches, seeds: int, name: str) -> set[str] | str:
     """Return the conditions that decide something, or the command that repeats a failed run."""
     profile = PROFILES[name]
-    for seed in range(seeds * (STORE_RUNS if profile.store_alone else 1 if profile.jobs else RAFT_RUNS)):
+    if profile.store_alone:
+        seeds *= STORE_RUNS
+    elif not profile.jobs:
+        seeds *= RAFT_RUNS
+    for seed in range(seeds):
         if run_case(expand(seed, profile)).violation:
             return seed_line(seed, name)
     return {name for name, count in switches.effects.items() if count}

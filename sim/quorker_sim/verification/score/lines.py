@@ -59,8 +59,9 @@ def _blocks(node: ast.AST, *, in_function: bool = False) -> Iterator[list[ast.st
     for child in ast.iter_child_nodes(node):
         if not isinstance(child, ast.expr):
             yield from _blocks(child, in_function=in_function)
-    for name in ("body", "orelse", "finalbody") if in_function else ():
-        yield getattr(node, name, [])
+    if in_function:
+        for name in ("body", "orelse", "finalbody"):
+            yield getattr(node, name, [])
 
 
 def _does_something(statement: ast.stmt) -> bool:

@@ -92,7 +92,8 @@ class Starts:
     def _check_quotas(self, accepted: Accepted) -> None:
         """Check that no tenant that got new jobs exceeds its quota of waiting jobs. Entries with
         other commands, such as a requeue, are skipped, because those may exceed the quota."""
-        store, first_token, self._first_token = self._store, self._first_token, self._store.first_future_token
+        store = self._store
+        first_token, self._first_token = self._first_token, store.first_future_token
         if not store.run_rules or store.level < EXACT_QUOTAS:
             return
         if not all(isinstance(command, _ADD_NO_OTHER_JOBS) for command, _ in accepted):
@@ -146,7 +147,12 @@ class Starts:
         if grant.is_prefetched and (job := self._store.jobs.get(grant.job_id)):
             is_early = job.spec.start or job.spec.unique_ms == UNTIL_START or job.lost or grant.steps
             if is_early:
-                why = "lost a worker" if job.lost else "steps" if grant.steps else "rules for its start"
+                if job.lost:
+                    why = "lost a worker"
+                elif grant.steps:
+                    why = "steps"
+                else:
+                    why = "rules for its start"
                 raise Violation(
                     LIMITED,
                     f"job {job.id} is prefetched, but must wait for a free slot, because it has {why}",
@@ -195,7 +201,9 @@ class Starts:
             self._check_no_slot_is_free(job)
         running = {lease.tenant for lease in self._store.leases.values()}
         passed, self._passed = self._passed, {}
-        for job in free if started or passed else ():
+        if not started and not passed:
+            return
+        for job in free:
             rules = job.spec.start or _NO_RULES
             rivals = [] if rules.key in opened_lines else self._rivals(job, started)
             if rules.tenant not in running and (job.spec.queue, rules.tenant) not in used_turns:

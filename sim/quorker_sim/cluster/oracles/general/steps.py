@@ -78,7 +78,8 @@ class StepRecords:
         self._ledgers: dict[str, JobLedger] = {}
         self._named: list[str] = []  # the jobs that the commands of this entry name
         self._orphans: dict[str, list[str]] = {}  # the children of deleted jobs, until they are checked
-        self._tokens, self._level = {*store.leases}, store.level  # as they were before this entry
+        self._tokens = {*store.leases}  # as they were before this entry
+        self._level = store.level  # as it was before this entry
 
     def on_entry(self, accepted: Accepted, outcome: ApplyResult) -> None:
         self._named = []
@@ -225,7 +226,8 @@ class StepRecords:
     def _on_restarted(self, ledger: JobLedger, before: dict[str, StepRecord]) -> dict[str, StepRecord]:
         """Check what an operator's requeue has dropped, and return the step records that must
         stay."""
-        (command, *others), ledger.was_restarted = ledger.restarts, True
+        command, *others = ledger.restarts
+        ledger.was_restarted = True
         is_certain = not others and ledger.job_id not in self.store.outcome.finished
         if is_certain:
             kept, dropped = split_at_restart(before, ledger.state, command)

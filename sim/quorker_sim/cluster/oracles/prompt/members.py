@@ -108,8 +108,9 @@ class WatchedMember(Member[SimConnection]):
             self._owed += [(client, RouteChanged) for client in self.clients]
 
     def _note_appended(self, groups: list[bytes]) -> None:
-        for group in groups if self._held else ():
-            self._held.pop(_last_command(group), None)
+        if self._held:
+            for group in groups:
+                self._held.pop(_last_command(group), None)
         # A short group is not split, and the leader adds its own commands beyond the limit.
         of_clients = [group for group in groups if session_of(group)] if self.replica.is_leader else []
         if sum(map(len, of_clients)) > entry_work.FEW_COMMANDS_BYTES:
@@ -171,13 +172,12 @@ class WatchedMember(Member[SimConnection]):
 
     def _check_maintenance(self, sleep_ms: int) -> None:
         replica = self.replica
-        now = self.replica.now_ms
         if (
             replica.store_index == replica.raft.last_index
             and sleep_ms > replica.config.maintenance_interval_ms
         ):
             deadlines = replica.store.next_due(has_space=replica.has_space)
-            clocks = replica.clock.lt(now), replica.wall_ms
+            clocks = replica.clock.lt(replica.now_ms), replica.wall_ms
             if any(
                 due is not None and due < clock + sleep_ms
                 for due, clock in zip(deadlines, clocks, strict=True)

@@ -131,9 +131,8 @@ class WatchedElections(Watched):
                 "does not end a leadership transfer after exactly one timeout",
             )
         is_due = now - self._beat_at >= config.heartbeat_interval
-        self._require(
-            len(self.effects) - effects == is_due * len(self.peers), "sends heartbeats too early or too late"
-        )
+        heartbeats = len(self.peers) if is_due else 0
+        self._require(len(self.effects) - effects == heartbeats, "sends heartbeats too early or too late")
         if is_due:
             self._beat_at = now
         latest = self._beat_at + config.heartbeat_interval

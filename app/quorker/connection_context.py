@@ -387,7 +387,9 @@ def _refuse_in_worker_process(*, only_connects: bool) -> None:
 
 def _require_importable_tasks(app: AppHost, settings: WorkerSettings) -> None:
     """Find out before any job arrives whether worker processes can import the tasks."""
-    for task in app.tasks.values() if settings.slots else ():
+    if not settings.slots:
+        return
+    for task in app.tasks.values():
         if task.runs_in == "process":
             locate_function(task.function, task.name)
 
@@ -600,7 +602,8 @@ class LoopThread:
             while self._will_reopen:  # The event loop itself has failed.
                 with suppress(TimeoutError):
                     self._stopping.result(self._pause_seconds)
-                self._scope, self._stop = trio.CancelScope(), trio.Event()
+                self._scope = trio.CancelScope()
+                self._stop = trio.Event()
                 self._run_trio()
         finally:
             self._notify_closed()

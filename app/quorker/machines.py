@@ -164,7 +164,8 @@ class MachineConnection:
         is_default = seconds == self._timeout
         # At its own timeout the connection raises an error with the cause, so it gets a head start.
         retried = () if is_default else (NotApplied, Unknown)
-        with trio.move_on_after(seconds + is_default * REREAD_SECONDS):
+        head_start = REREAD_SECONDS if is_default else 0
+        with trio.move_on_after(seconds + head_start):
             while True:
                 try:
                     return await self._ask(query, linearizable=linearizable, asks_time=asks_time)

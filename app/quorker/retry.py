@@ -127,7 +127,10 @@ class Retry:
         base_ms = 0 if self.base is None else milliseconds(self.base, "Retry(base)")
         cap_ms = 0 if self.cap is None else milliseconds(self.cap, "Retry(cap)")
         if (self.base is not None and not base_ms) or (self.cap is not None and not cap_ms):
-            listed, base_ms, cap_ms = (0,), 0, 0  # The store takes a base or cap of 0 for "not set".
+            # The store takes a base or cap of 0 for "not set".
+            listed = (0,)
+            base_ms = 0
+            cap_ms = 0
         return RetryPolicy(
             attempts=checked_option("Retry(max)", self.max, bounds.whole("attempts", 0, bounds.RETRIES_MAX)),
             delays_ms=tuple(milliseconds(delay, "Retry(delays)") for delay in listed),

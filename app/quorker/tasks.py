@@ -423,7 +423,9 @@ def where_it_runs(
     """
     is_async = inspect.iscoroutinefunction(function)
     if wanted is None:
-        return None if is_async else "thread" if default == "thread" else "process"
+        if is_async:
+            return None
+        return "thread" if default == "thread" else "process"
     is_wrapper = not is_async and inspect.iscoroutinefunction(inspect.unwrap(function))
     if is_wrapper or wanted in (ON_LOOPS if is_async else BESIDE_LOOPS):
         return wanted

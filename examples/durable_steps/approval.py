@@ -44,7 +44,8 @@ async def decide(expense: int, is_approved: bool) -> bool:
 
 async def main(data: str) -> None:
     async with app.node(data):
-        answered, ignored = await approve.aenqueue(7), await approve.aenqueue(8, "100ms")
+        answered = await approve.aenqueue(7)
+        ignored = await approve.aenqueue(8, "100ms")
         print("expense 8 approved:", await ignored.aresult())
         await decide(7, True)
         print("expense 7 approved:", await answered.aresult())

@@ -125,8 +125,14 @@ class Orders(Workload):
             assert not problems or parcel.options.keys() & {"batch", "after"}, (
                 f"{name} is set aside: {problems}"
             )
-            state = "set aside" if problems else "committed" if name in committed else "rolled back"
-            assert len(jobs) == (state == "committed"), f"{name} is {state}, and has {len(jobs)} jobs"
+            if problems:
+                state = "set aside"
+            elif name in committed:
+                state = "committed"
+            else:
+                state = "rolled back"
+            expected = 1 if state == "committed" else 0
+            assert len(jobs) == expected, f"{name} is {state}, and has {len(jobs)} jobs"
             parents = [each.parent for each in notices if each.summary.args == (name,)]
             assert parents == (jobs if parcel.notifies else []), f"the notices of {name} follow {parents}"
             self.cluster.sometimes(f"a row is {state}")
@@ -207,7 +213,8 @@ class LongOutage(CustomFault):
         yield self.late
         if self.has_struck:
             return
-        self.has_struck, ms = True, TIMEOUT_MS + draw.between(1000, 2000)
+        self.has_struck = True
+        ms = TIMEOUT_MS + draw.between(1000, 2000)
         if draw.chance(0.35):  # The rows are sent again long after their jobs have ended.
             yield from next_commit(self.cluster)
             for worker in WORKERS:

@@ -110,8 +110,10 @@ def signup():  # 7: an IntegrityError becomes status 500
 @api.post("/give/{source}/{target}")
 def give(source: int, target: int):  # 8: a deadlock
     changes = [(source, -5), (target, 5)]
+    if FIXED:
+        changes.sort()
     with engine.begin() as db:
-        for who, amount in sorted(changes) if FIXED else changes:
+        for who, amount in changes:
             sql(db, "UPDATE customer SET balance = balance + :n WHERE id = :who", n=amount, who=who)
 
 

@@ -183,7 +183,7 @@ def write_report(directory: Path, title: str, seen: Observations) -> Path:
         *(f"<p>{escape(each)}</p>" for each in seen.notes if each),
         '<img src="timeline.svg" alt="Faults, leaders and the latency of each call over time">',
         *_beside_the_simulation(seen),
-        *['<h2>Leases</h2><img src="leases.svg" alt="Who held what in each run">'] * has_leases,
+        *(['<h2>Leases</h2><img src="leases.svg" alt="Who held what in each run">'] if has_leases else []),
         "<h2>Faults</h2>" + _table(("From (s)", "Until (s)", "Fault", "Target", "Remark"), faults),
         "<h2>Latency of all calls</h2>",
         _table(("Call", "Acknowledged", "Failed", "Unknown", "p50 (ms)", "p99 (ms)", "Max (ms)"), latencies),

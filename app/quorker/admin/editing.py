@@ -12,7 +12,7 @@ value, and that a stand-in which was moved or modified is refused.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, TypeAlias, cast
 
 from quorker.admin import kinds, reads
@@ -94,13 +94,14 @@ class StoredArguments:
         if position in self._inexact and isinstance(value, (str, list, dict)):
             raise _inexact_error(position)
         stand_ins = {self._shown_texts[each]: each for each in (*self._hidden, *self._inexact)}
-        for part in _parts(value) if stand_ins else ():
-            if (origin := stand_ins.get(_text(part))) is not None:
-                shown = SHOWN if origin in self._hidden else f"the JSON that is shown for {_name(origin)}"
-                raise InvalidInput(
-                    f"{_name(position)} contains {shown}, which only stands for the stored value of an "
-                    "argument: leave that argument where it was, or enter the real value"
-                )
+        if stand_ins:
+            for part in _parts(value):
+                if (origin := stand_ins.get(_text(part))) is not None:
+                    shown = SHOWN if origin in self._hidden else f"the JSON that is shown for {_name(origin)}"
+                    raise InvalidInput(
+                        f"{_name(position)} contains {shown}, which only stands for the stored value of an "
+                        "argument: leave that argument where it was, or enter the real value"
+                    )
         return _with_marks_of(self._values.get(position), value, position)
 
 
@@ -172,9 +173,12 @@ def _text(value: object) -> str:
 def _parts(value: object) -> Iterator[object]:
     """Yield a JSON value and every value inside it."""
     yield value
-    inside = cast("dict[str, object]", value).values() if isinstance(value, dict) else value
-    for each in cast("Iterable[object]", inside) if isinstance(value, (dict, list)) else ():
-        yield from _parts(each)
+    if isinstance(value, dict):
+        for each in cast("dict[str, object]", value).values():
+            yield from _parts(each)
+    elif isinstance(value, list):
+        for each in cast("list[object]", value):
+            yield from _parts(each)
 
 
 def _inexact_error(position: Position) -> InvalidInput:

@@ -50,7 +50,11 @@ class JobRequest:
 def new_job(request: JobRequest, task: RegisteredTask | DeclaredTask | None = None) -> NewJob:
     """Return the job for a request. The options of the request override those of `task`, if that is
     known. Raises `InvalidInput`."""
-    order = task.order if isinstance(task, DeclaredTask) else task.options.ordered if task else None
+    order = None
+    if isinstance(task, DeclaredTask):
+        order = task.order
+    elif task:
+        order = task.options.ordered
     options = _read_options(request.options, order)
     if task is None:
         checked_option("task", request.task, bounds.TASK)
@@ -182,9 +186,10 @@ def submit_prepared(actor: str, jobs: Sequence[NewJob], is_idempotent: bool) -> 
     if is_idempotent:
         jobs = [job._replace(unique_ms=IDEMPOTENCY_SECONDS * 1000) for job in jobs]
     # Check the keys first, so that a conflict stores none of the jobs.
-    for job in jobs if is_idempotent and len(jobs) > 1 else ():
-        if holder := (yield QueryRequest("unique_key_holder", {"key": job.unique_key})):
-            yield from _check_same_call(holder, job)
+    if is_idempotent and len(jobs) > 1:
+        for job in jobs:
+            if holder := (yield QueryRequest("unique_key_holder", {"key": job.unique_key})):
+                yield from _check_same_call(holder, job)
     if any(job.unique_key for job in jobs):
         ids, existed = yield from submit_unique(tuple(jobs), None)
     else:
@@ -199,9 +204,10 @@ def submit_prepared(actor: str, jobs: Sequence[NewJob], is_idempotent: bool) -> 
         yield from audit.write(
             actor, f"Enqueue: job {first}{more} of {tasks}", f"/jobs/{first}", routine=True
         )
-    with suppress(NotApplied, Busy, Unknown):  # The jobs are stored, so a failed check is no error.
-        for job_id, job in zip(ids, jobs, strict=True) if is_idempotent else ():
-            yield from _check_same_call(job_id, job)
+    if is_idempotent:
+        with suppress(NotApplied, Busy, Unknown):  # The jobs are stored, so a failed check is no error.
+            for job_id, job in zip(ids, jobs, strict=True):
+                yield from _check_same_call(job_id, job)
     return ids
 
 

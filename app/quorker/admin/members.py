@@ -61,6 +61,12 @@ class MemberRow(ReplyRow):
     behind: int | None
 
 
+def _role(found: Status, node: int) -> str:
+    if node == found.leader:
+        return "leader"
+    return "voter" if node in found.members else "learner"
+
+
 def member_rows(found: Status) -> list[MemberRow]:
     """Return a row for each member in one member's status. `behind` counts missing log entries, and
     is None if unknown."""
@@ -69,7 +75,7 @@ def member_rows(found: Status) -> list[MemberRow]:
         MemberRow(
             id=node,
             address=address,
-            role="leader" if node == found.leader else "voter" if node in found.members else "learner",
+            role=_role(found, node),
             awaits_vote=node in found.awaiting_vote,
             connected=node == found.node_id or node in found.connected,
             behind=behind.get(node),

@@ -98,7 +98,8 @@ class Contents(NamedTuple):
 def read_input(file: Path) -> Contents:
     """Read and check a whole backup or a data directory."""
     with open_input(file) as (backup, size):
-        jobs, covered = 0, union([(1, backup.store.history.unwanted + 1)])
+        jobs = 0
+        covered = union([(1, backup.store.history.unwanted + 1)])
         for part in backup.parts():
             jobs += sum(not record.replaces for record in part.records)
             covered = union([*covered, *part.covered])

@@ -90,7 +90,13 @@ class ConfigTable:
         is_table = isinstance(value, dict)
         is_list = isinstance(value, list)
         is_pairs = is_table and key in PAIRS
-        items: list[object] = [*value.values()] if is_pairs else value if is_list else [value]
+        items: list[object]
+        if is_pairs:
+            items = [*value.values()]
+        elif is_list:
+            items = value
+        else:
+            items = [value]
         if value == {} or any(isinstance(each, dict | list) for each in items):
             forms = "a value, a list of values or a table of values" if key in PAIRS else "a value"
             mistake = f"{path}: {key} in [{self.name}] is {value!r}: write {forms}"

@@ -174,7 +174,9 @@ async def _probe_all(client: ClientOptions, addresses: Sequence[str]) -> dict[st
 
     async def probe(address: str) -> None:
         found = probes[address] = await _probe(client, address)
-        for _, named in found.status.addresses if found.status else ():
+        if not found.status:
+            return
+        for _, named in found.status.addresses:
             if named and named not in probes:
                 probes[named] = Probe(0, named)
                 nursery.start_soon(probe, named)
@@ -369,8 +371,12 @@ def _members(known: Status, members: Sequence[Probe], findings: Sequence[Finding
             yield CheckResult("error", "members", f"{status.node_id} stops: {status.faulted}", "read its log")
     for each in members:
         if each.status is None and each.hosts and str(each.node) not in unreachable:
-            remedy = "start it, or repair the network from this machine to it"
-            remedy = SEE_PLAN if is_waiting(each.why) else IF_SILENT if is_silent(each.why) else remedy
+            if is_waiting(each.why):
+                remedy = SEE_PLAN
+            elif is_silent(each.why):
+                remedy = IF_SILENT
+            else:
+                remedy = "start it, or repair the network from this machine to it"
             yield CheckResult("warning", "members", f"{each.text}: {each.why}", remedy)
     if moved := sorted({node for status in reported for node in status.moved}):
         yield CheckResult(

@@ -333,7 +333,8 @@ async def change(
         instead = "requeue" if verb is RESTORE else "delete"
         raise InvalidInput(f"cannot {verb.name} {ended[0].lower()} jobs: use `quorker job {instead}`")
     states = states or verb.states
-    search, verb = replace(search, states=states), rechecking(verb, search)
+    verb = rechecking(verb, search)
+    search = replace(search, states=states)
     if ids:
         if replace(which, state=()) != SearchFilters() or limit is not None:
             raise InvalidInput("give ids or filters, not both: with ids only --state is allowed")

@@ -87,7 +87,8 @@ def sync_times(directory: Path) -> list[float]:
     """Measure writes with their fsync, and return the seconds in ascending order."""
     seconds: list[float] = []
     with tempfile.TemporaryFile(dir=directory) as file:
-        number, block = file.fileno(), bytes(WRITE_BYTES)
+        number = file.fileno()
+        block = bytes(WRITE_BYTES)
         # Preallocate the file by filling it with zeros, as a member does for its log.
         os.pwrite(number, bytes(WRITES * WRITE_BYTES), 0)
         sync_file(number)

@@ -42,15 +42,14 @@ def _document(found: Status) -> dict[str, object]:
 
 def _fields(found: Status) -> Fields:
     known = dict(found.supports)
-    connected = found.connected
-    supported = [
-        f"level {known[node]} by {node}"
-        if node in known
-        else f"unknown of {node}"
-        if node in connected
-        else f"{node} is not connected"
-        for node, _ in found.addresses
-    ]
+    supported: list[str] = []
+    for node, _ in found.addresses:
+        if node in known:
+            supported.append(f"level {known[node]} by {node}")
+        elif node in found.connected:
+            supported.append(f"unknown of {node}")
+        else:
+            supported.append(f"{node} is not connected")
     return {
         "level": found.level,
         "supported": ", ".join(supported),

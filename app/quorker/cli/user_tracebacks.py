@@ -39,7 +39,9 @@ def print_user_traceback(error: BaseException) -> None:
 def print_notes_of(error: BaseException) -> None:
     """Print the notes of an error, such as the traceback of a simulated program, unless the
     error's own traceback has shown them."""
-    for note in () if _user_frames(error) else getattr(error, "__notes__", ()):
+    if _user_frames(error):
+        return
+    for note in getattr(error, "__notes__", ()):
         _print_lines(note)
 
 

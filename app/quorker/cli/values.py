@@ -140,8 +140,10 @@ LogFormatOption: TypeAlias = Annotated[
 def read_members(given: Sequence[str]) -> dict[int, str]:
     """Return the address of each member by id, from values such as 1=host:port that are repeated or
     separated by commas. Raises `InvalidInput`."""
+    if not given:
+        return {}
     members: dict[int, str] = {}
-    for entry in ",".join(given).split(",") if given else ():
+    for entry in ",".join(given).split(","):
         number, equals, address = entry.strip().partition("=")
         if not equals or not number.isdecimal() or not address:
             raise InvalidInput(f"{entry!r} is not a member: write 1=127.0.0.1:7701")

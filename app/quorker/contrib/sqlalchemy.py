@@ -135,7 +135,8 @@ class _SessionJobs:
         if ended.nested:
             self._is_committing = False
         if ended.parent is None:
-            committed, self._committed, self._waiting = self._committed, [], []
+            committed, self._committed = self._committed, []
+            self._waiting = []
             self._is_committing = False
             for callback in committed:
                 callback()

@@ -124,7 +124,8 @@ def admit(scope: Scope, allowed: Allowed, user: str) -> Response | None:
             f"allow(request) returned {allowed!r}: return 'read', 'act', 'administer' or None, "
             "or a pair such as ('act', 'ada')"
         )
-    scope[ROLE], scope[USER] = role, user
+    scope[ROLE] = role
+    scope[USER] = user
     return None
 
 

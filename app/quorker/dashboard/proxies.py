@@ -74,7 +74,8 @@ class BehindProxy:
             removed = checked_prefix(removed, "X-Forwarded-Prefix")
         except InvalidInput as error:
             return PlainTextResponse(f"{error}\n", 400)
-        scope["root_path"], scope["path"] = removed + self._prefix, removed + scope["path"]
+        scope["root_path"] = removed + self._prefix
+        scope["path"] = removed + scope["path"]
         return None
 
 

@@ -70,7 +70,8 @@ def make_site(clients: OpensClients, connection: Connection, access: Access) -> 
         middleware=[Middleware(Guard, access=access), Middleware(SharedAnswers)],
         exception_handlers={QuorkerError: _error_page, HTTPException: _error_page},
     )
-    site.state.sources, site.state.has_login = sources, bool(access.token)
+    site.state.sources = sources
+    site.state.has_login = bool(access.token)
     return site
 
 

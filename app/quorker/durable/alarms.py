@@ -138,7 +138,8 @@ def _open_blocks(coroutine: object) -> Iterator[UserValue]:
 
 @assumption("the stack of a coroutine", otherwise="a timeout around a durable wait is ignored")
 def _open_blocks_can_be_seen() -> bool:
-    outer, inner = nullcontext(), nullcontext()
+    outer = nullcontext()
+    inner = nullcontext()
 
     class Pause:
         def __await__(self) -> Generator[None]:

@@ -354,7 +354,8 @@ class Body:
                 "gather takes functions, as in gather(lambda: fetch(1), lambda: fetch(2)), and in an async body "
                 "agather takes coroutines, as in agather(fetch(1), fetch(2))"
             )
-        place, endings = self.branch.reach(GATHER), [Ending(error=Suspended())] * len(branches)
+        place = self.branch.reach(GATHER)
+        endings = [Ending(error=Suspended())] * len(branches)
         if len(branches) < (recorded_branches := self._run.matcher.branches_of(place)):
             self._run.mismatch(f"{place} has {len(branches)} branches, but has recorded {recorded_branches}")
 

@@ -177,7 +177,8 @@ def check_job(app: AppHost, job: SavedJob) -> JobCheck:
     Context().run(_replay, task, run, args, kwargs)
     if isinstance(run.report, EndRun):
         return JobCheck(run.report.reason)
-    for release in run.readings.releases_that_differ() if run.raised else ():
+    releases_to_try = run.readings.releases_that_differ() if run.raised else ()
+    for release in releases_to_try:
         (earlier := BodyRun(code, job.grant, None)).start_from(job.records, release)
         with suppress(Exception):  # Validators may raise anything.
             Context().run(_replay, task, earlier, (), {})

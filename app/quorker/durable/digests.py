@@ -75,7 +75,9 @@ class Digester:
         if not SCALARS.issuperset(map(type, given.values())):
             measure_depth(given, "the arguments")
         kept = self._kept([(key, given[key], parameters[key].default) for key in given], name)
-        for each in parameters.values() if len(given) < len(parameters) else ():
+        if len(given) >= len(parameters):
+            return self.digest(kept)
+        for each in parameters.values():
             if each.name not in given and each.default is not each.empty:
                 self.not_passed.append((label := f"{name}({each.name})", each.default))
                 if self._flipped and omission(label, each.default) in self._flipped:

@@ -132,9 +132,11 @@ class RecordedDigests:
     def choose(self, stem: str, call: Compared) -> bytes:
         """Return the digest of the oldest unused record that was written for the values of the
         call, or a digest that no record has. The record after the last chosen one goes first."""
+        if stem not in self._digests:
+            return _NO_RECORD
         expected = self._next.get(stem, 0)
         found = list[int]()
-        for digest in call.digests() if stem in self._digests else ():
+        for digest in call.digests():
             if positions := self._unused.get((stem, digest)):
                 found.append(positions[0])
                 if expected in positions:

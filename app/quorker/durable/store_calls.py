@@ -169,7 +169,8 @@ class RecordingGateway:
         """Return a function that gives the task and arguments of a job, for a replay to compare.
         The arguments are decoded, because their bytes depend on the order of sets, which differs
         between processes."""
-        data, task = decode_call(job.args), self._app.tasks.get(job.task)
+        data = decode_call(job.args)
+        task = self._app.tasks.get(job.task)
         call: tuple[Args, Kwargs] | None = None
         if form == "passed":
             call = self._branch.run.passed.get(job.args, data)

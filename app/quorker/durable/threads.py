@@ -67,7 +67,8 @@ def follow_threads() -> None:
         # whole program.
         if (origin := _origin()) is None or not is_users(sys._getframe(1)):  # pyright: ignore[reportPrivateUsage]
             return start(thread)
-        run, ended = thread.run, Future[None]()
+        run = thread.run
+        ended = Future[None]()
 
         def run_for_body(_: threading.Thread) -> None:
             current_body.set(None)  # The thread inherits it with `PYTHON_THREAD_INHERIT_CONTEXT=1`.

@@ -148,7 +148,8 @@ class DevServer:
                 show = partial(self._show, tuple(self._members.addresses.values()), self._say)
                 nursery.start_soon(keep_running, "the dashboard", show)
             await self._change.wait()
-            changed, self._changed, self._change = self._changed, set(), trio.Event()
+            changed, self._changed = self._changed, set()
+            self._change = trio.Event()
             self._say(f"dev: {', '.join(sorted(changed)[:FILES_NAMED])} changed")
 
     async def _can_import(self) -> bool:

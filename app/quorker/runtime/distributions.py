@@ -28,7 +28,9 @@ def foreign_distribution(module: str, project_modules: Collection[str]) -> str:
     if spec is None or spec.origin is None:
         return ""
     file = Path(spec.origin)
-    depth = module.count(".") + (spec.submodule_search_locations is not None)
+    depth = module.count(".")
+    if spec.submodule_search_locations is not None:
+        depth += 1
     if depth >= len(file.parents):
         return ""
     root = file.parents[depth]

@@ -53,7 +53,10 @@ UNASKED_SECONDS: Final = 5
 """If the server cannot be asked, a query ends after this time if another job is in a transaction or
 the lease is about to end."""
 SQLITE_MS: Final = 500
-_ACTIVE, _IN_TRANSACTION, _IN_FAILED_TRANSACTION = 1, 2, 3  # libpq's PGTransactionStatusType
+# libpq's PGTransactionStatusType
+_ACTIVE = 1
+_IN_TRANSACTION = 2
+_IN_FAILED_TRANSACTION = 3
 _SESSIONS: Final = """
     SELECT pid,
         CASE WHEN pid IN (SELECT pid FROM pg_locks WHERE NOT granted) THEN pg_blocking_pids(pid) ELSE '{}' END,
@@ -156,7 +159,8 @@ class _SqliteCalls(_Calls):
             self._busy_timeout(f"= {SQLITE_MS}")
 
     def _end(self, error: BaseException | None) -> str:
-        holder, users_ms, self._holder, self._users_ms = self._holder, self._users_ms, "", 0
+        holder, self._holder = self._holder, ""
+        users_ms, self._users_ms = self._users_ms, 0
         if users_ms and self._busy_timeout() == SQLITE_MS:  # The call itself may have set another one.
             self._busy_timeout(f"= {users_ms}")
         return holder if getattr(error, "sqlite_errorname", "") == "SQLITE_BUSY" else ""

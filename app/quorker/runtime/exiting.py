@@ -21,7 +21,8 @@ def exit_despite_threads(end: Callable[[], object], threads_seconds: float, seco
     for threads, and after `seconds_max` in any case."""
     if not _exit_can_be_followed():
         return
-    is_exiting, running_handlers = threading.Event(), threading.RLock()
+    is_exiting = threading.Event()
+    running_handlers = threading.RLock()
     # `threading` and `atexit` have no public functions for what is needed here.
     private_threading: Any = threading
     private_atexit: Any = atexit

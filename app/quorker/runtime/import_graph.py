@@ -91,7 +91,8 @@ class ImportGraph:
         for name, use in waiting:
             if seen.get(name, 0) >= use.need:
                 continue
-            seen[name], package = use.need, _package_of(name)
+            seen[name] = use.need
+            package = _package_of(name)
             if package not in packages or packages[package].need < use.need:
                 packages[package] = use
             if self._is_entered(package, own_package):

@@ -67,12 +67,11 @@ def member_samples(node: Node) -> Iterator[Sample | None]:
 
 def _raft(node: Node) -> Iterator[Sample]:
     raft = node.replica.raft
-    driver = node.driver
     yield Sample(m.HAS_LEADER, raft.leader != NOBODY)
     yield Sample(m.IS_LEADER, node.is_leader)
     yield Sample(m.CONNECTED, raft.leader != NOBODY)
     yield Sample(m.LEADER_CHANGES, node.replica.leader_changes)
-    yield Sample(m.COMMIT, driver.commit_timer.seconds)
+    yield Sample(m.COMMIT, node.driver.commit_timer.seconds)
     yield Sample(m.APPLY_LAG, max(0, raft.commit_index - node.replica.store_index))
     for peer in node.membership.members:
         if peer != node.node_id:
@@ -95,8 +94,9 @@ def _machine(node: Node) -> Iterator[Sample]:
 
 
 def _certificates(tls: Tls | None) -> Iterator[Sample]:
-    for name, lifetime in tls.lifetimes.items() if tls else ():
-        yield Sample(m.CERTIFICATE_EXPIRY, lifetime.ends_wt / 1000, (name,))
+    if tls:
+        for name, lifetime in tls.lifetimes.items():
+            yield Sample(m.CERTIFICATE_EXPIRY, lifetime.ends_wt / 1000, (name,))
 
 
 def _findings(node: Node) -> Iterator[Sample]:

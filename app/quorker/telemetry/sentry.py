@@ -58,7 +58,9 @@ def _clean_event(has_hidden_arguments: bool, event: dict[str, Any], hint: object
     """Remove sensitive data from a Sentry event. If the task has hidden arguments, no local
     variable is sent, since any of them could hold one."""
     event.pop("request", None)  # The worker may have been started during a web request.
-    for part in ("exception", "threads") if has_hidden_arguments else ():
+    if not has_hidden_arguments:
+        return event
+    for part in ("exception", "threads"):
         for value in event.get(part, {}).get("values", ()):
             stack: dict[str, Any] = value.get("stacktrace") or {}
             stack["frames"] = [frame | {"vars": {}} for frame in stack.get("frames", ())]

@@ -140,10 +140,9 @@ def _is_default(handler: logging.Handler) -> bool:
     """Return whether quorker or a bare `basicConfig()` made the handler. `logging.info(...)` calls
     `basicConfig()` too."""
     is_own = isinstance(handler, DefaultHandler)
-    formatter = handler.formatter
     is_stderr = getattr(handler, "stream", False) in (sys.stderr, sys.__stderr__)
     is_plain = type(handler) is logging.StreamHandler and not handler.filters and not handler.level
-    return is_own or (is_plain and is_stderr and _is_default_format(formatter))
+    return is_own or (is_plain and is_stderr and _is_default_format(handler.formatter))
 
 
 def _is_default_format(formatter: logging.Formatter | None) -> bool:
@@ -200,9 +199,10 @@ def _complete_configuration() -> None:
         logging.root.addHandler(_new_handler())
     if _level != DEFAULT_LEVEL:
         logging.root.setLevel(_level)
-    for logger in (logging.root, *all_loggers()) if _format == "json" else ():
-        for handler in filter(is_console, logger.handlers):
-            handler.setFormatter(JsonFormatter())
+    if _format == "json":
+        for logger in (logging.root, *all_loggers()):
+            for handler in filter(is_console, logger.handlers):
+                handler.setFormatter(JsonFormatter())
 
 
 @contextmanager

@@ -95,7 +95,8 @@ class Draining:
             return await self._serve(app)
 
     async def _serve(self, app: AppHost) -> int:
-        self._app, self._durable = app, durable_versions(app)
+        self._durable = durable_versions(app)
+        self._app = app
         with self._scope:
             plan = WorkerSettings(self._slots, self._plan.queues, 0.0, is_alone=True)
             serving = serve_jobs(self._gateway, app, self._executor, plan)

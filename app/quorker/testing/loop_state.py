@@ -29,7 +29,8 @@ NO_LOOP: Final = LoopState()
 
 def current_state() -> LoopState:
     try:
-        loop, task = asyncio.get_running_loop(), asyncio.current_task()
+        loop = asyncio.get_running_loop()
+        task = asyncio.current_task()
     except RuntimeError:
         loop = None
         task = None

@@ -55,7 +55,11 @@ class _PollingSelector(selectors.DefaultSelector):
         if self.on_poll is None:
             return list(super().select(timeout))
         ready = list(super().select(0))
-        self.on_poll(0 if ready else math.inf if timeout is None else timeout)
+        if ready:
+            timeout = 0
+        elif timeout is None:
+            timeout = math.inf
+        self.on_poll(timeout)
         return ready
 
     async def wait_until_ready(self) -> None:
@@ -225,7 +229,8 @@ async def open_stepped_loop() -> AsyncGenerator[SteppedLoop]:
     """Yield an asyncio loop that runs until the block has ended, so that cancelled tasks can clean
     up."""
     async with trio.open_nursery() as nursery:
-        loop, driving = SteppedLoop(nursery), trio.CancelScope(shield=True)
+        loop = SteppedLoop(nursery)
+        driving = trio.CancelScope(shield=True)
 
         async def drive() -> None:
             try:

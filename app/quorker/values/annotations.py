@@ -39,7 +39,8 @@ def annotations_of(owner: Any) -> Annotations:
     with suppress(Exception):  # An annotation is an expression, which may raise anything.
         return Annotations(get_type_hints(owner, include_extras=True), is_complete=True)
     hints: dict[str, Annotation] = {}
-    for each in reversed(owner.__mro__) if inspect.isclass(owner) else [owner]:
+    owners = reversed(owner.__mro__) if inspect.isclass(owner) else [owner]
+    for each in owners:
         hints |= {name: _evaluated(written, each) for name, written in _as_written(each).items()}
     return Annotations(hints, is_complete=False)
 

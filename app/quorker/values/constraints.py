@@ -167,5 +167,7 @@ def _metadata(hint: Annotation, depth: int = 0) -> Iterator[object]:
     origin: Any = get_origin(hint)
     if origin is Annotated:
         yield from parts[1:]
-    for part in parts[: 1 if origin is Annotated else None] if depth < _DEPTH_MAX else ():
-        yield from _metadata(part, depth + 1)
+        parts = parts[:1]
+    if depth < _DEPTH_MAX:
+        for part in parts:
+            yield from _metadata(part, depth + 1)

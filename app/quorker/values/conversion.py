@@ -356,10 +356,11 @@ def _with_marks_applied(values: Column, data: list[Marked], wanted: Annotation, 
     corrections = (
         _field_values({**mark.fields, **mark.private}, own, where) if mark.fields or mark.private else {}
     )
-    for value, each in zip(values, data, strict=True) if is_model(kind) else ():
-        if corrections or each.mark.unset:
-            value.model_fields_set.update(corrections)
-            value.model_fields_set.difference_update(each.mark.unset)
+    if is_model(kind):
+        for value, each in zip(values, data, strict=True):
+            if corrections or each.mark.unset:
+                value.model_fields_set.update(corrections)
+                value.model_fields_set.difference_update(each.mark.unset)
     return [with_fields(values[0], corrections)] if corrections else values
 
 

@@ -247,7 +247,8 @@ class _WithoutDetails(_Comparison):
     def _have_same_times(self, sent: Column, got: Column) -> bool:
         for own, other in zip(map(_reading, sent), map(_reading, got), strict=True):
             is_named = own[2].__class__ is str
-            self.details += is_named
+            if is_named:
+                self.details += 1
             if own != other and not (is_named and own[:2] == other[:2] and not other[2]):
                 return False
         return True

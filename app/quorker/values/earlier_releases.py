@@ -94,7 +94,8 @@ def _first_fit(data: Decoded, wanted: Annotation, where: str) -> UserValue:
         return {
             _first_fit(key, parts[0], where): _first_fit(each, parts[1], where) for key, each in data.items()
         }
-    for part in sorted(parts, key=was_converted) if kinds[0] in (Union, UnionType) else ():
-        with suppress(BadPayload):
-            return _first_fit(data, part, where)
+    if kinds[0] in (Union, UnionType):
+        for part in sorted(parts, key=was_converted):
+            with suppress(BadPayload):
+                return _first_fit(data, part, where)
     raise BadPayload(f"{where} is no {type_name(wanted)}")

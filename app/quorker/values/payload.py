@@ -178,7 +178,8 @@ def measure_depth(value: object, where: str, bytes_max: int = 0) -> int:
         rest = [each for each in level if type(each) not in _LEAVES]
         if len(rest) < len(level):
             size += sum([len(each) for each in level if type(each) is str or type(each) is bytes])
-        for (alike,) in groups(classes_of(rest), rest) if rest else ():
+        by_class = groups(classes_of(rest), rest) if rest else ()
+        for (alike,) in by_class:
             if isinstance(alike[0], _TEXTS):
                 size += sum(map(len, alike))
             else:

@@ -36,7 +36,9 @@ def with_table(data: Decoded, *, moves_all: bool = False) -> Decoded:
     def move(part: Decoded) -> Decoded:
         if holders:
             entries.append(entry := _entry_for(part, moves_all))
-            return part if entry is None else str(part) if part.__class__ is Zoned else part.data
+            if entry is None:
+                return part
+            return str(part) if part.__class__ is Zoned else part.data
         if part.__class__ is Marked and has_room_for_mark(part.data):
             holders.append(part := with_mark(part.data, part.mark))
         return part

@@ -177,7 +177,8 @@ def with_asyncio_hooks(chain: FilterChain, loop_of: Callable[[Hook], Loop], run:
         return _AsyncioHook(hook, run) if is_asyncio else hook
 
     made = copy.copy(chain)
-    made.electing, made.applied = tuple(map(placed, chain.electing)), tuple(map(placed, chain.applied))
+    made.electing = tuple(map(placed, chain.electing))
+    made.applied = tuple(map(placed, chain.applied))
     made.around_attempts = [
         (before and placed(before), after and placed(after)) for before, after in chain.around_attempts
     ]

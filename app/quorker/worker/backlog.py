@@ -176,7 +176,9 @@ class PrefetchRun:
         gathered, self.gathered = self.gathered, []
         for result, ended in gathered:
             job = self.following.popleft()
-            job.began, job.ended, began = began, ended, ended
+            job.began = began
+            job.ended = ended
+            began = ended
             yield job, result
         self.following[0].began = began
 

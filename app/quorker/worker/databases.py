@@ -72,10 +72,10 @@ def end_transactions(*, of_all_threads: bool = False) -> None:
     the libraries raise, for example for a session that belongs to an event loop."""
     # `valuerefs` and `keyrefs` copy a weak dict in one step, which is safe even if other threads
     # add to the dict.
-    is_listed = _loaded("sqlalchemy.orm", "Session") and _sessions_are_listed()
-    for session in _all_sessions() if is_listed else []:
-        if session.in_transaction() and (of_all_threads or _is_left_behind(session)):
-            session.rollback()
+    if _loaded("sqlalchemy.orm", "Session") and _sessions_are_listed():
+        for session in _all_sessions():
+            if session.in_transaction() and (of_all_threads or _is_left_behind(session)):
+                session.rollback()
     for used in _alive(_users.keyrefs()):
         if _is_left_behind(used) and (transaction := used.get_transaction()) is not None:
             transaction.rollback()

@@ -128,8 +128,9 @@ def sweep(url: str, grace_ms: int) -> Operation[None]:
         others = yield from _other_members()
         used = yield from _paths_in_use(owner, files, None)
         due = {path for path, markers in files.items() if markers.is_due(now_lt - grace_ms)} - used
-        for member in others if due else ():
-            used |= yield from _paths_in_use(owner, files, member)
+        if due:
+            for member in others:
+                used |= yield from _paths_in_use(owner, files, member)
         if (yield from _other_members()) != others or (yield from cluster_directory()) != directory:
             # The members or the cluster have changed during the sweep, so the answers cannot be
             # trusted.

@@ -338,7 +338,8 @@ def watch_for_blocking(
                 _warn_about_blocking(task, seconds)
         before_wait()
         try:
-            step, value = attempt.send, (yield requested)
+            value = yield requested
+            step = attempt.send
         except BaseException as error:  # noqa: BLE001  # It is raised again inside the attempt.
             step = attempt.throw
             value = error

@@ -576,7 +576,8 @@ class ProcessStarter:
 
     async def close(self) -> None:
         """End the fork server. The processes that it has forked keep running."""
-        server, requests, self._server, self._requests = self._server, self._requests, None, None
+        server, self._server = self._server, None
+        requests, self._requests = self._requests, None
         if requests is not None:
             requests.close()
         if server is not None:

@@ -55,7 +55,8 @@ class Reset:
         """Make the present state of the process the one that is restored."""
         self._process = os.getpid()
         if (found := self._read_fingerprint()) != self._fingerprint:
-            self._fingerprint, self._expected = found, _read_state()
+            self._expected = _read_state()
+            self._fingerprint = found
 
     def call(self, function: Callable[[], T]) -> tuple[T, bool]:
         """Return the value of the function, and whether the process could be restored. If it could

@@ -75,7 +75,8 @@ class ReusedScope:
         self._scope.deadline = math.inf
         if is_clean and not self._scope.cancel_called:
             return False
-        scope, self._scope, self._is_open = self._scope, trio.CancelScope(), False
+        scope, self._scope = self._scope, trio.CancelScope()
+        self._is_open = False
         try:
             return bool(scope.__exit__(kind, error, trace))
         except RuntimeError:  # Trio has abandoned the scopes that were left open.

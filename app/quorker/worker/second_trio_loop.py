@@ -43,7 +43,9 @@ _loops: Final[dict[int, _Loop]] = {}  # by process, because a fork has none of i
 async def run_on_second_trio_loop(job: GrantedJob, start: Start) -> object:
     """Return the result of `start`, or raise its error. As on the worker's own loop, a cancellation
     takes effect at the next `await`, and the attempt lasts until the code has ended."""
-    loop, scope, ended = _running_loop(), trio.CancelScope(), Future[object]()
+    loop = _running_loop()
+    scope = trio.CancelScope()
+    ended = Future[object]()
 
     async def call() -> None:
         _latest_turn[0] = scope

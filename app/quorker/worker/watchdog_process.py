@@ -111,8 +111,10 @@ def kill_with_descendants(leader: int) -> None:
 def _started_by(known: set[int]) -> set[int]:
     """Return the processes whose parent, or the leader of whose session, is one of the known
     ones."""
+    if not os.path.exists("/proc/self/stat"):
+        return set()
     found: set[int] = set()
-    for name in os.listdir("/proc") if os.path.exists("/proc/self/stat") else ():
+    for name in os.listdir("/proc"):
         with suppress(OSError, ValueError), open(f"/proc/{int(name)}/stat", "rb") as status:
             _, parent, _, session = status.read().rpartition(b")")[2].split()[:4]
             if int(parent) in known or int(session) in known:

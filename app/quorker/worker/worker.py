@@ -228,7 +228,9 @@ class Worker:
     def start(self, handle: WorkerHandle, nursery: trio.Nursery) -> None:
         """Start running the jobs that the store grants through `handle`, in tasks of this
         nursery."""
-        self._handle, self._nursery, self._timer = handle, nursery, SharedTimer(nursery)
+        self._handle = handle
+        self._nursery = nursery
+        self._timer = SharedTimer(nursery)
         self._reports = Reports(
             self._gateway, handle, nursery, self._job_logs, self._recent, self._has_more_work
         )
@@ -270,7 +272,9 @@ class Worker:
         for job in list(self._jobs.values()):
             job.stop("the worker shuts down", with_grace=True)
         is_cleaning_up = any(job.interrupt for job in self._jobs.values())
-        release_at = trio.current_time() + report_within + self._grace_seconds * is_cleaning_up
+        release_at = trio.current_time() + report_within
+        if is_cleaning_up:
+            release_at += self._grace_seconds
         with trio.move_on_at(release_at - LENDERS_SECONDS):
             await self._wait_idle()
         for job in self._jobs.values():

@@ -97,7 +97,7 @@ class DiskFaults:
     async def roll_back(self, node: int, fault: Fault) -> bool:
         """Copy a member's directory, and put the copy back at the end of the fault."""
         cluster = self._cluster
-        copy = self._cluster.directory / f"n{node}.copy-{fault.at_ns}"
+        copy = cluster.directory / f"n{node}.copy-{fault.at_ns}"
         keep = partial(
             shutil.copytree, cluster.data_path(node), copy, ignore=shutil.ignore_patterns("*.sock")
         )

@@ -140,7 +140,8 @@ class RealNemesis:
         return 0
 
     def _handlers(self) -> dict[FaultKind, Strike]:
-        links, disks = self._links, DiskFaults(self._cluster, self._case, self._pace)
+        links = self._links
+        disks = DiskFaults(self._cluster, self._case, self._pace)
         of_members = self._cluster.controls
         of_clients = self._cluster.client_controls
         return {

@@ -77,7 +77,8 @@ class Stopwatch:
     @contextmanager
     def held(self) -> Generator[None]:
         if not self._holders:
-            self._held_at, self._released = trio.current_time(), trio.Event()
+            self._held_at = trio.current_time()
+            self._released = trio.Event()
         self._holders += 1
         try:
             yield

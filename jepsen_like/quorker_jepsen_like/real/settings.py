@@ -20,18 +20,18 @@ LEAD_SECONDS: Final = 4.0  # Python needs less than this to start, unless the ma
 
 def configured(cluster: C, case: Case) -> C:
     """Return the cluster, with the settings of a case and the initial errors of its clocks."""
-    directory = cluster.directory
     workers = separate_workers(case)
     if case.timing:
         timing = timing_of(case)
         cluster.knobs = case.jobs
         cluster.lead_seconds = LEAD_SECONDS
-        cluster.config["profile"], cluster.config["lease"] = profile_of(case), timing.session_ttl_ms / 1000
+        cluster.config["profile"] = profile_of(case)
+        cluster.config["lease"] = timing.session_ttl_ms / 1000
         cluster.config["election_timeout"] = timing.election_ms / 1000
     if workers or cluster.knobs:
         cluster.working = set(range(1, workers.start))
         cluster.client_controls = {
-            each: Controls(directory / f"c{each}.orders") for each in range(1, workers.stop)
+            each: Controls(cluster.directory / f"c{each}.orders") for each in range(1, workers.stop)
         }
     if case.deployment:  # It has production's files.
         return cluster

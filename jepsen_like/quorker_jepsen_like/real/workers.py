@@ -78,7 +78,9 @@ class SupervisedWorker:
 
     @property
     def trouble(self) -> str:
-        return "down" if self._process is None else "frozen" if self._freezes else ""
+        if self._process is None:
+            return "down"
+        return "frozen" if self._freezes else ""
 
     async def run(self, due: float, task_status: trio.TaskStatus[None]) -> None:
         self._due = due

@@ -36,7 +36,8 @@ BACKED_UP: Final = r"backup as of log index \d+"
 )
 async def upgrade(operator: Operator) -> None:
     """Upgrade the members and the worker from the last release, which has aged the cluster."""
-    cluster, released = operator.cluster, python_with(operator.release)
+    cluster = operator.cluster
+    released = python_with(operator.release)
 
     async def install(node: int, python: Path | None) -> None:
         await cluster.stop(node)

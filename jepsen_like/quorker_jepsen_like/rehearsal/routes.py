@@ -111,7 +111,6 @@ async def resource_api(operator: Operator) -> None:
 @procedure(short=True)
 async def cluster_api(operator: Operator) -> None:
     call = operator.request
-    cluster = operator.cluster
     await call("GET /api/v1/health", says='"findings"')
     await call("POST /api/v1/store", {"max_jobs": 2_000_000})
     await call("GET /api/v1/store", says="2000000")
@@ -125,7 +124,7 @@ async def cluster_api(operator: Operator) -> None:
     await call("POST /api/v1/restore/resume", says=r'"queues": \[\]')
     await _check_backup(operator, (await call("POST /api/v1/cluster/backup")).body)
 
-    await call("POST /api/v1/cluster/members/{member_id}", member_id=21, address=cluster.hosts[8])
+    await call("POST /api/v1/cluster/members/{member_id}", member_id=21, address=operator.cluster.hosts[8])
     await call("GET /api/v1/cluster", says="survives")
     await call("DELETE /api/v1/cluster/members/{member_id}", member_id=21, says=CHANGED)
     await call("POST /api/v1/cluster/members/{member_id}/lead", member_id=await _follower(operator))

@@ -162,7 +162,8 @@ class RehearsalPlan:
             records = await read_ended(connection, load.acknowledged)
         finished: defaultdict[str, list[Execution]] = defaultdict(list)
         for run in read_ledger(self.cluster.ledger):
-            finished[run.job_id] += [run] * (run.ending == "finished")
+            if run.ending == "finished":
+                finished[run.job_id].append(run)
         forfeited = {job_id for job_id in load.forfeited if records[job_id] is None}
         lost = [job_id for job_id in records.keys() - forfeited if not has_run(records[job_id], finished)]
         for job_id in lost:

@@ -59,7 +59,9 @@ async def _run_long_job(
     operator: Operator, number: int, end: trio.Event, aborted: list[int], task_status: trio.TaskStatus[None]
 ) -> None:
     """Be a worker whose only job runs until `end`. Report the start once that job runs."""
-    cluster, queue, begun = operator.cluster, f"linger-{number}", trio.Event()
+    cluster = operator.cluster
+    queue = f"linger-{number}"
+    begun = trio.Event()
     app = shop_app(cluster.directory)
     desk = cluster.desk
 
@@ -142,7 +144,9 @@ async def recover_from_expired_key(operator: Operator) -> None:
     """Let every attempt of a task fail until its API key is renewed, and then run its retries."""
     cluster = operator.cluster
     renewed = trio.Event()
-    app, desk, addresses = shop_app(cluster.directory), cluster.desk, cluster.addresses.values()
+    app = shop_app(cluster.directory)
+    desk = cluster.desk
+    addresses = cluster.addresses.values()
     logging.getLogger("quorker.worker").addFilter(
         lambda record: "(capture) failed" not in record.getMessage()
     )

@@ -253,7 +253,10 @@ def shrink_and_tell(
     file = failure_path(keeper.options.failures, failure)
     where = f"{failure.title}, within {counted(totals.runs, 'run')}"
     is_saved = file.exists()
-    seconds = 0 if keeper.is_interrupted else SHRINK_SECONDS if seconds is None else seconds
+    if keeper.is_interrupted:
+        seconds = 0
+    elif seconds is None:
+        seconds = SHRINK_SECONDS
     with with_bug(failure.mutant):
         if failure.has_ended:
             if seconds and sys.stderr.isatty():

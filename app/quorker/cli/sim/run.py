@@ -375,10 +375,12 @@ def mutants(
     Exit code 1 means that more than a tenth of them are missed, that the wrong oracle finds one, or
     that a run does not repeat exactly.
     """
-    named = [mutant_named(name, "--only").name for name in only]
-    names = named or [mutant.name for mutant in (fast() if fast_only else MUTANTS.values())]
-    if named:
+    names = [mutant_named(name, "--only").name for name in only]
+    if names:
         warn_unused("--only names the bugs", fast=fast_only)
+    else:
+        chosen = fast() if fast_only else MUTANTS.values()
+        names = [mutant.name for mutant in chosen]
     if replay_seed is not None:
         of_searches = {"runs": runs != 0, "jobs": jobs != 1, "shrink": shrink, "everywhere": replays}
         warn_unused("--replay prints one run", **of_searches)

@@ -127,7 +127,8 @@ class ClusterClient:
         """Start the connection's thread, without waiting for the cluster."""
         refuse_green_threads()
         self.gateway: LoopGateway
-        self.is_closed, self.is_running = False, threading.Event()
+        self.is_closed = False
+        self.is_running = threading.Event()
         opening = partial(self._open, settings)
         self._thread = LoopThread(opening, opening)
         self._thread.start()

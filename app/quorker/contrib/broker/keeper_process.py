@@ -193,7 +193,8 @@ class Keeper:
             if value[0] and value[1] == "session_expired":
                 self._session = 0
             else:
-                self._renewed_ms, self._sent_ms = self._sent_ms, 0
+                self._renewed_ms = self._sent_ms
+                self._sent_ms = 0
                 self._pipes.send("renewed", session, self._renewed_ms)
                 self._take_over()
 

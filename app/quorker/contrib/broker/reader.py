@@ -190,7 +190,8 @@ class _Session:
         self._unrecorded: dict[int, float] = {}
         self._extra_slots = 0
         self._slots_max = SESSION_SLOTS_MAX
-        self._changed, self._has_pending = trio.Event(), trio.Event()
+        self._changed = trio.Event()
+        self._has_pending = trio.Event()
         self._client: Client
         self._receiver: JobReceiver
         self._process = os.getpid()
@@ -289,7 +290,8 @@ class _Session:
         with self._lock:
             for lease in (*self._leases.values(), *[each.lease for each in self._reports]):
                 lease.lost_reason = lease.lost_reason or "its connection has failed"
-        self._changed, self._has_pending = trio.Event(), trio.Event()
+        self._changed = trio.Event()
+        self._has_pending = trio.Event()
         self._has_pending.set()  # The request to start the timer may have been dropped.
         if in_a_row >= FAILURES_MAX:
             self._on_broken(error)

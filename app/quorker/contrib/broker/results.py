@@ -50,7 +50,8 @@ def store_value(
     """Store `fields` as the hash (a map of fields, as in Redis) at `key`, and wake the processes
     that wait for it. If `evictable` is true, a full store may remove the hash before `ttl_ms` is
     over. A hash without `ttl_ms` is never evicted."""
-    key, job_id = shortened(key), _placeholder_id(key)
+    job_id = _placeholder_id(key)
+    key = shortened(key)
     if evictable and ttl_ms is not None:
         fields = {**fields, EVICTABLE_FIELD: str(ttl_ms)}
     calls = (

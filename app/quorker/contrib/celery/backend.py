@@ -131,7 +131,12 @@ class ResultBackend(_base.BaseKeyValueStoreBackend, _asynchronous.AsyncBackendMi
         text = _as_text(value)
         fields = {VALUE: text, "state": str(state)}
         if len(text) > bounds.WIDE_VALUE_MAX:
-            fields[VALUE] = "" if is_group else self._own_result(value) if state else self.text_of(value)
+            if is_group:
+                fields[VALUE] = ""
+            elif state:
+                fields[VALUE] = self._own_result(value)
+            else:
+                fields[VALUE] = self.text_of(value)
             if len(text) <= TEXT_CHARS_MAX or is_group or running_tasks.collects_results():
                 fields |= self._in_parts(key, text, ttl_ms, evictable=evictable)
             else:

@@ -314,7 +314,12 @@ def _on_task_received(sender: Untyped, request: Untyped, **_: object) -> None:
 def _on_task_revoked(request: Untyped, terminated: bool = False, expired: bool = False, **_: object) -> None:
     properties: dict[str, Untyped] = request.properties or {}
     if delivery := _by_task.get((str(request.id), properties.get("delivery_tag", 0))):
-        reason = "terminated" if terminated else "expired" if expired else "revoked"
+        if terminated:
+            reason = "terminated"
+        elif expired:
+            reason = "expired"
+        else:
+            reason = "revoked"
         delivery.finish(discarded(delivery.grant, reason))
 
 

@@ -179,7 +179,8 @@ class QuorkerBackend(BaseTaskBackend):
         arguments and sets the id. Raises at once what `enqueue` would raise for the arguments."""
         self.app_task(task).new_job(*args, **kwargs)
         result = self._prepare(task, args, kwargs)
-        args, kwargs = deepcopy(args), deepcopy(kwargs)
+        args = deepcopy(args)
+        kwargs = deepcopy(kwargs)
         return result, lambda: self._store(result, args, kwargs)
 
     def enqueue(self, task: Task[P, R], args: Any, kwargs: Any) -> TaskResult[P, R]:

@@ -127,7 +127,8 @@ def _placed(jobs: Sequence[BatchJobRow], width: int) -> Iterator[GraphNode]:
     left = [(job, 0, None, False) for job in reversed(children[""])]
     while left:
         job, column, parent, is_first = left.pop()
-        line += not is_first
+        if not is_first:
+            line += 1
         node = GraphNode(job, _text(job), column * width, line * LINE, *(_end_of(parent) if parent else ()))
         yield node
         following = enumerate(children[job.id])

@@ -104,7 +104,8 @@ async def edit(request: SiteRequest) -> Response:
     form = await read_form(request, EDIT_BYTES_MAX)
     job_id = request.path_params["job_id"]
     try:
-        args, kwargs = _parse(form.get("args"), list), _parse(form.get("kwargs"), dict)
+        args = _parse(form.get("args"), list)
+        kwargs = _parse(form.get("kwargs"), dict)
         await request.sources.run_in_thread(edit_job(request.actor, job_id, args, kwargs))
     except (InvalidInput, Rejected) as error:
         return await show_editor(request, form, error)

@@ -178,7 +178,9 @@ async def _same_failures(request: SiteRequest, job: JobSummaryRow) -> tuple[str,
         return "", None
     alike = with_term(f"state:failed task:{job.task}", "error", job.error[0])
     found = await request.sources.counts.get(alike)
-    others = max(0, found.total - (job.state == FAILED))  # The cached count may not include this job.
+    others = found.total
+    if job.state == FAILED:
+        others = max(0, others - 1)  # The cached count may not include this job.
     return alike, others if found.is_complete else None
 
 
@@ -215,8 +217,7 @@ def phases_of(states: Sequence[StateRow], deliveries: int) -> list[Phase]:
             phases.append(_attempt(entry, after, attempt, lasted_ms))
             attempt -= 1
         elif before != PROCESSING or entry.name not in ENDINGS:
-            about = entry.reason
-            phases.append(Phase(state=entry.name, at_wt=entry.at_wt, lasted_ms=lasted_ms, about=about))
+            phases.append(Phase(state=entry.name, at_wt=entry.at_wt, lasted_ms=lasted_ms, about=entry.reason))
     return phases
 
 

@@ -178,7 +178,9 @@ class Explorer:
         raise error
 
     def _smallest(self, ran: RunResult) -> RunResult:
-        for left_out in ran.plan if len(ran.plan) > 1 else ():
+        if len(ran.plan) <= 1:
+            return ran
+        for left_out in ran.plan:
             fewer = self.run({name: fault for name, fault in ran.plan.items() if name != left_out})
             if fewer.error is not None:
                 return self._smallest(fewer)

@@ -51,7 +51,9 @@ def fault_text(fault: str, when: When, what: str, subject: Subject | None) -> st
     if fault == "raises":
         name = type(error_at(when, what, subject)).__name__
         lost = {"enqueue": ("request to", "reply to"), "call": ("call of", "answer of")}
-        return f"the {lost[subject or 'call'][when == 'after']} {what} is lost: {name}"
+        request, reply = lost[subject or "call"]
+        message = reply if when == "after" else request
+        return f"the {message} {what} is lost: {name}"
     seconds = {"is slow": SLOW_SECONDS, "freezes": FROZEN_SECONDS, "is cut off": FROZEN_SECONDS}.get(fault)
     lasting = "" if seconds is None else f" for {seconds:g} s"
     return f"{fault}{lasting} {when} {what}"
@@ -92,7 +94,8 @@ def to_replay(plan: Plan) -> str | list[str]:
 def from_replay(replay: str | Sequence[str]) -> Plan:
     """Return the plan that a value of `replay=` describes. Raises `InvalidInput`."""
     plan: dict[str, str] = {}
-    for step in [replay] if isinstance(replay, str) else replay:
+    steps = [replay] if isinstance(replay, str) else replay
+    for step in steps:
         point, _, fault = step.rpartition(" | ")
         if fault not in FAULTS:
             raise InvalidInput(

@@ -234,5 +234,7 @@ def _observed(caller: Caller, ask: Request) -> AbstractContextManager[object]:
 
 
 def _jobs_text(jobs: Sequence[NewJob]) -> str:
-    first = "".join(call_text(job.task, *decode_call(load(job.args))) for job in jobs[:1])
-    return first if len(jobs) == 1 else f"{len(jobs)} jobs, first {first}" if jobs else "an empty batch"
+    if not jobs:
+        return "an empty batch"
+    first = call_text(jobs[0].task, *decode_call(load(jobs[0].args)))
+    return first if len(jobs) == 1 else f"{len(jobs)} jobs, first {first}"

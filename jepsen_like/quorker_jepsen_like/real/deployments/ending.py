@@ -103,7 +103,6 @@ class ObservedEnding:
 
     def _in_processes(self) -> Iterator[Left]:
         cluster = self._cluster
-        ops = self._case.ops
         if not self._are_changed.is_set():
             yield Left("a change of the members is not made")
         for name in self._case.process_names:
@@ -112,7 +111,7 @@ class ObservedEnding:
             elif cluster.is_starting(name):
                 yield Left("a process does not start")
         if self._runs_a_job():
-            yield Left("a job still runs", max(op.work_ms for op in ops))
+            yield Left("a job still runs", max(op.work_ms for op in self._case.ops))
         for op in self._workload.under_way:
             if not cluster.trouble_of(self._case.hosts_of_clients[op.node - 1]):
                 wait_ms = 0 if op.wait_for_ms == ENDLESS_WAIT_MS else op.wait_for_ms

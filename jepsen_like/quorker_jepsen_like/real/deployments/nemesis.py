@@ -60,7 +60,12 @@ class DeploymentNemesis:
         detail = NO_EFFECT if is_missed else LASTING
         roles: dict[str, list[int]] = {}
         for name in names:
-            role = "member" if name[0] == "n" else "client" if name == self._cluster.remote[-1] else "worker"
+            if name[0] == "n":
+                role = "member"
+            elif name == self._cluster.remote[-1]:
+                role = "client"
+            else:
+                role = "worker"
             roles.setdefault(role, []).append(int(name[1:]))
         entries = [Injected(word, nodes, now, now, detail, role) for role, nodes in roles.items()]
         self.log += entries or [Injected(word, [], now, now, detail)]

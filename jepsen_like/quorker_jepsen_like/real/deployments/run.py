@@ -68,17 +68,17 @@ def run_deployment(scenario: Scenario, seed: int, say: Say, reports: Path | None
     if reports is None:
         outcome = conclude(trio.run(in_new_directory, run, details.append))
     else:
-        directory, outcome = new_directory(reports, scenario.name), Outcome(["the run did not finish"])
+        directory = new_directory(reports, scenario.name)
+        outcome = Outcome(["the run did not finish"])
         say(f"  report: {directory / 'report.html'}")
         with reported(directory, title) as seen:
             simulated.save_timeline(directory / "simulated-timeline.html")
-            seen.notes, seen.story, seen.simulated_leases = (
-                [scenario.description],
-                simulated.tell(),
-                [*forecast.leases],
-            )
+            seen.notes = [scenario.description]
+            seen.story = simulated.tell()
+            seen.simulated_leases = [*forecast.leases]
             outcome = conclude(verdict := trio.run(run, directory, seen))
-            seen.broken, seen.details = outcome.wrong, [WITH_CHECKS, *verdict.lines()]
+            seen.details = [WITH_CHECKS, *verdict.lines()]
+            seen.broken = outcome.wrong
             assert outcome.comparison is not None
             seen.notes += [outcome.comparison.words, SHARED_LIMITS]
             seen.comparison = _table(outcome.comparison)

@@ -162,7 +162,8 @@ class MeasuredBeliefs(Beliefs):
 
     def hold(self, what: str, token: int, holder: Believer, *, may_overlap: bool = False) -> None:
         del holder, may_overlap
-        self.handovers += what in self._tokens
+        if what in self._tokens:
+            self.handovers += 1
         self._tokens[what] = token
         self._believed.setdefault(what, {})[token] = self._world.run_ns()
 

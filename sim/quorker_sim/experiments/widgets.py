@@ -150,10 +150,8 @@ def _controls(case: Case) -> dict[str, Widget]:
     target = fault.target.value
     for_ms = fault.for_ns // MS
     if case.deployment:
-        name, faults = (
-            WORDS[fault.kind],
-            tuple(name for name in _PLAIN_WORDS if case.voters >= 3 or name != "lost-disk"),
-        )
+        name = WORDS[fault.kind]
+        faults = tuple(name for name in _PLAIN_WORDS if case.voters >= 3 or name != "lost-disk")
         end_ms = max(end_ms, SLIDER_MS)
         for_ms = SLIDER_MS if fault.for_ns >= FOREVER_NS else for_ms
         target = ", ".join(fault.group) or target
@@ -215,7 +213,12 @@ def _changed_line(case: Case, values: FieldValues) -> Fault:
     is_named = values["target"] not in tuple(Target)
     suits = _strikes_workers(case, word) or all(name[0] == "n" for name in first.group)
     group = first.group[: 1 if WORDS_OF_DEPLOYMENTS[word].of_each else None] if is_named and suits else ()
-    target = Target.ANY if group else Target.LEADER if is_named else Target(values["target"])
+    if group:
+        target = Target.ANY
+    elif is_named:
+        target = Target.LEADER
+    else:
+        target = Target(values["target"])
     if word != WORDS[first.kind]:
         first = replace(first, amount=0, others=usual_side(word, case.process_names))
     is_endless = first.for_ns >= FOREVER_NS and values["for_ms"] == SLIDER_MS

@@ -214,7 +214,8 @@ def _followed(name: str, script: Any, demands: Demands) -> ProcessGenerator:
         warning = f"{name} never continued after line {innermost.gi_frame.f_lineno}: pass a longer `duration` to Simulation"
         demands.expect(warning, met=not isinstance(event, simpy.Timeout | simpy.Process | Condition))
         try:
-            resume, value = script.send, (yield event)
+            value = yield event
+            resume = script.send
         except BaseException as error:  # noqa: BLE001  # It is raised again inside the generator.
             resume = script.throw
             value = error

@@ -15,7 +15,8 @@ DURATION_MIN_NS: Final = 100 * MS
 K = FaultKind
 OUTAGES: Final = (K.CRASH, K.SILENT_CRASH, K.PAUSE, K.ISOLATE, K.MUTE, K.LINE_STALL, K.CLIENT_ISOLATE)
 OUTAGE_SECONDS: Final = (12, 65, 6, 35)  # Each is a little more than a common timeout of libraries.
-QUIET_EVERY, OUTAGE_EVERY = 4, 8  # seeds
+QUIET_EVERY: Final = 4  # seeds
+OUTAGE_EVERY: Final = 8  # seeds
 QUIET_NS: Final = 3 * SECOND
 
 

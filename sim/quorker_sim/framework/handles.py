@@ -94,6 +94,12 @@ def _request_words(call: ClientCall) -> str:
     return f"{f'{owner}.' if owner else ''}{name}({', '.join(map(format_value, arguments))})"
 
 
+def outcome_name(call: ClientCall) -> str:
+    if call.ok:
+        return "ok"
+    return "failed" if call.failed else "unknown"
+
+
 def _outcome_words(call: ClientCall) -> str:
     if call.ok:
         return format_value(call.value)
@@ -291,8 +297,7 @@ class SimulatedCluster(ABC):
         details: dict[str, Detail] = {"call": call.verb}
         if began:
             note = Note(fill("gets {} for {}", recognized(_outcome_words(call)), request))
-            outcome = "ok" if call.ok else "failed" if call.failed else "unknown"
-            details |= {"began": began, "outcome": outcome, "result": _outcome_words(call)}
+            details |= {"began": began, "outcome": outcome_name(call), "result": _outcome_words(call)}
         return self.story.begin(f"c{call.client}", EventKind.OPERATION, note, (began,), **details)
 
 

@@ -84,7 +84,9 @@ class _Replacements:
     """Keeps the replacements in place until the last of the runs of all threads has ended."""
 
     def __init__(self) -> None:
-        self._lock, self._runs, self._undo = threading.Lock(), 0, ExitStack()
+        self._lock = threading.Lock()
+        self._runs = 0
+        self._undo = ExitStack()
 
     @contextmanager
     def __call__(self) -> Generator[None]:

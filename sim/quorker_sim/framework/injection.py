@@ -45,7 +45,9 @@ class Injection:
 
     def __init__(self, case: Case, kind: str, member: object, step: object, nth: object) -> None:
         self._step: Table = {"step": step, "nth": as_toml(nth)}
-        self._case, self._kind, self._member = case, fault_kind(kind), as_toml(member)
+        self._case = case
+        self._kind = fault_kind(kind)
+        self._member = as_toml(member)
         self.call = f"inject({str(kind)!r}, {member!r})"
         self.doubts: list[str] = []
 

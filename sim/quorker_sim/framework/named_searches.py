@@ -44,7 +44,8 @@ def _is_search(value: object) -> bool:
 
 
 def _races_at(reference: str) -> Races | None:
-    (file, name), variables = split(reference), vars(import_file(reference))
+    file, name = split(reference)
+    variables = vars(import_file(reference))
     if not hasattr(variables.get(name), "search_topics"):  # Importing the class would slow other searches.
         return None
     races: Races = variables[name]

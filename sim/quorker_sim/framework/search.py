@@ -14,6 +14,7 @@ from quorker_sim.cases.case import (
     RunReport,
 )
 from quorker_sim.framework.evidence import Demands, Evidence
+from quorker_sim.framework.handles import outcome_name
 from quorker_sim.framework.other_process import packed_journal, repeat_elsewhere, rerun_elsewhere
 from quorker_sim.framework.simulation_run import DETERMINISTIC, UNNAMED, SimulationRun, unreliable_words
 from quorker_sim.framework.summary import count_lines, harmless
@@ -26,8 +27,10 @@ FRUITLESS_BY_CHANCE: Final = 3  # Faults alone can spoil this many runs of a ver
 SEEDS: Final = 100
 SEEDS_MIN: Final = 20  # A pass of fewer seeds says that it is short.
 CHEAP_SEEDS: Final = 1_000  # on the command line, for state machines and `Hosts`
-REPEATED_FIRST, REPEATED_EVERY = 3, 10  # which of the runs that pass a search repeats
-SAMPLED, SAMPLED_EVERY = (0, 2), 40  # the same if determinism is not required; run 10 is the next
+REPEATED_FIRST: Final = 3  # which of the runs that pass a search repeats
+REPEATED_EVERY: Final = 10
+SAMPLED: Final = (0, 2)  # the same if determinism is not required; run 10 is the next
+SAMPLED_EVERY: Final = 40
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,9 +52,7 @@ class Result:
         return cls(
             report=run.report,
             evidence=evidence,
-            calls=Counter(
-                "ok" if call.ok else "failed" if call.failed else "unknown" for call in run.history
-            ),
+            calls=Counter(map(outcome_name, run.history)),
             is_undecided=bool(run.undecided),
             is_repeated=run.is_repeated,
             difference=run.difference,
@@ -111,7 +112,8 @@ class Search:
         if result.difference:
             self._unreliable = self._unreliable or unreliable_words(case.seed, harmless(result.difference))
         self.calls.update(result.calls)
-        self.undecided += result.is_undecided
+        if result.is_undecided:
+            self.undecided += 1
         if result.journal and len(self._journals) < SEEDS:
             self._journals.append(result.journal)
         if result.is_repeated and len(self._reports) < REPEATED_FIRST and case.simulation != UNNAMED:
@@ -144,7 +146,8 @@ class Search:
         self.unknown.update(evidence.unknown)
         self.server_errors.update(evidence.server_errors)
         self.jobs.update(evidence.jobs)
-        self.runs_without_success += evidence.is_fruitless
+        if evidence.is_fruitless:
+            self.runs_without_success += 1
         self.faults += evidence.struck.total()
         self.struck.update(evidence.struck)
         self.sometimes.update({name: min(1, count) for name, count in evidence.sometimes.items()})

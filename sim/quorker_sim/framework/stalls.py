@@ -32,7 +32,8 @@ def watching_runs() -> Generator[None]:
 @contextmanager
 def watched(seed: int, trace: Trace) -> Generator[None]:
     """Warn once if the run in this block has no event for `STALL_SECONDS`."""
-    running, stream = allocate_lock(), sys.stderr  # A run replaces the stream.
+    running = allocate_lock()
+    stream = sys.stderr  # A run replaces the stream.
 
     def look(events: int) -> None:
         while not running.acquire(timeout=STALL_SECONDS):

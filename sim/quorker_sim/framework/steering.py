@@ -97,7 +97,8 @@ class Steering:
         """Take the options of pytest. Raises `InvalidInput`."""
         if seeds is not None and seeds < 1:
             raise InvalidInput(f"--quorker-seeds is {seeds}: give at least 1")
-        self.seeds, self.first = seeds, None if first is None else checked_seed(first, "--quorker-first")
+        self.seeds = seeds
+        self.first = None if first is None else checked_seed(first, "--quorker-first")
         self.seconds = None if time is None else read_seconds(time, "--quorker-time")
         self.replay = None if replay is None else Replay(replay)
         self.shrink_seconds = (

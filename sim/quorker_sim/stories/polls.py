@@ -62,7 +62,9 @@ def is_printed(event: StoryEvent) -> bool:
 
 def calls_opened(event: StoryEvent) -> int:
     """Return 1 for the start of a call, -1 for its return, and 0 for other events."""
-    return 0 if "call" not in event.details else -1 if "outcome" in event.details else 1
+    if "call" not in event.details:
+        return 0
+    return -1 if "outcome" in event.details else 1
 
 
 def repeats(events: Sequence[StoryEvent], first: int = 0) -> dict[int, int]:
@@ -95,9 +97,11 @@ def _lines(events: Sequence[StoryEvent]) -> Iterator[_Line]:
     starts = Counter[str]()
     for event in events:
         open_calls += calls_opened(event)
-        starts[event.lane] += event.kind is K.START
+        if event.kind is K.START:
+            starts[event.lane] += 1
         if event.kind not in ACTS:
-            stretch += event.kind not in (K.DELIVER, K.PHASE)
+            if event.kind not in (K.DELIVER, K.PHASE):
+                stretch += 1
         elif "held" not in event.details:
             session = str(event.details.get("session", ""))
             lane = event.lane, starts[event.lane], is_printed(event)

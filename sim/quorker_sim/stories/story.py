@@ -175,7 +175,9 @@ class Story:
 
     def bookmark(self) -> Callable[[], None]:
         """Stop passing events to the sink, and return a function that drops all that follows."""
-        events, marks, calls = len(self.events), len(self.marks), [*map(copy, self.calls)]
+        events = len(self.events)
+        marks = len(self.marks)
+        calls = [*map(copy, self.calls)]
         rewind_facts = self.facts.bookmark()
         self.sink = None
 
@@ -229,7 +231,8 @@ class Story:
 
         @wraps(act)
         def told(*arguments: P.args, **named: P.kwargs) -> T:
-            before, self.cause, self._pending = self.cause, cause, None
+            before, self.cause = self.cause, cause
+            self._pending = None
             result = act(*arguments, **named)
             # There is no `finally`, so that a violation raised by `act` is recorded with this
             # cause.
@@ -272,7 +275,8 @@ class Story:
 
     def observe_start(self, node_id: int, term: int, commit_index: int) -> None:
         """Note the term and the commit index of a new process, which are no events."""
-        self._terms[f"n{node_id}"], self._commits[f"n{node_id}"] = term, commit_index
+        self._terms[f"n{node_id}"] = term
+        self._commits[f"n{node_id}"] = commit_index
 
     def started(self, lane: str, text: str, **details: Detail) -> None:
         """Record that a process starts, perhaps after a crash."""

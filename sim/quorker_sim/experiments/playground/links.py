@@ -35,7 +35,8 @@ def decode_link(code: str) -> tuple[Setup, list[VisitorAction], int]:
     try:
         text = zlib.decompressobj().decompress(base64.urlsafe_b64decode(f"{code}=="), BYTES_MAX)
         fields, rows, now_ms = json.loads(text)
-        setup, actions = Setup(*fields), [VisitorAction(*row) for row in rows]
+        setup = Setup(*fields)
+        actions = [VisitorAction(*row) for row in rows]
         if [*map(type, (*setup, now_ms))] == [int, int, str, str, int] and all(map(_is_valid, actions)):
             return setup, sorted(actions, key=lambda action: action.at_ms), now_ms
     except (ValueError, TypeError, RecursionError, zlib.error):

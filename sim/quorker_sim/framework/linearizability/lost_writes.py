@@ -30,7 +30,8 @@ def lost_writes(
     model: Replayable, judgement: Judgement, is_of_client: Callable[[Operation], bool]
 ) -> list[Operation]:
     """Return few acknowledged writes without which a stuck call fits, or none."""
-    placed, states = judgement.placed, [model.start()]
+    placed = judgement.placed
+    states = [model.start()]
     for each in placed:
         states.append(model.step(states[-1], each))
     stuck = [each for each in judgement.stuck if each.returned is not None and is_of_client(each)]

@@ -141,7 +141,8 @@ class StateUses:
         for state in self._giving.keys() | self._needing.keys():
             givers = self._giving.get(state, [])
             is_start = state == self._start
-            if isinstance(state, Wildcard) or len(givers) + is_start != 1:
+            sources = len(givers) + 1 if is_start else len(givers)
+            if isinstance(state, Wildcard) or sources != 1:
                 continue
             numbers = [*givers, *self._needing.get(state, ())]
             operations = [self._operations[number] for number in numbers]

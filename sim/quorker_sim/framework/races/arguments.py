@@ -50,7 +50,8 @@ def checked_calls(calls: Any) -> dict[str, Callable[..., object]]:
     if not (hasattr(calls, "items") or type(calls) in (list, tuple)) or not calls:
         raise InvalidInput(f"calls is {calls!r:.80}: pass a list or a dict with at least one function")
     found: dict[str, Callable[..., object]] = {}
-    for given, each in calls.items() if hasattr(calls, "items") else ((None, each) for each in calls):
+    pairs = calls.items() if hasattr(calls, "items") else ((None, each) for each in calls)
+    for given, each in pairs:
         function = checked_function("a call", each)
         name = getattr(function, "__name__", "") if given is None else given
         if not isinstance(name, str) or not name.isprintable() or name in ("", "<lambda>"):

@@ -123,7 +123,9 @@ def differences(
 
 class _Table:
     def __init__(self, name: str, mask: _Mask, is_ignored: Callable[[str], bool]) -> None:
-        self._name, self._mask, self._is_ignored = name, mask, cache(is_ignored)
+        self._name = name
+        self._mask = mask
+        self._is_ignored = cache(is_ignored)
 
     def differences(self, got: Change, wanted: Change) -> Iterator[tuple[str, str]]:
         """A row that only one side has removed still exists on the other side."""

@@ -83,17 +83,20 @@ class Explorer:
             verdict = yield from oracle.judge(trial)
             if verdict.differences:
                 suspects.append(Suspect(topic, disturbance, frozenset(verdict.differences)))
-            for loser in () if verdict.differences else verdict.losers:
+                continue
+            for loser in verdict.losers:
                 yield from self._serial.checked((loser.name,))  # A throttle refuses a single call too.
                 self._tally.losers[f"{loser.name} with {loser.answer}"] += 1
         if len(topic) > 1 and trials:
             self._doubt_overlap(topic, trials)
         (self._tally.tried if oracle.disturbances else self._tally.skipped).append(topic)
-        self._tally.suspected += any(each.topic == topic for each in suspects)
+        if any(each.topic == topic for each in suspects):
+            self._tally.suspected += 1
 
     def confirm(self, suspect: Suspect) -> Script[None]:
         """Add a finding if the suspect's trial is unexplained each time. This needs a story."""
-        (topic, disturbance, _), story = suspect, self.run.site.trace.story
+        topic, disturbance, _ = suspect
+        story = self.run.site.trace.story
         assert story is not None
         oracle = yield from self._oracle_of(topic)
         if len(topic) > 1:  # The first overlap opens a second connection, so its timing is unusual.
@@ -260,7 +263,7 @@ class Explorer:
             meanwhile = (step for step in trial.steps if other.began_ns < step.at_ns < trial.released_ns)
             if any(step.footprint.conflicts_with(held) for step in meanwhile):
                 return
-        cause = IN_MEMORY + IN_REDIS * self._has_redis
+        cause = IN_MEMORY + IN_REDIS if self._has_redis else IN_MEMORY
         self._tally.warnings.setdefault(
             "no overlap",
             f"the statements of {title_of(topic)} never overlapped: {cause}",

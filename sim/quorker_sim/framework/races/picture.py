@@ -19,7 +19,9 @@ def draw_finding(figure: c.Drawing, title: str, finding: Finding) -> None:
     lanes = [*dict.fromkeys(line.who for line in finding.story if line.who)]
     colors = dict(zip(lanes, cycle(COLORS)))
     texts = [wrap(line.text, COLUMN_CHARS) for line in finding.story]
-    heights = [len(text) + bool(line.code) + 0.6 for line, text in zip(finding.story, texts, strict=True)]
+    heights = [
+        len(text) + (1 if line.code else 0) + 0.6 for line, text in zip(finding.story, texts, strict=True)
+    ]
     verdict = [f"unlike {finding.nearest}:", *finding.differences.values()]
     axes = c.axes_of(figure, title, 2 + sum(heights) + len(verdict), ROW_INCHES)
     y = 1.4

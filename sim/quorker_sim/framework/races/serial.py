@@ -29,7 +29,9 @@ AFTER_RESTART: Final = (
 
 
 def order_words(order: Topic) -> str:
-    return ", then ".join(order) if len(order) > 1 else f"{order[0]} alone" if order else "nothing done"
+    if len(order) > 1:
+        return ", then ".join(order)
+    return f"{order[0]} alone" if order else "nothing done"
 
 
 class SerialRuns:
@@ -104,7 +106,9 @@ class SerialRuns:
         for old, new in zip(before.calls, now.calls, strict=False):
             if old.answer.status != new.answer.status:
                 return f"{old.name} ends first with {old.answer}, and later with {new.answer}"
-        for table in sorted({*before.changes, *now.changes}) if len(before.calls) == len(now.calls) else ():
+        if len(before.calls) != len(now.calls):
+            return ""
+        for table in sorted({*before.changes, *now.changes}):
             first, later = (each.changes.get(table, UNCHANGED) for each in (before, now))
             if _size_words(first) != _size_words(later) and not self._may_differ(table, first, later):
                 return f"{table} has first {_size_words(first)}, and later {_size_words(later)}"

@@ -27,7 +27,8 @@ class State:
     def __init__(self, run: ProgramRun) -> None:
         self._run = run
         deployment = run.deployment
-        self._deployment, bridges = deployment, bridges_of(deployment)
+        self._deployment = deployment
+        bridges = bridges_of(deployment)
         self.logs = {
             each: ChangeLog(each, f"{each.process.name}." if len(bridges) > 1 else "") for each in bridges
         }
@@ -41,7 +42,8 @@ class State:
         for log in self.logs.values():
             log.forget()
         self._restorers = [*filter(None, (each.checkpoint() for each in self._deployment.engines.values()))]
-        self._files, self._old_jobs = dict(self._read_files()), {*self._jobs()}
+        self._files = dict(self._read_files())
+        self._old_jobs = {*self._jobs()}
 
     def restore(self, late_ns: int = 0) -> None:
         """Go back, so that no token of the setup expires. The clocks are `late_ns` ahead."""

@@ -26,7 +26,8 @@ class Timetable:
             held = {step for step in without_long_loops(steps) if step.spot in slow}
             late_ns = 0
             for step in (step for step in steps if not step.has_committed):
-                late_ns += hold_ns * (step in held)
+                if step in held:
+                    late_ns += hold_ns
                 self._due_ns[number, step.origin].append(_position(model, step)[1] + late_ns)
 
     def delay_ns(self, trial: Trial, step: SqlStep) -> int:

@@ -186,7 +186,9 @@ class Trials:
         return self._perform(script(), slow_down, late_ns)
 
     def disturbed(self, disturbance: Disturbance, hold_ns: int) -> Script[Trial]:
-        is_hold, struck, counts = disturbance.kind is FaultKind.HOLD, self._env.event(), Counter[Spot]()
+        is_hold = disturbance.kind is FaultKind.HOLD
+        struck = self._env.event()
+        counts = Counter[Spot]()
 
         def strike(step: SqlStep) -> None:
             counts[step.spot] += 1
@@ -246,7 +248,8 @@ class Trials:
 
     def _call(self, name: str) -> simpy.Process:
         """All calls come from one client, because many applications store its address."""
-        client, made = self._cluster.clients[0], MadeCall(name, self._env.now)
+        client = self._cluster.clients[0]
+        made = MadeCall(name, self._env.now)
         self._trial.calls.append(made)
 
         def script() -> Script[None]:

@@ -40,9 +40,12 @@ class Breach:
     the story's `key_events`."""
 
     def __init__(self, story: Story, narration: FailureNarration, violation: Violation) -> None:
-        self._story, self._narration, self._end = story, narration, violation_of(story)
+        self._story = story
+        self._narration = narration
+        self._end = violation_of(story)
         self._is_stuck = violation.oracle == "liveness"
-        self._subjects, detail = violation.subjects, clause_of(violation, story.chosen_names())
+        self._subjects = violation.subjects
+        detail = clause_of(violation, story.chosen_names())
         if not only(self._subjects, *OF_STORE):  # The detail may still show a lease.
             self._subjects |= narration.leases_among(things_in(detail))
         self._usual = {each.event: each for each in narration.sentences if not each.about}

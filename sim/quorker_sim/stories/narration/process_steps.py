@@ -127,7 +127,8 @@ def _messages_by_call(story: Story, narration: FailureNarration) -> dict[str, li
                 sessions[event.lane] = session
                 for seq, name, things in sent:
                     found[call := call_of(session, seq)].append(event)
-                    named = subjects_of(session=session * (name == "KeepAlive")) | only(things, "lock")
+                    kept_alive = session if name == "KeepAlive" else 0
+                    named = subjects_of(session=kept_alive) | only(things, "lock")
                     narration.calls.setdefault(call, (name, named | narration.leases_among(things)))
             case K.DELIVER, Replied(session, seq):
                 calls = [call_of(session, seq)]

@@ -198,7 +198,8 @@ class Narration:
     def _follow_message(self, event: StoryEvent) -> None:
         if event.kind is EventKind.DELIVER:
             sent = event.number_in("sent")
-            self._deliveries += self.in_flight.pop(sent, None) is not None
+            if self.in_flight.pop(sent, None) is not None:
+                self._deliveries += 1
             self.clients.on_delivered(self._story[sent], event.lane)
         elif event.lane[0] == "n" == event.peer[0]:
             self.in_flight[event.number] = event

@@ -123,13 +123,17 @@ class FailureNarration(Narration):
 
     def _on_unanswered(self, entry: Entry, *, of_clients: bool) -> None:
         """Tell the members' own commands, which have no answer, and on request those of clients."""
-        for session, seq, command in commands_in(entry) if self._story.facts.stores else ():
+        if not self._story.facts.stores:
+            return
+        for session, seq, command in commands_in(entry):
             if of_clients or not (session or seq):
                 self._on_command(Answered(session, command, None, "", seq), "gets", is_minor=True)
 
     def _on_postponed(self, entry: Entry) -> None:
         """Tell the commands that get their answer later, because they wait for the history."""
-        for session, seq, command in commands_in(entry) if self._story.facts.stores else ():
+        if not self._story.facts.stores:
+            return
+        for session, seq, command in commands_in(entry):
             if session and call_of(session, seq) not in self.calls:
                 self._on_command(Answered(session, command, None, "", seq), "gets", is_minor=True)
 

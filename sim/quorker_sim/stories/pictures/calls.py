@@ -50,7 +50,8 @@ def draw_calls(
     part = f", last {ROWS_MAX} of {len(every)} rows" if len(every) > ROWS_MAX else ""
     violation = c.violation_in(story)
     violation = violation if violation and violation.at_ns <= end_ns else None
-    axes = c.axes_of(figure, f"{title}: the calls{part}", len(rows) + bool(violation) + 0.3, 0.25)
+    row_count = len(rows) + 1 if violation else len(rows)
+    axes = c.axes_of(figure, f"{title}: the calls{part}", row_count + 0.3, 0.25)
     figure.set_figwidth(c.WIDTH * 0.75)  # The names of the rows need the rest.
     first_ns = rows[0].from_ns
     final_ns = max(first_ns + MS, *(row.from_ns if row.kind == "fault" else row.to_ns for row in rows))

@@ -105,7 +105,11 @@ def _first_shown(logs: Sequence[_Log], longest: int) -> int:
 
 
 def _draw_log(axes: c.Drawing, log: _Log, y: float, shown: range) -> None:
-    style = {"color": c.RED} if log.state == "down" else {"weight": "bold"} if "leader" in log.state else {}
+    style: dict[str, object] = {}
+    if log.state == "down":
+        style["color"] = c.RED
+    elif "leader" in log.state:
+        style["weight"] = "bold"
     c.write_left(axes, y, f"{log.state}   {log.lane}", **style)
     entries = list(zip(shown, log.terms[shown.start - 1 :], strict=False))
     edges = [c.term_color(term) if term else c.GREY for _, term in entries]

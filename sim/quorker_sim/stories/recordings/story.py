@@ -129,8 +129,9 @@ class _EventRecorder:
         self._story.observe(self.told.node_id, raft.term, raft.commit_index)
         for effect in effects:
             self._perform(effect)
-        for event in self._story.events[first:] if since else ():
-            event.causes = tuple(reversed(since))
+        if since:
+            for event in self._story.events[first:]:
+                event.causes = tuple(reversed(since))
 
     def _perform(self, effect: ReplicaEffect) -> None:
         match effect:

@@ -401,10 +401,13 @@ def _target(process: ProgramProcess, path: str, *, is_uri: bool) -> str:
     """Return the URI under which the real SQLite opens a database of this host."""
     options: dict[str, str] = {}
     if is_uri and path.startswith("file:"):
-        path, options = unquote(urlsplit(path).path), dict(parse_qsl(urlsplit(path).query))
+        parts = urlsplit(path)
+        path = unquote(parts.path)
+        options = dict(parse_qsl(parts.query))
     folder = _folder_of(process)
     if path in ("", ":memory:") or options.get("mode") == "memory":
-        options["mode"], file = "memory", folder / str(process.start_number) / quote(path, safe="")
+        options["mode"] = "memory"
+        file = folder / str(process.start_number) / quote(path, safe="")
     else:
         file = folder / _file_name(path)
         _check_other_copies(process, path)
@@ -424,7 +427,9 @@ def _prepare(name: str, file: Path, *, creates: bool) -> None:
             is_new = files.reserve_for_sqlite(name, creates=creates)
     except OSError as error:
         raise sqlite3.OperationalError(CANNOT_OPEN) from error
-    for suffix in ("", "-wal", "-shm", "-journal") if is_new else ():
+    if not is_new:
+        return
+    for suffix in ("", "-wal", "-shm", "-journal"):
         contents = overlay.contents_of(name + suffix)
         copy = Path(f"{file}{suffix}")
         with running_on(REAL):

@@ -41,8 +41,8 @@ def apply(inode: Inode, lock: FileLock) -> None:
 
     def is_free() -> bool:
         rivals = [each for each in inode.locks if each.excludes(lock)]
-        for rival in rivals if may_wait else ():
-            if rival.process is not lock.process:
+        for rival in rivals:
+            if may_wait and rival.process is not lock.process:
                 rival.process.at_end.append(partial(wake, inode))
         return not rivals
 

@@ -43,7 +43,8 @@ class _Collector:
         self._blocks = self._blocks or blocks
         if fully or self._runs >= RUNS_PER_FULL_COLLECTION or blocks > self._blocks * GROWTH_MAX:
             gc.collect()
-            self._runs, self._blocks = 0, sys.getallocatedblocks()
+            self._runs = 0
+            self._blocks = sys.getallocatedblocks()
 
 
 _collector: Final = _Collector()
@@ -121,7 +122,8 @@ def drop_variables(*errors: object) -> None:
 def _memory_of_caller() -> Memory | None:
     """Return the memory of the process, if one of its own modules has called a replaced
     function."""
-    memory, caller = here().memory, sys._getframe(3).f_globals.get("__name__", "")  # pyright: ignore[reportPrivateUsage]
+    memory = here().memory
+    caller = sys._getframe(3).f_globals.get("__name__", "")  # pyright: ignore[reportPrivateUsage]
     return memory if memory is not None and memory.claims(caller) else None
 
 

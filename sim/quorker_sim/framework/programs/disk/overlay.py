@@ -203,7 +203,8 @@ def adopt(name: str, *, needs_consent: bool = True) -> str:
     if (status := real_status(name)) is not None:
         files.add_durably(name, _real_contents(name, stat.S_IFMT(status.st_mode)))
         inode = inode_of(name)
-        inode.changed_ns, inode.mode = status.st_mtime_ns, stat.S_IMODE(status.st_mode)
+        inode.changed_ns = status.st_mtime_ns
+        inode.mode = stat.S_IMODE(status.st_mode)
     elif real_kind(posixpath.dirname(name)) == stat.S_IFREG:
         fail(errno.ENOTDIR, name)
     files.add_durably(_mark_of(name), None)

@@ -81,7 +81,9 @@ class _Selector(selectors.SelectSelector):
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
         ready = [(key, events) for key, each in self._watched() if (events := each.events() & key.events)]
         self._process.draw.shuffle(ready)
-        self._on_poll(0 if ready else math.inf if timeout is None else timeout)
+        if ready:
+            timeout = 0
+        self._on_poll(math.inf if timeout is None else timeout)
         return ready
 
     def next_change(self) -> float:
@@ -117,7 +119,8 @@ class ProgramLoop(asyncio.SelectorEventLoop):
     _is_driven = False
 
     def __init__(self, process: ProgramProcess) -> None:
-        self.process, self.hashes = process, Random(process.draw.getrandbits(64))
+        self.process = process
+        self.hashes = Random(process.draw.getrandbits(64))
         # Timers have their own draws, because versions of Python make different numbers of futures.
         self._jitter = Random(self.hashes.getrandbits(64))
         self._polling = _Selector(process, self._on_poll)
@@ -150,11 +153,10 @@ class ProgramLoop(asyncio.SelectorEventLoop):
 
     async def _rest(self) -> None:
         clock = self.process.computer.clock
-        site = self.process.site
         if self._idle_seconds == math.inf:
             await self.process.sleep_until(self._polling.next_change())
         elif idle_ms := math.ceil((self._idle_seconds - RESOLUTION_SECONDS / 2) * 1000):
-            due_ns = clock.true_ns(clock.monotonic_ms(site.now_ns()) + idle_ms)
+            due_ns = clock.true_ns(clock.monotonic_ms(self.process.site.now_ns()) + idle_ms)
             await self.process.sleep_until(min(due_ns / SECOND, self._polling.next_change()))
         else:
             if self._polls >= ITERATIONS_OF_POLLING:
@@ -229,7 +231,8 @@ class ProgramLoop(asyncio.SelectorEventLoop):
         async def main() -> T:
             return await start()
 
-        ended, task = trio.Event(), self.create_task(main())
+        ended = trio.Event()
+        task = self.create_task(main())
         task.add_done_callback(lambda _: ended.set())
         try:
             await ended.wait()
@@ -309,7 +312,8 @@ class ProgramLoop(asyncio.SelectorEventLoop):
     def in_new_thread(
         self, call: Callable[[], object], limiter: trio.CapacityLimiter | None = None
     ) -> asyncio.Future[Any]:
-        future, start = self.create_future(), in_thread(call)
+        future = self.create_future()
+        start = in_thread(call)
 
         async def run() -> None:
             try:

@@ -40,6 +40,7 @@ def record_sent(process: Process, data: bytes, sender: Hashable, receiver: Hasha
             _unanswered[sender] = exchanges[-1]
     elif exchange := _unanswered.get(receiver):
         exchange.status = int(start[2][:3])
-        exchange.server, exchange.answered_ns = process.session_name, process.site.now_ns()
+        exchange.server = process.session_name
+        exchange.answered_ns = process.site.now_ns()
         if exchange.status >= 200:  # A status such as 100 precedes the final one.
             del _unanswered[receiver]

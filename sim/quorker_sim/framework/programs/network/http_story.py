@@ -34,10 +34,8 @@ class _Message:
         self.last_ns = event.at_ns
         self.is_complete = False
         self.words = ""
-        self._is_request, self._has_body = (
-            bool(start[1]),
-            not (answers_head or title.startswith(WITHOUT_BODY)),
-        )
+        self._is_request = bool(start[1])
+        self._has_body = not (answers_head or title.startswith(WITHOUT_BODY))
         self._start = b""
         self._end = b""
         self._size = 0
@@ -53,7 +51,8 @@ class _Message:
         elif not self._has_body:
             self.is_complete = True
         elif CHUNKED.search(head):
-            self.is_complete, body = self._end == LAST_CHUNK, CHUNK_SIZE.sub(b"", body)
+            self.is_complete = self._end == LAST_CHUNK
+            body = CHUNK_SIZE.sub(b"", body)
         elif length := LENGTH.search(head):
             self.is_complete = self._size >= len(head + gap) + int(length[1])
         else:

@@ -54,4 +54,5 @@ class MessageWords:
                 text = "" if (value := self._decode(message)) is None else str(value)
         except Exception as error:  # noqa: BLE001  # A story must not fail.
             text = f"{counted(len(message), 'byte')}, for which `decode` raises {error!r}"
-        return harmless(text[:DECODED_CHARS]) + "…" * (len(text) > DECODED_CHARS)
+        ending = "…" if len(text) > DECODED_CHARS else ""
+        return harmless(text[:DECODED_CHARS]) + ending

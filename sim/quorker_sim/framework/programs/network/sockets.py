@@ -97,7 +97,8 @@ class ProgramSocket(socket.socket):
     proto: Any = socket.IPPROTO_TCP  # pyright: ignore[reportIncompatibleMethodOverride]
 
     def __init__(self, family: int = -1, type: int = -1, proto: int = -1, fileno: int | None = None) -> None:  # noqa: A002
-        self._io_refs, self._closed = 0, False  # `makefile` counts its files in these
+        self._io_refs = 0  # `makefile` counts its files in this and in `_closed`
+        self._closed = False
         if family == socket.AF_INET6:
             raise error_of(errno.EAFNOSUPPORT)
         if family not in (-1, socket.AF_INET) or type not in (-1, socket.SOCK_STREAM) or fileno is not None:
@@ -126,7 +127,8 @@ class ProgramSocket(socket.socket):
         """Give up a descriptor that a TLS socket has taken over."""
         if self.process.descriptors.get(self._number) is self:
             _unsupported("detach")()
-        number, self._number, self._closed = self._number, -1, True
+        number, self._number = self._number, -1
+        self._closed = True
         return number
 
     def fileno(self) -> int:
@@ -278,9 +280,8 @@ class ProgramSocket(socket.socket):
 
     async def _dial(self, host: str, port: int, seconds: float) -> None:
         process = self.process
-        site = self.process.site
         name = next((each.name for each in process.peers.values() if each.address == host), process.name)
-        deadline = site.seconds() + seconds
+        deadline = process.site.seconds() + seconds
         await trio.sleep(process.network_latency())
         while self._number >= 0 and self._cannot_reach(name):  # noqa: ASYNC110
             await trio.sleep(RETRANSMIT_SECONDS)

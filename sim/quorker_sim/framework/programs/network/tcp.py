@@ -67,11 +67,13 @@ class Connection(Socket):
         self._reset_at = math.inf  # when a closed peer answers the bytes of this end with a reset
         self._sent_in_vain_at = math.inf
         self._error = errno.ECONNRESET  # to report if the connection breaks; 0 once it is reported
-        self._quiet_since, self._unanswered = self._site.seconds(), 0  # for keepalive
+        self._quiet_since = self._site.seconds()  # for keepalive
+        self._unanswered = 0  # for keepalive
         self._is_encrypted: bool | None = None
         self._is_within_message = False  # whether the last send took only a part of its data
         self._is_held = False  # whether a fault delays the next bytes
-        self._http, self._words = HttpStory(), MessageWords(process.host.decode)
+        self._http = HttpStory()
+        self._words = MessageWords(process.host.decode)
 
     def arrive(self, data: bytes, sent: Sequence[Sent]) -> None:
         super().arrive(data, sent)

@@ -43,7 +43,9 @@ class _Channel:
     """Stands in for OpenSSL's object of one connection, and does its I/O."""
 
     def __init__(self, context: Any, sock: ProgramSocket, *args: Any, **named: Any) -> None:
-        self._socket, self._incoming, self._outgoing = sock, ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._socket = sock
+        self._incoming = ssl.MemoryBIO()
+        self._outgoing = ssl.MemoryBIO()
         self._tls = context._wrap_bio(self._incoming, self._outgoing, *args, **named)
         self._record = bytearray()  # what has arrived of the current record
         self._unsent = bytearray()
@@ -100,7 +102,9 @@ class _Channel:
 
     def _waiter(self, operation: str) -> Callable[[int], None]:
         """Return a function that waits for events. All its calls share one timeout."""
-        sock, timeout, now = self._socket, self._socket.gettimeout(), self._socket.process.site.seconds
+        sock = self._socket
+        timeout = sock.gettimeout()
+        now = sock.process.site.seconds
         began = now()
 
         def wait(events: int) -> None:

@@ -140,8 +140,9 @@ class AppConnections:
         """Return the process's own copy of the App, or else the shared App, with all its tasks."""
 
         def load() -> App:
-            for module in app.setup_modules if process.memory is not None else ():
-                importlib.import_module(module)
+            if process.memory is not None:
+                for module in app.setup_modules:
+                    importlib.import_module(module)
             own = self._copies.get(process, app)
             own.load_imports()
             return own

@@ -137,7 +137,6 @@ class _Call:
 
 def tell_waits(deployment: ProgramDeployment, known: str = "") -> None:
     """Add to the story where the tasks of all hosts and clients wait, except at `known`."""
-    site = deployment.site
     for process in (
         each for host in deployment.processes.values() for each in host.family if not each.is_dead
     ):
@@ -146,7 +145,7 @@ def tell_waits(deployment: ProgramDeployment, known: str = "") -> None:
         places = Counter(sorted(place for place in map(place_of, stacks) if place not in ("", known)))
         for place, number in places.most_common(PLACES_MAX):
             text = f"has {number} tasks that wait" if number > 1 else "waits"
-            site.tell(process.name, EventKind.NOTE, f"{text} in {place}", outlined=1)
+            deployment.site.tell(process.name, EventKind.NOTE, f"{text} in {place}", outlined=1)
 
 
 def missing_recovery(cluster: SimulatedCluster) -> str:

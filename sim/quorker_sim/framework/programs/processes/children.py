@@ -28,7 +28,9 @@ class ChildProcess(ProgramProcess):
     def __init__(self, host: ProgramProcess, program: NamedProgram) -> None:
         shared = host.site, host.computer, host.peers, host.data_dir, host.errors, host.memories, host.steps
         super().__init__(*shared, is_client=False)
-        self.host, self.program, self.ended = host, program, trio.Event()
+        self.host = host
+        self.program = program
+        self.ended = trio.Event()
         self.main = program
         self.files = host.files
         self.inodes = host.inodes
@@ -65,7 +67,8 @@ class ChildProcess(ProgramProcess):
         host.note(EventKind.NOTE, f"has a process that {words}: `{self.program}`")
         self.is_dead = True
         self.site.frozen.add(self)
-        self.files, self.inodes = Directory(self.files.image()), {**self.inodes}  # for what it still writes
+        self.files = Directory(self.files.image())  # for what it still writes
+        self.inodes = {**self.inodes}
         for port in [port for port, socket in self.ports.items() if socket.process is self]:
             del self.ports[port]
         Context().run(self._release)

@@ -72,7 +72,8 @@ class ProgramProcess(Process):
         super().__init__(site, computer)
         self.steps = steps
         self.is_client = is_client
-        self.peers, self.data_dir = peers, os.path.abspath(data_dir)
+        self.peers = peers
+        self.data_dir = os.path.abspath(data_dir)
         self.errors = errors
         self.copy_on_write: tuple[str, ...] = ()  # the real paths in which the host may change files
         self.temporary = ""  # the real temporary folder, in which it may make new files
@@ -141,8 +142,10 @@ class ProgramProcess(Process):
     def on_print(self, text: str) -> None:
         """Add output to the story, but not to the digest. The outline leaves out what a program
         prints while it starts, such as a banner."""
+        if self.is_dead:
+            return
         details = {"outlined": 1} if self.up.is_set() else {"banner": 1}
-        for line in () if self.is_dead else filter(str.strip, text.expandtabs().splitlines()):
+        for line in filter(str.strip, text.expandtabs().splitlines()):
             printed = Note(harmless(line), Trait.PRINTED, "prints: ")
             self.site.tell(self.name, EventKind.NOTE, printed, NOTHING, **details)
 
@@ -368,7 +371,8 @@ def count_call(kind: str) -> None:
 def refuse(act: str, remedy: str) -> NoReturn:
     """Fail the run because the program does what cannot be simulated. The verdict stands even if
     the program catches the error."""
-    process, place = here(), place_of_call(walk_stack(sys._getframe()))  # pyright: ignore[reportPrivateUsage]
+    process = here()
+    place = place_of_call(walk_stack(sys._getframe()))  # pyright: ignore[reportPrivateUsage]
     violation = Violation(STAYING, f"{process.name} {act} {place}: {remedy}")
     in_loop(partial(process.site.fail, violation))
     raise violation

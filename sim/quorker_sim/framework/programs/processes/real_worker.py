@@ -48,12 +48,14 @@ async def _open_executor(
     app: App, gateway: LoopGateway, asyncio_loop: AsyncioLoop
 ) -> AsyncGenerator[OpenExecutor]:
     has_processes = needs_worker_processes(app)
-    for hook in app.at_process_start if has_processes else ():
-        while not await _succeeds(hook):  # noqa: ASYNC110  # A real worker would try another process.
-            await trio.sleep(RETRY_SECONDS)
+    if has_processes:
+        for hook in app.at_process_start:
+            while not await _succeeds(hook):  # noqa: ASYNC110  # A real worker would try another process.
+                await trio.sleep(RETRY_SECONDS)
     yield narrated_executor(app, here(), gateway, asyncio_loop), Counter()
-    for hook in app.at_process_stop if has_processes else ():
-        await _succeeds(hook)
+    if has_processes:
+        for hook in app.at_process_stop:
+            await _succeeds(hook)
 
 
 async def _succeeds(hook: Callable[[], object]) -> bool:

@@ -103,7 +103,8 @@ class Engine(ABC, Generic[S]):
 
     def __init__(self, port: int) -> None:
         self.sessions: list[S] = []
-        self._port, self._numbers = port, count(1)
+        self._port = port
+        self._numbers = count(1)
 
     @abstractmethod
     def accept(self, connection: Connection, number: int) -> S: ...
@@ -125,10 +126,8 @@ class Engine(ABC, Generic[S]):
 
     def tell(self, session: S, text: str, traits: Trait = NO_TRAIT, *, is_outlined: bool = True) -> None:
         """Add a line to the story. The outline shows these lines instead of the packets."""
-        name = self.process.name
-        site = self.process.site
-        site.tell(
-            name,
+        self.process.site.tell(
+            self.process.name,
             EventKind.NOTE,
             Note(converted(text, harmless), Trait.STATEMENT | traits, f"{session} "),
             outlined=int(is_outlined),

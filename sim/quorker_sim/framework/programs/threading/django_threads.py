@@ -23,7 +23,9 @@ class _Numbering:
     """Stands in for the module `_thread` or `threading`."""
 
     def __init__(self, real: ModuleType) -> None:
-        self._real, self._numbers, self._own = real, count(1), threading.local()
+        self._real = real
+        self._numbers = count(1)
+        self._own = threading.local()
 
     def get_ident(self) -> int:
         if not hasattr(self._own, "number"):
@@ -39,6 +41,8 @@ class _Numbering:
 
 def number_threads(imported: str) -> None:
     """Adapt the two modules, if the process has just imported a database backend of Django."""
-    for module, name in ASKED_MODULES.items() if imported.startswith("django.db.backends.") else ():
+    if not imported.startswith("django.db.backends."):
+        return
+    for module, name in ASKED_MODULES.items():
         if isinstance(real := getattr(sys.modules.get(module), name, None), ModuleType):
             setattr(sys.modules[module], name, _Numbering(real))

@@ -176,7 +176,11 @@ class ErrorJudge:
         """Judge an error that is logged or printed. Its traceback begins where it was caught."""
         caught = error.__traceback__
         is_handled = caught is None or is_users_frame(caught.tb_frame)
-        fatal = BLUNDERS if is_retried else TYPOS if is_handled else ()
+        fatal: ErrorClasses = ()
+        if is_retried:
+            fatal = BLUNDERS
+        elif is_handled:
+            fatal = TYPOS
         self._weigh_all(process, error, "logs", fatal)
 
     def on_failed_attempt(self, process: Process, error: BaseException) -> None:
@@ -244,9 +248,10 @@ class ErrorJudge:
         """Judge the errors that nobody has retrieved. asyncio reports such an error only when it
         frees the task, and that never happens while a variable holds the task."""
         tasks = [(process, task) for process in self._tasks for task in self.tasks_of(process)]
-        for process, task in (*tasks, *self._failed) if _tasks_mark_their_errors() else ():
-            if _is_forgotten(task):
-                self._weigh_all(process, task.exception(), "never awaits a task that raises", ())
+        if _tasks_mark_their_errors():
+            for process, task in (*tasks, *self._failed):
+                if _is_forgotten(task):
+                    self._weigh_all(process, task.exception(), "never awaits a task that raises", ())
         for future, process in [*self.unread.items()]:
             if future.done() and not future.cancelled():
                 self._weigh_all(process, future.exception(), "never reads a future that raises", BLUNDERS)

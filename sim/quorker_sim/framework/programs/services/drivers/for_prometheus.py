@@ -25,10 +25,10 @@ def patch_registry(module: Any, patches: Patches, _: object) -> None:
         return dict(shared.get(BY_NAME, ()))
 
     def register(real: Any, registry: Any, /, collector: object) -> None:
-        shared = separate(registry)
-        for name in registry._get_names(collector) if shared else ():
-            if name in shared and getattr(registry, BY_NAME).get(name) is shared[name]:
-                registry.unregister(shared[name])  # The test has imported the same module.
+        if shared := separate(registry):
+            for name in registry._get_names(collector):
+                if name in shared and getattr(registry, BY_NAME).get(name) is shared[name]:
+                    registry.unregister(shared[name])  # The test has imported the same module.
         real(registry, collector)
 
     def unregister(real: Any, registry: Any, /, collector: object) -> None:

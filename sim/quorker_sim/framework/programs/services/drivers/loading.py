@@ -49,7 +49,8 @@ class _Finder:
     """Lets the other finders find a driver, and wraps its loader."""
 
     def __init__(self, patches: Patches) -> None:
-        self._patches, self._relays = patches, Relays(patches)
+        self._patches = patches
+        self._relays = Relays(patches)
 
     def patch(self, name: str, module: object) -> None:
         """Patch a module, unless the run has ended or a test has put a mock in its place."""

@@ -59,7 +59,8 @@ class Relay(ProgramSocket):
 
     def __init__(self, settings: Settings, folder: str) -> None:
         super().__init__()
-        self.settings, self.conninfo = settings, settings.for_relay(folder)
+        self.settings = settings
+        self.conninfo = settings.for_relay(folder)
         self.lock = threading.RLock()
         self._untried = [*settings.targets]
         self._peer: Peer | None = None
@@ -184,7 +185,8 @@ class Relay(ProgramSocket):
             return self._line.events()
         self._deliver(self._peer)
         self._collect(self._peer)
-        return EVENT_READ * bool(self._peer.is_closing or self._far.poll(0)) | EVENT_WRITE
+        is_readable = self._peer.is_closing or self._far.poll(0)
+        return EVENT_READ | EVENT_WRITE if is_readable else EVENT_WRITE
 
     def next_change(self) -> float:
         return self._line.next_change()

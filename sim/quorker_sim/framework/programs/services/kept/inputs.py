@@ -79,7 +79,8 @@ class Survey:
 
     def __init__(self, circumstances: Circumstances) -> None:
         self._circumstances = circumstances
-        self.value_of, self._modules_in = cache(self._value_of), cache(_modules_in)
+        self.value_of = cache(self._value_of)
+        self._modules_in = cache(_modules_in)
         self._archives = [each for each in circumstances.search_path if os.path.isfile(each)]
 
     def _value_of(self, of: Input) -> str:
@@ -109,7 +110,8 @@ class Survey:
         """Return all that an import could find, for a name or for FOLDER/NAME."""
         parent, name = os.path.split(module)
         found = [self.value_of(Input("file", each)) for each in self._archives]
-        for folder in [parent] if parent else self._circumstances.search_path:
+        folders = [parent] if parent else self._circumstances.search_path
+        for folder in folders:
             for entry in self._modules_in(folder).get(name, ()):
                 if entry != name:
                     found.append(entry if parent else f"{folder}/{entry}")

@@ -70,7 +70,8 @@ def outdated_bytecode(source: str, shared: Container[str]) -> str:
     if not source.endswith(".py"):
         return ""
     with suppress(OSError, struct.error):
-        status, cached = os.stat(source), Path(cache_from_source(source))
+        status = os.stat(source)
+        cached = Path(cache_from_source(source))
         if _changed_at(status) < cached.stat().st_mtime and (source in shared or not is_users(source)):
             return ""  # Compiling all libraries would take seconds.
         magic, flags, *stamp = HEADER.unpack_from(cached.read_bytes())

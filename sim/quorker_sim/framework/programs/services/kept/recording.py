@@ -63,7 +63,8 @@ class Recording:
     def __init__(self, circumstances: Circumstances) -> None:
         self.values: dict[Input, str] = {}
         self.variables: set[str] = set()
-        self._circumstances, self._survey = circumstances, Survey(circumstances)
+        self._circumstances = circumstances
+        self._survey = Survey(circumstances)
         self._usual_path = Counter(sys.path)
         self._obstacles: list[str] = []
         self._busy: set[int] = set()  # the threads whose reads are our own
@@ -111,7 +112,8 @@ class Recording:
     def find_spec(self, name: str, path: Iterable[str] | None = None, target: object = None, /) -> None:
         if path is None:
             self.note("module", name)
-        for folder in Counter(sys.path) - self._usual_path if path is None else path:
+            path = Counter(sys.path) - self._usual_path
+        for folder in path:
             self.note("module", os.path.join(os.getcwd(), folder, name.rpartition(".")[2]))
             self.note("file", os.path.join(os.getcwd(), folder))  # It may be an archive.
 
@@ -172,7 +174,8 @@ def _reader() -> tuple[str, set[str]]:
 
 @cache
 def _install_hook() -> None:
-    observers, events = reads.observers, EVENTS  # The hook outlives this module.
+    observers = reads.observers  # The hook outlives this module.
+    events = EVENTS
 
     def hook(event: str, args: tuple[Any, ...]) -> None:
         if observers and event in events:

@@ -334,7 +334,9 @@ class Bridge(Engine[SqlSession]):
 
     def _tell_all(self, session: SqlSession, lines: Iterable[NarratedLine]) -> None:
         """Most runs record no story, and so never produce the lines."""
-        for text, topics, is_outlined in () if self.process.site.trace.story is None else lines:
+        if self.process.site.trace.story is None:
+            return
+        for text, topics, is_outlined in lines:
             self.tell(session, text, topics, is_outlined=is_outlined)
 
     # ------------------------------------------------------------------ changes by the simulator

@@ -115,10 +115,12 @@ class Postgres(Service):
         if type(sql) is not str or "\0" in sql:
             raise InvalidInput(f'sql is {sql!r:.80}: pass text, such as Path("schema.sql").read_text()')
         parts = [(rewritten(each.sql), each.rows) for each in queries_of(sql)]
-        self._setup, self._queries = main, [Query(text.sql, rows) for text, rows in parts]
+        self._setup = main
+        self._queries = [Query(text.sql, rows) for text, rows in parts]
         for refusal in (each for text, _ in parts for each in text.refusals):
             raise InvalidInput(f"the sql of Postgres {refusal}")
-        self._user, self._database = _checked_name("user", user), _checked_name("database", database)
+        self._user = _checked_name("user", user)
+        self._database = _checked_name("database", database)
         self._extensions = _checked_extensions(extensions)
         self._doubts = {each: f"the sql of Postgres {each}" for text, _ in parts for each in text.doubts}
         self._cache_dir = None if cache_dir is None else _checked_folder(cache_dir)

@@ -21,7 +21,8 @@ class Monitor:
     """Uses a superuser's connection."""
 
     def __init__(self, own: Backend) -> None:
-        self._own, self._last_commit = own, object()
+        self._own = own
+        self._last_commit = object()
         self.has_new_commit()
 
     def has_new_commit(self) -> bool:

@@ -28,7 +28,8 @@ from quorker_sim.framework.programs.services.postgres.installation import HOW_TO
 
 VERSION_MIN: Final = 15
 PATIENCE_SECONDS: Final = 120
-MEMORY_FOLDER, ROOM_BYTES_MIN = "/dev/shm", 1 << 30  # Docker gives it only 64 MB.
+MEMORY_FOLDER: Final = "/dev/shm"
+ROOM_BYTES_MIN: Final = 1 << 30  # Docker gives the folder only 64 MB.
 LOG_SEGMENT: Final = re.compile(r"pg_wal/[0-9A-F]{8}([0-9A-F]{8})([0-9A-F]{8})")
 GUARD: Final = """
 trap '' HUP INT TERM

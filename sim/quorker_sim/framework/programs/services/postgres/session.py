@@ -44,7 +44,8 @@ class SqlSession(Session):
         self.batch: list[Message] = []  # waits for `starts_at`
         self.starts_at = math.inf
         self.transaction_us = self.statement_us = 0  # on the wall clock of the host
-        self.expires_at, self.timeout = math.inf, timeouts.STATEMENT  # of the next timeout
+        self.expires_at = math.inf  # of the next timeout
+        self.timeout = timeouts.STATEMENT
         self._transaction_at = self._statement_at = 0.0  # in true seconds
         self._limits: dict[Timeout, float] = {}
         self._sets_timeout = self._has_set_timeout = False
@@ -107,7 +108,8 @@ class SqlSession(Session):
 
     def _translated(self, request: Message) -> Message:
         """Return the request with its call, and with SQL that follows the simulation."""
-        (kind, body, call), reader = request, Reader(request.body)
+        kind, body, call = request
+        reader = Reader(request.body)
         if kind == wire.QUERY:
             call, sql = self._rewritten(reader.text())
             body = wire.texts(sql) + reader.rest()
@@ -146,7 +148,8 @@ class SqlSession(Session):
 
     def read_timeouts(self) -> None:
         """Ask with SHOW, because SELECT would take the snapshot of a new transaction too early."""
-        self._sets_timeout, rows = False, self.backend.ask([*SHOW_TIMEOUTS, Message(wire.SYNC)])
+        rows = self.backend.ask([*SHOW_TIMEOUTS, Message(wire.SYNC)])
+        self._sets_timeout = False
         for timeout, (value,) in zip(TIMEOUTS.values(), rows, strict=True):
             if (seconds := timeouts.seconds_of(value)) is None:
                 raise self.refusal(f"sets {timeout.name} to {value!r:.80}: write a duration such as '5s'")

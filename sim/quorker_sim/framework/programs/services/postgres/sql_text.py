@@ -152,7 +152,8 @@ class _Statement:
         return self._words[at] if 0 <= at < len(self._words) else ""
 
     def new_text(self, at: int) -> str:
-        (kind, text, _), word = self._tokens[at], self._words[at]
+        kind, text, _ = self._tokens[at]
+        word = self._words[at]
         if word in CLOCK_KEYWORDS and not self._is_name(at):
             return f"pg_catalog.{text}{'' if self._word(at + 1) == '(' else '()'}"
         if word.strip('"') in TIMEOUTS and self._is_setting(at):

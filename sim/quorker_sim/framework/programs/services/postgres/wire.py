@@ -49,9 +49,19 @@ LAST_REPLIES: Final = {
     CLOSE: (CLOSED,),
 }
 """Holds, for each request that has an answer, the replies that complete it."""
-IDLE, FAILED = b"I", b"E"  # two bodies of READY
-CODE, MESSAGE, DETAIL, CONTEXT = "C", "M", "D", "W"  # the fields of ERROR
-VERSION_3, CANCEL, ENCRYPTIONS = 3 << 16, 80_877_102, (80_877_103, 80_877_104)  # how STARTUP begins
+# two bodies of READY
+IDLE: Final = b"I"
+FAILED: Final = b"E"
+# the fields of ERROR
+CODE: Final = "C"
+MESSAGE: Final = "M"
+DETAIL: Final = "D"
+CONTEXT: Final = "W"
+# how STARTUP begins
+VERSION_3: Final = 3 << 16
+CANCEL: Final = 80_877_102
+ENCRYPTIONS: Final = (80_877_103, 80_877_104)
+
 STARTUP_BYTES: Final = range(8, 10_001)
 NO_ENCRYPTION: Final = b"N"
 

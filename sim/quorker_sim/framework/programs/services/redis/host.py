@@ -42,7 +42,8 @@ class Redis(Service):
 
 def _require_fakeredis() -> None:
     try:
-        found, _ = version("fakeredis"), version("lupa")
+        found = version("fakeredis")
+        version("lupa")
     except PackageNotFoundError as error:
         raise InvalidInput(f"Redis() needs {error.name}, which is not installed: {INSTALL}") from None
     if not found.startswith(f"{FAKEREDIS}."):

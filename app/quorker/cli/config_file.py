@@ -90,7 +90,7 @@ class ConfigTable:
         is_table = isinstance(value, dict)
         is_list = isinstance(value, list)
         is_pairs = is_table and key in PAIRS
-        items: list[object]
+        items: list[Json]
         if is_pairs:
             items = [*value.values()]
         elif is_list:

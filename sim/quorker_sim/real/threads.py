@@ -33,8 +33,8 @@ from quorker_transport.machine import REAL, running_on
 
 T = TypeVar("T")
 PATIENCE_SECONDS: Final = 60  # in real time, between two looks at a thread that makes no request
-BUSY = 0.9  # the CPU time of a thread that spins, as a share of that period
-IDLE = 0.02  # the same for a thread that blocks
+BUSY: Final = 0.9  # the CPU time of a thread that spins, as a share of that period
+IDLE: Final = 0.02  # the same for a thread that blocks
 ENDING_SECONDS: Final = 0.001  # in real time, between two looks at a thread that ends
 CANCELLATIONS_MAX: Final = 1_000  # A thread that catches so many is abandoned.
 _thread: Final = threading.local()  # not a context variable, because `asyncio.to_thread` replaces those

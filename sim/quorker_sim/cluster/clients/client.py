@@ -51,8 +51,8 @@ SHUTDOWN_NS: Final = 500 * MS
 GRANTED: Final = -1
 REBORN_NS: Final = 40 * MS
 # The outcome of a job is drawn as one of ten numbers. The other eight mean success.
-FAIL = 8
-RELEASE = 9
+FAIL: Final = 8
+RELEASE: Final = 9
 # With `jobs.reliable`, this replaces a job's random number, so that the job takes `work_ms` and
 # succeeds.
 RELIABLE: Final = 256

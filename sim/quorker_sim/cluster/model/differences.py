@@ -19,8 +19,9 @@ MAINTAINED: Final = (
     "locks expired", "collections expired", "unused queues removed",
 )  # fmt: skip
 """Names the counts in the reply to `Maintain`."""
-LEASES = 2  # places in `MAINTAINED`
-LOCKS = 3
+# These are places in `MAINTAINED`.
+LEASES: Final = 2
+LOCKS: Final = 3
 OBSTACLES: Final = {
     "not too late [J23]": "its latest start has passed",
     "one holder [J3]": "a worker already holds it",

@@ -263,7 +263,7 @@ class Explorer:
             meanwhile = (step for step in trial.steps if other.began_ns < step.at_ns < trial.released_ns)
             if any(step.footprint.conflicts_with(held) for step in meanwhile):
                 return
-        cause = IN_MEMORY + IN_REDIS if self._has_redis else IN_MEMORY
+        cause = (IN_MEMORY + IN_REDIS) if self._has_redis else IN_MEMORY
         self._tally.warnings.setdefault(
             "no overlap",
             f"the statements of {title_of(topic)} never overlapped: {cause}",

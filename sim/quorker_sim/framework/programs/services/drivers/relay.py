@@ -186,7 +186,7 @@ class Relay(ProgramSocket):
         self._deliver(self._peer)
         self._collect(self._peer)
         is_readable = self._peer.is_closing or self._far.poll(0)
-        return EVENT_READ | EVENT_WRITE if is_readable else EVENT_WRITE
+        return (EVENT_READ | EVENT_WRITE) if is_readable else EVENT_WRITE
 
     def next_change(self) -> float:
         return self._line.next_change()

@@ -87,14 +87,13 @@ class ConfigTable:
         Return None for a value of the wrong shape. For a path, raise `ConfigurationError` instead,
         because the command would run without its secret or its data.
         """
-        is_table = isinstance(value, dict)
         is_list = isinstance(value, list)
-        is_pairs = is_table and key in PAIRS
-        items: list[Json]
+        is_pairs = isinstance(value, dict) and key in PAIRS
+        items: list[object]
         if is_pairs:
-            items = [*value.values()]
+            items = [*cast("dict[str, object]", value).values()]
         elif is_list:
-            items = value
+            items = cast("list[object]", value)
         else:
             items = [value]
         if value == {} or any(isinstance(each, dict | list) for each in items):
@@ -105,7 +104,7 @@ class ConfigTable:
             logger.warning("%s. The setting is ignored", mistake)
             return None
         if is_pairs:
-            return ",".join(f"{name}={each}" for name, each in value.items())
+            return ",".join(f"{name}={each}" for name, each in cast("dict[str, object]", value).items())
         resolved = [_resolve(path, key, each) for each in items]
         return resolved if is_list else resolved[0]
 

@@ -83,6 +83,14 @@ def test_member_that_does_not_catch_up_is_excused_by_its_own_disk(monkeypatch, f
     assert "does not catch up" in ending
 
 
+def test_one_of_two_members_cannot_rejoin_after_it_loses_its_disk():
+    lost = at(3, "lost-disk", member=2) | {"for": "1s"}
+    ending, problems, story = checked(file(JOB, at(2, "remove-member", member=3), lost))
+    assert problems == [], story
+    assert "no majority" in ending
+    assert "without member 2 (lost disk, and too few members to rejoin)" in story
+
+
 def test_learner_does_not_count_against_the_majority():
     lines = at(2, "kill", member=3), at(4, "add-member"), at(4.001, "partition", member=4)
     result = run(file(*lines, at(6, "enqueue", delay="8s"))).check()

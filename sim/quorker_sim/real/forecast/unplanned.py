@@ -76,7 +76,8 @@ class UnplannedEvents:
         is_changed = any(
             (op.kind, f"n{op.node}") == (change, name) and op.at_ns <= now_ns for op in self._site.case.ops
         )
-        return is_shutting_down or is_changed or self._is_struck(name, *OF_LIFE, K.FILE_FULL)
+        is_refused = before.is_running and self._deployment.computers[name].cannot_rejoin
+        return is_shutting_down or is_refused or is_changed or self._is_struck(name, *OF_LIFE, K.FILE_FULL)
 
     def _is_struck(self, name: str, *kinds: FaultKind) -> bool:
         now_ns = self._site.run_ns()

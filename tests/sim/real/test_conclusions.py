@@ -169,7 +169,8 @@ def test_fault_of_a_zone_holds_for_a_member_that_joins_it(kind):
     assert changes_ms(result)[0] < 6_000
     votes_ms = [row["at_ms"] for row in result.table("config") if "voters 1 2 4" in row["text"]]
     assert min(votes_ms) >= 12_000
-    assert result.tell().count("the future member 4") == 1  # It has joined when the fault ends.
+    _, after_its_start = result.tell().split("An operator makes the request to add member 4.")
+    assert "the future member" not in after_its_start
 
 
 @pytest.mark.parametrize("fault", [at(2, "kill"), at(2, "slow-disk", delay="1s", for_="1s"), at(8, "kill")])

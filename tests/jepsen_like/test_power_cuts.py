@@ -15,7 +15,14 @@ import trio
 
 from quorker_core.errors import EXIT_USAGE, ConfigurationError
 from quorker_jepsen_like.power_cuts import events, image, run
-from quorker_jepsen_like.power_cuts.drive import BLOCK_BYTES, EXT4_COMMIT, Drive, save_blocks
+from quorker_jepsen_like.power_cuts.drive import (
+    BLOCK_BYTES,
+    EXT4_COMMIT,
+    EXT4_MAGIC,
+    EXT4_MAGIC_AT,
+    Drive,
+    save_blocks,
+)
 from quorker_jepsen_like.power_cuts.events import (
     BACKUP,
     RESTORED,
@@ -83,12 +90,15 @@ def test_cut_keeps_flushed_writes_and_none_some_or_all_sectors_of_the_others(sec
     assert outcomes == {frozenset({old}), frozenset({new}), frozenset({old, new})}
 
 
-def test_cut_does_not_tear_a_commit_block_of_ext4():
-    commit = EXT4_COMMIT.ljust(BLOCK_BYTES, b"c")
+@pytest.mark.parametrize(
+    "start", [EXT4_COMMIT, b"s" * EXT4_MAGIC_AT + EXT4_MAGIC], ids=["commit", "superblock"]
+)
+def test_cut_does_not_tear_a_block_that_ext4_needs_whole(start):
+    block = start.ljust(BLOCK_BYTES, b"c")
     drive = Drive(512)
-    drive.write(0, commit)
+    drive.write(0, block)
     outcomes = {contents(drive.after_cut(Random(seed)), BLOCK_BYTES) for seed in range(30)}
-    assert outcomes == {commit, bytes(BLOCK_BYTES)}
+    assert outcomes == {block, bytes(BLOCK_BYTES)}
 
 
 @pytest.mark.parametrize(

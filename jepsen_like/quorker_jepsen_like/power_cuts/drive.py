@@ -10,9 +10,11 @@ from typing import Final, TypeAlias
 DRIVE_BYTES: Final = 512 << 20
 BLOCK_BYTES: Final = 4096
 SURVIVING_SHARES: Final = (0.0, 0.0, 0.5, 0.5, 0.9, 1.0)  # of the unflushed sectors; a cut draws one
-# A commit block of ext4's journal begins with these bytes. A cut does not tear it, because
-# Linux 6.1 would then refuse to mount the file system.
+# A commit block of ext4's journal begins with these bytes. A cut tears neither such a block nor
+# the block with the superblock, because Linux 6.1 would refuse to mount the file system.
 EXT4_COMMIT: Final = bytes.fromhex("c03b3998 00000002")
+EXT4_MAGIC: Final = bytes.fromhex("53ef")
+EXT4_MAGIC_AT: Final = 1080  # in the superblock, counted from the start of the drive
 _ZEROS: Final = bytes(BLOCK_BYTES)
 
 Blocks: TypeAlias = Mapping[int, bytes]
@@ -49,7 +51,9 @@ class Drive:
         blocks = dict(self._durable)
         share = draw.choice(SURVIVING_SHARES)
         for offset, data in self._unflushed:
-            unit = BLOCK_BYTES if data.startswith(EXT4_COMMIT) else self._sector_bytes
+            is_superblock = offset == 0 and data.startswith(EXT4_MAGIC, EXT4_MAGIC_AT)
+            stays_whole = is_superblock or data.startswith(EXT4_COMMIT)
+            unit = BLOCK_BYTES if stays_whole else self._sector_bytes
             for start in range(0, len(data), unit):
                 if draw.random() < share:
                     _write(blocks, offset + start, data[start : start + unit])

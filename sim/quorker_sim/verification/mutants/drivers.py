@@ -406,7 +406,7 @@ CLIENT: Final = (
     bug("numbers-are-used-again", "The number of an abandoned command, and its answer, go to the next one.",
         after(ClientSession, "_settle", _reuse_number),
         oracles=("real time [C1]", *DISHONEST),  # The first command counts as refused, but took effect.
-        budget=100, case=cases.busy,
+        budget=100, case=cases.bursting,
         known="HTTP clients that reuse a connection after a timeout; correlation ids that are used again"),
 )  # fmt: skip
 

@@ -72,7 +72,9 @@ OF_OTHERS = {
 @cache
 def texts_of(path):
     """Return the strings and docstrings of a Python file, with X for each inserted value, or the
-    whole text of another file."""
+    whole text of another file. The newest upgrade steps name what is gone, and are left out."""
+    if path.name == "CHANGELOG.md":
+        return [re.sub(r"\n### Upgrade steps\n.*?\n#", "\n#", path.read_text(), count=1, flags=re.DOTALL)]
     if path.suffix != ".py":
         return [path.read_text()]
     found, parts = [], set()
@@ -131,7 +133,6 @@ def unknown_commands(text):
 
 
 def test_options_with_the_same_help_text_have_the_same_name():
-    """Options with the same help are called the same; former names stay as further ones."""
     names = {}
     for words in commands():
         for each in arguments_of(words):

@@ -1,1 +1,0 @@
-"""Keeps imports working that use this module path of version 0.1.0."""

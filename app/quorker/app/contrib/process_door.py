@@ -1,5 +1,0 @@
-"""Keeps imports working that use this module path of version 0.1.0."""
-
-from quorker.contrib.per_process_connection import PerProcessConnection
-
-ProcessDoor = PerProcessConnection

@@ -1,1 +1,0 @@
-from quorker_sim.verification.mutants.hunt import *

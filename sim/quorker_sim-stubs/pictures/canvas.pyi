@@ -1,1 +1,0 @@
-from quorker_sim.stories.pictures.canvas import *

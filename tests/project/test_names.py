@@ -40,6 +40,7 @@ OUR_CALL = re.compile(rf"(?<![\w.])(?:app\.\w+|{CLASSES})\(([^()]*)")
 KEYWORD = re.compile(r"(?:^|,\s+)([a-z_]+)=")
 LONE_SETTING = re.compile(r"`([a-z_]+)=(?!=)")
 CALL = re.compile(r"\bapp((?:\.[a-z_]+)+)\(")
+UPGRADE_STEPS = re.compile(r"\n### Upgrade steps\n.*?(?=\n###? )", re.DOTALL)
 
 OF_OTHERS = {
     "--autogenerate": "alembic",
@@ -74,7 +75,7 @@ def texts_of(path):
     """Return the strings and docstrings of a Python file, with X for each inserted value, or the
     whole text of another file. The newest upgrade steps name what is gone, and are left out."""
     if path.name == "CHANGELOG.md":
-        return [re.sub(r"\n### Upgrade steps\n.*?\n#", "\n#", path.read_text(), count=1, flags=re.DOTALL)]
+        return [UPGRADE_STEPS.sub("", path.read_text(), count=1)]
     if path.suffix != ".py":
         return [path.read_text()]
     found, parts = [], set()

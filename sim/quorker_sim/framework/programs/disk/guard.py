@@ -1,61 +1,34 @@
 """Stops a program that gets past the replaced functions to a real file or a real server.
 
-Python raises an audit event in C before it changes a file, connects or looks up a name, by whatever
-name or class the call has come. The hook that receives these events cannot be removed. It does
-nothing unless the caller is a program, or the cleanup of what a program has left behind. It also
-hides /dev/tty. Sending and starting a thread raise no event, so their replacements call `CHECKS`.
+This module listens to the audit hook of `quorker_sim.world.guard`. It does nothing unless the
+caller is a program, or the cleanup of what a program has left behind. It also hides /dev/tty.
+Sending and starting a thread raise no audit event, so their replacements call `CHECKS`.
 """
 
 from __future__ import annotations
 
 import atexit
-import ipaddress
 import os
 import sys
 from collections.abc import Callable, Generator
 from contextlib import contextmanager, suppress
 from contextvars import Context, ContextVar
-from functools import cache, partial
+from functools import partial
 from threading import get_ident
-from typing import Any, Final, NamedTuple, TypeVar
-from urllib.parse import parse_qsl, unquote, urlsplit
+from typing import Any, Final, TypeVar
 
 from quorker_sim.framework.programs.disk import terminal
-from quorker_sim.framework.programs.disk.files import CHANGING, STREAMS
 from quorker_sim.framework.programs.disk.turns import TURNS
 from quorker_sim.framework.programs.processes.process import ProgramProcess, current, here, refuse
-from quorker_transport.machine import running_on
+from quorker_sim.world.effects import STARTING, Effect, effects_of, effects_of_sending, is_in_bytecode_cache
+from quorker_sim.world.guard import listen
+from quorker_transport.machine import REAL, running_on
 
 T = TypeVar("T")
-OF_ONE_PATH: Final = "chflags chmod chown mkdir remove removexattr rmdir setxattr truncate utime"
-PATHS: Final = {
-    **{f"os.{name}": (0,) for name in OF_ONE_PATH.split()},
-    **dict.fromkeys(("open", "sqlite3.connect"), (0,)),
-    **dict.fromkeys(("os.link", "os.rename"), (0, 1)),
-    "os.symlink": (1,),
-}
-"""Says, for each audit event that changes files, which of its arguments they are."""
-CONNECTING: Final = ("socket.connect", "socket.sendto", "socket.sendmsg")
-REVERSE_LOOKUPS: Final = ("socket.gethostbyaddr", "socket.getnameinfo")
-LOOKING_UP: Final = ("socket.getaddrinfo", "socket.gethostbyname", *REVERSE_LOOKUPS)
-STARTING: Final = ("subprocess.Popen", "os.system", "os.posix_spawn", "os.fork", "os.exec")
 REMEDY: Final = (
     "call open, sqlite3.connect or the function of os or socket by its name; a class such as "
     "sqlite3.Connection, or a function that was stored before the run, is not simulated"
 )
-WRITER_OF_BYTECODE: Final = "<frozen importlib._bootstrap_external>"
-
-
-class Effect(NamedTuple):
-    """Describes what a call is about to do to the real machine. Its text follows "kept from"."""
-
-    verb: str
-    doing: str
-    target: str
-    path: str = ""  # if it changes a file
-
-    def __str__(self) -> str:
-        return f"{self.doing} {self.target}"
 
 
 def _reaching(target: str) -> Effect:
@@ -75,16 +48,8 @@ class ChangeRefused(BaseException):
     """Ends the cleanup of a program. It is no `Exception`, so that nothing tries another way."""
 
 
-@cache
 def install() -> None:
-    events = frozenset((*PATHS, *CONNECTING, *LOOKING_UP, *STARTING))
-    is_finalizing = sys.is_finalizing  # The hook outlives this module.
-
-    def hook(event: str, args: tuple[Any, ...]) -> None:
-        if event in events and not is_finalizing():
-            _on_event(event, args)
-
-    sys.addaudithook(hook)
+    listen(_on_event)
 
 
 def _on_event(event: str, args: tuple[Any, ...]) -> None:
@@ -93,23 +58,23 @@ def _on_event(event: str, args: tuple[Any, ...]) -> None:
         terminal.fail_to_open(args[0])
     if event in STARTING and _importer.get():
         return  # Many libraries ask other programs for paths and versions.
-    if (react := _reaction(process)) is not None and (effects := _effects(event, args)):
-        caller = sys._getframe(1).f_back  # pyright: ignore[reportPrivateUsage]
-        writes_bytecode = caller is not None and caller.f_code.co_filename == WRITER_OF_BYTECODE
-        for effect in effects:
-            if not (writes_bytecode and _is_in_bytecode_cache(effect.path)):
-                react(effect)
+    if (react := _reaction(process)) is not None:
+        for effect in _unallowed(effects_of(event, args)):
+            react(effect)
 
 
 def _check_sending(sock: Any) -> None:
-    """Guard a real connection like a new one. A socket pair has no address, and is exempt."""
+    """Guard a real connection like a new one."""
     if (react := _reaction(TURNS.process_of_thread())) is not None:
-        try:
-            address = sock.getpeername()
-        except OSError:
-            return
-        if address:
-            react(_reaching(f"the real address {address!r}"))
+        for effect in _unallowed(effects_of_sending(sock)):
+            react(effect)
+
+
+def _unallowed(effects: list[Effect]) -> list[Effect]:
+    if not effects or (process := responsible_process()) is None:
+        return effects
+    with running_on(REAL):  # Paths and names are resolved on the real machine.
+        return [effect for effect in effects if not process.allow_real.allows(effect)]
 
 
 def _check_thread(_: object) -> None:
@@ -142,46 +107,6 @@ def _reaction(process: ProgramProcess | None) -> Callable[[Effect], None] | None
 
 def _end_finalizer(effect: Effect) -> None:
     raise ChangeRefused(effect)
-
-
-def _effects(event: str, args: tuple[Any, ...]) -> list[Effect]:
-    if event in STARTING:
-        return [Effect("start", "starting", "a real process")]
-    if event in LOOKING_UP:
-        asks_server = args[0] and (event in REVERSE_LOOKUPS or not _is_address(args[0]))
-        return [Effect("look up", "looking up", f"the real host {args[0]!r}")] if asks_server else []
-    if event in CONNECTING:
-        return [_reaching(f"the real address {args[1]!r}")] if args[1] else []
-    paths = _changed_paths(event, args)
-    return [Effect("change", "changing", f"the real file {path!r}", path) for path in paths]
-
-
-def _is_address(host: object) -> bool:
-    try:
-        ipaddress.ip_address(str(host))
-    except ValueError:
-        return False
-    return True
-
-
-def _is_in_bytecode_cache(path: str) -> bool:
-    return "__pycache__" in path or (sys.pycache_prefix is not None and path.startswith(sys.pycache_prefix))
-
-
-def _changed_paths(event: str, args: tuple[Any, ...]) -> list[str]:
-    if event in ("open", "os.truncate") and isinstance(args[0], int):
-        return []  # Only code outside the simulation can have opened it for writing.
-    paths = [str(args[at]) if isinstance(args[at], int) else os.fsdecode(args[at]) for at in PATHS[event]]
-    if event == "open" and (not args[2] & CHANGING or paths[0] in STREAMS):
-        return []
-    return _files_of_database(paths[0]) if event == "sqlite3.connect" else paths
-
-
-def _files_of_database(path: str) -> list[str]:
-    if path.startswith("file:"):
-        uri = urlsplit(path)
-        path = "" if dict(parse_qsl(uri.query)).get("mode") in ("memory", "ro") else unquote(uri.path)
-    return [] if path in ("", ":memory:") else [path]
 
 
 def _stop_program(process: ProgramProcess, effect: Effect) -> None:
@@ -249,7 +174,7 @@ def outside(call: Callable[..., T], /, *args: Any, **named: Any) -> T:
             return call(*args, **named)
         finally:
             for path in (path for path, old in [*before.items()] if _version_of(path) != old):
-                if not _is_in_bytecode_cache(path):
+                if not is_in_bytecode_cache(path):
                     warn("import", f"has changed the real file {path!r}")
 
     def register_at_exit(function: Any, /, *given: Any, **keywords: Any) -> Any:

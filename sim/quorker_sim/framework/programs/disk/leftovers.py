@@ -24,6 +24,7 @@ from typing import Any, Final, cast
 from quorker_sim.framework.programs.disk import finalizers, garbage, guard
 from quorker_sim.framework.programs.processes.memory import Memory, MemorySwitch
 from quorker_sim.framework.programs.processes.process import current, here
+from quorker_sim.world.effects import Effect
 
 RUNS_PER_FULL_COLLECTION: Final = 25  # Explicit collections keep Python from starting its own.
 GROWTH_MAX: Final = 1.5  # of Python's memory between two full collections
@@ -58,7 +59,7 @@ def guarding_real_machine(
     `memories` and free their objects. `drop` removes the run's references to them. Automatic
     collection must be off."""
 
-    def warn(effect: guard.Effect) -> None:
+    def warn(effect: Effect) -> None:
         text = (
             f"a finalizer was kept from {effect} outside the simulation: close its object explicitly, "
             "or keep it until after the run if it belongs to your test"

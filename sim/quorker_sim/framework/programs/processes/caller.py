@@ -15,12 +15,13 @@ import trio
 from quorker_core.errors import InvalidInput, NotApplied, Rejected, Unknown
 from quorker_sim.framework.handles import TIMEOUT_MS, Done, SimulatedCluster
 from quorker_sim.framework.programs.processes.hosts import ProgramDeployment
-from quorker_sim.framework.programs.verdict.errors import class_and_line, leaves_of
+from quorker_sim.framework.programs.verdict.errors import class_and_line
 from quorker_sim.framework.programs.verdict.waits import Stack, place_of, stack_of, trio_stacks
 from quorker_sim.real.cancellation import CallCancelled, cancellable
 from quorker_sim.real.devices import Process
 from quorker_sim.stories.events import EventKind
 from quorker_sim.stories.trace import What
+from quorker_sim.world.error_rule import leaves_of
 from quorker_sim.world.violation import Violation, error_repr
 
 HANG_SECONDS: Final = 5  # In `check`, a call with a shorter timeout may be a poll.

@@ -28,13 +28,15 @@ from quorker_sim.framework.programs.processes.main_thread import MainThread
 from quorker_sim.framework.programs.processes.memory import Memory, MemorySwitch
 from quorker_sim.framework.programs.time.standstill import LIMITS, POLLS, Standstill
 from quorker_sim.framework.programs.time.timeouts import duration_of
-from quorker_sim.framework.programs.verdict.errors import ErrorJudge, leaves_of
+from quorker_sim.framework.programs.verdict.errors import ErrorJudge
 from quorker_sim.framework.programs.verdict.lines import place_of_call, this_thread
 from quorker_sim.framework.step_faults import StepFaults
 from quorker_sim.framework.summary import harmless
 from quorker_sim.real.devices import Computer, Directory, Process, Site
 from quorker_sim.real.threads import SimulatedThread, call_in_loop, has_turn, in_loop, is_simulated_thread
 from quorker_sim.stories.events import NEMESIS, NOTHING, EventData, EventKind, Note, Trait
+from quorker_sim.world.effects import NOTHING_REAL
+from quorker_sim.world.error_rule import leaves_of
 from quorker_sim.world.randomness import key
 from quorker_sim.world.units import SECOND
 from quorker_sim.world.violation import Violation
@@ -76,6 +78,7 @@ class ProgramProcess(Process):
         self.data_dir = os.path.abspath(data_dir)
         self.errors = errors
         self.copy_on_write: tuple[str, ...] = ()  # the real paths in which the host may change files
+        self.allow_real = NOTHING_REAL
         self.temporary = ""  # the real temporary folder, in which it may make new files
         self.decode: Callable[[bytes], object] | None = None  # the user's words for a message
         self.main: object = None  # what the host runs

@@ -21,49 +21,34 @@ from concurrent.futures import Future
 from functools import partial
 from itertools import count
 from traceback import walk_tb
-from typing import Any, Final, TypeAlias, cast
+from typing import Any, Final
 from weakref import WeakValueDictionary
 
-from quorker_core.errors import InvalidInput, NotApplied, Rejected, Unknown
 from quorker_sim.framework.evidence import Evidence
 from quorker_sim.framework.programs.verdict.lines import line_of, without_own_package
 from quorker_sim.framework.programs.verdict.waits import is_users_frame
 from quorker_sim.real.devices import Process
 from quorker_sim.real.threads import in_loop
 from quorker_sim.stories.events import ENDS, EventKind, Note, Trait
+from quorker_sim.world.error_rule import (
+    BLUNDERS,
+    MISTAKES,
+    OF_FAULTS,
+    TYPOS,
+    ErrorClasses,
+    ExpectedError,
+    follows_io_error,
+    is_expected,
+    leaves_of,
+)
 from quorker_sim.world.violation import Violation, error_repr
 from quorker_transport.assumptions import assumption
 
-ErrorClasses: TypeAlias = tuple[type[BaseException], ...]
-ExpectedError: TypeAlias = type[BaseException] | int
-"""Names a class of errors, or an HTTP status."""
-ExpectedErrors: TypeAlias = ExpectedError | Sequence[ExpectedError]
-TYPOS: Final = (AttributeError, NameError)
-"""No correct program logs these errors of its own code, even if it catches them."""
-BLUNDERS: Final = (*TYPOS, AssertionError)
-"""No correct program leaves these errors of its own code to a worker or a thread pool."""
-MISTAKES: Final = (*BLUNDERS, ArithmeticError, LookupError, NotImplementedError, RecursionError, TypeError)
-"""No fault excuses a program that lets one of these errors escape."""
-OF_FAULTS: Final = (OSError, EOFError, NotApplied, Rejected, Unknown, asyncio.CancelledError)
 RESTART_SECONDS: Final = 0.1
 REMEDY: Final = "if the program does that on purpose, name the class in `expected_errors` of Programs"
 FOR_STORY: Final = "to see its story, pass strict_errors=True to Programs and begin the search at this seed"
 STRICT_REMEDY: Final = "strict_errors allows only what `expected_errors` names"
 SERVER_ERROR: Final = re.compile(rb"HTTP/1\.[01] (5\d\d)[ \r]")
-
-
-def expected_classes(expected: ExpectedErrors) -> tuple[ExpectedError, ...]:
-    """Return the user's `expected_errors` as a tuple. Raises `InvalidInput`."""
-    given = cast("Any", expected)
-    classes: tuple[Any, ...] = (*given,) if type(given) in (list, tuple, set, frozenset) else (given,)
-    for each in classes:
-        is_status = isinstance(each, int) and each in range(500, 600)
-        if not (is_status or (isinstance(each, type) and issubclass(each, BaseException))):
-            raise InvalidInput(
-                f"expected_errors has {each!r}: pass classes of errors, or HTTP statuses from 500 to 599, "
-                "as in [KeyError, 503]"
-            )
-    return classes
 
 
 class ErrorJudge:
@@ -79,7 +64,7 @@ class ErrorJudge:
         self.ended_by_outage: set[str] = set()  # the hosts whose next restart may be delayed
         self.unread: dict[Future[Any], Process] = {}  # the futures of thread pools
         self._failed: list[tuple[Process, asyncio.Future[Any]]] = []
-        self._expected = {each if isinstance(each, int) else _name_of(each) for each in expected}
+        self._expected = {*expected}
         self._has_restarted = False  # For its peers, a host that ends with an expected error is a fault.
         self._tasks: dict[Process, WeakValueDictionary[int, asyncio.Task[Any]]] = {}
         self._numbers = count()
@@ -90,16 +75,10 @@ class ErrorJudge:
 
     def expect_all(self) -> None:
         """From now on, only count the errors of programs."""
-        self._expected |= {_name_of(Exception), _name_of(SystemExit)}
-
-    def _is_expected(self, error: BaseException) -> bool:
-        """Compare names, because a host with its own modules has its own copy of each class."""
-        return not isinstance(error, Violation) and not self._expected.isdisjoint(
-            map(_name_of, type(error).__mro__)
-        )
+        self._expected |= {Exception, SystemExit}
 
     def _unexpected(self, error: BaseException) -> list[BaseException]:
-        return [each for each in leaves_of(error) if not self._is_expected(each)]
+        return [each for each in leaves_of(error) if not is_expected(each, self._expected)]
 
     # ------------------------------------------------------------------ what a pass shows
 
@@ -278,19 +257,6 @@ def _tasks_mark_their_errors() -> bool:
     return hasattr(asyncio.Task, "_log_traceback")
 
 
-def _name_of(kind: type) -> tuple[str, str]:
-    return kind.__module__, kind.__qualname__
-
-
-def follows_io_error(error: BaseException | None) -> bool:
-    """Return whether a library has made this error from one of I/O, such as a timeout."""
-    seen: set[int] = set()
-    while error is not None and id(error) not in seen and not isinstance(error, OF_FAULTS):
-        seen.add(id(error))
-        error = error.__cause__ or error.__context__
-    return isinstance(error, OF_FAULTS)
-
-
 def class_and_line(error: BaseException) -> str:
     """Return the key under which a search counts an error. Users' tests compare these keys, so
     their form is fixed. It leaves out the error's text, which may differ each time."""
@@ -320,8 +286,3 @@ def _violation_of(process: Process, error: BaseException, remark: str) -> Violat
         )
     violation.__cause__ = error
     return violation
-
-
-def leaves_of(error: BaseException) -> list[BaseException]:
-    """Return the errors in a group, or the error itself."""
-    return [leaf for each in getattr(error, "exceptions", ()) for leaf in leaves_of(each)] or [error]

@@ -1,0 +1,63 @@
+"""Holds the classes of errors by which all simulations, and `@survives`, judge users' code.
+
+This module needs no simpy. `framework.programs.verdict.errors` explains the rule.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Sequence
+from typing import Any, Final, TypeAlias, cast
+
+from quorker_core.errors import InvalidInput, NotApplied, Rejected, Unknown
+from quorker_sim.world.violation import Violation
+
+ErrorClasses: TypeAlias = tuple[type[BaseException], ...]
+ExpectedError: TypeAlias = type[BaseException] | int
+"""Names a class of errors, or an HTTP status."""
+ExpectedErrors: TypeAlias = ExpectedError | Sequence[ExpectedError]
+TYPOS: Final = (AttributeError, NameError)
+"""No correct program logs these errors of its own code, even if it catches them."""
+BLUNDERS: Final = (*TYPOS, AssertionError)
+"""No correct program leaves these errors of its own code to a worker or a thread pool."""
+MISTAKES: Final = (*BLUNDERS, ArithmeticError, LookupError, NotImplementedError, RecursionError, TypeError)
+"""No fault excuses a program that lets one of these errors escape."""
+OF_FAULTS: Final = (OSError, EOFError, NotApplied, Rejected, Unknown, asyncio.CancelledError)
+
+
+def expected_classes(expected: ExpectedErrors) -> tuple[ExpectedError, ...]:
+    """Return the user's `expected_errors` as a tuple. Raises `InvalidInput`."""
+    given = cast("Any", expected)
+    classes: tuple[Any, ...] = (*given,) if type(given) in (list, tuple, set, frozenset) else (given,)
+    for each in classes:
+        is_status = isinstance(each, int) and each in range(500, 600)
+        if not (is_status or (isinstance(each, type) and issubclass(each, BaseException))):
+            raise InvalidInput(
+                f"expected_errors has {each!r}: pass classes of errors, or HTTP statuses from 500 to 599, "
+                "as in [KeyError, 503]"
+            )
+    return classes
+
+
+def is_expected(error: BaseException, expected: Iterable[ExpectedError]) -> bool:
+    """Compare names, because a host with its own modules has its own copy of each class."""
+    names = {_name_of(each) for each in expected if not isinstance(each, int)}
+    return not isinstance(error, Violation) and not names.isdisjoint(map(_name_of, type(error).__mro__))
+
+
+def _name_of(kind: type) -> tuple[str, str]:
+    return kind.__module__, kind.__qualname__
+
+
+def follows_io_error(error: BaseException | None) -> bool:
+    """Return whether a library has made this error from one of I/O, such as a timeout."""
+    seen: set[int] = set()
+    while error is not None and id(error) not in seen and not isinstance(error, OF_FAULTS):
+        seen.add(id(error))
+        error = error.__cause__ or error.__context__
+    return isinstance(error, OF_FAULTS)
+
+
+def leaves_of(error: BaseException) -> list[BaseException]:
+    """Return the errors in a group, or the error itself."""
+    return [leaf for each in getattr(error, "exceptions", ()) for leaf in leaves_of(each)] or [error]

@@ -80,7 +80,8 @@ class Users(Workload):
 
 
 def simulate(cache):
-    return Simulation(Programs({"db": partial(serve, Database), "cache": partial(serve, cache)}), Users)
+    hosts = {"db": partial(serve, Database), "cache": partial(serve, cache)}
+    return Simulation(Programs(hosts, keeps_variables=[*hosts]), Users)
 
 
 correct = simulate(Cache)

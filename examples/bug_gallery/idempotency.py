@@ -51,7 +51,8 @@ class Paying(Workload):
 
 
 def simulate(payments):
-    return Simulation(Programs({"pay": partial(serve, payments)}), Paying)
+    hosts = {"pay": partial(serve, payments)}
+    return Simulation(Programs(hosts, keeps_variables=[*hosts]), Paying)
 
 
 correct = simulate(Payments)

@@ -85,7 +85,8 @@ class Adding(Workload):
 
 
 def simulate(storage):
-    return Simulation(Programs({"locks": partial(serve, Locks), "storage": partial(serve, storage)}), Adding)
+    hosts = {"locks": partial(serve, Locks), "storage": partial(serve, storage)}
+    return Simulation(Programs(hosts, keeps_variables=[*hosts]), Adding)
 
 
 correct = simulate(Storage)

@@ -93,7 +93,8 @@ class Orders(Workload):
 
 
 def simulate(shop, stock):
-    return Simulation(Programs({"orders": partial(serve, shop), "stock": partial(serve, stock)}), Orders)
+    hosts = {"orders": partial(serve, shop), "stock": partial(serve, stock)}
+    return Simulation(Programs(hosts, keeps_variables=[*hosts]), Orders)
 
 
 correct = simulate(Shop, Stock)

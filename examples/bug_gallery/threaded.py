@@ -101,7 +101,8 @@ class Booking(Workload):
 
 
 def simulate(server, seats):
-    return Simulation(Programs({"seats": partial(main, server, seats)}), Booking)
+    hosts = {"seats": partial(main, server, seats)}
+    return Simulation(Programs(hosts, keeps_variables=[*hosts]), Booking)
 
 
 correct = simulate(Server, SeatsInDatabase)

@@ -92,7 +92,8 @@ class Adding(Workload):
 
 
 def simulate(store):
-    return Simulation(Programs({"store": partial(serve, store)}), Adding)
+    hosts = {"store": partial(serve, store)}
+    return Simulation(Programs(hosts, keeps_variables=[*hosts]), Adding)
 
 
 correct = simulate(Store)

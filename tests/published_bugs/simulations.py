@@ -3,7 +3,6 @@
 import asyncio
 from functools import partial
 
-import servers
 import subscriber
 import tickets
 from workloads import Echoes
@@ -33,15 +32,16 @@ class Subscribed(Workload):
 
 
 def subscription(keepalive):
-    return Programs({"cache": subscriber.serve, "listener": partial(subscriber.listen, keepalive)})
+    hosts = {"cache": subscriber.serve, "listener": partial(subscriber.listen, keepalive)}
+    return Programs(hosts, keeps_variables=[*hosts])  # The check reads `subscribers`.
 
 
-redis_reply = Simulation(Programs({"cache": servers.redis}), Echoes("redis_client:echo"))
-redis_pool = Simulation(Programs({"cache": servers.redis}), Echoes("redis_client:echo_bounded"))
-httpx_pool = Simulation(Programs({"web": servers.http}), Echoes("httpx_client:echo"))
+redis_reply = Simulation(Programs({"cache": "servers:redis"}), Echoes("redis_client:echo"))
+redis_pool = Simulation(Programs({"cache": "servers:redis"}), Echoes("redis_client:echo_bounded"))
+httpx_pool = Simulation(Programs({"web": "servers:http"}), Echoes("httpx_client:echo"))
 # Some callers are so patient that only a lost wake-up ends their wait.
-aiohttp_pool = Simulation(Programs({"web": servers.http}), Echoes("aiohttp_client:echo", (1_000, 100_000)))
+aiohttp_pool = Simulation(Programs({"web": "servers:http"}), Echoes("aiohttp_client:echo", (1_000, 100_000)))
 smtp = Simulation(Programs({"mail": "mail:serve"}), Echoes("mail:echo"))
-tinydb = Simulation(Programs({"tickets": tickets.serve}), Tickets)
+tinydb = Simulation(Programs({"tickets": "tickets:serve"}), Tickets)
 half_open = Simulation(subscription(keepalive=False), Subscribed)
 with_keepalive = Simulation(subscription(keepalive=True), Subscribed)

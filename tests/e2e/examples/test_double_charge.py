@@ -10,11 +10,12 @@ from pathlib import Path
 import pytest
 
 from quorker import App
-from quorker_sim import Programs, Simulation, Workload
+from quorker_sim import Simulation, Workload
 from quorker_sim.cases.case import CustomStep
 from quorker_sim.framework.simulation import simulation_at
 from quorker_sim.world.units import MS
 from tests.sim.framework.programs.planted import count, tally
+from tests.support.function_hosts import with_functions
 
 pytestmark = pytest.mark.slow
 
@@ -61,7 +62,7 @@ def test_task_reaches_a_host_and_a_host_uses_the_connected_app(runs_in):
             yield self.cluster.sleep(2_000)
 
     simulation = Simulation(
-        Programs({"tally": lambda: tally(True), "producer": producer}, app=app), Nothing, faults=[]
+        with_functions({"tally": lambda: tally(True), "producer": producer}, app=app), Nothing, faults=[]
     )
     simulation.run(replace(simulation.case(0), custom=(CustomStep(1_000 * MS, "Nothing"),))).check()
     assert (results, app.is_connected) == ([["one"], ["one", "two"]], False)

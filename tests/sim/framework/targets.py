@@ -6,7 +6,8 @@ from pathlib import Path
 import trio
 
 from quorker import App
-from quorker_sim import Host, Hosts, Programs
+from quorker_sim import Host, Hosts
+from tests.support.function_hosts import with_functions
 
 KeyValue = runpy.run_path(str(Path(__file__).parents[3] / "examples/key_value/key_value.py"))["KeyValue"]
 app = App("targets")
@@ -38,5 +39,8 @@ TARGETS = {
     "machine": (KeyValue, lambda client: client.submit(["put", "a", 1])),
     "hosts": (Hosts(Echo, Echo, Echo), lambda client: client.ask(1, "hello")),
     "app": (app, lambda client: client.call(work.enqueue)),
-    "programs": (Programs(dict.fromkeys("abc", serve), runs_in="trio"), lambda client: client.call(visit)),
+    "programs": (
+        with_functions(dict.fromkeys("abc", serve), runs_in="trio"),
+        lambda client: client.call(visit),
+    ),
 }

@@ -6,13 +6,14 @@ from dataclasses import replace
 import pytest
 
 from quorker_core.errors import InvalidInput
-from quorker_sim import Host, Hosts, Oracle, Programs, Simulation, Workload
+from quorker_sim import Host, Hosts, Oracle, Simulation, Workload
 from quorker_sim.cases.case import Case, ClockKnobs, Fault, FaultKind, JobsKnobs
 from quorker_sim.cases.scenario import parse
 from quorker_sim.framework import on_hosts
 from quorker_sim.world.clock import EPOCH_MS
 from quorker_sim.world.units import MS
 from tests.sim.framework.targets import KeyValue
+from tests.support.function_hosts import with_functions
 
 K = FaultKind
 CASE = Case(voters=2, chaos_ns=500 * MS, jobs=JobsKnobs(clients=1, colocated=0))
@@ -172,7 +173,7 @@ def test_saved_file_restarts_clocks_only_with_its_key(tmp_path):
 def test_only_hosts_take_the_key():
     with pytest.raises(InvalidInput, match="monotonic_restarts: only a simulation of Hosts"):
         parse({"monotonic_restarts": True})
-    for target in (KeyValue, Programs({"web": print})):
+    for target in (KeyValue, with_functions({"web": print})):
         with pytest.raises(InvalidInput, match="monotonic_restarts: only a simulation of Hosts"):
             Simulation(target, Asks).run(replace(CASE, monotonic_restarts=True))
 

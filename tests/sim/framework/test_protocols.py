@@ -19,12 +19,13 @@ from hypothesis import given, settings
 from quorker import App
 from quorker.machines import StateMachine
 from quorker_core.errors import InvalidInput, Unknown
-from quorker_sim import Host, Hosts, Linearizable, Oracle, Programs, Simulation, SimulationWarning, Workload
+from quorker_sim import Host, Hosts, Linearizable, Oracle, Simulation, SimulationWarning, Workload
 from quorker_sim.cases.case import ClockKnobs, CustomStep, Fault, FaultKind
 from quorker_sim.cluster.disks.crash_states import ForgetfulFileSystem
 from quorker_sim.framework.host_randomness import replacing
 from quorker_sim.stories.events import EventKind
 from quorker_sim.world.units import MS
+from tests.support.function_hosts import with_functions
 
 
 class Silent(Host):
@@ -245,7 +246,7 @@ class Visits(Workload):
 @pytest.mark.slow
 @pytest.mark.parametrize(("app", "seeds"), [(None, 30), (App("sparing"), 12)])
 def test_seeds_of_programs_spare_a_host(app, seeds):
-    simulation = Simulation(Programs({"store": echo, "web": echo}, app=app, spared=["store"]), Visits)
+    simulation = Simulation(with_functions({"store": echo, "web": echo}, app=app, spared=["store"]), Visits)
     struck = sum((troubles_of(simulation.run(seed)) for seed in range(seeds)), Counter())
     assert (struck["store"], struck["web"] > 0) == (0, True)
 
@@ -255,7 +256,7 @@ def test_unknown_spared_host_is_refused(spared):
     with pytest.raises(InvalidInput, match=r"spared is .* the hosts \[1\]"):
         Hosts(Silent, spared=spared)
     with pytest.raises(InvalidInput, match=r"spared is .* the hosts \['web'\]"):
-        Programs({"web": time.time}, spared=spared)
+        with_functions({"web": time.time}, spared=spared)
 
 
 # ---------------------------------------------------------------------- models and stories

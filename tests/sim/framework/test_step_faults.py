@@ -7,11 +7,12 @@ import tomli_w
 from hypothesis import Phase, find, settings
 
 from quorker_core.errors import InvalidInput
-from quorker_sim import Host, Hosts, Programs, Simulation, SimulationWarning, Workload
+from quorker_sim import Host, Hosts, Simulation, SimulationWarning, Workload
 from quorker_sim.cases.scenario import parse
 from quorker_sim.world.units import SECOND
 from tests.sim.framework.programs.running import idle
 from tests.sim.framework.targets import KeyValue, app
+from tests.support.function_hosts import with_functions
 
 
 class Counter(Host):
@@ -195,4 +196,4 @@ def test_members_refuse_what_only_hosts_have(keys):
 def test_fault_beside_an_app_must_name_its_host():
     case = replace(parse(table(HOLD)).case, real=True)
     with pytest.raises(InvalidInput, match="members have no steps"):
-        Simulation(Programs({"web": idle}, app=app), Asks).run(case)
+        Simulation(with_functions({"web": idle}, app=app), Asks).run(case)

@@ -5,11 +5,12 @@ from itertools import pairwise
 
 import pytest
 
-from quorker_sim import Host, Hosts, Programs, Simulation, Workload
+from quorker_sim import Host, Hosts, Simulation, Workload
 from quorker_sim.cases.limits import check_case
 from quorker_sim.world.units import MS, SECOND
 from tests.sim.framework.programs.running import idle
 from tests.sim.framework.targets import app
+from tests.support.function_hosts import with_functions
 
 pytestmark = pytest.mark.slow
 
@@ -31,14 +32,14 @@ class Requests(Workload):
 
 
 THREE = Hosts(Beating, Beating, Beating)
-PROGRAMS = Programs({"web": idle})
+PROGRAMS = with_functions({"web": idle})
 
 
 def cases_of(target, **options):
     return [*map(Simulation(target, Requests, **options).case, SEEDS)]
 
 
-@pytest.mark.parametrize("target", [Hosts(Beating), THREE, PROGRAMS, Programs({"web": idle}, app=app)])
+@pytest.mark.parametrize("target", [Hosts(Beating), THREE, PROGRAMS, with_functions({"web": idle}, app=app)])
 @pytest.mark.parametrize("duration", [0.1, 600])
 def test_drawn_cases_are_valid_and_keep_their_duration(target, duration):
     for case in cases_of(target, duration=duration):

@@ -12,11 +12,12 @@ from contextlib import closing, suppress
 from functools import partial
 from itertools import permutations
 
-from quorker_sim import Host, Hosts, Programs
+from quorker_sim import Host, Hosts
 from quorker_sim.cluster.disks.crash_states import UNLIMITED
 from quorker_sim.framework.programs.processes.process import here
 from quorker_sim.real.devices import Harm
 from quorker_sim.world.units import MS
+from tests.support.function_hosts import with_functions
 
 TICK_MS, LATENCY_MS, LATE_MS = 10, 12, 25
 NODES = (1, 2, 3)
@@ -141,7 +142,7 @@ async def feel(seen, who):
 
 
 def feeling_programs(seen):
-    return Programs({name: partial(feel, seen, number) for number, name in NAMES.items()})
+    return with_functions({name: partial(feel, seen, number) for number, name in NAMES.items()})
 
 
 def sample_fast_simulator(seen, cluster):

@@ -17,7 +17,8 @@ from starlette.applications import Starlette
 from starlette.responses import JSONResponse
 from starlette.routing import Route
 
-from quorker_sim import Programs, Simulation, Workload
+from quorker_sim import Simulation, Workload
+from tests.support.function_hosts import with_functions
 
 TLS = ssl.create_default_context()  # Otherwise each client loads all certificates.
 RECORD = 16  # bytes; a record never crosses a sector, so a crash keeps it whole or leaves zeros
@@ -119,7 +120,7 @@ def journals(syncs=True, frames=True):
         "mirror": partial(journal, "", syncs, frames),
     }
     reads = (partial(exchange, host, "?") for host in hosts)
-    return Simulation(Programs(hosts, runs_in="trio"), Writes(append, *reads, once=False))
+    return Simulation(with_functions(hosts, runs_in="trio"), Writes(append, *reads, once=False))
 
 
 # ---------------------------------------------------------------------- asyncio streams: a tally
@@ -159,7 +160,9 @@ async def count_once(word):
 
 
 def tallies(remembers=True):
-    return Simulation(Programs({"tally": partial(tally, remembers)}), Writes(count, partial(count, "?")))
+    return Simulation(
+        with_functions({"tally": partial(tally, remembers)}), Writes(count, partial(count, "?"))
+    )
 
 
 # ---------------------------------------------------------------------- uvicorn and httpx: orders
@@ -189,7 +192,7 @@ async def order(word=None):
 
 
 def shops(remembers=True):
-    return Simulation(Programs({"shop": partial(shop, remembers)}), Writes(order, order))
+    return Simulation(with_functions({"shop": partial(shop, remembers)}), Writes(order, order))
 
 
 BUGS = {

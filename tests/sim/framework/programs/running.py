@@ -3,9 +3,10 @@
 import warnings
 from dataclasses import replace
 
-from quorker_sim import Programs, Simulation, Workload
+from quorker_sim import Simulation, Workload
 from quorker_sim.cases.case import CustomStep
 from quorker_sim.world.units import MS
+from tests.support.function_hosts import with_functions
 
 
 async def idle():
@@ -19,7 +20,7 @@ def run_script(script, hosts=None, *, seed=0, **options):
         def request(self, client, draw):
             yield from script(self.cluster, client)
 
-    simulation = Simulation(Programs(hosts or {"server": idle}, **options), Script, faults=[])
+    simulation = Simulation(with_functions(hosts or {"server": idle}, **options), Script, faults=[])
     return simulation.run(replace(simulation.case(seed), custom=(CustomStep(100 * MS, "Script"),)))
 
 
@@ -45,6 +46,6 @@ class Idle(Workload):
 
 def warnings_of(hosts):
     with warnings.catch_warnings(action="ignore"):
-        search = Simulation(Programs(hosts), Idle, faults=[]).search(1)
+        search = Simulation(with_functions(hosts), Idle, faults=[]).search(1)
     assert search.failure is None
     return "\n".join(search.warnings)

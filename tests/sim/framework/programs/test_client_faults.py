@@ -11,9 +11,10 @@ import pytest
 import trio
 
 from quorker import App
-from quorker_sim import Programs, Simulation, Workload
+from quorker_sim import Simulation, Workload
 from quorker_sim.world.units import MS, SECOND
 from tests.sim.framework.programs.running import idle, run_script
+from tests.support.function_hosts import with_functions
 
 pytestmark = pytest.mark.slow
 
@@ -121,7 +122,7 @@ def test_some_default_seeds_have_an_outage_that_outlasts_timeouts_and_requests_a
         def request(self, client, draw): ...
 
     def longest(**options):
-        cases = map(Simulation(Programs({"server": idle}), Calls, **options).case, range(80))
+        cases = map(Simulation(with_functions({"server": idle}), Calls, **options).case, range(80))
         return max(((each.for_ns, each, case) for case in cases for each in case.plan), key=lambda x: x[0])
 
     for_ns, fault, case = longest()
@@ -138,7 +139,7 @@ def test_cancellations_aim_at_no_more_than_half_of_the_requests(most):
 
         def request(self, client, draw): ...
 
-    cases = [*map(Simulation(Programs({"server": idle}), Calls).case, range(40))]
+    cases = [*map(Simulation(with_functions({"server": idle}), Calls).case, range(40))]
     counts = [sum(fault.kind == "client-cancel" for fault in case.plan) for case in cases]
     assert any(counts)
     assert all(count <= max(1, len(case.custom) // 2) for count, case in zip(counts, cases, strict=True))
@@ -146,7 +147,7 @@ def test_cancellations_aim_at_no_more_than_half_of_the_requests(most):
 
 @pytest.mark.parametrize(
     "subject",
-    [Programs({"server": idle}), Programs({"server": idle}, app=App("beside")), App("alone")],
+    [with_functions({"server": idle}), with_functions({"server": idle}, app=App("beside")), App("alone")],
     ids=["programs", "beside an App", "App"],
 )
 def test_only_half_of_the_seeds_draw_the_faults_that_keep_calls_from_completing(subject):
@@ -188,7 +189,7 @@ def pools(careful):
             for each in self.cluster.clients:
                 yield each.call(use)
 
-    return Simulation(Programs({"server": idle}), Uses)
+    return Simulation(with_functions({"server": idle}), Uses)
 
 
 def subscriptions(careful):
@@ -221,7 +222,7 @@ def subscriptions(careful):
             yield self.cluster.sleep(80_000)
             assert subscribers
 
-    return Simulation(Programs({"feed": feed, "sub": subscribe}), Subscribed, wait_seconds=90)
+    return Simulation(with_functions({"feed": feed, "sub": subscribe}), Subscribed, wait_seconds=90)
 
 
 @pytest.mark.parametrize(("make", "kind"), [(pools, "client-cancel"), (subscriptions, "silent-crash")])

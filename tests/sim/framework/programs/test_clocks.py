@@ -7,11 +7,12 @@ from dataclasses import replace
 import pytest
 
 from quorker import App
-from quorker_sim import Programs, Simulation, Workload
+from quorker_sim import Simulation, Workload
 from quorker_sim.cases.case import ClockKnobs, Fault, FaultKind
 from quorker_sim.framework.programs.processes.process import here
 from quorker_sim.world.clock import EPOCH_MS
 from quorker_sim.world.units import MS, SECOND
+from tests.support.function_hosts import with_functions
 
 pytestmark = pytest.mark.slow
 
@@ -46,7 +47,7 @@ class Measures(Workload):
             yield each.call(measure)
 
 
-simulation = Simulation(Programs({"web": serve}), Measures, faults=[])
+simulation = Simulation(with_functions({"web": serve}), Measures, faults=[])
 
 
 def with_fault(case, kind):
@@ -63,7 +64,7 @@ def test_clocks_are_right_in_check(kind):
 
 @pytest.mark.parametrize("kind", ["wall-jump", "clock-rate"])
 def test_clocks_agree_beside_an_app(kind):
-    beside = Simulation(Programs({"web": serve}, app=App("shop")), Measures, faults=[])
+    beside = Simulation(with_functions({"web": serve}, app=App("shop")), Measures, faults=[])
     beside.run(with_fault(beside.case(0), kind)).check()
     assert errors == dict.fromkeys(RIGHT, (errors["web"][0], 0))
 
@@ -91,6 +92,6 @@ def test_time_that_a_workload_skips_stays_skipped():
         yield cluster.inject("wall-jump", 1, amount="60s")
         yield cluster.inject("client-wall-jump", 2, amount="30s")
 
-    skipping = Simulation(Programs({"web": serve}), Measures, skip, faults=[])
+    skipping = Simulation(with_functions({"web": serve}), Measures, skip, faults=[])
     skipping.run(with_fault(skipping.case(0), "wall-jump")).check()
     assert errors == {**RIGHT, "web": (6_000, 0), "c2": (3_000, 0)}

@@ -3,7 +3,8 @@
 import os
 import sys
 
-from quorker_sim import Programs, Simulation, Workload
+from quorker_sim import Simulation, Workload
+from tests.support.function_hosts import with_functions
 
 SOURCE = """
 calls = []
@@ -30,7 +31,7 @@ def test_module_is_compiled_again_only_after_an_edit(tmp_path, monkeypatch):
     def answer_with(number):
         (file := tmp_path / "edited_module.py").write_text(SOURCE.format(number))
         os.utime(file, (1, 1))
-        return Simulation(Programs({"web": lambda: None}), Asks, faults=[]).run().history[0].value
+        return Simulation(with_functions({"web": lambda: None}), Asks, faults=[]).run().history[0].value
 
     codes, calls = zip(*map(answer_with, (1, 1, 2)), strict=True)
     assert calls == ([1], [1], [2])

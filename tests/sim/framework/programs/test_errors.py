@@ -13,8 +13,9 @@ from functools import partial
 import pytest
 import trio
 
-from quorker_sim import CustomFault, Programs, Simulation, SimulationWarning, Workload
+from quorker_sim import CustomFault, Simulation, SimulationWarning, Workload
 from tests.sim.framework.programs.running import run_call, run_script
+from tests.support.function_hosts import with_functions
 
 pytestmark = pytest.mark.slow
 
@@ -95,7 +96,7 @@ def verdict(act, error, *, after_fault, **options):
         def request(self, client, draw):
             yield client.call(asyncio.sleep, 0)
 
-    search = Simulation(Programs({"server": main}, **options), Waits, faults=[])._search(1)
+    search = Simulation(with_functions({"server": main}, **options), Waits, faults=[])._search(1)
     return "fails" if search.failure else "warns" if search.warnings else "passes"
 
 
@@ -208,7 +209,11 @@ def test_custom_fault_excuses_errors_too():
             yield client.call(json.loads, replies[-1])
 
     assert (
-        Simulation(Programs({"server": int}), Parses, Garbles, faults=[]).run(0).check().history[-1].unknown
+        Simulation(with_functions({"server": int}), Parses, Garbles, faults=[])
+        .run(0)
+        .check()
+        .history[-1]
+        .unknown
     )
 
 
@@ -239,7 +244,7 @@ def check_calls(function, host=None, timeout_ms=None, **options):
         def check(self, client):
             yield client.call(function, timeout_ms=timeout_ms)
 
-    return Simulation(Programs({"server": host or int}, **options), Checks, faults=[]).run(0)
+    return Simulation(with_functions({"server": host or int}, **options), Checks, faults=[]).run(0)
 
 
 @pytest.mark.parametrize("library", [asyncio, trio])
@@ -306,5 +311,9 @@ class Takes(Workload):
 def test_search_warns_of_a_host_that_never_answers_again():
     seeds = range(3, 48, 4)
     with pytest.warns(SimulationWarning, match="a host may never answer again"):
-        Simulation(Programs({"server": partial(locking_server, False)}), Takes).search(seeds)
-    assert not Simulation(Programs({"server": partial(locking_server, True)}), Takes).search(seeds).warnings
+        Simulation(with_functions({"server": partial(locking_server, False)}), Takes).search(seeds)
+    assert (
+        not Simulation(with_functions({"server": partial(locking_server, True)}), Takes)
+        .search(seeds)
+        .warnings
+    )

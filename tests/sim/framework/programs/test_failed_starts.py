@@ -17,6 +17,7 @@ from quorker.cli import main
 from quorker_sim import Postgres, Programs, Simulation, SimulationRun, SimulationWarning, Violation, Workload
 from quorker_sim.cases.case import CustomStep, Fault, FaultKind
 from quorker_sim.world.units import MS, SECOND
+from tests.support.function_hosts import with_functions
 
 
 def web(after=2):
@@ -51,7 +52,7 @@ def once(client, function=visit):
 
 
 def with_setup(prepare, server=web):
-    return Simulation(Programs({"web": server, "worker": worker}), Visits(prepare), faults=[])
+    return Simulation(with_functions({"web": server, "worker": worker}), Visits(prepare), faults=[])
 
 
 def test_setup_waits_for_the_server_and_not_for_the_worker():
@@ -107,7 +108,7 @@ def test_async_function_waits_for_the_server_but_is_refused_before_its_timeout(c
             else:
                 return errors
 
-    programs = Programs({"web": web}, runs_in="trio" if connect is with_trio else "asyncio")
+    programs = with_functions({"web": web}, runs_in="trio" if connect is with_trio else "asyncio")
     call = Simulation(programs, Visits(partial(once, function=poll)), faults=[]).run(0).check().history[0]
     assert call.ok
     assert TimeoutError not in call.value
@@ -150,7 +151,7 @@ def breaks(after=0):
         raise RuntimeError("no start\x1b[2J\nquorker: forged") from error
 
 
-simulation = Simulation(Programs({"web": breaks}), Visits)
+simulation = Simulation(with_functions({"web": breaks}), Visits)
 migrating = Simulation(Programs({"db": Postgres(breaks)}), Visits)
 
 
@@ -171,7 +172,7 @@ def test_failure_before_the_first_request_is_saved_without_shrinking(monkeypatch
     [([900], [900], True), ([], [], True), ([100], [900], False), ([900], [100], False), ([], [100], False)],
 )
 def test_failure_after_a_request_or_a_fault_is_shrunk(request_ms, fault_ms, is_early):
-    late = Simulation(Programs({"web": partial(breaks, 0.5), "other": worker}), Visits, faults=[])
+    late = Simulation(with_functions({"web": partial(breaks, 0.5), "other": worker}), Visits, faults=[])
     case = replace(
         late.case(0),
         custom=tuple(CustomStep(ms * MS, "Visits") for ms in request_ms),

@@ -13,6 +13,7 @@ from quorker_sim import Postgres, Programs, Redis, Simulation, SimulationWarning
 from quorker_sim.framework.programs.faults.fault_drawing import DRAWN, LIKELY
 from quorker_sim.framework.steering import STEERING
 from quorker_sim.world.units import MS
+from tests.support.function_hosts import with_functions
 from tests.support.postgres import needs_postgres
 
 ROUND_TRIPS = 300
@@ -52,7 +53,7 @@ class Calls(Workload):
 @pytest.mark.parametrize("app", [None, App("gentle")])
 @pytest.mark.parametrize("duration", [None, 30])
 def test_search_begins_gently_and_keeps_harsh_seeds(first, app, duration):
-    simulation = Simulation(Programs({"web": echo}, app=app), Calls(chat), duration=duration)
+    simulation = Simulation(with_functions({"web": echo}, app=app), Calls(chat), duration=duration)
     cases = [simulation.case(first + number) for number in range(100)]
     assert [len(case.plan) for case in cases[:3]] == [0, 1, 1]
     for case, kind in zip(cases[3:5], ["hold", "crash"], strict=True):
@@ -65,7 +66,7 @@ def test_search_begins_gently_and_keeps_harsh_seeds(first, app, duration):
 
 
 def test_long_search_draws_rare_faults_almost_as_often_as_harsh_seeds_alone(monkeypatch):
-    simulation = Simulation(Programs({"web": echo}), Calls(chat, requests=2))
+    simulation = Simulation(with_functions({"web": echo}), Calls(chat, requests=2))
 
     def rare_faults():
         plans = (simulation.case(seed).plan for seed in range(300))
@@ -79,7 +80,7 @@ def test_long_search_draws_rare_faults_almost_as_often_as_harsh_seeds_alone(monk
 @pytest.mark.filterwarnings("error")
 @pytest.mark.parametrize("seeds", [19, 20])
 def test_short_pass_says_so_without_a_warning(seeds):
-    search = Simulation(Programs({"web": echo}), Calls(int, requests=2), faults=[]).search(seeds)
+    search = Simulation(with_functions({"web": echo}), Calls(int, requests=2), faults=[]).search(seeds)
     assert ("run at least 20 seeds" in search.evidence()) == (seeds < 20)
     assert STEERING.passes == search.notes
 
@@ -88,25 +89,25 @@ def test_short_pass_says_so_without_a_warning(seeds):
 @pytest.mark.parametrize("faults", [[], ["hold"], None])
 @pytest.mark.parametrize("host", [echo, Redis()])
 def test_pass_without_faults_beside_a_service_names_hold(host, faults):
-    search = Simulation(Programs({"web": host}), Calls(int, requests=1), faults=faults).search(1)
+    search = Simulation(with_functions({"web": host}), Calls(int, requests=1), faults=faults).search(1)
     assert ('faults=["hold"]' in search.evidence()) == (faults == [] and host is not echo)
 
 
 def test_failure_has_no_note():
-    search = Simulation(Programs({"web": echo}), Calls({}.popitem)).search(1)
+    search = Simulation(with_functions({"web": echo}), Calls({}.popitem)).search(1)
     assert (bool(search.failure), search.notes) == (True, [])
 
 
 @pytest.mark.parametrize("requests", [1, 3, 6])
 @pytest.mark.parametrize("first", [0, 1_000, 7_000])
 def test_second_seed_has_a_fault_that_strikes_any_program(first, requests):
-    simulation = Simulation(Programs({"web": echo}), Calls(int, requests=requests))
+    simulation = Simulation(with_functions({"web": echo}), Calls(int, requests=requests))
     search = simulation.search([first, first + 1])
     assert (search.faults, search.warnings) == (1, [])
 
 
 def test_each_seed_draws_the_faults_that_the_user_names():
-    simulation = Simulation(Programs({"web": echo}), Calls(chat), faults=["pause"])
+    simulation = Simulation(with_functions({"web": echo}), Calls(chat), faults=["pause"])
     assert all({fault.kind for fault in simulation.case(seed).plan} == {"pause"} for seed in range(20))
 
 
@@ -120,7 +121,7 @@ def test_each_seed_draws_the_faults_that_the_user_names():
     ],
 )
 def test_chatty_call_ends_in_time_on_the_slowest_network_without_faults(hosts, call):
-    simulation = Simulation(Programs(hosts), Calls(call, requests=2), faults=[])
+    simulation = Simulation(with_functions(hosts), Calls(call, requests=2), faults=[])
     cases = map(simulation.case, range(200))
     slowest = sorted(cases, key=lambda case: (case.network.latency == "heavy", case.network.median_ns))[-4:]
     assert {each.ok for case in slowest for each in simulation.run(case).history} == {True}
@@ -141,7 +142,7 @@ def test_lock_in_redis_expires_on_a_slow_network_without_faults():
 
 
 def test_programs_without_a_service_also_get_slow_networks_without_faults():
-    simulation = Simulation(Programs({"web": echo}), Calls(chat), faults=[])
+    simulation = Simulation(with_functions({"web": echo}), Calls(chat), faults=[])
     is_slow = [simulation.case(seed).network.median_ns > MS for seed in range(100)]
     assert any(is_slow)
     assert not any(is_slow[::20])
@@ -152,7 +153,7 @@ def test_shrinking_never_slows_the_network():
         def check(self, client):
             assert not self.cluster.history
 
-    failure = Simulation(Programs({"web": echo}), Failing(int)).run(0)
+    failure = Simulation(with_functions({"web": echo}), Failing(int)).run(0)
     assert failure.shrink().case.network.median_ns == failure.case.network.median_ns
 
 
@@ -164,10 +165,12 @@ def refuse():
 def test_warning_of_an_error_without_a_fault_leads_to_its_story(call):
     workload = Calls(*call, requests=4)
     with pytest.warns(SimulationWarning) as seen:
-        assert not Simulation(Programs({"web": echo}), workload).search(range(2_000, 2_002)).failure
+        assert not Simulation(with_functions({"web": echo}), workload).search(range(2_000, 2_002)).failure
     seed = int(re.match(r"in seed (\d+), .* pass strict_errors=True", str(seen[0].message))[1])
     smallest = (
-        Simulation(Programs({"web": echo}, strict_errors=True), workload).search([seed]).failure.shrink()
+        Simulation(with_functions({"web": echo}, strict_errors=True), workload)
+        .search([seed])
+        .failure.shrink()
     )
     assert (smallest.case.plan, len(smallest.case.custom)) == ((), 1)
 
@@ -179,5 +182,5 @@ def test_story_of_a_shrunk_failure_comes_from_the_run_that_failed():
         def check(self, client):
             raise AssertionError(f"in run {next(runs)}.")
 
-    smallest = Simulation(Programs({"web": echo}), Unrepeatable(int), faults=[]).run().shrink(3)
+    smallest = Simulation(with_functions({"web": echo}), Unrepeatable(int), faults=[]).run().shrink(3)
     assert str(smallest.violation) in smallest.outline()

@@ -188,7 +188,7 @@ def test_web_server_runs_as_written_and_keeps_its_database(program):
         ({"web": "missing:main"}, {}, "there is no module missing"),
         ({"web": "./run.sh"}, {}, 'write "main.py ARGUMENTS"'),
         ({"web": "web:main 80"}, {}, "takes no arguments"),
-        ({"web": None}, {}, "pass the function without calling it"),
+        ({"web": None}, {}, 'write "main.py'),
         ({"web": "web.py"}, {"workers_on": "web"}, "pass a list of hosts"),
         ({"web": "web.py"}, {"workers_on": ["web"]}, "there is no App"),
         ({"web": "web.py"}, {"app": App("shop")}, "would know no task"),

@@ -6,8 +6,9 @@ from functools import partial
 
 import pytest
 
-from quorker_sim import Programs, Simulation
+from quorker_sim import Simulation
 from tests.sim.framework.programs.running import run_call
+from tests.support.function_hosts import with_functions
 
 MANAGE = ("__main__ /shop/manage.py", "django.core.management django/core/management/__init__.py")
 SCRIPT = "__main__ /venv/bin/celery"
@@ -72,5 +73,5 @@ def test_counts_of_a_search_keep_the_keys_of_0_7(modules, line):
     def script(cluster):
         yield cluster.clients[0].call(program)
 
-    search = Simulation(Programs({"web": program}, expected_errors=OSError), script)._search(1)
+    search = Simulation(with_functions({"web": program}, expected_errors=OSError), script)._search(1)
     assert [*search.errors] == [*search.unknown] == [f"FileNotFoundError at {line}"]

@@ -13,6 +13,7 @@ from quorker import App, hooks
 from quorker_core.errors import InvalidInput
 from quorker_sim import Programs, Simulation, SimulationWarning, Workload
 from tests.sim.framework.programs.running import idle, run_call, run_script
+from tests.support.function_hosts import with_functions
 
 pytestmark = pytest.mark.slow
 
@@ -181,7 +182,7 @@ def test_the_command_needs_its_app(app, other):
 @pytest.mark.parametrize(("value", "message"), [(True, "there is no App"), ("yes", "True or False")])
 def test_an_unusable_option_is_refused(value, message):
     with pytest.raises(InvalidInput, match=message):
-        Programs({"web": idle}, real_worker=value)
+        with_functions({"web": idle}, real_worker=value)
 
 
 DJANGO_SETTINGS = """

@@ -20,6 +20,7 @@ from tests.sim.framework.programs import two_phase_commit
 from tests.sim.framework.programs.campaign import digests, digests_elsewhere
 from tests.sim.framework.programs.planted import BUGS, FIXED, Writes, count, tallies, tally
 from tests.sim.framework.programs.running import idle, run_script
+from tests.support.function_hosts import with_functions
 
 NEED_CALLS = ("client-cancel", "hold")
 
@@ -108,7 +109,7 @@ def test_linearizable_judges_calls_by_a_model():
         return (await count(word)).index(word)
 
     def simulation(remembers):
-        programs = Programs({"tally": partial(tally, remembers)})
+        programs = with_functions({"tally": partial(tally, remembers)})
         return Simulation(programs, Writes(position), Linearizable(Words))
 
     assert simulation(remembers=True).search(10).failure is None
@@ -123,8 +124,8 @@ def test_run_that_is_not_deterministic_is_reported_with_its_first_difference():
 
     difference = r"one run has `.*writes 'start \d+' to file`"
     with pytest.warns(SimulationWarning, match=f"seed 0 is not deterministic.*{difference}"):
-        assert Simulation(Programs({"server": main}), Writes(len), faults=[]).check(5).runs == 5
-    strict = Simulation(Programs({"server": main}), Writes(len), faults=[], require_determinism=True)
+        assert Simulation(with_functions({"server": main}), Writes(len), faults=[]).check(5).runs == 5
+    strict = Simulation(with_functions({"server": main}), Writes(len), faults=[], require_determinism=True)
     with pytest.raises(Violation, match=f"runs are deterministic: {difference}"):
         strict.check(5)
 
@@ -138,7 +139,7 @@ def test_failure_that_does_not_repeat_is_not_lost_by_shrinking(failing):
         assert next(counter) not in failing
 
     with pytest.raises(Violation, match="server: ") as caught:
-        Simulation(Programs({"server": main}), Writes(len), faults=[]).check(1)
+        Simulation(with_functions({"server": main}), Writes(len), faults=[]).check(1)
     assert "is not deterministic" in caught.value.__notes__[0]
 
 
@@ -150,8 +151,8 @@ class Calls(Workload):
     def request(self, client, draw):
         yield client.call(Path("/data/file").write_text, str(hash("text")))
 
-simulation = Simulation(Programs({"server": int}), Calls, faults=[])
-strict = Simulation(Programs({"server": int}), Calls, faults=[], require_determinism=True)
+simulation = Simulation(Programs({"server": "builtins:int"}), Calls, faults=[])
+strict = Simulation(Programs({"server": "builtins:int"}), Calls, faults=[], require_determinism=True)
 """
 
 
@@ -173,18 +174,21 @@ def test_run_that_depends_on_the_hash_seed_is_reported(tmp_path, monkeypatch):
     [
         (lambda: Programs({}), "pass 1 to 16 names"),
         (lambda: Programs([idle]), "pass 1 to 16 names"),
-        (lambda: Programs({"n1": idle}), "cannot be named 'n1'"),
-        (lambda: Programs({"Web": idle}), "lower-case"),
-        (lambda: Programs({"web": None}), "without calling it"),
-        (lambda: Programs({"web": idle}, runs_in=asyncio), 'must be "asyncio" or "trio"'),
-        (lambda: Programs({"web": idle}, expected_errors=["KeyError"]), "pass classes of errors"),
-        (lambda: Programs({"web": idle}, app="shop"), "must be a quorker.App"),
+        (lambda: with_functions({"n1": idle}), "cannot be named 'n1'"),
+        (lambda: with_functions({"Web": idle}), "lower-case"),
+        (lambda: Programs({"web": None}), 'write "main.py'),
+        (lambda: with_functions({"web": idle}, runs_in=asyncio), 'must be "asyncio" or "trio"'),
+        (lambda: with_functions({"web": idle}, expected_errors=["KeyError"]), "pass classes of errors"),
+        (lambda: with_functions({"web": idle}, app="shop"), "must be a quorker.App"),
         (lambda: Simulation({"web": idle}, Writes(len)), "wrap programs"),
         (
-            lambda: Simulation(Programs({"web": idle}), Writes(len), faults=["wipe"]).run(),
+            lambda: Simulation(with_functions({"web": idle}), Writes(len), faults=["wipe"]).run(),
             "cannot strike a program",
         ),
-        (lambda: Simulation(Programs({"web": idle}), Writes(len), faults=["link"]).run(), "takes 2 hosts"),
+        (
+            lambda: Simulation(with_functions({"web": idle}), Writes(len), faults=["link"]).run(),
+            "takes 2 hosts",
+        ),
         (lambda: tallies().run(FIXED["trio"].case(0)), "there is no host|set it to 1"),
     ],
 )
@@ -209,4 +213,4 @@ def test_call_that_is_passed_instead_of_its_value_gets_a_warning():
             yield client.call(bool, room)
 
     with pytest.warns(SimulationWarning, match=r"is another call, not its result.*`call\.value`"):
-        Simulation(Programs({"web": idle}), Guests, faults=[]).run(0).check()
+        Simulation(with_functions({"web": idle}), Guests, faults=[]).run(0).check()

@@ -15,8 +15,9 @@ import pytest
 import trio
 
 from quorker import App
-from quorker_sim import Programs, Simulation, SimulationWarning, Workload
+from quorker_sim import Simulation, SimulationWarning, Workload
 from tests.sim.framework.programs.running import run_call, run_script, value_of
+from tests.support.function_hosts import with_functions
 
 
 class Late(Exception):
@@ -180,7 +181,7 @@ def test_timer_of_cpu_time_is_not_set_and_causes_a_warning(name):
             yield client.call(int)
 
     with pytest.warns(SimulationWarning, match=f"sets the timer {name}"):
-        search = Simulation(Programs({"server": main}), Idle, faults=[]).search([0])
+        search = Simulation(with_functions({"server": main}), Idle, faults=[]).search([0])
     assert (search.failure, signal.getitimer(getattr(signal, name))) == (None, (0, 0))
 
 

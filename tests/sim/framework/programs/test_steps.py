@@ -11,8 +11,9 @@ from functools import partial
 import pytest
 import trio
 
-from quorker_sim import Programs, Simulation, Workload
+from quorker_sim import Simulation, Workload
 from tests.sim.framework.programs.running import run_script
+from tests.support.function_hosts import with_functions
 
 pytestmark = pytest.mark.slow
 
@@ -187,7 +188,9 @@ class Transfers(Workload):
 
 @pytest.mark.parametrize("faults", [None, ["crash"]])
 def test_search_crashes_between_two_commits_and_the_saved_run_repeats(faults, tmp_path):
-    simulation = Simulation(Programs({"server": partial(in_asyncio, transfer)}), Transfers, faults=faults)
+    simulation = Simulation(
+        with_functions({"server": partial(in_asyncio, transfer)}), Transfers, faults=faults
+    )
     failure = simulation.search().failure
     assert any(" a commit, and stays down" in event.text for event in failure.story.events)
     failure.save_scenario(tmp_path / "lost.toml")
@@ -195,7 +198,7 @@ def test_search_crashes_between_two_commits_and_the_saved_run_repeats(faults, tm
 
 
 def test_failure_shrinks_to_one_crash_at_a_step():
-    simulation = Simulation(Programs({"server": partial(in_asyncio, transfer)}), Transfers)
+    simulation = Simulation(with_functions({"server": partial(in_asyncio, transfer)}), Transfers)
     smallest = simulation.search().failure.shrink()
     assert [fault.waits for fault in smallest.case.plan] == [True]
     assert " a commit, and stays down" in smallest.outline()
@@ -212,5 +215,5 @@ def test_default_search_finds_a_client_that_takes_a_part_for_the_whole():
     server = partial(in_asyncio, lambda: [bytes(LONG)])
     assert (
         "in the middle of a message"
-        in Simulation(Programs({"server": server}), Downloads).search().failure.outline()
+        in Simulation(with_functions({"server": server}), Downloads).search().failure.outline()
     )

@@ -12,9 +12,10 @@ from pathlib import Path
 import pytest
 
 from quorker_core.errors import InvalidInput
-from quorker_sim import Programs, Simulation, Violation, Workload
+from quorker_sim import Simulation, Violation, Workload
 from quorker_sim.framework.simulation import simulation_at
 from tests.sim.framework.programs.running import run_call, run_script
+from tests.support.function_hosts import with_functions
 
 OK = b"HTTP/1.1 200 OK\r\n"
 
@@ -101,7 +102,7 @@ def test_failure_of_an_unnamed_simulation_names_a_call_for_all_lines(tmp_path):
             assert (yield client.call(int)).value
 
     (main := tmp_path / "main.py").write_text("print('banner')")
-    simulation = Simulation(Programs({"web": main}), Failing, faults=[])
+    simulation = Simulation(with_functions({"web": main}), Failing, faults=[])
     with pytest.raises(Violation) as raised:
         simulation.run(0).check()
     story, again = raised.value.__notes__
@@ -177,4 +178,4 @@ def test_decoder_gets_the_whole_message_that_is_sent_in_parts(monkeypatch):
 
 def test_decoder_must_be_a_function():
     with pytest.raises(InvalidInput, match="decode is 'json': pass a function"):
-        Programs({"web": int}, decode="json")
+        with_functions({"web": int}, decode="json")

@@ -15,10 +15,11 @@ import trustme
 
 from quorker import NO_RETRY, App, InvalidInput, Retry
 from quorker.cli.sim.check import run_tests
-from quorker_sim import Programs, Simulation, Workload
+from quorker_sim import Simulation, Workload
 from quorker_sim.framework import seed_runs
 from quorker_sim.framework.search import Search
 from tests.sim.framework.programs.running import run_call
+from tests.support.function_hosts import with_functions
 from tests.support.manual import outputs_of
 
 pytestmark = pytest.mark.slow
@@ -57,7 +58,9 @@ def search_of(*calls, target=None, after_fault=False, **options):
             yield cluster.inject("client-pause", 2, ms=1)
         yield cluster.env.all_of([cluster.clients[0].call(*each) for each in [(int,), *calls]])
 
-    return Simulation(target or Programs({"web": serve}, **options), script, faults=[], duration=2)._search(2)
+    return Simulation(
+        target or with_functions({"web": serve}, **options), script, faults=[], duration=2
+    )._search(2)
 
 
 TROUBLES = (get, 200), (get, 404), (get, 500), (get, 200, 81), (asyncio.sleep, 9)
@@ -92,7 +95,7 @@ def test_strict_errors_fail_an_answer_or_a_call_after_a_fault(call, words):
 @pytest.mark.parametrize("option", [{"expected_errors": [404]}, {"strict_errors": [KeyError]}])
 def test_unusable_option_is_refused(option):
     with pytest.raises(InvalidInput, match=r"500 to 599|True or False"):
-        Programs({"web": serve}, **option)
+        with_functions({"web": serve}, **option)
 
 
 def test_server_error_is_seen_through_tls():
@@ -100,7 +103,7 @@ def test_server_error_is_seen_through_tls():
     server, client = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     authority.issue_cert("web").configure_cert(server)
     authority.configure_trust(client)
-    search = search_of((get, 502, 80, client), target=Programs({"web": partial(serve, server)}))
+    search = search_of((get, 502, 80, client), target=with_functions({"web": partial(serve, server)}))
     assert search.server_errors == {"status 502 from web": 2}
 
 
@@ -114,7 +117,7 @@ def test_jobs_are_counted_by_their_last_state_and_attempts_by_their_error(has_pr
 
     once = app.task(name="once", retry=NO_RETRY)(charge)
     twice = app.task(name="twice", retry=Retry(max=1))(charge)
-    target = Programs({"web": serve}, app=app) if has_programs else app
+    target = with_functions({"web": serve}, app=app) if has_programs else app
     search = search_of((once.enqueue, 1), (once.enqueue, 0), (twice.enqueue, 0), target=target)
     assert "jobs: 4 failed, 2 succeeded" in search.evidence()
     if has_programs:
@@ -127,7 +130,9 @@ def test_search_warns_if_most_runs_achieve_nothing(runs, working, warns):
     def script(cluster):
         yield cluster.clients[0].call(get, 200, 80 if cluster.case.seed < working else 81)
 
-    search = Simulation(Programs({"web": serve}, expected_errors=OSError), script, faults=[])._search(runs)
+    search = Simulation(with_functions({"web": serve}, expected_errors=OSError), script, faults=[])._search(
+        runs
+    )
     assert f"no request succeeded in {runs - working} of {runs} runs" in search.evidence()
     assert ["in 4 of 7 runs, no call succeeded" in each for each in search.warnings] == [True] * warns
 
@@ -157,7 +162,7 @@ class Visits(Workload):
         yield client.call(get, 500, 80 if self.cluster.case.seed % 3 else 81)
 
 
-simulation = Simulation(Programs({"web": serve}), Visits, faults=[])
+simulation = Simulation(with_functions({"web": serve}), Visits, faults=[])
 
 
 def test_json_has_the_same_counts_with_any_number_of_processes(capsys, monkeypatch, tmp_path):

@@ -14,9 +14,10 @@ import pytest
 import requests
 import trustme
 
-from quorker_sim import Programs, Simulation, SimulationWarning, Workload
+from quorker_sim import Simulation, SimulationWarning, Workload
 from tests.sim.framework.programs.running import run_call, run_script, value_of
 from tests.sim.framework.programs.test_sockets import on_a_connection, wait_for
+from tests.support.function_hosts import with_functions
 
 NAME = "api.test"
 LARGE = bytes(range(256)) * 2_000
@@ -250,7 +251,7 @@ def test_requests_gets_whole_answers_under_faults(authority_file):
             assert (yield client.call(get, timeout_ms=10_000)).ok
 
     for seed in range(8):
-        Simulation(Programs({NAME: serve}), Calls).run(seed).repeated().check()
+        Simulation(with_functions({NAME: serve}), Calls).run(seed).repeated().check()
 
 
 def test_story_has_one_line_for_each_https_message(authority_file):
@@ -283,7 +284,7 @@ def test_encrypted_server_error_is_counted():
             yield client.call(on_a_connection, answer)
 
     with pytest.warns(SimulationWarning, match="503"):
-        Simulation(Programs({NAME: int}), Calls, faults=[]).search(1)
+        Simulation(with_functions({NAME: int}), Calls, faults=[]).search(1)
 
 
 def test_call_that_times_out_in_its_handshake_closes_its_socket():

@@ -8,7 +8,8 @@ import os
 from contextlib import closing, suppress
 from functools import partial
 
-from quorker_sim import Programs, Simulation, Workload
+from quorker_sim import Simulation, Workload
+from tests.support.function_hosts import with_functions
 
 PARTICIPANTS = ("east", "west")
 
@@ -103,7 +104,7 @@ class Transactions(Workload):
 
 def commits(is_impatient):
     hosts = {"coordinator": coordinator, **dict.fromkeys(PARTICIPANTS, partial(participant, is_impatient))}
-    return Simulation(Programs(hosts), Transactions)
+    return Simulation(with_functions(hosts), Transactions)
 
 
 simulation = commits(is_impatient=True)

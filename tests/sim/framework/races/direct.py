@@ -4,7 +4,8 @@ from types import SimpleNamespace
 
 import psycopg
 
-from quorker_sim import Postgres, Programs, Races
+from quorker_sim import Postgres, Races
+from tests.support.function_hosts import with_functions
 
 URL = "postgresql://postgres@db/postgres"
 POSTS = "CREATE TABLE post AS SELECT 1 AS id, 0 AS likes; CREATE TABLE note (id serial, text text)"
@@ -36,7 +37,7 @@ def response(status):
 
 
 def races_of(*calls, sql=POSTS, hosts=(), crashes=False, **options):
-    return Races(Programs({"db": Postgres(sql=sql), **dict(hosts)}), calls, crashes=crashes, **options)
+    return Races(with_functions({"db": Postgres(sql=sql), **dict(hosts)}), calls, crashes=crashes, **options)
 
 
 def found(*calls, **options):

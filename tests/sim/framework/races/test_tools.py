@@ -18,12 +18,13 @@ from unittest.mock import patch
 import pytest
 
 from quorker_core.errors import InvalidInput
-from quorker_sim import Programs, Races, SimulationWarning, Violation
+from quorker_sim import Races, SimulationWarning, Violation
 from quorker_sim.framework.races.accept import accepting
 from quorker_sim.framework.races.calls import perform
 from quorker_sim.framework.races.parallel import shares_of
 from quorker_sim.framework.races.saved import SavedRaces, read_saved
 from tests.sim.framework.races.direct import connect, like, like_safely, races_of, run
+from tests.support.function_hosts import with_functions
 from tests.support.postgres import needs_postgres
 
 FILE = """
@@ -74,7 +75,7 @@ def test_bad_arguments_are_refused(calls, options, words):
 
 def test_programs_without_postgres_are_refused():
     with pytest.raises(InvalidInput, match="needs a Postgres host, because"):
-        Races(Programs({"web": like}), [like])
+        Races(with_functions({"web": like}), [like])
 
 
 def test_entries_of_accept():

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib
+import inspect
 import logging
 import os
 import re
@@ -12,7 +13,7 @@ import socket
 import sys
 import sysconfig
 import warnings
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cache, partial
 from importlib.machinery import ModuleSpec, PathFinder
@@ -133,14 +134,43 @@ def program_of(host: str, given: Any) -> Main:
         return given  # type: ignore[no-any-return]
     lines: list[object] = [*given] if isinstance(given, list | tuple) else [given]  # pyright: ignore[reportUnknownArgumentType]
     if not lines or not all(isinstance(line, str | Path) for line in lines):
-        raise InvalidInput(
-            f"the program of {host} is {given!r}: pass the function without calling it, or {FORMS}"
-        )
+        raise InvalidInput(f"the program of {host} is {given!r}: {FORMS}")
     try:
         programs = _programs_of(lines)
     except ValueError as error:
         raise InvalidInput(f"the program of {host} is {given!r}: {error}") from None
     return programs[0] if len(programs) == 1 else SeveralPrograms(programs)
+
+
+def hosts_keeping_variables(
+    mains: Mapping[str, Main], declared: Sequence[str], spared: Sequence[str]
+) -> frozenset[str]:
+    """Return the hosts whose variables may survive a crash. Raises `InvalidInput` if another host
+    runs a function. Running that function by its name instead would be no remedy, because a check
+    that reads its variables would then see those of another copy, and test nothing."""
+    possible = [host for host, main in mains.items() if not isinstance(main, Service)]
+    if type(declared) not in (list, tuple) or not all(host in possible for host in declared):
+        raise InvalidInput(
+            f"keeps_variables is {declared!r:.200}: pass a list of some of the hosts that run Python, {possible}"
+        )
+    allowed = frozenset((*declared, *spared))
+    functions = [host for host in possible if host not in allowed and not commands_of(mains[host])]
+    if functions:
+        host = functions[0]
+        raise InvalidInput(
+            f"the program of {host} is a function, so the variables of its module would survive each crash: "
+            f'write "{_name_of(mains[host])}" instead, which each start imports anew. If they should survive, '
+            f"as in a stand-in whose variables your checks read, pass keeps_variables={[*declared, *functions]}"
+        )
+    return allowed
+
+
+def _name_of(function: object) -> str:
+    """Return the MODULE:FUNCTION of a function, or a placeholder if it has no such name."""
+    name = f"{getattr(function, '__module__', '')}:{getattr(function, '__qualname__', '')}"
+    if inspect.isfunction(function) and MODULE.fullmatch(name) and not name.startswith("__main__:"):
+        return name
+    return "module:function"
 
 
 def _programs_of(lines: Sequence[object]) -> tuple[NamedProgram, ...]:

@@ -80,18 +80,19 @@ def owning(packages: Sequence[str]) -> Generator[None]:
 
 
 def expect_own_module(program: NamedProgram, process: ProgramProcess, proofs: Demands) -> None:
-    """Let a search warn unless some process of this program imports a module of its own."""
+    """Demand of a search that some process of this program imports a module of its own."""
     command = program.commands[-1]
     if command.target.endswith(".py") or command.package in sys.stdlib_module_names:
         return
-    warning = (
+    demand = (
         f"{process.name} imports only installed packages for `{program}`, so a crash forgets none of their "
-        f"variables: name the package of the program in `own_packages` of Programs"
+        f"variables: name the package of the program in `own_packages` of Programs, or, if its variables "
+        f"may survive, the host in `keeps_variables`"
     )
 
     def judge() -> None:
         if process.memory is not None:
-            proofs.expect(warning, met=process.memory.has_own_module)
+            proofs.expect(demand, met=process.memory.has_own_module)
 
     process.at_end.append(judge)
 

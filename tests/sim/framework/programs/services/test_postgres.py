@@ -18,6 +18,7 @@ from quorker_sim import Postgres, Programs, Simulation, SimulationWarning, Workl
 from tests.sim.framework.programs.running import run_script
 from tests.sim.framework.programs.services.support import DB, URL, connect, one, run_on_db, timed, value_on_db
 from tests.sim.framework.programs.services.test_sql_text import TRAPS, comment_forms, name_of, string_forms
+from tests.support.function_hosts import with_functions
 from tests.support.postgres import needs_postgres
 
 pytestmark = [pytest.mark.slow, needs_postgres]
@@ -301,7 +302,7 @@ class Readers(Workload):
 
 def test_default_seeds_lose_the_replies_of_commits_only_where_there_is_a_database():
     def seeds(hosts, **options):
-        plans = (Simulation(Programs(hosts), Readers, **options).case(seed).plan for seed in range(20))
+        plans = (Simulation(with_functions(hosts), Readers, **options).case(seed).plan for seed in range(20))
         return sum(("connection-reset", "after-commit") in {(f.kind, f.step) for f in plan} for plan in plans)
 
     assert seeds({"db": DB}) >= 5

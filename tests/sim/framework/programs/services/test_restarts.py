@@ -18,11 +18,12 @@ import pytest
 import redis
 import sqlalchemy
 
-from quorker_sim import Postgres, Programs, Redis, Simulation, Workload
+from quorker_sim import Postgres, Redis, Simulation, Workload
 from quorker_sim.cases.case import CustomStep
 from quorker_sim.framework.programs.verdict.outages import is_of_outage
 from quorker_sim.world.units import MS
 from tests.sim.framework.programs.running import idle
+from tests.support.function_hosts import with_functions
 from tests.support.postgres import needs_postgres
 
 pytestmark = pytest.mark.slow
@@ -47,7 +48,7 @@ def run_outage(program, server=None, seconds=1, **options):
             yield self.cluster.sleep(500)
             errors.extend(self.cluster.evidence.errors.elements())
 
-    programs = Programs({"db": server or Redis(), "worker": main}, **options)
+    programs = with_functions({"db": server or Redis(), "worker": main}, **options)
     simulation = Simulation(programs, Outage, faults=[], duration=seconds + 0.5)
     return (
         simulation.run(replace(simulation.case(0), custom=(CustomStep(300 * MS, "Outage"),))),

@@ -9,8 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from quorker_sim import Programs, Redis, Simulation, Workload
+from quorker_sim import Redis, Simulation, Workload
 from tests.sim.framework.programs.running import run_script
+from tests.support.function_hosts import with_functions
 
 pytestmark = pytest.mark.slow
 
@@ -47,7 +48,7 @@ class Visits(Workload):
 
 
 def test_it_listens_in_setup_and_in_check():
-    simulation = Simulation(Programs({"web": web, "cache": Redis()}), Visits)
+    simulation = Simulation(with_functions({"web": web, "cache": Redis()}), Visits)
     for seed in range(8):
         simulation.run(seed).check()
 

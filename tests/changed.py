@@ -73,7 +73,6 @@ ALSO = {
     "app/quorker/values/*": ["released/sleeping/*"],
     "app/quorker/worker/*": ["sim/real/*", "e2e/cluster/*"],
     "jepsen_like/*": ["e2e/cluster/*"],
-    f"{SIM}-stubs/*": ["project/test_installed.py"],
     **{
         f"{SIM}/{each}/*": [*SIMULATED_CLUSTER, FAULT_MATRIX]
         for each in ("world", "cases", "cluster", "real", "runs")

@@ -164,8 +164,7 @@ def definition(recurring_id: str, job: NewJob, timing: RecurringTiming) -> SetRe
         decode(encode(command))
     except BadCommand as error:
         raise InvalidInput(f"recurring job {recurring_id!r}: {error.reason}") from None
-    # Likely mistakes in a valid cron expression are only logged, because earlier releases accepted
-    # such expressions.
+    # Likely mistakes in a valid cron expression are only logged.
     for mistake in cron_calendar.mistakes(timing.cron):
         logger.warning("recurring job %s: %s", recurring_id, mistake)
     return command

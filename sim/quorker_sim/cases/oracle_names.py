@@ -1,6 +1,6 @@
 """Lists the names of all oracles, with what each promises, and what its violation would cost.
 
-Programs and released scenario files know some oracles by a name with a code in brackets. People
+Programs and saved scenario files know some oracles by a name with a code in brackets. People
 read the name without the code, and only as a label. Sentences use the promise, or `blame.py`.
 
 `tests/oracles.toml` names the test that makes each oracle report a violation.

@@ -119,7 +119,7 @@ LEFT_OUT: Final = frozenset(
         *_keys("jobs", "max_locks durable_jobs max_bytes compare_entries expire_all"),
     ]
 )
-"""Real processes ignore these scenario keys. Released versions accept them, so they cause a warning
+"""Real processes ignore these scenario keys. Saved files can have them, so they cause a warning
 instead of a refusal. Do not add keys here."""
 
 

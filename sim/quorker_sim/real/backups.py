@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import nullcontext, suppress
-from functools import partial
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -14,7 +13,7 @@ from quorker.admin.backups import back_up
 from quorker_core.disk.identity import Identity
 from quorker_core.disk.storage import StorageSettings
 from quorker_core.errors import QuorkerError
-from quorker_core.history.archive import Archive, Copy
+from quorker_core.history.archive import Archive
 from quorker_core.history.backups import parts_of
 from quorker_core.history.ranges import contains
 from quorker_core.jobs.records.lifecycle import ENDED
@@ -32,7 +31,7 @@ from quorker_sim.world.phrases import listed
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.violation import Violation
 from quorker_transport.client.client import Client
-from quorker_transport.history.backup import new_database, read_history_file
+from quorker_transport.history.backup import new_database
 from quorker_transport.history.sqlite import FILE
 from quorker_transport.machine import running_on
 from quorker_transport.member.backup import write_first_state
@@ -43,17 +42,6 @@ WRITE_SECONDS: Final = 0.03  # for each part of a backup, so that the cluster ch
 
 def open_bytes(content: bytes) -> Backup:
     return open_backup(lambda size, offset: content[offset : offset + size], "backup")
-
-
-def _open(backup: TakenBackup) -> Backup:
-    source = open_bytes(backup.content)
-    if backup.history_file is not None:
-        source.saved = read_history_file(backup.history_file, source, partial(_refuse_warning, backup))
-    return source
-
-
-def _refuse_warning(backup: TakenBackup, text: str) -> None:
-    raise Violation(LOST, f"the restore of a matching history warns: {text}", entry=backup.index)
 
 
 def restore_history(source: Backup, path: Path) -> BackupContents:
@@ -124,11 +112,6 @@ def _check_later_restores(backup: JobStore) -> None:
             raise Violation("tokens grow [C6]", problem, entry=backup.applied_index)
 
 
-async def _store(archive: Archive, part: Copy) -> None:
-    archive.store(part)
-    await trio.sleep(WRITE_SECONDS)
-
-
 async def take_backup(deployment: Deployment, client: Client) -> TakenBackup:
     """Return a backup that the workload has checked."""
     content = bytearray()
@@ -138,16 +121,9 @@ async def take_backup(deployment: Deployment, client: Client) -> TakenBackup:
         content.extend(data)
         await trio.sleep(WRITE_SECONDS)
 
-    site = deployment.site
-    is_apart = site.case.application and site.now_ns() % 3 == 0
-    file = site.scratch / f"history-{site.now_ns()}" if is_apart else None
-    with new_database(file) if file else nullcontext() as database:
-        where = True if database is None else partial(_store, Archive(database))
-        saved = await back_up(client, receive, lambda _: None, stale=False, history=where)
-        if database is not None:
-            database.set_origin(saved.origin)
-    backup = TakenBackup(bytes(content), saved.log_index, acknowledged, file)
-    contents = restore_history(_open(backup), site.scratch / "backup")
+    saved = await back_up(client, receive, lambda _: None, stale=False)
+    backup = TakenBackup(bytes(content), saved.log_index, acknowledged)
+    contents = restore_history(open_bytes(backup.content), deployment.site.scratch / "backup")
     if contents.store.applied_index != backup.index or (contents.missing and not saved.missing):
         problem = (
             f"a backup claims to reach entry {backup.index} and to lack {saved.missing} history records, "
@@ -174,7 +150,7 @@ def restore_cluster(
     for node in site.case.nodes:
         deployment.retire(f"n{node}")
     for node in addresses:
-        source = _open(backup)
+        source = open_bytes(backup.content)
         origin = source.origin
         store = source.store
         computer = deployment.computers[f"n{node}"]

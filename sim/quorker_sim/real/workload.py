@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass
-from pathlib import Path
 from typing import NamedTuple
 
 from quorker_core.jobs.commands.outcome import ApplyResult
@@ -24,8 +23,6 @@ class TakenBackup:
     content: bytes
     index: int
     acknowledged: list[str]
-    # This is set if the history is in a file of its own, and not part of `content`.
-    history_file: Path | None = None
 
 
 class BackupContents(NamedTuple):

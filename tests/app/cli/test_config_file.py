@@ -1,7 +1,6 @@
 """Every setting in quorker.toml reaches its option, is refused or is named in a warning."""
 
 import dataclasses
-import re
 from pathlib import Path
 
 import pytest
@@ -64,14 +63,14 @@ def test_members_workers_and_queues_can_be_tables(options_from):
         ("queues = { mail.urgent = 3 }", "queues in .node. is"),
     ],
 )
-def test_setting_of_the_wrong_shape_is_ignored_with_a_warning(options_from, caplog, lines, message):
-    assert options_from("node", lines) == options_from("node", "")
-    assert [bool(re.search(message, each)) for each in caplog.messages] == [True]
+def test_setting_of_the_wrong_shape_is_refused(options_from, lines, message):
+    with pytest.raises(ConfigurationError, match=message):
+        options_from("node", lines)
 
 
-def test_key_that_is_set_in_two_spellings_takes_the_last_value_with_a_warning(options_from, caplog):
-    assert options_from("node", 'secret_file = "a"\nsecret-file = "b"').secret_file.name == "b"
-    assert "sets secret_file twice" in caplog.text
+def test_key_that_is_set_in_two_spellings_is_refused(options_from):
+    with pytest.raises(ConfigurationError, match="sets secret_file twice"):
+        options_from("node", 'secret_file = "a"\nsecret-file = "b"')
 
 
 @pytest.mark.parametrize(

@@ -38,7 +38,7 @@ async def test_status_shows_the_last_backup_and_the_cluster_keeps_its_warning_ag
 
     assert await run(node, "backup stale.backup --stale") == EXIT_OK
     assert await shown() is None
-    assert await run(node, "backup a.backup --verify --history a.history") == EXIT_OK
+    assert await run(node, "backup a.backup --verify") == EXIT_OK
     first = await shown()
     assert (first["bytes"], first["warn_after_ms"]) == (
         (await trio.Path("a.backup").stat()).st_size,
@@ -51,13 +51,12 @@ async def test_status_shows_the_last_backup_and_the_cluster_keeps_its_warning_ag
 
 @pytest.mark.trio
 async def test_backup_that_fails_its_verification_replaces_no_file_and_is_not_recorded(node, monkeypatch):
-    files = [trio.Path("cut.backup"), trio.Path("cut.history")]
-    for file in files:
-        await file.write_text("of yesterday")
+    file = trio.Path("cut.backup")
+    await file.write_text("of yesterday")
     footer = BackupEncoder.footer
     monkeypatch.setattr(BackupEncoder, "footer", lambda encoder: footer(encoder)[:-1])
-    assert await run(node, "backup cut.backup --verify --history cut.history") == EXIT_CORRUPT
-    assert [await file.read_text() for file in files] == ["of yesterday"] * 2
+    assert await run(node, "backup cut.backup --verify") == EXIT_CORRUPT
+    assert await file.read_text() == "of yesterday"
     assert last_backup_in(node.replica.store) == LastBackup()
 
 

@@ -2,8 +2,10 @@
 
 import shutil
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
+import trio
 
 from quorker.admin.backups import back_up
 from quorker.cli.backup_streams import read_input
@@ -11,6 +13,7 @@ from quorker.cli.backups import backup, restore
 from quorker.cli.options import ClientOptions
 from quorker_core.errors import CorruptionError, InvalidInput, Rejected
 from quorker_core.jobs.commands import catalogue as c
+from quorker_jepsen_like.released import python_with
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.client.client import Client
 from tests.e2e.cluster.test_job_history import fill, found, unavailable
@@ -18,9 +21,17 @@ from tests.support.local_cluster import local_cluster
 
 pytestmark = [pytest.mark.trio, pytest.mark.slow]
 
+WHEEL = Path(__file__).parents[2] / "released/0.11.0/quorker-0.11.0-py3-none-any.whl"
+
 
 def options(cluster):
     return ClientOptions(address=(cluster[1].address,))
+
+
+async def back_up_in_two_files(cluster, file, history):
+    """Take a backup with the last release that could write the history to a second file."""
+    command = [python_with(WHEEL), "-m", "quorker", "backup", file, "--history", history]
+    await trio.run_process([*command, "--address", cluster[1].address], capture_stdout=True)
 
 
 async def restored(cluster, file, **given):
@@ -50,7 +61,7 @@ async def test_each_kind_of_backup_has_the_history_unless_it_is_left_out(tmp_pat
         before = {path: path.read_bytes() for path in killed.glob("history/*")}
         await backup(tmp_path / "plain", client=options(cluster))
         await backup(tmp_path / "stale", stale=True, client=options(cluster))
-        await backup(tmp_path / "pair", history=tmp_path / "second", client=options(cluster))
+        await back_up_in_two_files(cluster, tmp_path / "pair", tmp_path / "second")
         await backup(tmp_path / "small", no_history=True, client=options(cluster))
         await backup(tmp_path / "stopped", data=killed)
         assert read_input(tmp_path / "plain").on_disk == 600
@@ -98,13 +109,17 @@ async def test_job_that_moves_from_disk_to_memory_during_a_backup_is_saved_or_re
 async def test_restore_detects_a_history_file_of_another_cluster_or_another_backup(tmp_path, capsys):
     async with local_cluster(tmp_path / "other", 1, cluster="other") as other:
         await fill(other)
-        await backup(tmp_path / "unused", history=tmp_path / "foreign", client=options(other))
+        await back_up_in_two_files(other, tmp_path / "unused", tmp_path / "foreign")
     async with local_cluster(tmp_path, 1) as cluster:
         ids = await fill(cluster)
-        await backup(tmp_path / "first", history=tmp_path / "first.history", client=options(cluster))
+        await back_up_in_two_files(cluster, tmp_path / "first", tmp_path / "first.history")
         await cluster[1].submit(c.RequeueJob(ids[0]))
-        await backup(tmp_path / "second", history=tmp_path / "second.history", client=options(cluster))
-        for wrong, why in (("foreign", "another cluster"), ("first", "--history` wrote"), ("none", "wrote")):
+        await back_up_in_two_files(cluster, tmp_path / "second", tmp_path / "second.history")
+        for wrong, why in (
+            ("foreign", "another cluster"),
+            ("first", "history file"),
+            ("none", "history file"),
+        ):
             with pytest.raises(InvalidInput, match=why):
                 restore(tmp_path / "first", tmp_path / "refused", history=tmp_path / wrong)
             assert not (tmp_path / "refused").exists()

@@ -12,13 +12,13 @@ from quorker_core.timing import SHUTDOWN_SECONDS, TIMINGS
 from quorker_sim.cases.case import FOREVER_NS, FaultKind, OpKind
 from quorker_sim.cases.deployments.faults import links_of, usual_delays
 from quorker_sim.cases.deployments.vocabulary import (
-    ALIASES,
     CHANGES,
     CLUSTER,
     FAULT_KEYS,
     FAULTS,
     OP_KEYS,
     OPS,
+    WORDS_FOR_KINDS,
 )
 from quorker_sim.cases.real_processes import left_out, obstacles
 from quorker_sim.cases.real_stack import timing_of
@@ -31,7 +31,7 @@ NEEDED = {"delay": "10ms", "by": "-3s", "member": 2}
 
 def file(*lines, **cluster):
     lines = [{"at": "1s", **{key.rstrip("_"): value for key, value in line.items()}} for line in lines]
-    ops = [line for line in lines if ALIASES.get(line.get("kind"), [line.get("kind")])[0] in OPS]
+    ops = [line for line in lines if line.get("kind") in OPS]
     return {"cluster": cluster, "ops": ops, "plan": [line for line in lines if line not in ops]}
 
 
@@ -57,31 +57,12 @@ def test_each_word_is_read_and_saved_and_runs_on_real_processes(word):
     assert (obstacles(scenario), left_out(scenario)) == ({}, [])
 
 
-@pytest.mark.parametrize(
-    ("former", "line"),
-    [
-        ({"kind": "client-crash", "client": 2}, {"kind": "kill", "worker": 2}),
-        ({"kind": "crash", "node": 2}, {"kind": "kill", "member": 2}),
-        ({"kind": "client-pause", "target": "holder"}, {"kind": "freeze", "target": "holder"}),
-        (
-            {"kind": "isolate", "target": "leader"},
-            {"kind": "partition", "target": "leader", "from": "members"},
-        ),
-        ({"kind": "split", "amount": [1, 2]}, {"kind": "partition", "member": [1, 2], "from": "members"}),
-        (
-            {"kind": "wall-jump", "node": 1, "amount": "-5s"},
-            {"kind": "wrong-clock", "member": 1, "by": "-5s"},
-        ),
-        ({"kind": "close", "node": 1}, {"kind": "sigterm", "worker": 1, "for": "0s"}),
-        (
-            {"kind": "increment", "counter": "x", "patience": "2s"},
-            {"kind": "write", "name": "x", "wait_for": "2s"},
-        ),
-        ({"kind": "read-linear"}, {"kind": "read", "consistency": "linearizable"}),
-    ],
-)
-def test_released_name_means_the_same_as_the_new_word(former, line):
-    assert case_of(former, workers=2) == case_of(line, workers=2)
+@pytest.mark.parametrize(("kind", "word"), WORDS_FOR_KINDS.items())
+def test_kind_of_a_test_case_is_refused_with_the_word_to_write(kind, word):
+    assert word in {*FAULTS, *CHANGES, *OPS}
+    assert kind not in {*FAULTS, *CHANGES, *OPS}
+    with pytest.raises(InvalidInput, match=f"'{kind}' is a word of files without .*; write '{word}'"):
+        case_of({"kind": kind})
 
 
 def test_fault_without_for_lasts_to_the_end_and_strikes_each_target():
@@ -133,7 +114,7 @@ def test_replacement_removes_first_and_joins_the_same_zone():
         (file({"kind": "kill"}), "say whom this kill strikes"),
         (file({"kind": "kill", "member": 4}), "must name members from 1 to 3"),
         (file({"kind": "kill", "member": 1, "target": "leader"}), "contradicts `member`"),
-        (file({"kind": "kill", "member": 1, "node": 1}), "has this key twice"),
+        (file({"kind": "kill", "node": 1}), "unknown key 'node'; .*member"),
         (file({"kind": "kill", "zone": "a"}), "add `zones`"),
         (file({"kind": "full-disk", "worker": 1}), "strikes only members"),
         (file({"kind": "slow-link", "member": 1}), "'delay' is missing"),

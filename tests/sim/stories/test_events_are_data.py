@@ -145,7 +145,7 @@ def test_events_can_be_serialized():
 def test_lock_keeps_its_name_in_a_violation_that_names_only_its_token(name):
     scenario = {
         "cluster": {"members": 1, "workers": 2, "lease": "5s"},
-        "plan": [{"at": "1.5s", "kind": "isolate", "worker": 1, "for": "7s"}],
+        "plan": [{"at": "1.5s", "kind": "partition", "from": "members", "worker": 1, "for": "7s"}],
         "ops": [{"kind": "lock", "worker": 1, "at": "1s", "name": name, "work": "8s"}],
     }
     with planted(MUTANTS["holders-do-not-stop"]):

@@ -10,7 +10,6 @@ from quorker_sim.world.violation import About
 SOURCE = Path(quorker_sim.__file__).parent
 OF_USERS_CODE = (
     "framework/",
-    "framework/protocol/",
     "cluster/oracles/machines.py",
     "runs/machine_cluster.py",
 )

@@ -174,9 +174,7 @@ def decisions(
     else:
         document = {
             "parts": [{**asdict(each), "percent": each.percent} for each in parts],
-            "undecided": [
-                {**asdict(each), "excuse": ""} for each in missed
-            ],  # Released versions have this key.
+            "undecided": [asdict(each) for each in missed],
             "below_floor": short,
         }
         print_json(document, output)

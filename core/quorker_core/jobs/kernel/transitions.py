@@ -134,7 +134,7 @@ def enter_all(
     only in numbers. A job that is given a token counts one more delivery.
     """
     has_ended = name in ENDED
-    states_max = kernel.limits.states_max
+    states_max = kernel.limits.history_max
     record_size = 0
     wt = kernel.wt
     log_index = kernel.applied_index
@@ -186,8 +186,8 @@ def with_state(kernel: Kernel, job: Job, record: StateRecord) -> tuple[States, i
 
 
 def _newest(kernel: Kernel, states: States, size: int) -> tuple[States, int]:
-    """Return the newest `states_max` states, and the job's size without the older ones."""
-    surplus = max(0, len(states) - kernel.limits.states_max)
+    """Return the newest `history_max` states, and the job's size without the older ones."""
+    surplus = max(0, len(states) - kernel.limits.history_max)
     return states[surplus:], size - sum(state_size(kernel.jobs.weights, old) for old in states[:surplus])
 
 

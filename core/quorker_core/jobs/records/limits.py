@@ -33,7 +33,7 @@ class StoreLimits:
     max_state_bytes: int = 3 * 2**29
     reserve_percent: int = 125
     max_lost_deliveries: int = 10
-    history_max: int = STATES_MAX
+    history_max: int = STATES_MAX  # how many past states a job keeps
     succeeded_ttl_ms: int = _DAY
     deleted_ttl_ms: int = _DAY
     failed_ttl_ms: int = 7 * _DAY
@@ -54,12 +54,6 @@ class StoreLimits:
         """Return how many jobs one log entry may take from the queues. By default, that is as many
         as one command can enqueue."""
         return 2 * self.piece
-
-    @property
-    def states_max(self) -> int:
-        """Return how many past states a job keeps. The field is named `history_max` for
-        compatibility with released versions."""
-        return self.history_max
 
     def values(self) -> tuple[int, ...]:
         """Return the limits that the store's format level supports, in the order of

@@ -274,7 +274,7 @@ def _has_only_its_own_entry(store: Tables, job: Job) -> bool:
     """Return whether the job's queue entry is certain to agree with its state on being woken. An
     entry keeps that from when it was added, also if the storage API changes the state."""
     was_woken = any(each.data == WOKEN for each in job.states if each is not job.current)
-    was_woken |= job.id in store.steps and len(job.states) >= store.limits.states_max  # may be forgotten
+    was_woken |= job.id in store.steps and len(job.states) >= store.limits.history_max  # may be forgotten
     return job.state == ENQUEUED and len(store.queues.entries_of(job)) == 1 and not was_woken
 
 

@@ -11,11 +11,10 @@ from quorker.admin.backups import back_up
 from quorker.cli.backup_streams import read_input
 from quorker.cli.backups import backup, restore
 from quorker.cli.options import ClientOptions
-from quorker_core.errors import CorruptionError, InvalidInput, Rejected
+from quorker_core.errors import CorruptionError, InvalidInput
 from quorker_core.jobs.commands import catalogue as c
 from quorker_jepsen_like.released import python_with
 from quorker_jepsen_like.waiting import wait_until
-from quorker_transport.client.client import Client
 from tests.e2e.cluster.test_job_history import fill, found, unavailable
 from tests.support.local_cluster import local_cluster
 
@@ -77,15 +76,7 @@ async def test_each_kind_of_backup_has_the_history_unless_it_is_left_out(tmp_pat
         assert "does not contain the finished jobs" in capsys.readouterr().err
 
 
-@pytest.mark.parametrize("is_old_member", [False, True])
-async def test_job_that_moves_from_disk_to_memory_during_a_backup_is_saved_or_reported_as_missing(
-    tmp_path, monkeypatch, is_old_member
-):
-    async def unsupported(_):
-        raise Rejected("unsupported", "")
-
-    if is_old_member:
-        monkeypatch.setattr(Client, "copy_history", unsupported)
+async def test_job_that_moves_from_disk_to_memory_during_a_backup_is_saved(tmp_path):
     async with local_cluster(tmp_path, 1) as cluster:
         ids, chunks = await fill(cluster), []
 
@@ -100,10 +91,9 @@ async def test_job_that_moves_from_disk_to_memory_during_a_backup_is_saved_or_re
         await wait_until(lambda: not cluster[1].job_history.archive.watchers, "the member has let go")
         (tmp_path / "backup").write_bytes(b"".join(chunks))
         node = await restored(cluster, tmp_path / "backup")
-        lost = {*ids} - {*await found(node, ids)}
-        expected = ({ids[7]}, 1, ((8, 9),)) if is_old_member else (set(), 0, ())
-        assert (lost, saved.missing, node.job_history.gaps) == expected
-        assert (await node.query("state_counts", {})).value["Deleted"] == 300 - len(lost)
+        assert {*await found(node, ids)} == {*ids}
+        assert (saved.missing, node.job_history.gaps) == (0, ())
+        assert (await node.query("state_counts", {})).value["Deleted"] == 300
 
 
 async def test_restore_detects_a_history_file_of_another_cluster_or_another_backup(tmp_path, capsys):

@@ -1,7 +1,7 @@
 """Moves a cluster to the newest version of a user's state machine that all members have.
 
 A `SwitchCode` in the log binds every member: each replay needs the class that it names, and the
-same outcome. So the leader proposes one only after a trial (decision 107):
+same outcome. So the leader proposes one only after a trial (decision 71):
 
 1. Each member reports the versions of its classes. The newest that all have is the target.
 2. Each member passes a copy of its state through all classes up to the target, and reports the

@@ -81,11 +81,8 @@ class Injection:
         if isinstance(member, str):
             return {"host": member}
         whom, count = ("clients", clients) if self._kind in OF_CLIENTS else ("nodes", len(nodes))
-        if not isinstance(member, int) or not 1 <= member <= max(count, len(nodes)):
+        if not isinstance(member, int) or not 1 <= member <= count:
             raise InvalidInput(f"{self.call}: {member!r} must be one of the {whom} 1 to {count}")
-        if member > count:  # Released versions accept the number of any node for a client.
-            member = (member - 1) % count + 1
-            self.doubts.append(f"there are {count} clients, so it strikes client {member}; use `client.id`")
         return {"client" if self._kind in OF_CLIENTS else "node": member}
 
     def _amount(self, amount: object) -> object:

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from quorker_core.errors import InvalidInput
 from quorker_sim import CustomFault, Oracle, Simulation, Workload
 from quorker_sim.cases.case import Case, CustomStep, Fault, FaultKind, JobsKnobs, NetworkKnobs, Point, Trap
 from quorker_sim.cases.fault_table import rule_of
@@ -201,6 +202,16 @@ def test_inject_takes_plain_numbers_in_the_units_of_a_case():
     with pytest.warns(SimulationWarning, match=r"amount=2 is a bit mask; write amount=\[1\]"):
         told = Simulation(TARGETS["programs"][0], inject, faults=[]).run().outline()
     assert [words for words in ("5% too fast", "3 ms longer", "separates a from") if words not in told] == []
+
+
+def test_inject_refuses_a_client_number_that_only_a_member_has():
+    def inject(cluster):
+        with pytest.raises(InvalidInput, match="4 must be one of the clients 1 to 3"):
+            cluster.inject("client-pause", 4, ms=1)
+        yield cluster.sleep(1)
+
+    case = parse({"simulation": "a.py", "voters": 5, "jobs": {"clients": 3}}).case
+    Simulation(TARGETS["machine"][0], inject, members=5).run(case).check()
 
 
 def test_requests_are_spread_over_the_whole_duration():

@@ -421,7 +421,7 @@ def test_encrypted_key_is_refused_without_a_prompt(authority, caplog):
 
 @pytest.fixture
 async def pair(authority):
-    """A `TlsPipe`, and at its other end the stream that released versions use."""
+    """A `TlsPipe`, and at its other end trio's own TLS stream."""
     near, far = trio.testing.memory_stream_pair()
     tls = authority.tls("node1.example.org")
     pipe = TlsPipe(pipe_over(near), tls)

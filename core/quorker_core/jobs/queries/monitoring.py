@@ -172,7 +172,7 @@ def _oldest_candidates(rows: OrderedRows[Any]) -> Iterator[Any]:
 
 def servers(tables: Tables, start: Start = 0, count: Count = bounds.INT64_MAX) -> list[AnnouncementRow]:
     """Return the workers that have announced themselves through the storage API, in order of id.
-    Clients of released versions give no `count`, and expect all of them."""
+    Without `count`, return all of them."""
     return [AnnouncementRow(**row._asdict()) for row in tables.collections.servers.page(start, start + count)]
 
 

@@ -38,7 +38,7 @@ class Orders(Workload):
         yield client.call(pay, self.version, draw.below(1_000_000), timeout_ms=10_000)
 
 
-shop = Programs({"shop": "checkout:serve"}, app=app, real_worker=True)
+shop = Programs({"shop": "checkout:serve"}, app=app)
 charged_once = ExactlyOnce(written=lambda call: call.request[2], found=lambda _: charges.values())
 simulation = Simulation(shop, Orders("v1"), charged_once)
 fixed = Simulation(shop, Orders("v2"), charged_once)

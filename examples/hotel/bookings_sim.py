@@ -45,9 +45,9 @@ double_booking = Simulation(Programs({"web": web, "db": first_db}), Guests)
 db = Postgres("manage.py migrate", database="hotel")
 with_constraint = Simulation(Programs({"web": web, "db": db}), Guests)
 
-with_jobs = Programs({"web": web, "db": db}, app=app, workers_on=["web"], real_worker=True)
+with_jobs = Programs({"web": web, "db": db}, app=app, workers_on=["web"])
 early_job = Simulation(with_jobs, Confirmations("book_and_enqueue"))
 lost_job = Simulation(with_jobs, Confirmations("book_on_commit"))
 
-with_relay = Programs({"web": f"OUTBOX=1 {web}", "db": db}, app=app, workers_on=["web"], real_worker=True)
+with_relay = Programs({"web": f"OUTBOX=1 {web}", "db": db}, app=app, workers_on=["web"])
 with_outbox = Simulation(with_relay, Confirmations("book_with_outbox"))

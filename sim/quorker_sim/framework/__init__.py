@@ -5,7 +5,7 @@ Users subclass the classes of `parts`, and act through the objects of `handles`.
 ready oracles. In each run, the `timeline` leads through the phases, and the `director` runs the
 parts as simpy processes. Each kind of code under test is one of the `subjects`. `on_machine` and
 `on_hosts` put the timeline on the fast simulator, which runs a state machine or sans-IO `hosts`.
-`on_app` and `on_programs` put it on the real stack, which runs an App or ordinary `programs`. Each
+`on_app` and `on_programs` put it in a `real_run`, which has an App or ordinary `programs`. Each
 run leaves its `evidence`, which a `search` sums up. `seed_runs` spreads a search over processes,
 and `steering` applies the options of pytest.
 

@@ -18,6 +18,7 @@ from quorker_core.history.database import HistoryUnavailable
 from quorker_core.history.ranges import Ranges, without
 from quorker_core.jobs.records.finished import Record
 from quorker_transport.history.sqlite import FILE, SqliteDatabase
+from quorker_transport.machine import REAL, running_on
 
 
 def _covered_by(database: SqliteDatabase) -> Ranges:
@@ -44,7 +45,8 @@ class HistoryDisk(SqliteDatabase):
         try:
             if not self._has_power or self._is_failing:
                 raise HistoryUnavailable("disk I/O error")
-            with super()._connected() as connection:
+            # A simulated program inside the member may ask, but SQLite must stay real.
+            with running_on(REAL), super()._connected() as connection:
                 yield connection
         except HistoryUnavailable as error:
             # Members send the error's text over the network, so remove the temporary path, which

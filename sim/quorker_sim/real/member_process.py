@@ -7,14 +7,14 @@ Until then the process is frozen, what it has sent since the sync is held back, 
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TypeVar
 
 import trio
 
 from quorker_sim.cases.real_stack import blocking_sync_ns
 from quorker_sim.real.devices import Computer, Process, Site
-from quorker_sim.stories.events import EventKind
+from quorker_sim.stories.events import EventKind, Note
 from quorker_transport.machine import REAL, running_on
 
 T = TypeVar("T")
@@ -26,6 +26,7 @@ class MemberProcess(Process):
     def __init__(self, site: Site, computer: Computer) -> None:
         super().__init__(site, computer)
         self.slow_syncs = self.blocking_syncs = 0
+        self.guest: Process | None = None  # runs a user's App in this process
         self._is_beside_loop = False
         self._synced_at = 0.0
 
@@ -35,6 +36,15 @@ class MemberProcess(Process):
         computer = self.computer
         median_ns = case.disk.median_ns * computer.disk_slowness
         return computer.is_disk_stalled or median_ns >= blocking_sync_ns(case)
+
+    @property
+    def family(self) -> Sequence[Process]:
+        return [self] if self.guest is None or self.guest.is_dead else [self, self.guest]
+
+    def kill(self, how: str | Note = "loses power") -> None:
+        super().kill(how)
+        if self.guest is not None:
+            self.guest.kill(how)
 
     def perf_counter(self) -> float:
         return max(self.site.seconds(), self._synced_at)
@@ -68,7 +78,7 @@ class MemberProcess(Process):
         if not self.is_syncing:
             self.is_syncing = True
             self.held_back = self.held_back or []
-            self.site.frozen.add(self)
+            self.site.frozen.update(self.family)
             with running_on(REAL):  # A task of this process would be frozen too.
                 self.site.nursery.start_soon(self._wait_for_sync)
 

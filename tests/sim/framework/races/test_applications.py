@@ -230,7 +230,7 @@ def test_get_or_create_of_django_needs_a_unique_index(program):
 def test_double_and_lost_jobs_are_found_and_an_outbox_passes(program, fixed):
     program.write_text(JOBS.format(fixed=fixed))
     hosts = {"web": "uvicorn raced:api --host 0.0.0.0", "db": Postgres("raced:migrate", sql=POSTS)}
-    programs = Programs(hosts, app=importlib.import_module("raced").app, workers_on=["web"], real_worker=True)
+    programs = Programs(hosts, app=importlib.import_module("raced").app, workers_on=["web"])
     search = Races(programs, {"order": lambda: requests.post(f"{URL}/order")}).search()
     expected = [
         ("order & order", ["jobs of confirm: 1 too many"]),

@@ -1,4 +1,5 @@
-"""Lets programs use SQLite. Each host has its own databases, which outlive its crashes.
+"""Lets programs use SQLite. Each host has its own databases, which outlive its crashes. In a run
+without hosts, all clients share their databases, because nothing else could hold an App's data.
 
 The real SQLite runs on files in the scratch directory of the run, and not on the simulated disk,
 because Python cannot give it another file system. A crash rolls back the open transactions and
@@ -367,6 +368,8 @@ def _open(real: Any, database: Any, *args: Any, **named: Any) -> sqlite3.Connect
 
 
 def _folder_of(process: ProgramProcess) -> Path:
+    if process.shares_databases:
+        return process.site.scratch / "databases"
     return process.site.scratch / process.name / "databases"
 
 
@@ -407,10 +410,11 @@ def _target(process: ProgramProcess, path: str, *, is_uri: bool) -> str:
     folder = _folder_of(process)
     if path in ("", ":memory:") or options.get("mode") == "memory":
         options["mode"] = "memory"
-        file = folder / str(process.start_number) / quote(path, safe="")
+        file = folder / process.name / str(process.start_number) / quote(path, safe="")
     else:
         file = folder / _file_name(path)
-        _check_other_copies(process, path)
+        if not process.shares_databases:
+            _check_other_copies(process, path)
         _prepare(overlay.name_of(path), file, creates=options.get("mode", "rwc") == "rwc")
     return f"file:{quote(str(file))}?{urlencode(options)}"
 
@@ -427,7 +431,7 @@ def _prepare(name: str, file: Path, *, creates: bool) -> None:
             is_new = files.reserve_for_sqlite(name, creates=creates)
     except OSError as error:
         raise sqlite3.OperationalError(CANNOT_OPEN) from error
-    if not is_new:
+    if not is_new or (here().shares_databases and _exists(file)):
         return
     for suffix in ("", "-wal", "-shm", "-journal"):
         contents = overlay.contents_of(name + suffix)
@@ -437,6 +441,11 @@ def _prepare(name: str, file: Path, *, creates: bool) -> None:
             copy.unlink(missing_ok=True)
             if contents is not None:
                 copy.write_bytes(contents)
+
+
+def _exists(file: Path) -> bool:
+    with running_on(REAL):
+        return file.exists()
 
 
 def _register(table: dict[Any, Any], real: Any, /, *args: Any) -> None:

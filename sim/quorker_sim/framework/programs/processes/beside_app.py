@@ -7,8 +7,10 @@ process too, and a worker on such a host runs the tasks of the copy.
 from __future__ import annotations
 
 import importlib
+import signal
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import AbstractContextManager, asynccontextmanager, nullcontext
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -19,22 +21,23 @@ from quorker.client.gateway import LoopGateway
 from quorker.connection_context import OpenConnection
 from quorker.options import WorkerSettings
 from quorker.runtime.loop_choice import enter_internal_loop
-from quorker_sim.framework.app_process import connecting, simulating_app, working
+from quorker_sim.framework.app_process import connecting, simulating_app
 from quorker_sim.framework.evidence import Demands
 from quorker_sim.framework.programs.network.asyncio_loop import WorkerLoop
 from quorker_sim.framework.programs.processes.hosts import ProgramDeployment
+from quorker_sim.framework.programs.processes.in_member import log_failure_as_guest
 from quorker_sim.framework.programs.processes.named import SeveralPrograms
 from quorker_sim.framework.programs.processes.outbox_watch import OutboxWatch
 from quorker_sim.framework.programs.processes.process import ProgramProcess, here, refuse
 from quorker_sim.framework.programs.processes.real_worker import (
     OF_WORKERS,
     open_real_worker,
-    warn_of_omissions,
     worker_patches,
 )
 from quorker_sim.framework.programs.processes.worker_command import hosts_with_worker_command, worker_command
 from quorker_sim.framework.programs.standard_library import Replacements, instead
 from quorker_sim.framework.programs.threading.threads import in_thread
+from quorker_sim.real.app_support import GRACE_SECONDS
 from quorker_transport.connection import Connection
 
 
@@ -49,13 +52,17 @@ class AppConnections:
         self._with_command = hosts_with_worker_command(self._installation.mains)
         self.outboxes = OutboxWatch(self._installation, self._has_relay, proofs)
         self._gateways: dict[ProgramProcess, LoopGateway] = {}
+        self._worker_ends: dict[ProgramProcess, trio.Event] = {}
         self._copies: dict[ProgramProcess, App] = {}
 
     def simulating(self) -> AbstractContextManager[None]:
         def run_in_thread(call: Callable[[], object]) -> Awaitable[object]:
             return in_thread(call)()
 
-        more = {"quorker.worker.executor.Executor._run_in_thread": staticmethod(run_in_thread)}
+        more = {
+            "quorker.worker.executor.Executor._run_in_thread": staticmethod(run_in_thread),
+            "quorker.worker.reports.log_failure": log_failure_as_guest,
+        }
         return nullcontext() if self._app is None else simulating_app(self._app, {**more, **worker_patches()})
 
     def replacements(self) -> Replacements:
@@ -101,19 +108,20 @@ class AppConnections:
         if self._app is None or cluster is None:
             yield
             return
-        async with connecting(self._app, cluster) as (gateway, nursery):
+        async with connecting(self._app, cluster) as gateway:
             self._gateways[process] = gateway
-            has_worker = self._adds_worker(process)
-            process.has_foreign_jobs = has_worker and process.is_client
-            working_now: Any = nullcontext()
-            if has_worker and self._installation.has_real_workers:
-                process.spawn(partial(self._run_real_worker, self._app, process))
-            elif process.has_foreign_jobs:
-                working_now = self._working(self._app, process)
-            elif has_worker:
-                nursery.start_soon(self._work_on_host, self._app, process)
-            async with working_now:
-                yield
+            if self._adds_worker(process):
+                process.has_foreign_jobs = process.is_client
+                self._worker_ends[process] = trio.Event()
+                process.spawn(partial(self._run_worker, self._app, process))
+            yield
+
+    async def until_client_ends(self, client: ProgramProcess) -> None:
+        """Wait until the client's worker has shut down. A client without one ends on SIGTERM."""
+        if client not in self._worker_ends:
+            await trio.sleep_forever()
+        client.handlers[signal.SIGTERM] = signal.SIG_IGN  # The worker waits for `stopping`.
+        await self._worker_ends[client].wait()
 
     def _has_added_worker(self, computer: ProgramProcess) -> bool:
         """Return whether a computer has a worker that none of its own commands starts."""
@@ -130,8 +138,7 @@ class AppConnections:
         return is_last and self._has_added_worker(process)
 
     def _has_relay(self, computer: ProgramProcess) -> bool:
-        is_added = self._installation.has_real_workers and self._has_added_worker(computer)
-        return is_added or computer.name in self._with_command
+        return self._has_added_worker(computer) or computer.name in self._with_command
 
     def _loop_of(self, process: ProgramProcess) -> WorkerLoop:
         return WorkerLoop(self._deployment.loop_of(process))
@@ -150,26 +157,15 @@ class AppConnections:
         await process.up.wait()  # The program has set its variables, such as Django's settings.
         return await in_thread(load)()
 
-    # ------------------------------------------------------------------ workers that only run jobs
-
-    def _working(self, app: App, process: ProgramProcess) -> Any:
-        warn_of_omissions(app, self._proofs)
-        return working(
-            app, process, self._gateways[process], self._loop_of(process), self._deployment.knobs.slots
-        )
-
-    async def _work_on_host(self, app: App, process: ProgramProcess) -> None:
-        async with self._working(await self._load(app, process), process):
-            await trio.sleep_forever()
-
-    # ------------------------------------------------------------------ real workers
-
-    async def _run_real_worker(self, app: App, process: ProgramProcess) -> None:
+    async def _run_worker(self, app: App, process: ProgramProcess) -> None:
         if self._installation.runs_in == "asyncio":
             enter_internal_loop()  # The simulator's own trio must not decide the loop of a task.
         settings = WorkerSettings(self._deployment.knobs.slots, None)
+        if process.is_client:
+            settings = replace(settings, shutdown_seconds=GRACE_SECONDS)  # A shutdown interrupts jobs.
         async with self._real_worker(await self._load(app, process), settings):
             await process.stopping.wait()
+        self._worker_ends[process].set()
 
     @asynccontextmanager
     async def _real_worker(self, app: App, settings: WorkerSettings) -> AsyncGenerator[OpenConnection]:

@@ -17,7 +17,6 @@ from quorker.worker.relay import Relay
 from quorker_sim.framework.evidence import Demands
 from quorker_sim.framework.programs.processes.hosts import Installation
 from quorker_sim.framework.programs.processes.process import ProgramProcess, here
-from quorker_sim.framework.programs.processes.worker_command import hosts_with_worker_command
 from quorker_sim.framework.programs.services.postgres.host import Postgres
 from quorker_sim.framework.programs.standard_library import Replacements
 
@@ -36,7 +35,7 @@ class OutboxWatch:
         self._has_relay = has_relay
         self._proofs = proofs
         mains = installation.mains
-        self._has_any_relay = installation.has_real_workers or bool(hosts_with_worker_command(mains))
+        self._has_any_relay = installation.has_cluster
         self._servers = [name for name, main in mains.items() if isinstance(main, Postgres)]
         # For each table with rows, the time by which they were committed, if known.
         self._committed_ns: dict[_Table, int | None] = {}
@@ -65,10 +64,9 @@ class OutboxWatch:
         if self._has_any_relay if is_shared else self._has_relay(here()):
             self._committed_ns[table] = None
         else:
-            where = "" if is_shared else ", and add the rows on a host that is in `workers_on`"
             self._proofs.expect(
                 f"{here().name} adds rows to the outbox {outbox.name}, but runs no relay for its database: "
-                f"pass real_worker=True to Programs{where}"
+                "pass app=... to Programs, and name the host of an SQLite database in `workers_on`"
             )
         return real(outbox, *args)
 

@@ -104,6 +104,7 @@ class ProgramProcess(Process):
         self.memory: Memory | None = None  # None means the shared modules.
         self.up = trio.Event()  # set when the program has started, and waits for the first time
         self.has_foreign_jobs = False  # whether this is a client whose worker runs the hosts' jobs
+        self.shares_databases = False  # whether all clients have the same SQLite databases
         self.in_main_thread: Callable[[Callable[[], None]], None] = lambda call: call()
         self.memories = memories
         self._waiting: list[trio.CancelScope] = []
@@ -208,13 +209,8 @@ class ProgramProcess(Process):
         for child in self.children:
             child.drop_objects()
 
-    def freeze(self) -> None:
-        super().freeze()
-        self.site.frozen.update(self.family[1:])
-
     def resume(self) -> None:
         if not self.is_dead or self.site.is_over:
-            self.site.frozen.difference_update(self.family[1:])
             super().resume()
 
     def stop(self, restart_seconds: float) -> None:

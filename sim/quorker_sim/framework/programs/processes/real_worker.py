@@ -21,7 +21,6 @@ from quorker.options import WorkerSettings
 from quorker.worker.loops import AsyncioLoop
 from quorker.worker.worker import OpenExecutor, open_worker_on
 from quorker_sim.framework.app_process import narrated_executor, needs_worker_processes
-from quorker_sim.framework.evidence import Demands
 from quorker_sim.framework.programs.processes.process import here
 from quorker_sim.framework.programs.standard_library import Replacements
 from quorker_sim.framework.programs.threading.threads import in_thread
@@ -88,18 +87,3 @@ def worker_patches() -> dict[str, object]:
 
 
 OF_WORKERS: Final[Replacements] = {"quorker.hooks:_call_quietly": _call_stop_hook}
-
-
-def warn_of_omissions(app: App, proofs: Demands) -> None:
-    """Let a search warn of what only a real worker would run."""
-    parts: dict[str, object] = {
-        "the on_worker_start hooks": app.at_worker_start,
-        "the on_worker_stop hooks": app.at_worker_stop,
-        "the on_process_start hooks": app.at_process_start,
-        "the on_process_stop hooks": app.at_process_stop,
-        "the outbox relay": app.outboxes,
-    }
-    if omitted := [name for name, part in parts.items() if part]:
-        proofs.expect(
-            f"the workers of {app.name!r} leave out {', '.join(omitted)}: pass real_worker=True to Programs"
-        )

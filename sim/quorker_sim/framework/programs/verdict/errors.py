@@ -162,8 +162,15 @@ class ErrorJudge:
             fatal = TYPOS
         self._weigh_all(process, error, "logs", fatal)
 
+    def on_escaped_task(self, process: Process, error: BaseException) -> None:
+        """Judge a blunder of a job or of a step at once, because a retry may hide it."""
+        for each in self._unexpected(error):
+            if isinstance(each, BLUNDERS):
+                self._weigh(process, each, "raises", BLUNDERS)
+
     def on_failed_attempt(self, process: Process, error: BaseException) -> None:
         """Judge the error of a job or of a step that its worker logs only as a warning."""
+        self.on_escaped_task(process, error)
         for each in self._unexpected(error):
             self._excuse(process, each, "logs")
         self._count(process, error)

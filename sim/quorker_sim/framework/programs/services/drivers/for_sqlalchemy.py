@@ -1,14 +1,16 @@
-"""Removes, after a run, the listeners that a process has added to the classes of SQLAlchemy.
+"""Keeps the simulated processes apart in SQLAlchemy, which they all share.
 
 A listener on `Engine` or `Session` would keep all modules of its process, and be called in later
-runs.
+runs, so the run removes it. An engine in a shared module would hand a process the connections of
+the test or of another process, so each process gets a pool of its own.
 """
 
 from __future__ import annotations
 
+import sys
 from typing import Any
 
-from quorker_sim.framework.programs.processes.process import current
+from quorker_sim.framework.programs.processes.process import ProgramProcess, current
 from quorker_sim.framework.programs.services.drivers.patches import Patches
 
 
@@ -27,3 +29,30 @@ def patch_events(events: Any, patches: Patches, _: object) -> None:
     if current() is None:  # Otherwise a process imports its own copy, which ends with it.
         for module in (events, events.api):
             patches.wrap(module, "listen", listen)
+
+
+def patch_engine(module: Any, patches: Patches, _: object) -> None:
+    """Other kinds of pools keep no connection, or keep one on purpose, as for a database in
+    memory."""
+    pools: dict[tuple[ProgramProcess, object], Any] = {}
+
+    def get_pool(engine: Any) -> Any:
+        shared = vars(engine)["pool"]
+        process = current()
+        if process is None or not isinstance(shared, sys.modules["sqlalchemy.pool"].QueuePool):
+            return shared
+        if (process, engine) not in pools:
+            set_pool(engine, shared.recreate())
+        return pools[process, engine]
+
+    def set_pool(engine: Any, pool: Any) -> None:
+        if (process := current()) is None:
+            vars(engine)["pool"] = pool
+            return
+        vars(engine).setdefault("pool", pool)
+        pools[process, engine] = pool
+        process.memories.undo.callback(pools.clear)  # while the guard watches their finalizers
+
+    if current() is None:  # Otherwise a process imports its own copy, which ends with it.
+        module.Engine.pool = property(get_pool, set_pool)
+        patches.callback(delattr, module.Engine, "pool")

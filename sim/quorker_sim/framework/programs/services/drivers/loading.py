@@ -16,7 +16,7 @@ from quorker_sim.framework.programs.services.drivers.for_prometheus import patch
 from quorker_sim.framework.programs.services.drivers.for_psycopg import patch_pool, patch_pq, patch_psycopg
 from quorker_sim.framework.programs.services.drivers.for_psycopg2 import patch_psycopg2
 from quorker_sim.framework.programs.services.drivers.for_sockets import patch_asyncpg, patch_pg8000
-from quorker_sim.framework.programs.services.drivers.for_sqlalchemy import patch_events
+from quorker_sim.framework.programs.services.drivers.for_sqlalchemy import patch_engine, patch_events
 from quorker_sim.framework.programs.services.drivers.patches import Patches
 from quorker_sim.framework.programs.services.drivers.relay import Relays
 
@@ -27,6 +27,7 @@ PATCHES: Final[dict[str, Callable[[Any, Patches, Relays], None]]] = {
     "psycopg2": patch_psycopg2,
     "asyncpg.connection": patch_asyncpg,
     "pg8000.core": patch_pg8000,
+    "sqlalchemy.engine.base": patch_engine,
     "sqlalchemy.event": patch_events,
     "prometheus_client.registry": patch_registry,
     **dict.fromkeys(("gevent.monkey", "eventlet.patcher", "eventlet"), forbid_monkey_patches),

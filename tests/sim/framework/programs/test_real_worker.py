@@ -1,4 +1,4 @@
-"""A real worker runs its hooks and relays its outbox, and a search warns if a worker does not."""
+"""A simulated worker runs its hooks and relays its outbox."""
 
 import socket
 import sys
@@ -10,10 +10,8 @@ from importlib import import_module
 import pytest
 
 from quorker import App, hooks
-from quorker_core.errors import InvalidInput
 from quorker_sim import Programs, Simulation, SimulationWarning, Workload
 from tests.sim.framework.programs.running import idle, run_call, run_script
-from tests.support.function_hosts import with_functions
 
 pytestmark = pytest.mark.slow
 
@@ -117,7 +115,7 @@ def warnings_of(programs):
 
 
 @pytest.mark.parametrize(
-    ("hosts", "options"), [(WITH_COMMAND, {}), (ALONE, {"workers_on": ["web"], "real_worker": True})]
+    ("hosts", "options"), [(WITH_COMMAND, {}), (ALONE, {"workers_on": ["web"]})]
 )
 def test_each_row_of_an_outbox_has_become_a_finished_job_before_the_check(app, hosts, options):
     simulation = Simulation(Programs(hosts, app=app, **options), ShippedOrders, require_determinism=True)
@@ -140,27 +138,18 @@ def test_the_workers_of_clients_call_start_hooks_and_no_stop_hook_after_the_run(
     app, events = App("shop"), []
     app.on_worker_start(lambda: events.append("start"))
     app.on_worker_stop(lambda: events.append("stop"))
-    run_call(idle, app=app, real_worker=True).check()
+    run_call(idle, app=app).check()
     assert {*events} == {"start"}
 
 
-def test_a_failing_start_hook_fails_the_run_only_with_a_real_worker():
+def test_a_failing_start_hook_fails_the_run():
     app = App("shop")
     app.on_worker_start(lambda: {}["missing"])
-    run_call(idle, app=app).check()
-    assert "KeyError" in str(run_call(idle, app=app, real_worker=True).violation)
+    assert "KeyError" in str(run_call(idle, app=app).violation)
 
 
-def test_a_search_names_what_its_workers_leave_out(app):
-    text = warnings_of(Programs(ALONE, app=app, workers_on=["web"]))
-    for part in (
-        "on_worker_start",
-        "on_process_stop",
-        "the outbox relay",
-        "real_worker=True",
-        "runs no relay",
-    ):
-        assert part in text
+def test_a_search_names_an_outbox_without_a_relay(app):
+    assert "web adds rows to the outbox" in warnings_of(Programs(ALONE, app=app))
 
 
 def test_the_command_follows_its_options_or_warns(app):
@@ -177,12 +166,6 @@ def test_the_command_follows_its_options_or_warns(app):
 @pytest.mark.parametrize("other", [None, App("other")])
 def test_the_command_needs_its_app(app, other):
     assert "pass that App as app=" in str(run_call(idle, WITH_COMMAND, app=other).violation)
-
-
-@pytest.mark.parametrize(("value", "message"), [(True, "there is no App"), ("yes", "True or False")])
-def test_an_unusable_option_is_refused(value, message):
-    with pytest.raises(InvalidInput, match=message):
-        with_functions({"web": idle}, real_worker=value)
 
 
 DJANGO_SETTINGS = """

@@ -148,8 +148,9 @@ def test_a_failing_start_hook_fails_the_run():
     assert "KeyError" in str(run_call(idle, app=app).violation)
 
 
-def test_a_search_names_an_outbox_without_a_relay(app):
-    assert "web adds rows to the outbox" in warnings_of(Programs(ALONE, app=app))
+def test_a_worker_away_from_the_database_of_its_outbox_is_refused(app):
+    run = Simulation(Programs(ALONE, app=app), Orders, faults=[]).run(0)
+    assert 'pass workers_on=["web"]' in str(run.violation)
 
 
 def test_the_command_follows_its_options_or_warns(app):

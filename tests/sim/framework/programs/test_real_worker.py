@@ -114,9 +114,7 @@ def warnings_of(programs):
     return "\n".join(search.warnings)
 
 
-@pytest.mark.parametrize(
-    ("hosts", "options"), [(WITH_COMMAND, {}), (ALONE, {"workers_on": ["web"]})]
-)
+@pytest.mark.parametrize(("hosts", "options"), [(WITH_COMMAND, {}), (ALONE, {"workers_on": ["web"]})])
 def test_each_row_of_an_outbox_has_become_a_finished_job_before_the_check(app, hosts, options):
     simulation = Simulation(Programs(hosts, app=app, **options), ShippedOrders, require_determinism=True)
     search = simulation.search(4)

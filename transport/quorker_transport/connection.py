@@ -74,18 +74,18 @@ class Status:
     clocks: tuple[tuple[int, int], ...] = ()  # (node, ms that its wall clock is ahead of the leader's)
     raise_in_ms: int | None = None  # time until the leader raises the format level; None at the newest level
     raise_waits_for: str = ""  # what must happen before the format level can rise
-    wall_ms: int = 0  # the member's clock; version 0.1.0 reports neither this nor the next two fields
+    wall_ms: int = 0  # the member's clock
     disk_free_bytes: int = 0
     settings: tuple[tuple[str, str], ...] = ()  # (name, value) of settings that all members should share
     # Tells this cluster from others of the same name. It is "" below level 7, and in a new member.
     cluster_identity: str = ""
-    last_term: int = 0  # the term of the entry at `last_index`; versions before 0.5.0 do not report it
+    last_term: int = 0  # the term of the entry at `last_index`
     code_version: int = 0  # that of a user's state machine, once this member needs no other one
     # (node, versions) for each member of a state machine: the versions of its classes, as in "1 2".
     code_versions: tuple[tuple[int, str], ...] = ()
-    met: tuple[int, ...] = ()  # other members whose directory this one remembers; since version 0.6.0
+    met: tuple[int, ...] = ()  # other members whose directory this one remembers
     moved: tuple[int, ...] = ()  # members whose entries in `addresses` come from --moved, and are not stored
-    is_log_blocked: bool = False  # whether a write to the log waits for disk space; since version 0.11.0
+    is_log_blocked: bool = False  # whether a write to the log waits for disk space
     lacks_inodes: bool = False  # whether the disk is full because it has no inode for a further file
 
 

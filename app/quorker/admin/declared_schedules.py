@@ -15,7 +15,7 @@ A *version* is a fingerprint of all the declarations of an app. The cluster has 
 A process stores a recurring job unless a newer version that is running declares the same id. The
 holder of the lock also checks every few seconds whether other code has replaced a definition, and
 applies the same rule again. That completes a rollback when the last newer process has stopped. It
-also repairs what a race or a process of quorker 0.2.0, which knows no versions, has overwritten.
+also repairs what a race has overwritten.
 
 The decision is made for each id, because two services can share the name of an app and declare
 different recurring jobs. For the same reason, nothing is ever removed here.

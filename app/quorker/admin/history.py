@@ -7,6 +7,7 @@ from typing import Final
 from quorker.admin import kinds, reads
 from quorker.admin.changes import check_limits, submit_audited
 from quorker.admin.rules import settings_text
+from quorker.client.gateway import QueryRequest
 from quorker.client.operations import Operation
 from quorker.records import Page
 from quorker.values.checks import checked_option, shortened
@@ -21,12 +22,12 @@ HIGHEST: Final = {"memory_jobs": 10**9, "max_bytes": 2**60, "keep_ms": bounds.DU
 
 
 def status() -> Operation[HistoryStatusRow]:
-    """Return the status of the connected member's history. Raises `Rejected` if the member does not
-    support a history."""
-    if found := (yield from reads.if_supported(STATUS_QUERY)):
-        return HistoryStatusRow.of(found)
-    why = "this store has no history on disk, which needs members of quorker 0.3.0 or later"
-    raise Rejected("no_history", why)
+    """Return the status of the connected member's history. Raises `Rejected` for a store in
+    memory."""
+    try:
+        return HistoryStatusRow.of((yield QueryRequest(STATUS_QUERY, {})))
+    except InvalidInput:  # Only a member knows this query.
+        raise Rejected("no_history", "this store is in memory, and has no history on disk") from None
 
 
 def retention_rules(limit: int | None = None, after: str = "") -> Operation[Page[RetentionRow]]:
@@ -56,7 +57,7 @@ def set_retention(
 def forget_gaps(actor: str, *, force: bool = False) -> Operation[None]:
     """Make all members stop looking for the finished jobs that are missing from their history. That
     cannot be undone, so without `force` it raises `Rejected` if a member may have the jobs."""
-    if not force and (obstacle := (yield from reads.if_supported(FORGET_QUERY))):
+    if not force and (obstacle := (yield QueryRequest(FORGET_QUERY, {}))):
         advice = (
             "wait for the copy, and start all members. `quorker history forget-gaps --force` loses the jobs"
         )

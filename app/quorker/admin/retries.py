@@ -15,6 +15,7 @@ from typing import Annotated, Final
 from quorker.admin import reads
 from quorker.admin.search import is_retrying
 from quorker.admin.search_language import RETRYING, with_term
+from quorker.client.gateway import QueryRequest
 from quorker.client.operations import Operation
 from quorker.records import Page
 from quorker.values.checks import shortened
@@ -58,8 +59,8 @@ def retry_groups(*, exact: bool = False) -> Operation[RetryGroups]:
     counts = defaultdict[tuple[str, str], float](float)
     messages = dict[tuple[str, str], str]()
     for start in range(0, indexed, step):
-        reply = yield from reads.if_supported("retry_jobs", start=start, count=ROWS_AT_A_TIME)
-        for row in (yield from _retries_among([*map(JobSummaryRow.of, reply or ())])):
+        reply = yield QueryRequest("retry_jobs", {"start": start, "count": ROWS_AT_A_TIME})
+        for row in (yield from _retries_among([*map(JobSummaryRow.of, reply)])):
             error, message = row.error or ("", "")
             counts[row.task, error] += max(1, min(step, indexed - start) / ROWS_AT_A_TIME)
             messages[row.task, error] = message

@@ -221,7 +221,7 @@ async def _examine(connection: Connection, probe: Probe) -> Probe:
         probe,
         status=status,
         round_trip_ms=usual_ms,
-        ahead_ms=ahead_ms if status.wall_ms else None,
+        ahead_ms=ahead_ms,
         findings=tuple(findings),
     )
 
@@ -296,7 +296,7 @@ def judge_cluster(
         text = f"{slowest.round_trip_ms:.1f} ms from here to member {slowest.node}"
         remedy = "keep the members in one region, and find out what slows the network or the member"
         yield judged("round trip", text, slowest.round_trip_ms, 50, 500, remedy)
-    free = {node: status.disk_free_bytes for node, status in reported.items() if status.wall_ms}
+    free = {node: status.disk_free_bytes for node, status in reported.items()}
     if free:
         node = min(free, key=lambda each: free[each])
         text = f"{free[node] / GIB:,.1f} GiB free at member {node}"

@@ -44,10 +44,9 @@ def test_cluster_with_a_leader_needs_no_plan():
     [
         ({"last_index": 90}, {"last_term": 6}, 2),
         ({"last_index": 90}, {}, 1),
-        ({"last_index": 90, "last_term": 0}, {"commit_index": 55, "last_term": 0}, 2),
         ({"last_index": 0, "last_term": 0, "rejoining": "promises"}, {}, 2),
     ],
-    ids=["later term", "longer log", "older version", "empty"],
+    ids=["later term", "longer log", "empty"],
 )
 def test_backup_is_taken_from_the_member_with_the_newest_log(first, second, newest):
     plan = plan_of(up(1, **first), up(2, **second), down(3), down(4), down(5))

@@ -179,16 +179,6 @@ async def test_slow_upload_that_outlasts_the_lease_stops_the_jobs_in_time(autoju
         assert len(stopped) == 1
 
 
-async def test_slow_upload_to_a_member_of_an_older_version_is_restarted_only_once(
-    autojump_clock, monkeypatch
-):
-    monkeypatch.setattr("quorker_transport.network.stream.PROGRESS_SECONDS", math.inf)
-    async with behind_firewall(default_timeout=20) as (client, firewall, *_):
-        firewall.rates["up"] = SLOW
-        assert await client.submit(LARGE_JOB)
-        assert firewall.dials == 2
-
-
 async def test_dial_that_hangs_does_not_delay_the_client_once_its_connection_has_ended(autojump_clock):
     async with behind_firewall() as (client, firewall, _, network):
         firewall.forget()

@@ -153,9 +153,10 @@ class Refusals:
         leader always keeps trying.
 
         A duplicate or rolled-back directory stops this node at once. Other refusals stop it once
-        the members that have not refused it are no longer a majority.
+        the members that have not refused it are no longer a majority. A member of an incompatible
+        version only counts as unreachable, so that a forgotten one cannot stop this node.
         """
-        if has_leader:
+        if has_leader or refusal.reason is Reason.VERSION:
             return None
         about_us = re.search(rf"\bnode {self._node_id}\b", refusal.detail)
         if refusal.reason in (Reason.DUPLICATE_NODE, Reason.ROLLED_BACK):

@@ -74,6 +74,9 @@ class Joining:
             return framed.established.remote.node_id
 
     def _on_refused(self, address: Endpoint, refusal: Refusal) -> None:
+        if refusal.reason is Reason.VERSION:
+            self._log_once(f"cannot join through {address}, retrying: {refusal.detail}")
+            return
         if refusal.reason not in PATIENT:
             raise with_advice(refusal).to_error(str(address))
         node = self._party.node_id

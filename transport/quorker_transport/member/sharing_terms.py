@@ -39,8 +39,7 @@ def terms_of(config: NodeConfig) -> dict[str, object]:
 
 
 def _name_of_profile(config: NodeConfig) -> str:
-    """Return the name of the timing profile, followed by the settings that override it. Without
-    overrides, the text equals what version 0.1.0 writes."""
+    """Return the name of the timing profile, followed by the settings that override it."""
     changes = {"election timeout": config.election_timeout, "snapshot MiB": config.snapshot_mib}
     given = [f"{name} {value:g}" for name, value in changes.items() if value is not None]
     return ", ".join([config.profile, *given])

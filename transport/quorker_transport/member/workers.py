@@ -1,7 +1,7 @@
 """Keeps the version and the memory use that connected workers report.
 
 A member keeps these reports outside the log, so that an idle worker writes nothing. A report
-arrives as a query, which members of 0.1.0 refuse without harm.
+arrives as a query.
 """
 
 from __future__ import annotations

@@ -3,8 +3,7 @@
 A connection stays open when the client's files are renewed, so the certificate of its handshake may
 be long out of date. A member therefore warns of that certificate only if it was already about to
 expire at the handshake. After that, it relies on the client, which reports its present certificate
-when that changes or is about to expire. A report is a query, which older members refuse without
-harm.
+when that changes or is about to expire. A report is a query.
 """
 
 from __future__ import annotations

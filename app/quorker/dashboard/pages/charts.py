@@ -68,20 +68,18 @@ class Chart:
 @dataclass(frozen=True, slots=True)
 class Charts:
     """Holds the two charts at the top of a page: the live chart, and the chart of a longer period.
-    `by` names that period, and is one of `periods`. A chart is None if the member's version is too
-    old to provide it."""
+    `by` names that period, and is one of `periods`."""
 
-    live: Chart | None
-    longer: Chart | None
+    live: Chart
+    longer: Chart
     by: str
     periods: Sequence[str]
 
 
-async def read_chart(request: SiteRequest, period: Period, subject: Subject) -> Chart | None:
-    """Return the chart of the finished jobs that are in memory, for a task, a queue or all jobs.
-    Return None if the member's version cannot count them."""
+async def read_chart(request: SiteRequest, period: Period, subject: Subject) -> Chart:
+    """Return the chart of the finished jobs that are in memory, for a task, a queue or all jobs."""
     activity = await request.sources.activity.get(period.window)
-    return None if activity is None else Chart(period, activity.series(subject))
+    return Chart(period, activity.series(subject))
 
 
 async def read_charts(request: SiteRequest, subject: Subject) -> Charts:
@@ -90,7 +88,6 @@ async def read_charts(request: SiteRequest, subject: Subject) -> Charts:
     by = request.parameter("by", next(iter(periods)))
     if by not in periods:
         raise InvalidInput(f"by is {by!r}: write {', '.join(periods)}")
-    longer: Chart | None
     if subject == ALL_JOBS:
         longer = Chart(periods[by], await read_totals(request.connection, periods[by].window))
     else:

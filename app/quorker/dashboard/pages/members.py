@@ -119,7 +119,7 @@ def rows_of(seen: Status, reports: Mapping[int, MemberReport]) -> list[MemberLin
 def _ahead(report: MemberReport | None, leader: MemberReport | None) -> str:
     """Describe how far a member's clock differs from the leader's. If the difference is within the
     measuring error, give only an upper bound."""
-    if not report or not leader or not report.status.wall_ms:
+    if not report or not leader:
         return ""
     if report is leader:
         return "reference"

@@ -43,8 +43,7 @@ BATCH_REFERENCE: Final = "batch#"
 HIDDEN_HEADER: Final = "quorker-hidden"
 """This header names the arguments of a job that are hidden when the job is displayed."""
 TENANT_HEADER: Final = "quorker-tenant"
-"""The store adds this header to the `JobGrant` of a job with a tenant. Older workers can decode a
-header, but would refuse a new field."""
+"""The store adds this header to the `JobGrant` of a job with a tenant."""
 
 
 class RetryPolicy(NamedTuple):

@@ -6,8 +6,8 @@ row with `of`, and reads its fields as attributes. The public records and the sc
 API are made from the same classes.
 
 A field with a default may be absent from the map, because only some queries send it, or because
-older members do not. Fields that a client does not know are kept. Names that end in `_wt` are wall
-times in milliseconds, where 0 and None mean "never".
+members of the previous release do not. Fields that a client does not know are kept. Names that end
+in `_wt` are wall times in milliseconds, where 0 and None mean "never".
 
 Clients import this module at startup, so it must not import the store.
 """

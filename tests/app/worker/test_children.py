@@ -553,9 +553,13 @@ def start_without_a_node() -> subprocess.CompletedProcess[bytes]:
     os.close(read_end)
     try:
         return subprocess.run(
-            [sys.executable, "-c", "from quorker.worker.child import main; main()"],
+            [
+                sys.executable,
+                "-c",
+                f"from quorker.worker.child import main; main(0, 'text', *[{write_end}] * 2)",
+            ],
             stdin=subprocess.PIPE,
-            stdout=write_end,
+            pass_fds=[write_end],
             stderr=subprocess.PIPE,
             start_new_session=True,
             timeout=60,

@@ -1,62 +1,51 @@
-"""A history of several full parts is backed up whole, also from a member of 0.4.0, as the changelog
-advises."""
+"""A history of several full parts is backed up whole, also if a release has written it."""
 
 import json
-import sys
-from functools import partial
+from pathlib import Path
 
 import pytest
 import trio
 
 from quorker_core.history.archive import COPY_RECORDS
-from quorker_core.jobs.commands import catalogue as c
-from quorker_jepsen_like.processes import ProcessCluster, running
-from quorker_jepsen_like.waiting import PROCESS_PATIENCE_SECONDS, poll
-from quorker_transport.client.client import open_client
+from quorker_jepsen_like.processes import running
+from tests.e2e.upgrades.releases import PREVIOUS, MixedCluster, python_of, quorker
 
 pytestmark = [pytest.mark.slow, pytest.mark.trio]
 
+FILL_HISTORY = Path(__file__).with_name("fill_history.py")
 JOBS = 3 * COPY_RECORDS + 500
 
 
-class Member(ProcessCluster):
-    def __init__(self, directory, python):
-        super().__init__(directory, 1)
-        self._python = python
-
-    def program(self, node):
-        return (self._python, *super().program(node)[1:])
+async def fill_history(release, address):
+    await trio.run_process([python_of(release), FILL_HISTORY, address, str(JOBS)])
 
 
-async def quorker(python, *words):
-    done = await trio.run_process([python, "-m", "quorker", *map(str, words)], capture_stdout=True)
-    return done.stdout
+async def restored_jobs(release, backup):
+    """Restore a backup with this release, and return the size of the restored history."""
+    restored = backup.with_name("restored")
+    again = backup.with_name("again.backup")
+    await quorker(release, "restore", backup, restored)
+    await quorker(release, "backup", again, "--data", restored, "--cluster", "recorded")
+    shown = await quorker(release, "backup", "show", again, "-o", "json")
+    return json.loads(shown.stdout)["history_jobs"]
 
 
-async def all_are_archived(client):
-    return (await client.query("history_status", {})).value["jobs"] == JOBS or None
+@pytest.mark.parametrize("release", [PREVIOUS, None])
+async def test_backup_has_every_finished_job_and_the_members_version_restores_it(tmp_path, release):
+    backup = tmp_path / "long.backup"
+    async with running(MixedCluster(tmp_path, 1, release)) as cluster:
+        await fill_history(release, cluster.addresses[1])
+        await quorker(None, "backup", backup, "--address", cluster.addresses[1], "--timeout", 60)
+    assert await restored_jobs(release, backup) == JOBS
 
 
-async def has_history(client):
-    return (await client.status()).level >= 5 or None
-
-
-@pytest.mark.parametrize("release", ["python_of_0_4", "python_of_0_5", None])
-async def test_backup_has_every_finished_job_and_the_members_version_restores_it(tmp_path, request, release):
-    python, backup = request.getfixturevalue(release) if release else sys.executable, tmp_path / "long.backup"
-    async with running(Member(tmp_path, python)) as cluster:
-        address = cluster.addresses[1]
-        async with open_client([address], default_timeout=60) as client:
-            await poll(partial(has_history, client), "the level has risen", PROCESS_PATIENCE_SECONDS)
-            await client.submit(c.ConfigureHistory(memory_jobs=0))
-            for _ in range(JOBS // 500):
-                ids = await client.submit(c.EnqueueJobs((c.NewJob("t"),) * 500))
-                await client.submit(c.DeleteJobs(tuple(ids)))
-            await poll(partial(all_are_archived, client), "all jobs are on disk", PROCESS_PATIENCE_SECONDS)
-        await quorker(sys.executable, "backup", backup, "--address", address, "--timeout", 60)
-
-    await quorker(python, "restore", backup, tmp_path / "restored")
-    again = tmp_path / "again.backup"
-    await quorker(python, "backup", again, "--data", tmp_path / "restored", "--cluster", "recorded")
-    shown = await quorker(python, "backup", "show", again, "-o", "json")
-    assert json.loads(shown)["history_jobs"] == JOBS
+@pytest.mark.parametrize("release", ["0.4.0", "0.5.0"])
+async def test_backup_of_an_old_directory_has_every_finished_job_and_its_release_restores_it(
+    tmp_path, release
+):
+    """The manual advises this backup before an upgrade that stops all members."""
+    backup = tmp_path / "long.backup"
+    async with running(MixedCluster(tmp_path, 1, release)) as cluster:
+        await fill_history(release, cluster.addresses[1])
+    await quorker(None, "backup", backup, "--data", cluster.data_path(1), "--cluster", "recorded")
+    assert await restored_jobs(release, backup) == JOBS

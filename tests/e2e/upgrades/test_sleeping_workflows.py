@@ -8,13 +8,14 @@ import pytest
 from quorker.client.operations import run_sync
 from quorker.durable.checking import JobCheck, check_job, read_unfinished
 from tests.e2e.upgrades import sleeping_workflows
+from tests.e2e.upgrades.releases import python_of
 from tests.e2e.upgrades.sleeping_workflows import app
 
 pytestmark = pytest.mark.slow
 
 
-def test_durable_jobs_from_version_0_3_continue_after_the_upgrade(tmp_path, python_of_0_3):
-    command = [python_of_0_3, sleeping_workflows.__file__, tmp_path]
+def test_durable_jobs_from_version_0_3_continue_after_the_upgrade(tmp_path):
+    command = [python_of("0.3.0"), sleeping_workflows.__file__, tmp_path]
     ids = json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=True, timeout=120).stdout)
     (tmp_path / "retries.fixed").touch()
     with app.node(tmp_path / "data"):

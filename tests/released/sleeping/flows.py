@@ -1,11 +1,13 @@
 """A program with one workflow for each kind of value. It runs on 0.3.0 and all later versions.
 
-flows.py begin ADDRESS      reads kinds, puts a job of each to sleep, and prints the ids by kind
-flows.py wake ADDRESS       reads such ids, lets the jobs run to their next wait or their end,
+flows.py begin DATA         reads kinds, puts a job of each to sleep, and prints the ids by kind
+flows.py wake DATA          reads such ids, lets the jobs run to their next wait or their end,
                             and prints their states
 flows.py save FILE          saves sleeping jobs as `quorker job check --save` does
 flows.py send               prints the stored arguments, results and keys of each kind
 flows.py read               reads what `send` has printed, and prints the values that arrive
+
+`begin` and `wake` run a member of their own on the data directory DATA.
 """
 
 import contextlib
@@ -96,14 +98,14 @@ def settled_state(job, waits):
     return state
 
 
-def begin(address):
-    with app.connect(address, workers=8, queues=["default"]):
+def begin(data):
+    with app.node(data, workers=8, queues=["default"]):
         jobs = enqueue_all(json.load(sys.stdin))
         return {name: job.id for name, job in jobs.items() if settled_state(job, 1) == "Awaiting"}
 
 
-def wake(address):
-    with app.connect(address, workers=8, queues=["default"]):
+def wake(data):
+    with app.node(data, workers=8, queues=["default"]):
         jobs, waits = {name: app.job(job_id) for name, job_id in json.load(sys.stdin).items()}, {}
         for name, job in jobs.items():
             waits[name] = len(waits_of(job)) + 1

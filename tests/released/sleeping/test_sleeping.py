@@ -1,4 +1,4 @@
-"""Values and sleeping workflows move between releases and this version, in both directions."""
+"""Values and sleeping workflows of each release work in this version, and survive a rollback."""
 
 import json
 import re
@@ -8,13 +8,14 @@ from pathlib import Path
 
 import pytest
 
-from quorker import App
 from quorker_jepsen_like.released import python_with
 from tests.support.value_kinds import EQUAL
 
 pytestmark = pytest.mark.slow
 HERE = Path(__file__).parent
-RELEASES = ("0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0")
+RELEASES = sorted(path.stem for path in HERE.glob("*.steps"))
+PREVIOUS = "0.11.0"
+WITH_WHEELS = ("0.3.0", "0.4.0", "0.5.0", "0.6.0", PREVIOUS)
 CHANGED = [
     name for name in EQUAL if re.search("union|subclass|changes|convert|alias|set fields|zone in", name)
 ]
@@ -34,9 +35,8 @@ def flows(release, *words, given=None):
 
 
 @pytest.fixture
-def address(tmp_path):
-    with App("flows").node(tmp_path / "data", workers=0) as member:
-        yield member.address
+def data(tmp_path):
+    return tmp_path / "data"
 
 
 @pytest.fixture(scope="module")
@@ -69,46 +69,38 @@ def test_jobs_that_a_release_has_put_to_sleep_match_their_records(release):
     print(done.stdout[:300])
 
 
-def test_jobs_of_0_3_0_continue_also_after_0_4_0_has_quarantined_them(address):
-    jobs = flows("0.3.0", "begin", address, given=CHANGED)
-    stopped = not_in("Awaiting", flows("0.4.0", "wake", address, given=jobs))
+def test_jobs_of_0_3_0_continue_also_after_0_4_0_has_quarantined_them(data):
+    jobs = flows("0.3.0", "begin", data, given=CHANGED)
+    stopped = not_in("Awaiting", flows("0.4.0", "wake", data, given=jobs))
     assert len(jobs) > 15
     assert {"subclass", "__post_init__ changes a field"} <= stopped.keys()
-    assert not not_in("Awaiting", flows(None, "wake", address, given={name: jobs[name] for name in stopped}))
-    assert not not_in("Succeeded", flows(None, "wake", address, given=jobs))
+    assert not not_in("Awaiting", flows(None, "wake", data, given={name: jobs[name] for name in stopped}))
+    assert not not_in("Succeeded", flows(None, "wake", data, given=jobs))
 
 
-def test_workers_of_0_4_0_and_of_this_version_take_turns_in_one_job(address):
-    old = flows("0.4.0", "begin", address, given=CHANGED)
-    new = flows(None, "begin", address, given=CHANGED + OTHERS)
-    assert len(old) > 15
-    assert new.keys() == {*CHANGED, *OTHERS}
-    assert not not_in("Awaiting", flows(None, "wake", address, given=old))
-    states = flows("0.4.0", "wake", address, given={name: new[name] for name in [*old, *OTHERS]})
-    # 0.4.0 loses this field of an argument, so the body passes another value to its step.
-    assert not_in("Awaiting", states) == {"private attrs field": "Quarantined"}
-    behind = {name: job for name, job in new.items() if states.get(name) != "Awaiting"}
-    assert not not_in("Awaiting", flows(None, "wake", address, given=behind))
-    assert not not_in("Succeeded", flows(None, "wake", address, given=new))
+@pytest.mark.parametrize("release", ["0.4.0", "0.5.0", "0.6.0"])
+def test_jobs_that_a_release_has_begun_continue_to_their_end(data, release):
+    kinds = CHANGED if release == "0.4.0" else CHANGED + OTHERS
+    jobs = flows(release, "begin", data, given=kinds)
+    assert len(jobs) > 15
+    assert release == "0.4.0" or jobs.keys() == set(kinds)  # 0.4.0 refuses some kinds.
+    assert not not_in("Awaiting", flows(None, "wake", data, given=jobs))
+    assert not not_in("Succeeded", flows(None, "wake", data, given=jobs))
 
 
-@pytest.mark.parametrize("release", ["0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0"])
-def test_workers_of_a_release_and_of_this_version_take_turns_in_one_job(address, release):
-    jobs = flows(release, "begin", address, given=CHANGED + OTHERS)
+@pytest.mark.parametrize(("first", "second"), [(PREVIOUS, None), (None, PREVIOUS)])
+def test_previous_release_and_this_version_take_turns_in_one_job(data, first, second):
+    jobs = flows(first, "begin", data, given=CHANGED + OTHERS)
     assert jobs.keys() == {*CHANGED, *OTHERS}
-    assert not not_in("Awaiting", flows(None, "wake", address, given=jobs))
-    assert not not_in("Succeeded", flows(release, "wake", address, given=jobs))
+    assert not not_in("Awaiting", flows(second, "wake", data, given=jobs))
+    assert not not_in("Succeeded", flows(first, "wake", data, given=jobs))
 
 
-@pytest.mark.parametrize("release", RELEASES)
-def test_release_reads_the_values_of_this_version_as_its_own_and_makes_the_same_keys(release, new):
+@pytest.mark.parametrize("release", WITH_WHEELS)
+def test_this_version_reads_the_values_of_a_release_and_makes_the_same_keys(release, new):
     old = flows(release, "send")
     expected = flows(release, "read", given=old)
-    arrived = flows(release, "read", given={name: new[name] for name in old})
     assert len(old) > 80
-    # 0.3.0 made the wrong class of these, and fails on the wrapper that they have had since 0.4.0.
-    wrapped = {"second enum of a union", "second named tuple of a union"} if release == "0.3.0" else set()
-    assert {name for name, value in expected.items() if value and arrived[name] != value} == wrapped
     # Keys have had sorted dicts and sets since 0.4.0.
     unsorted = {"frozenset", "dict with a key that is no field"} if release == "0.3.0" else set()
     # Before 0.6.0, these keys were equal for all secrets.
@@ -116,3 +108,11 @@ def test_release_reads_the_values_of_this_version_as_its_own_and_makes_the_same_
     assert {name for name in old if new[name]["keys"] != old[name]["keys"]} == unsorted | masked
     opened = flows(None, "read", given=old)
     assert {name for name, value in expected.items() if value and not opened[name]} == set()
+
+
+def test_previous_release_reads_the_values_of_this_version_as_its_own(new):
+    old = flows(PREVIOUS, "send")
+    expected = flows(PREVIOUS, "read", given=old)
+    arrived = flows(PREVIOUS, "read", given={name: new[name] for name in old})
+    assert len(old) > 80
+    assert {name for name, value in expected.items() if value and arrived[name] != value} == set()

@@ -18,6 +18,13 @@ def test_member_that_finds_another_member_at_an_address_is_told_of_moved():
     assert "pass --moved" in with_advice(Refusal(Reason.WRONG_NODE, "this is node 3, not node 2")).detail
 
 
+@pytest.mark.parametrize("others", [0, 1, 2])
+def test_members_of_an_incompatible_version_never_stop_a_member(others):
+    refusals = Refusals(1, others)
+    for peer in (2, 3):
+        assert refusals.on_refused(peer, Refusal(Reason.VERSION, "older"), has_leader=False) is None
+
+
 @pytest.mark.trio
 async def test_refusal_is_forgotten_when_its_peer_accepts_a_connection(tmp_path, monkeypatch):
     refusal, of_first = Refusal(Reason.WRONG_CLUSTER, "another cluster"), Refusals(1, 2)

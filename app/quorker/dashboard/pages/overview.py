@@ -141,7 +141,7 @@ async def _queues_by_lateness(request: SiteRequest) -> list[QueueView]:
 
 async def _last_hour(
     request: SiteRequest, kind: Literal["task", "queue"], names: Sequence[str]
-) -> dict[str, Chart | None]:
+) -> dict[str, Chart]:
     return {name: await read_chart(request, BY_MINUTE, (kind, name)) for name in names}
 
 

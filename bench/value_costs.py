@@ -1,4 +1,4 @@
-"""Compares the CPU time that arguments cost with that of the release 0.5.0, in the same run.
+"""Compares the CPU time that arguments cost with that of the last release, in the same run.
 
     python bench/value_costs.py
 
@@ -18,7 +18,6 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from decimal import Decimal
 from functools import partial
-from pathlib import Path
 from typing import Final
 from uuid import UUID
 
@@ -28,7 +27,6 @@ from quorker import App
 from quorker.values.payload import decode_call
 from quorker.values.typed_values import typed_arguments
 
-WHEEL: Final = Path(__file__).parents[1] / "tests/released/0.5.0/quorker-0.5.0-py3-none-any.whl"
 ROUNDS: Final = 3
 SECONDS_EACH: Final = 0.15
 RATIO_MAX: Final = 1.25  # Measurements of the same code differ by up to this factor.
@@ -92,15 +90,15 @@ def measure(address: str) -> dict[str, float]:
 
 
 def main() -> int:
-    from quorker_jepsen_like.released import python_with
+    from servers import LAST_RELEASE, python_of
 
-    pythons = [str(python_with(WHEEL)), sys.executable]
+    pythons = [str(python_of(LAST_RELEASE)), sys.executable]
     rounds: list[list[dict[str, float]]] = [[], []]
     with tempfile.TemporaryDirectory() as folder, App("values").node(folder, workers=0) as member:
         for _ in range(ROUNDS):
             for python, found in zip(pythons, rounds, strict=True):
                 found.append(json.loads(subprocess.check_output([python, __file__, member.address])))
-    print(f"{'CPU time in ms':32}{'0.5.0':>8}{'now':>8}{'ratio':>7}")
+    print(f"{'CPU time in ms':32}{LAST_RELEASE:>8}{'now':>8}{'ratio':>7}")
     code = 0
     for name in rounds[0][0]:
         old, new = [min(each[name] for each in found) for found in rounds]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import asdict
 from enum import Enum
 from typing import Any
 
@@ -31,6 +32,7 @@ from quorker_core.wire.requests import (
     WaitRequest,
 )
 from quorker_core.wire.roster import Roster
+from quorker_transport.connection import Status
 from quorker_transport.network.endpoint import Endpoint
 from quorker_transport.network.handshake import Credentials
 from quorker_transport.network.listener import ClientLink, Listener
@@ -182,18 +184,21 @@ class Member(Recorder):
 
     def status(self) -> dict[str, Any]:
         index = self._members.store.applied_index
+        status = Status(
+            node_id=self.node,
+            cluster_id=CLUSTER.hex(),
+            role="leader",
+            term=1,
+            leader=1,
+            members=(1, 2, 3),
+            commit_index=index,
+            applied_index=index,
+            last_index=index,
+            lag=0,
+            leader_contact_age_ms=None,
+            faulted="",
+        )
         return {
-            "node_id": self.node,
-            "cluster_id": CLUSTER.hex(),
-            "role": "leader",
-            "term": 1,
-            "leader": 1,
-            "members": [1, 2, 3],
-            "commit_index": index,
-            "applied_index": index,
-            "last_index": index,
-            "lag": 0,
-            "leader_contact_age_ms": None,
-            "faulted": "",
+            **asdict(status),
             "something of a later version": True,
         }

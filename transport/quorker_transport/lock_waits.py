@@ -4,8 +4,8 @@ The store keeps the line of each lock, and sends a notice when it grants a lock 
 notice only wakes the caller, who then reads its ticket. So a late or repeated notice does no harm.
 
 Members do not repeat these notices. All callers therefore read their tickets after a reconnection.
-A member before 0.11.0 also loses a notice if a snapshot takes it past the grant, and the client
-cannot see that. For this case, the first caller of each lock reads its ticket every
+A member sends no notice if a snapshot takes it past both the grant and the lock's expiry, and the
+client cannot see that. For this case, the first caller of each lock reads its ticket every
 `CHECK_SECONDS`.
 """
 

@@ -55,6 +55,7 @@ NOT_PROCEDURES: Final = {
     "operate/plan.md#how-much-disk-space-a-member-needs": "It gives figures, and no steps.",
     "operate/plan.md#limits": "It lists limits of the page's procedures.",
     "operate/members.md#limits": "It lists limits of the page's procedures.",
+    "operate/upgrade.md#skip-releases": "It needs downtime, so tests/e2e/upgrades carries it out.",
     "operate/backup.md#limits": "It lists limits of the page's procedures.",
     "operate/security.md#limits": "It lists limits of the page's procedures.",
     "runbook.md#snapshot_failing": "The remedy is a change of a state machine's code.",

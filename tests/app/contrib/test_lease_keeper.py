@@ -44,8 +44,6 @@ class HungWorker:
         return told
 
     def send(self, kind, *fields):
-        if kind == "sent":
-            self.sent_ms.append(monotonic_ms() - self.began_ms)
         if kind == "renewed":
             self.renewals.append((fields[1] - self.began_ms, monotonic_ms() - self.began_ms))
 
@@ -61,6 +59,14 @@ async def kept(ports=(1,)):
         addresses = parse_addresses([f"127.0.0.1:{port}" for port in ports])
         options = Credentials(()), DiallerRole.CLIENT, PeerIdentity(), "keeper"
         keeper.route = Route(addresses, *options, keeper.on_records, keeper.on_up)
+        send_together = keeper.route.send_together
+
+        def send_and_note(records):
+            if is_sent := send_together(records):
+                worker.sent_ms.append(monotonic_ms() - worker.began_ms)
+            return is_sent
+
+        keeper.route.send_together = send_and_note
 
         async def run():
             await keeper.run()
@@ -124,4 +130,3 @@ async def test_renewal_of_the_keeper_extends_only_its_session_by_four_fifths(ren
     keeper = LeaseKeeper(client, Mock())
     keeper._pipes = Mock(receive=lambda: [["renewed", renewed_session, 1_000]])
     assert keeper.deadline_ms() == deadline_ms
-    client.attach.assert_called_once()  # The member has sent the session's grants to the keeper.

@@ -120,9 +120,8 @@ class LeaseKeeper:
             self._pipes.send(session.session_id, renewed_ms, *members)
 
     def _take_reports(self) -> None:
-        """A member before 0.11.0 sends the notices of a session to the connection that has last
-        used it. So after each report, the worker asks for them again. A suspension may have
-        followed the worker's last command, and only another command ends it."""
+        """Act on the keeper's reports. A suspension may have followed the worker's last command,
+        and only another command ends it."""
         reports = [] if self._pipes is None else self._pipes.receive()
         for report in reports:
             match report:
@@ -132,8 +131,6 @@ class LeaseKeeper:
                     self._client.driver.on_cancel(token, reason)
                 case _:
                     pass
-        if reports:
-            self._client.attach()
         if ["suspended"] in reports and self._client.route.is_up:
             self._client.submit_nowait(KeepAlive(), lambda _value, _error: None)
 

@@ -162,11 +162,11 @@ class Keeper:
         if self._sent_ms and now >= self._stuck_at_ms:
             self._stuck_at_ms = now + STUCK_MS
             self.route.give_up(STUCK_MS)
-        elif self.route.send_together([Submit(next(self._requests), group) for group in groups]):
-            self._pipes.send("sent")
-            if not self._sent_ms:
-                self._sent_ms = now
-                self._stuck_at_ms = now + STUCK_MS
+            return
+        is_sent = self.route.send_together([Submit(next(self._requests), group) for group in groups])
+        if is_sent and not self._sent_ms:
+            self._sent_ms = now
+            self._stuck_at_ms = now + STUCK_MS
 
     def on_up(self) -> None:
         self._stuck_at_ms = monotonic_ms() + STUCK_MS
@@ -174,15 +174,14 @@ class Keeper:
             self._renew()
 
     def on_records(self, records: list[WireRecord]) -> None:
-        """Report each reply and notice, because it may have been meant for the worker. The member
-        repeats replies and grants when the worker asks, but not cancellations."""
+        """Report the replies, and pass cancellations on, because the worker may have no
+        connection."""
         for record in records:
             if isinstance(record, Reply):
                 self._on_reply(record)
             elif isinstance(record, NoticeMessage) and record.kind == "cancel":
                 token, _, reason = unpack(record.payload)
                 self._pipes.send("cancel", token, reason)
-        self._pipes.send("received")
 
     def _on_reply(self, reply: Reply) -> None:
         for session, seq, value in unpack_replies(reply.replies):

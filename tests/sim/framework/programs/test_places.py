@@ -67,7 +67,7 @@ def test_error(modules, line):
         (["http.client http/client.py"], "client.py:1"),
     ],
 )
-def test_counts_of_a_search_keep_the_keys_of_0_7(modules, line):
+def test_counts_of_a_search_name_the_error_and_its_line(modules, line):
     program = through(modules, partial(os.stat, "/data/missing"))
 
     def script(cluster):

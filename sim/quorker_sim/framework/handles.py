@@ -82,10 +82,10 @@ class ClientCall:
         return not (self.ok or self.unknown)
 
     def __str__(self) -> str:
-        return f"c{self.client} {_request_words(self)} -> {_outcome_words(self)}"
+        return f"c{self.client} {request_words(self)} -> {_outcome_words(self)}"
 
 
-def _request_words(call: ClientCall) -> str:
+def request_words(call: ClientCall) -> str:
     if call.verb != "call":
         return format_value(call.request) + (f" of n{call.host}" if call.host else "")
     function, *arguments = call.request
@@ -292,7 +292,7 @@ class SimulatedCluster(ABC):
         the event's number."""
         if self.story is None:
             return NOTHING
-        request = tagged(Tag.REQUEST, _request_words(call))
+        request = tagged(Tag.REQUEST, request_words(call))
         note = Note(request, Trait.READ if call.verb in READS else NO_TRAIT, f"{VERBS[call.verb]} ")
         details: dict[str, Detail] = {"call": call.verb}
         if began:

@@ -26,10 +26,7 @@ class SimulationWarning(UserWarning):
     It also warns if no request succeeded in most runs, or if a run is not deterministic. With
     `Programs`, it warns of these signs of a bug or of a wrong setup:
 
-    * An error or a status 5xx comes before the first fault of its run.
     * Your code catches and logs an error such as a `KeyError` or an `AssertionError`.
-    * At least three calls after the last fault all fail, although their function has worked before.
-    * With `faults=[]`, a call runs out of time after a second or more.
     * A program imports no module of its own.
     * Two hosts with different programs open the same SQLite path outside of `data_dir`.
     """

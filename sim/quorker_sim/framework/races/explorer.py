@@ -9,7 +9,6 @@ from typing import Final, NamedTuple
 
 from quorker_sim.cases.case import FaultKind, Step
 from quorker_sim.framework.on_programs import ProgramRun
-from quorker_sim.framework.programs.verdict.errors import FOR_STORY
 from quorker_sim.framework.races.accept import accepting
 from quorker_sim.framework.races.background import Script
 from quorker_sim.framework.races.excerpt import finding_of
@@ -271,7 +270,7 @@ class Explorer:
 
     def finish(self) -> None:
         for kind, text in self.run.timeline.cluster.evidence.suspicions.items():
-            self._tally.warnings[kind] = text.replace(f"{FOR_STORY}; ", "")  # Races refuses that option.
+            self._tally.warnings[kind] = text
         self._tally.skipped_handlers |= self.run.timeline.cluster.evidence.skipped_handlers
         for kind, text in self._trials.state.unrestored():
             self._tally.warnings.setdefault(kind, text)

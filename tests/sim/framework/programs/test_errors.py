@@ -13,7 +13,7 @@ from functools import partial
 import pytest
 import trio
 
-from quorker_sim import CustomFault, Simulation, SimulationWarning, Workload
+from quorker_sim import CustomFault, Simulation, Workload
 from tests.sim.framework.programs.running import run_call, run_script
 from tests.support.function_hosts import with_functions
 
@@ -106,20 +106,20 @@ def verdict(act, error, *, after_fault, **options):
         (library_logs, AssertionError(), "fails", "fails"),
         (library_logs, KeyError(), "fails", "fails"),
         (library_logs, ValueError(), "fails", "passes"),
-        (library_logs, RuntimeError(), "warns", "passes"),
-        (library_logs, Declined(), "warns", "passes"),
-        (library_logs, ConnectionResetError(), "warns", "passes"),
+        (library_logs, RuntimeError(), "fails", "passes"),
+        (library_logs, Declined(), "fails", "passes"),
+        (library_logs, ConnectionResetError(), "fails", "passes"),
         (program_logs, AssertionError(), "warns", "warns"),
         (program_logs, NameError(), "fails", "fails"),
         (forgets_executor, AssertionError(), "fails", "fails"),
         (partial(forgets_executor, pool=ThreadPoolExecutor(1)), AssertionError(), "fails", "fails"),
         (forgets_future, AssertionError(), "fails", "fails"),
-        (forgets_future, KeyError(), "warns", "warns"),
+        (forgets_future, KeyError(), "fails", "warns"),
         (reads_futures, AssertionError(), "passes", "passes"),
-        (program_logs, KeyError(), "warns", "warns"),
-        (program_logs, ValueError(), "warns", "passes"),
+        (program_logs, KeyError(), "fails", "warns"),
+        (program_logs, ValueError(), "fails", "passes"),
         (keeps_task, TypeError(), "fails", "fails"),
-        (keeps_task, TimeoutError(), "warns", "passes"),
+        (keeps_task, TimeoutError(), "fails", "passes"),
     ],
 )
 def test_swallowed_error_fails_the_run_unless_something_excuses_it(act, error, before_a_fault, after_a_fault):
@@ -275,45 +275,3 @@ def test_request_that_never_ends_is_shown_where_it_waits():
         yield client.call(stuck_on, asyncio, timeout_ms=10**6)
 
     assert re.search(r"c1 +waits in stuck_on at test_errors.py", run_script(script).outline())
-
-
-async def locking_server(releases):
-    lock = asyncio.Lock()
-
-    async def handle(reader, writer):
-        await lock.acquire()
-        try:
-            await reader.readuntil()
-            await asyncio.sleep(0.05)
-            writer.write(b"1\n")
-            await writer.drain()
-        except (OSError, EOFError):
-            if not releases:
-                return
-        lock.release()
-        writer.close()
-
-    await (await asyncio.start_server(handle, port=7)).serve_forever()
-
-
-async def take():
-    reader, writer = await asyncio.open_connection("server", 7)
-    with closing(writer):
-        writer.write(b"\n")
-        return await reader.readuntil()
-
-
-class Takes(Workload):
-    def request(self, client, draw):
-        yield client.call(take)
-
-
-def test_search_warns_of_a_host_that_never_answers_again():
-    seeds = range(3, 48, 4)
-    with pytest.warns(SimulationWarning, match="a host may never answer again"):
-        Simulation(with_functions({"server": partial(locking_server, False)}), Takes).search(seeds)
-    assert (
-        not Simulation(with_functions({"server": partial(locking_server, True)}), Takes)
-        .search(seeds)
-        .warnings
-    )

@@ -14,7 +14,7 @@ import trio
 
 from quorker import InvalidInput
 from quorker.cli import main
-from quorker_sim import Postgres, Programs, Simulation, SimulationRun, SimulationWarning, Violation, Workload
+from quorker_sim import Postgres, Programs, Simulation, SimulationRun, Violation, Workload
 from quorker_sim.cases.case import CustomStep, Fault, FaultKind
 from quorker_sim.world.units import MS, SECOND
 from tests.support.function_hosts import with_functions
@@ -63,12 +63,11 @@ def test_setup_waits_for_the_server_and_not_for_the_worker():
     assert with_setup(lambda client: ()).run(0).check().report.setup_ns == 100 * MS
 
 
-@pytest.mark.parametrize(("server", "seconds"), [(worker, "10.0"), (int, "0.1")])
-def test_search_warns_of_a_server_that_never_listens(server, seconds):
-    with pytest.warns(SimulationWarning):
-        search = with_setup(once, server).search([0])
-    assert search.failure is None
-    assert f"web does not listen on port 80 within {seconds} s" in " ".join(search.warnings)
+@pytest.mark.parametrize("server", [worker, int])
+def test_server_that_never_listens_fails_the_run(server):
+    run = with_setup(once, server).run(0)
+    assert "before any fault, c1 raises ConnectionRefusedError" in str(run.violation)
+    assert "cannot connect to web:80" in run.outline()
 
 
 def test_function_that_polls_with_a_short_timeout_sees_refusals():

@@ -1,7 +1,6 @@
 """A search of programs begins with overlapping requests and few faults, and leads to a story."""
 
 import asyncio
-import re
 from itertools import count, pairwise
 
 import psycopg
@@ -9,7 +8,7 @@ import pytest
 import redis
 
 from quorker import App
-from quorker_sim import Postgres, Programs, Redis, Simulation, SimulationWarning, Workload
+from quorker_sim import Postgres, Programs, Redis, Simulation, Workload
 from quorker_sim.framework.programs.faults.fault_drawing import DRAWN, LIKELY
 from quorker_sim.framework.steering import STEERING
 from quorker_sim.world.units import MS
@@ -162,16 +161,9 @@ def refuse():
 
 
 @pytest.mark.parametrize("call", [(chat, b"HTTP/1.1 500 Oops\r\n", 1), (refuse,)])
-def test_warning_of_an_error_without_a_fault_leads_to_its_story(call):
-    workload = Calls(*call, requests=4)
-    with pytest.warns(SimulationWarning) as seen:
-        assert not Simulation(with_functions({"web": echo}), workload).search(range(2_000, 2_002)).failure
-    seed = int(re.match(r"in seed (\d+), .* pass strict_errors=True", str(seen[0].message))[1])
-    smallest = (
-        Simulation(with_functions({"web": echo}, strict_errors=True), workload)
-        .search([seed])
-        .failure.shrink()
-    )
+def test_error_without_a_fault_is_shrunk_to_one_request(call):
+    search = Simulation(with_functions({"web": echo}), Calls(*call, requests=4)).search([2_000])
+    smallest = search.failure.shrink()
     assert (smallest.case.plan, len(smallest.case.custom)) == ((), 1)
 
 

@@ -292,7 +292,7 @@ def test_task_group_cancels_its_tasks_in_the_same_order_each_time():
     assert value_of(call) == value_of(call)
 
 
-def test_bugs_end_the_run_with_their_line_but_io_errors_do_not():
+def test_bugs_end_the_run_with_their_line_but_expected_errors_do_not():
     async def fail(error):
         raise error
 
@@ -302,7 +302,7 @@ def test_bugs_end_the_run_with_their_line_but_io_errors_do_not():
 
     line = f"test_machine.py:{fail.__code__.co_firstlineno + 1}"
     assert f"KeyError in c1 at {line}" in str(run_call(lambda: fail(KeyError())).violation)
-    assert run_call(lambda: fail(OSError())).check().history[0].unknown
+    assert run_call(lambda: fail(OSError()), expected_errors=OSError).check().history[0].unknown
     assert f"OSError in server at {line}" in str(run_call(int, {"server": lambda: fail(OSError())}).violation)
     forgotten = run_call(int, {"server": lambda: forgets_its_task(AssertionError("oh"))})
     assert str(forgotten.violation) == f"server: oh at {line}"

@@ -100,7 +100,7 @@ def test_server_that_binds_loopback_is_reached_only_from_its_host():
             seen.append(await echoed(b"", "localhost"))
             await asyncio.Future()
 
-    run = run_call(echoed, {"server": local}).check()
+    run = run_call(echoed, {"server": local}, expected_errors=ConnectionRefusedError).check()
     assert (seen, type(run.history[0].error.__cause__)) == ([b""], ConnectionRefusedError)
     assert "cannot connect to server:7, which is bound to 127.0.0.1" in run.outline()
 

@@ -235,7 +235,9 @@ def test_objects_of_a_program_are_freed_inside_the_run(is_host, kind, ending, tm
         await (trio if kind == "trio" else asyncio).sleep(1000)
 
     main, runs_in = (in_thread, "asyncio") if kind == "thread" else (in_task, kind)
-    run = run_call(*((int, {"web": main}) if is_host else (main,)), runs_in=runs_in)
+    run = run_call(
+        *((int, {"web": main}) if is_host else (main,)), runs_in=runs_in, expected_errors=TimeoutError
+    )
     assert run.violation is None or ending not in ("waits", "collects")
     assert tmp_path / "file" not in UNFINALIZED
     assert not snapshot(tmp_path)

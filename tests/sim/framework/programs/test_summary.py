@@ -77,13 +77,19 @@ def test_troubles_after_a_fault_are_counted_without_a_warning():
     ]
 
 
-def test_troubles_without_a_fault_warn_unless_they_are_expected():
-    search = search_of(*TROUBLES)
-    events = (f"web logs FileNotFoundError {LINE}", f"c1 raises ConnectionRefusedError {LINE}")
-    for event in (*events, "web answers with HTTP status 500", "c1 gives up a call after 1 s"):
-        assert re.search(f"in seed 0, {event} before any fault: .*expected_errors", str(search.warnings))
-    expecting = search_of(*TROUBLES, expected_errors=[OSError, TimeoutError, 500], strict_errors=True)
-    assert (expecting.failure, expecting.warnings, expecting.evidence()) == (None, [], search.evidence())
+def test_troubles_without_a_fault_fail_unless_they_are_expected():
+    events = {
+        (get, 500): f"web logs FileNotFoundError.* {LINE}",
+        (get, 502): "web answers with HTTP status 502",
+        (get, 200, 81): f"c1 raises ConnectionRefusedError.* {LINE}",
+        (asyncio.sleep, 9): "c1 gives up a call after 1 s",
+    }
+    for call, event in events.items():
+        detail = search_of(call).failure.violation.detail
+        assert re.match(f"before any fault, {event}.*: .*expected_errors", detail)
+    expecting = search_of(*TROUBLES, expected_errors=[OSError, TimeoutError, 500])
+    assert (expecting.failure, expecting.warnings) == (None, [])
+    assert "HTTP server errors: 2 status 500 from web" in expecting.evidence()
 
 
 @pytest.mark.parametrize(("call", "words"), [((get, 503), "status 503"), ((get, 200, 81), "RefusedError")])
@@ -103,7 +109,9 @@ def test_server_error_is_seen_through_tls():
     server, client = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     authority.issue_cert("web").configure_cert(server)
     authority.configure_trust(client)
-    search = search_of((get, 502, 80, client), target=with_functions({"web": partial(serve, server)}))
+    search = search_of(
+        (get, 502, 80, client), target=with_functions({"web": partial(serve, server)}), after_fault=True
+    )
     assert search.server_errors == {"status 502 from web": 2}
 
 
@@ -118,11 +126,11 @@ def test_jobs_are_counted_by_their_last_state_and_attempts_by_their_error(has_pr
     once = app.task(name="once", retry=NO_RETRY)(charge)
     twice = app.task(name="twice", retry=Retry(max=1))(charge)
     target = with_functions({"web": serve}, app=app) if has_programs else app
-    search = search_of((once.enqueue, 1), (once.enqueue, 0), (twice.enqueue, 0), target=target)
+    search = search_of(
+        (once.enqueue, 1), (once.enqueue, 0), (twice.enqueue, 0), target=target, after_fault=True
+    )
     assert "jobs: 4 failed, 2 succeeded" in search.evidence()
-    if has_programs:
-        assert re.search(f"excused errors: 6 RuntimeError {LINE}", search.evidence())
-        assert re.search(f"RuntimeError {LINE} before any fault", str(search.warnings))
+    assert re.search(f"excused errors: 6 RuntimeError {LINE}", search.evidence())
 
 
 @pytest.mark.parametrize(("runs", "working", "warns"), [(7, 3, True), (8, 4, False), (4, 1, False)])
@@ -150,8 +158,8 @@ def test_text_of_a_program_cannot_steer_the_terminal():
     def fail():
         raise type("Odd\x1b[2J\nforged\u202e", (Exception,), {})
 
-    search = search_of((fail,))
-    for text in (search.evidence().splitlines()[-2], search.warnings[0]):
+    excused = search_of((fail,), after_fault=True)
+    for text in (excused.evidence().splitlines()[-2], search_of((fail,)).failure.violation.detail):
         assert r"Odd\x1b[2J\nforged\u202e" in text
 
 
@@ -162,7 +170,7 @@ class Visits(Workload):
         yield client.call(get, 500, 80 if self.cluster.case.seed % 3 else 81)
 
 
-simulation = Simulation(with_functions({"web": serve}), Visits, faults=[])
+simulation = Simulation(with_functions({"web": serve}, expected_errors=[OSError, 500]), Visits, faults=[])
 
 
 def test_json_has_the_same_counts_with_any_number_of_processes(capsys, monkeypatch, tmp_path):
@@ -175,7 +183,7 @@ def test_json_has_the_same_counts_with_any_number_of_processes(capsys, monkeypat
     assert alone == parallel
     assert [*alone["errors"].values()] == [*alone["server_errors"].values()] == [alone["calls"]["ok"]]
     assert [*alone["unknown"].values()] == [alone["calls"]["unknown"]]
-    assert (alone["jobs"], alone["runs_without_success"], len(alone["warnings"])) == ({}, 2, 3)
+    assert (alone["jobs"], alone["runs_without_success"], len(alone["warnings"])) == ({}, 2, 0)
 
 
 INSTALLED = """

@@ -14,7 +14,7 @@ import pytest
 import requests
 import trustme
 
-from quorker_sim import Simulation, SimulationWarning, Workload
+from quorker_sim import Simulation, Workload
 from tests.sim.framework.programs.running import run_call, run_script, value_of
 from tests.sim.framework.programs.test_sockets import on_a_connection, wait_for
 from tests.support.function_hosts import with_functions
@@ -283,8 +283,7 @@ def test_encrypted_server_error_is_counted():
         def request(self, client, draw):
             yield client.call(on_a_connection, answer)
 
-    with pytest.warns(SimulationWarning, match="503"):
-        Simulation(with_functions({NAME: int}), Calls, faults=[]).search(1)
+    assert "status 503" in str(Simulation(with_functions({NAME: int}), Calls, faults=[]).run(0).violation)
 
 
 def test_call_that_times_out_in_its_handshake_closes_its_socket():
@@ -301,5 +300,5 @@ def test_call_that_times_out_in_its_handshake_closes_its_socket():
         yield cluster.sleep(1000)
 
     ended = []
-    run_script(script, {NAME: read_until_the_end}).check()
+    run_script(script, {NAME: read_until_the_end}, expected_errors=TimeoutError).check()
     assert ended

@@ -112,7 +112,8 @@ if sys.platform == "linux":
 
 WITHOUT_ROW = {
     "take a time that is no timeout of a program": """
-        caller.Caller.call caller.Caller._call caller.Caller._on_timeout process.ProgramProcess.stop
+        caller.Caller.call caller.Caller._call caller.Caller._on_timeout caller.Caller.repeat
+        process.ProgramProcess.stop
         tcp.Connection._delay_arrivals dates._from_seconds""",
     "wait without a timeout": "file_locks.apply threads._exit relay.Relay.cancel",
     "never wait": "locks._put signals._dump_traceback_later",

@@ -224,6 +224,9 @@ class ProgramSocket(socket.socket):
         self._backlog = self._backlog or deque()
         self.process.host.has_listened = True
         self.process.host.listened_ports.add(self._address[1])
+        self.process.errors.incidents.on_listening(
+            self.process.name, self._address[1], self.process.site.now_ns()
+        )
 
     def accept(self) -> tuple[ProgramSocket, Address]:
         return self._perform("accept", EVENT_READ, self._accept)
@@ -282,6 +285,8 @@ class ProgramSocket(socket.socket):
         process = self.process
         name = next((each.name for each in process.peers.values() if each.address == host), process.name)
         deadline = process.site.seconds() + seconds
+        process.contacted.add(name)
+        process.errors.incidents.on_dialed(name, port, process.site.now_ns())
         await trio.sleep(process.network_latency())
         while self._number >= 0 and self._cannot_reach(name):  # noqa: ASYNC110
             await trio.sleep(RETRANSMIT_SECONDS)

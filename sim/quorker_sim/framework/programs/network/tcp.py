@@ -225,6 +225,7 @@ class Connection(Socket):
             size = draw.randint(1, size)
         if not self._is_within_message:
             self.process.errors.on_sent(self.process, data)
+            self.process.contacted.add(self.other.process.name)
         self._transmit(data, size)
         self._is_within_message = size < len(data)
         self._suffer(cut if self._is_within_message else self._fault_at(Step.AFTER_SEND))

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import inspect
-import math
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -15,6 +14,7 @@ import trio
 from quorker_core.errors import InvalidInput, NotApplied, Rejected, Unknown
 from quorker_sim.framework.handles import TIMEOUT_MS, Done, SimulatedCluster
 from quorker_sim.framework.programs.processes.hosts import ProgramDeployment
+from quorker_sim.framework.programs.processes.process import ProgramProcess
 from quorker_sim.framework.programs.verdict.errors import class_and_line
 from quorker_sim.framework.programs.verdict.waits import Stack, place_of, stack_of, trio_stacks
 from quorker_sim.real.cancellation import CallCancelled, cancellable
@@ -26,19 +26,21 @@ from quorker_sim.world.violation import Violation, error_repr
 
 HANG_SECONDS: Final = 5  # In `check`, a call with a shorter timeout may be a poll.
 PLACES_MAX: Final = 5  # in the story, for each process
-FAILURES_IN_A_ROW: Final = 3
 ANSWERED: Final = "calls end after the faults"
-IF_INTENDED: Final = "if it waits on purpose, pass expected_errors=[TimeoutError] to Programs"
+IF_INTENDED: Final = "if it waits on purpose, pass expected_errors=[TimeoutError]"
 
 
 class Caller:
     """Performs the calls of a workload in the process of a client."""
 
-    def __init__(self, deployment: ProgramDeployment, process: Process, cluster: SimulatedCluster) -> None:
+    def __init__(
+        self, deployment: ProgramDeployment, process: ProgramProcess, cluster: SimulatedCluster
+    ) -> None:
         self._deployment = deployment
         self._process = process
         self._cluster = cluster
         self._open: list[Done] = []
+        self._is_repeating = False
         process.at_end.append(self._on_died)
 
     @property
@@ -49,11 +51,35 @@ class Caller:
         self._open.append(done)
         self._process.spawn(partial(self._call, function, seconds, done))
 
+    @property
+    def contacted(self) -> frozenset[str]:
+        """Return the hosts that the client has tried to reach since its last `repeat` began."""
+        return frozenset(self._process.contacted).intersection(self._deployment.hosts)
+
+    async def repeat(self, function: Callable[[], object], words: str, seconds: float) -> Exception | None:
+        """After the checks, make a call that is not in the history, and return its error."""
+        ended = trio.Event()
+        errors = list[Exception | None]()
+
+        def done(_: object, error: Exception | None) -> None:
+            errors.append(error)
+            ended.set()
+
+        if not self.is_running:
+            return NotApplied("the client is not running")
+        self._is_repeating = True
+        self._process.contacted.clear()
+        self._process.note(EventKind.NOTE, f"repeats {words}, to see whether it is still answered")
+        self.call(function, seconds, done)
+        await ended.wait()
+        return errors[0]
+
     async def _call(self, function: Callable[[], object], seconds: float, done: Done) -> None:
         process = self._process
         site = self._process.site
         errors = self._deployment.errors
-        must_end = self._cluster.is_checking and seconds >= HANG_SECONDS and not errors.expects_timeouts
+        is_checking = self._cluster.is_checking and not self._is_repeating
+        must_end = is_checking and seconds >= HANG_SECONDS and not errors.expects_timeouts
         ended: tuple[object, Exception | None] = None, Unknown("the time ran out")
         call = _Call(self._deployment, process)
         try:
@@ -88,9 +114,11 @@ class Caller:
         # Drawn faults come with a slow network, and a short call may be a poll.
         least = HANG_SECONDS if self._cluster.is_checking else TIMEOUT_MS / 1000
         errors = self._deployment.errors
-        if seconds >= least and not (site.case.plan or errors.expects_timeouts):
+        is_unexpected = seconds >= least and not (site.case.plan or errors.expects_timeouts)
+        if is_unexpected and errors.is_undisturbed(process):
             event = f"{process.name} gives up a call after {seconds:g} s{f' in {place}' if place else ''}"
-            errors.warn_unless_faulted("timeout", event, f"raise `timeout_ms`, or, {IF_INTENDED}")
+            errors.incidents.add(process, event, f"raise `timeout_ms`, or, {IF_INTENDED}", is_symptom=True)
+        errors.incidents.on_abandoned(site.now_ns())
 
     def _on_died(self) -> None:
         while self._open:
@@ -147,25 +175,3 @@ def tell_waits(deployment: ProgramDeployment, known: str = "") -> None:
         for place, number in places.most_common(PLACES_MAX):
             text = f"has {number} tasks that wait" if number > 1 else "waits"
             deployment.site.tell(process.name, EventKind.NOTE, f"{text} in {place}", outlined=1)
-
-
-def missing_recovery(cluster: SimulatedCluster) -> str:
-    """Return a warning if the calls after the last fault have stopped working: all of them, or
-    those of one client while another client is served."""
-    if cluster.faults_end_ns is None:
-        return ""
-    working = [call.request[0] for call in cluster.history if call.ok]
-    after = [call for call in cluster.history if call.called_ns > cluster.faults_end_ns]
-    groups = {"a host may never answer again": after}
-    served_ns = min((call.called_ns for call in after if call.ok), default=math.inf)
-    for client in cluster.clients:
-        own = [call for call in after if call.client == client.id and call.called_ns >= served_ns]
-        groups[f"c{client.id} may be stuck permanently"] = own
-    for suspicion, calls in groups.items():
-        lost = [call for call in calls if call.request[0] in working]
-        if len(lost) >= FAILURES_IN_A_ROW and all(call.unknown for call in calls):
-            return (
-                f"{suspicion}, because {len(calls)} calls in a row fail after the last fault, such as "
-                f"{lost[-1]} ({lost[-1].error}): to see where they wait, make a call of each client in `check`"
-            )
-    return ""

@@ -113,6 +113,7 @@ class ProgramProcess(Process):
         self.started_ns = site.now_ns()
         self.has_listened = False
         self.listened_ports: set[int] = set()
+        self.contacted: set[str] = set()  # the computers to which it has connected or sent
         self.wait_for_server: ServerWait | None = None  # delays the connections of a client
         self.is_server: bool = earlier is not None and (earlier.is_server or earlier.has_listened)
         self.served_ns = -math.inf  # when it last asked a database or Redis

@@ -3,11 +3,11 @@
 A fault makes correct programs raise errors too. Most are I/O errors, which libraries replace by
 their own, but a truncated reply can also cause a `ValueError` or a `RuntimeError`. And a correct
 program may catch and log an error on purpose. So an error that is only logged, or left in a task,
-fails the run if nothing excuses it. In doubtful cases, the search warns.
+fails the run only if no fault can explain its class.
 
 These rules cannot know every bug. So the judge counts each error that it excuses, and each HTTP
-answer with status 5xx, and warns of those that no fault precedes. A strict judge excuses only what
-the user expects.
+answer with status 5xx. Those that no fault precedes are incidents, which `before_faults` judges. A
+strict judge excuses only what the user expects.
 """
 
 from __future__ import annotations
@@ -24,7 +24,9 @@ from traceback import walk_tb
 from typing import Any, Final
 from weakref import WeakValueDictionary
 
+from quorker.errors import JobFailed, StepFailed
 from quorker_sim.framework.evidence import Evidence
+from quorker_sim.framework.programs.verdict.before_faults import Incidents, has_healthy_world
 from quorker_sim.framework.programs.verdict.lines import line_of, without_own_package
 from quorker_sim.framework.programs.verdict.waits import is_users_frame
 from quorker_sim.real.devices import Process
@@ -45,8 +47,10 @@ from quorker_sim.world.violation import Violation, error_repr
 from quorker_transport.assumptions import assumption
 
 RESTART_SECONDS: Final = 0.1
-REMEDY: Final = "if the program does that on purpose, name the class in `expected_errors` of Programs"
-FOR_STORY: Final = "to see its story, pass strict_errors=True to Programs and begin the search at this seed"
+REMEDY: Final = "if the program does that on purpose, name the class in `expected_errors`"
+UNAVAILABLE: Final = 503
+OF_JOBS: Final = (JobFailed, StepFailed)
+"""These errors only pass on the error of an attempt, which the judge has seen."""
 STRICT_REMEDY: Final = "strict_errors allows only what `expected_errors` names"
 SERVER_ERROR: Final = re.compile(rb"HTTP/1\.[01] (5\d\d)[ \r]")
 
@@ -54,7 +58,9 @@ SERVER_ERROR: Final = re.compile(rb"HTTP/1\.[01] (5\d\d)[ \r]")
 class ErrorJudge:
     """Sees each error that the programs of one run do not catch, log, or leave in a task."""
 
-    def __init__(self, expected: Sequence[ExpectedError]) -> None:
+    def __init__(self, expected: Sequence[ExpectedError], hosts: Sequence[str]) -> None:
+        self.incidents = Incidents(hosts)
+        self.undeclared: set[str] = set()  # the counted errors that the user does not expect
         self.expects_timeouts = TimeoutError in expected
         self.evidence = Evidence()
         self.is_strict = False
@@ -64,18 +70,24 @@ class ErrorJudge:
         self.ended_by_outage: set[str] = set()  # the hosts whose next restart may be delayed
         self.unread: dict[Future[Any], Process] = {}  # the futures of thread pools
         self._failed: list[tuple[Process, asyncio.Future[Any]]] = []
+        self._declared = expected
         self._expected = {*expected}
+        self._is_judging = True
         self._has_restarted = False  # For its peers, a host that ends with an expected error is a fault.
         self._tasks: dict[Process, WeakValueDictionary[int, asyncio.Task[Any]]] = {}
         self._numbers = count()
 
     @property
     def expected_statuses(self) -> set[int]:
-        return {each for each in self._expected if isinstance(each, int)}
+        return {each for each in self._declared if isinstance(each, int)}
 
     def expect_all(self) -> None:
         """From now on, only count the errors of programs."""
+        self._is_judging = False
         self._expected |= {Exception, SystemExit}
+
+    def is_declared(self, error: BaseException) -> bool:
+        return all(is_expected(each, self._declared) for each in leaves_of(error))
 
     def _unexpected(self, error: BaseException) -> list[BaseException]:
         return [each for each in leaves_of(error) if not is_expected(each, self._expected)]
@@ -85,11 +97,16 @@ class ErrorJudge:
     def _count(self, process: Process, error: BaseException) -> None:
         if not (process.is_dead or process.site.is_over):
             self.evidence.errors.update(map(class_and_line, leaves_of(error)))
+            self.undeclared.update(
+                class_and_line(each) for each in leaves_of(error) if not self.is_declared(each)
+            )
 
-    def warn_unless_faulted(self, kind: str, event: str, remedy: str) -> None:
-        """Let the search warn of the first event of its kind that no fault precedes."""
-        if self.is_healthy() and not self._has_restarted:
-            self.evidence.suspicions.setdefault(kind, f"{event} before any fault: {remedy}")
+    def is_undisturbed(self, process: Process) -> bool:
+        """Return whether a running process must still work, because nothing has disturbed the
+        run."""
+        if process.is_dead or process.site.is_over or self._has_restarted:
+            return False
+        return self._is_judging and self.is_healthy() and has_healthy_world(process.site.case)
 
     def on_sent(self, process: Process, data: bytes) -> None:
         """Judge the plain text of a message, if it begins an HTTP answer with status 5xx."""
@@ -98,15 +115,17 @@ class ErrorJudge:
         name = process.name
         status = int(found[1])
         self.evidence.server_errors[f"status {status} from {name}"] += 1
-        if status in self._expected:
+        if status == UNAVAILABLE:
+            self.incidents.on_unavailable(process.site.now_ns())
+        if status in self._expected or not self._is_judging:
             return
         event = f"{name} answers with HTTP status {status}"
         if self.is_strict:
             violation = Violation("no server errors", f"{event} ({STRICT_REMEDY})", blames=name)
             in_loop(partial(process.site.fail, violation))
-        else:
-            remedy = f"if it does that on purpose, add {status} to `expected_errors` of Programs"
-            self.warn_unless_faulted(event, event, f"{FOR_STORY}; {remedy}")
+        elif self.is_undisturbed(process):
+            remedy = f"if it does that on purpose, add {status} to `expected_errors`"
+            self.incidents.add(process, event, remedy, is_symptom=True)
 
     # ------------------------------------------------------------------ errors that are not caught
 
@@ -197,22 +216,22 @@ class ErrorJudge:
             remark = f" ({process.name} only logs it)" if verb == "logs" else ""
             _fail(process, error, remark + self.remark_on(process, error))
             return
-        if is_mistake or (is_healthy and not is_handled and not follows_io_error(error)):
-            name = type(error).__name__
-            when = " before any fault" if is_healthy else ""
-            remedy = f"{FOR_STORY}; {REMEDY}" if is_healthy else REMEDY
-            text = f"{process.name} {verb} {error_repr(error):.200} at {line_of(error)}{when}: {remedy}"
-            text += self.remark_on(process, error)
-            self.evidence.suspicions.setdefault(name, text)
-        self._excuse(process, error, verb)
+        if is_mistake:  # A fault may explain it, or the program may validate its input.
+            text = f"{_event_words(process, error, verb)}: {REMEDY}{self.remark_on(process, error)}"
+            self.evidence.suspicions.setdefault(type(error).__name__, text)
+        is_caught_assertion = fatal is TYPOS and isinstance(error, AssertionError)
+        if self.is_strict or not is_caught_assertion:
+            self._excuse(process, error, verb)
 
     def _excuse(self, process: Process, error: BaseException, verb: str) -> None:
-        """Let an unexpected error pass, unless the judge is strict."""
+        """Let an unexpected error pass, unless the judge is strict or no fault has come yet."""
         if self.is_strict:
             _fail(process, error, f" ({STRICT_REMEDY})")
-        elif not (process.is_dead or process.site.is_over):
-            event = f"{process.name} {verb} {type(error).__name__} at {line_of(error)}"
-            self.warn_unless_faulted(type(error).__name__, event, f"{FOR_STORY}; {REMEDY}")
+            return
+        is_of_lost_client = self.incidents.has_abandoned_call and follows_io_error(error)
+        if self.is_undisturbed(process) and not is_of_lost_client and not isinstance(error, OF_JOBS):
+            remedy = REMEDY + self.remark_on(process, error)
+            self.incidents.add(process, _event_words(process, error, verb), remedy)
 
     # ------------------------------------------------------------------ tasks
 
@@ -253,6 +272,10 @@ class ErrorJudge:
             for each in self._unexpected(error):
                 self._weigh(process, each, verb, fatal)
             self._count(process, error)
+
+
+def _event_words(process: Process, error: BaseException, verb: str) -> str:
+    return f"{process.name} {verb} {error_repr(error):.200} at {line_of(error)}"
 
 
 def _is_forgotten(future: asyncio.Future[Any]) -> bool:

@@ -47,7 +47,7 @@ USERS_OF_DASK = (
 ALSO = {
     "*.py": ["project/test_tidy.py", "project/test_names.py", "project/test_private_apis.py"],
     "*.md": ["project/test_names.py", "project/test_docs.py", "project/test_code_in_docs.py"],
-    "Makefile": ["project/test_nightly.py", "project/test_run_listed.py", INSTALLATIONS],
+    "Makefile": ["project/test_nightly.py", INSTALLATIONS],
     "tests/cost*": ["project/test_costs.py", "project/test_changed.py"],
     "docs/internals/*": ["project/test_simulation_guides.py"],
     "pyproject.toml": ["project/test_installed.py", INSTALLATIONS],

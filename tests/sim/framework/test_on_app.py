@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import re
+import sqlite3
 import time
+from contextlib import closing
 from dataclasses import replace
+from datetime import UTC, datetime, timedelta
 
 import pytest
 import trio
 
-from quorker import App, current_job
+from quorker import App, Retry, current_job
 from quorker_core.errors import InvalidInput
 from quorker_sim import CustomFault, ExactlyOnce, Simulation, Workload
 from quorker_sim.cases.case import CustomStep
@@ -142,3 +145,105 @@ def test_error_of_a_caller_ends_the_run():
 def test_message_filter_fault_is_refused_in_the_simulation_of_an_app():
     with pytest.raises(InvalidInput, match="TCP cannot lose one kind of message"):
         Simulation(app, Orders, faults=["filter"]).case(0)
+
+
+IN_MEMBER = pytest.mark.parametrize("colocated", [0, 1])
+
+
+def run_script(app, script, colocated=0, clients=1, **options):
+    class Script(Workload):
+        def request(self, client, draw):
+            yield from script(self.cluster, client)
+
+    simulation = Simulation(app, Script, faults=[], **options)
+    case = simulation.case(0)
+    jobs = replace(case.jobs, clients=clients, colocated=colocated)
+    return simulation.run(replace(case, jobs=jobs, custom=(CustomStep(100 * MS, "Script"),)))
+
+
+@IN_MEMBER
+@pytest.mark.parametrize("error", [AssertionError, NameError, AttributeError])
+def test_blunder_of_one_attempt_fails_the_run_unless_it_is_expected(colocated, error):
+    app = App("shop")
+
+    @app.task(retry=Retry(2))
+    def stumble():
+        if current_job.attempt == 1:
+            raise error("stumbles")
+
+    def script(cluster, client):
+        yield client.call(stumble.enqueue)
+
+    assert "stumbles" in str(run_script(app, script, colocated).violation)
+    run_script(app, script, colocated, expected_errors=[error]).check()
+
+
+@IN_MEMBER
+def test_task_finds_what_a_hook_has_opened_and_reads_the_simulated_date(colocated):
+    app, opened, lateness = App("shop"), [], []
+    app.on_process_start(lambda: opened.append(lateness.append))
+
+    @app.task
+    def remind(due):
+        opened[0](datetime.now(UTC).timestamp() - due)
+
+    def enqueue():
+        due = datetime.now(UTC) + timedelta(hours=1)
+        remind.using(at=due).enqueue(due.timestamp())
+
+    def script(cluster, client):
+        yield client.call(enqueue)
+
+    run_script(app, script, colocated).check()
+    (seconds,) = lateness
+    assert 0 <= seconds < 5
+
+
+@pytest.mark.parametrize(
+    ("fault", "expected"),
+    [
+        ("pause", ["start", "begins", "ends"]),
+        ("crash", ["start", "begins", "start", "begins", "ends"]),
+        ("stop", ["start", "begins", "stop", "start", "begins", "ends"]),
+    ],
+)
+def test_worker_inside_a_member_shares_its_fate(fault, expected):
+    app, events, times = App("shop"), [], []
+    app.on_worker_start(lambda: events.append("start"))
+    app.on_worker_stop(lambda: events.append("stop"))
+
+    @app.task(runs_in="asyncio")
+    async def work():
+        events.append("begins")
+        times.append(time.time())
+        await asyncio.sleep(0.6)
+        events.append("ends")
+        times.append(time.time())
+
+    def script(cluster, client):
+        yield client.call(work.enqueue)
+        yield cluster.sleep(200)
+        yield cluster.inject(fault, 1, ms=700)
+
+    run_script(app, script, colocated=1).check()
+    assert events == expected
+    assert times[-1] - times[0] > 0.85
+
+
+@IN_MEMBER
+def test_clients_share_one_copy_of_a_database(colocated, tmp_path):
+    def add():
+        with closing(sqlite3.connect(tmp_path / "shop.db")) as db, db:
+            db.execute("create table if not exists sale (id)")
+            db.execute("insert into sale values (1)")
+            return db.execute("select count(*) from sale").fetchone()[0]
+
+    def script(cluster, _):
+        for client in cluster.clients:
+            yield client.call(add)
+        yield cluster.inject("client-crash", 1, ms=100)
+        yield cluster.sleep(2_000)
+        yield cluster.clients[0].call(add)
+
+    run = run_script(App("shop"), script, colocated, clients=2).check()
+    assert ([call.value for call in run.history], [*tmp_path.iterdir()]) == ([1, 2, 3], [])

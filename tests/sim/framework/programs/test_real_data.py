@@ -301,13 +301,12 @@ def test_log_handler_that_a_program_has_made_serves_the_test_unless_it_has_a_fil
     assert (text.getvalue(), snapshot(tmp_path)) == ("later\n", {})
 
 
-def test_shared_module_keeps_its_finalizers_and_its_change_gives_a_warning(tmp_path, monkeypatch):
-    source = f"from {__name__} import Path, Saver\nsaver = Saver(Path('late').absolute())\nopen('early', 'w').close()"
+def test_shared_module_keeps_its_finalizers(tmp_path, monkeypatch):
+    source = f"from {__name__} import Path, Saver\nsaver = Saver(Path('late').absolute())"
     (tmp_path / "writes_at_import.py").write_text(source)
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.chdir(tmp_path)
-    text = warnings_of({"web": lambda: __import__("writes_at_import")})
-    assert "has changed the real file 'early' while web imported it" in text
+    run_call(int, {"web": lambda: __import__("writes_at_import")}).check()
     vars(sys.modules.pop("writes_at_import")).pop("saver").cycle = None
     assert Path("late").exists()
 

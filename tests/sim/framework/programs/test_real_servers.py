@@ -186,14 +186,6 @@ def test_function_that_was_stored_before_the_run_is_refused(real):
     assert "would reach the real address" in run.violation.detail
 
 
-def test_import_of_a_shared_module_may_use_the_network_with_a_warning(tmp_path, monkeypatch):
-    (tmp_path / "asks_at_import.py").write_text("import socket\naddress = socket.gethostbyname('localhost')")
-    monkeypatch.syspath_prepend(tmp_path)
-    text = warnings_of({"web": lambda: __import__("asks_at_import")})
-    assert "a shared module was looking up the real host 'localhost' while web imported it" in text
-    assert sys.modules.pop("asks_at_import").address == "127.0.0.1"
-
-
 def test_exit_handler_and_late_finalizer_of_a_library_are_stopped(real, tmp_path):
     (tmp_path / "library.py").write_text(
         "import atexit, socket, weakref\n"

@@ -24,6 +24,7 @@ EXPLAINS_ATTACH: Final = re.compile(
     rf"{GAP}explain{GAP}(query{GAP}plan{GAP})?attach\b", re.IGNORECASE | re.DOTALL
 )
 _connect: Final = sqlite3.connect
+_execute: Final = sqlite3.Cursor.execute
 
 
 def authorize(own: Authorizer | None, action: int, name: str | None, *more: str | None) -> int:
@@ -44,7 +45,7 @@ def with_literals(sql: str, parameters: Any) -> tuple[str, Any]:
         probe.setlimit(sqlite3.SQLITE_LIMIT_ATTACHED, 0)  # The statement fails before it opens a file.
         probe.set_authorizer(_allow_only_attach)
         probe.set_trace_callback(traced.append)
-        probe.execute(sql, parameters)
+        _execute(probe.cursor(), sql, parameters)
     return (traced[0], ()) if traced else (sql, parameters)
 
 

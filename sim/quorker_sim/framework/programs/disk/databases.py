@@ -21,7 +21,7 @@ import stat
 import threading
 from collections.abc import Callable, Generator, Iterable
 from contextlib import closing, contextmanager, suppress
-from functools import cached_property, lru_cache, partial, partialmethod
+from functools import cached_property, lru_cache, partial, partialmethod, wraps
 from hashlib import sha256
 from pathlib import Path
 from typing import Any, Final, TypeVar
@@ -29,7 +29,7 @@ from urllib.parse import parse_qsl, quote, unquote, urlencode, urlsplit
 from weakref import WeakSet, ref
 
 from quorker_sim.cases.case import Step
-from quorker_sim.framework.programs.disk import files, overlay
+from quorker_sim.framework.programs.disk import files, guard, overlay
 from quorker_sim.framework.programs.disk.attaching import (
     EXPLAINS_ATTACH,
     Authorizer,
@@ -42,6 +42,7 @@ from quorker_sim.framework.programs.threading.switching import crash_point, die,
 from quorker_sim.framework.programs.time.timeouts import duration_of
 from quorker_sim.real.threads import in_loop
 from quorker_sim.stories.events import EventKind, Note, Trait
+from quorker_sim.world.effects import Effect
 from quorker_sim.world.text import Tag, tagged
 from quorker_sim.world.units import SECOND
 from quorker_transport.machine import REAL, running_on
@@ -74,11 +75,41 @@ _REAL_METHODS: Final = {
 def _execute(cursor: sqlite3.Cursor, sql: str, parameters: Any = (), /) -> sqlite3.Cursor:
     """Execute one statement, and let an `ATTACH` that opens no file pass the guard."""
     if not isinstance(cursor.connection, _Connection):
+        _refuse_real_database(cursor.connection)
         return _real_execute(cursor, sql, parameters)
     if EXPLAINS_ATTACH.match(sql):
         with cursor.connection.only_compiling_attach():
             return _real_execute(cursor, sql, parameters)
     return _real_execute(cursor, *with_literals(sql, parameters))
+
+
+def _refuse_real_database(connection: sqlite3.Connection) -> None:
+    """Stop a program that uses a connection to a real file, which the simulation has not opened."""
+    if isinstance(connection, _Connection) or guard.responsible_process() is None:
+        return
+    try:
+        databases = _real_execute(sqlite3.Cursor(connection), "pragma database_list").fetchall()
+    except sqlite3.ProgrammingError:  # It is closed, or of another thread, so the call fails too.
+        return
+    for path in (os.fsdecode(file) for _, _, file in databases if file):
+        target = f"the real database {path!r} through a connection from outside the simulation"
+        remedy = "connect in the function that uses the database, or name the file in `allow_real`"
+        guard.stop_escape(Effect("use", "using", target, path), remedy)
+
+
+def _checked(real: Any, owner: Any, /, *args: Any, **named: Any) -> Any:
+    """Call a method of a connection or a cursor. A backup also changes its target."""
+    for each in (owner, *args, *named.values()):
+        if isinstance(each, sqlite3.Connection | sqlite3.Cursor):
+            _refuse_real_database(each.connection if isinstance(each, sqlite3.Cursor) else each)
+    return real(owner, *args, **named)
+
+
+def _with_check(kind: type, names: str) -> dict[str, object]:
+    def checked(real: Any) -> Callable[..., Any]:
+        return wraps(real)(lambda *args, **named: _checked(real, *args, **named))  # pyright: ignore[reportUnknownLambdaType]
+
+    return {name: checked(vars(kind)[name]) for name in names.split()}
 
 
 class _Cursor(sqlite3.Cursor):
@@ -264,7 +295,8 @@ class _Connection(sqlite3.Connection):
 
 @contextmanager
 def guarded_classes() -> Generator[None]:
-    """Apply the same guard of `ATTACH` if a program calls a method through a class of `sqlite3`."""
+    """Apply the same guard of `ATTACH` if a program calls a method through a class of `sqlite3`,
+    and keep programs from connections that were opened before the run."""
 
     def dispatch(connection: sqlite3.Connection, name: str, /, *args: Any, **named: Any) -> Any:
         methods = vars(_Connection) if isinstance(connection, _Connection) else _REAL_METHODS
@@ -274,9 +306,13 @@ def guarded_classes() -> Generator[None]:
         return _execute(sqlite3.Connection.cursor(connection), *args)
 
     dispatched = {name: partialmethod(dispatch, name) for name in _REAL_METHODS}
+    of_cursors = _with_check(sqlite3.Cursor, "executemany executescript")
+    of_connections = _with_check(
+        sqlite3.Connection, "executemany executescript commit rollback backup blobopen"
+    )
     with (
-        replaced_methods(sqlite3.Cursor, {"execute": _execute}),
-        replaced_methods(sqlite3.Connection, {**dispatched, "execute": execute}),
+        replaced_methods(sqlite3.Cursor, {**of_cursors, "execute": _execute}),
+        replaced_methods(sqlite3.Connection, {**of_connections, **dispatched, "execute": execute}),
     ):
         yield
 
@@ -368,7 +404,7 @@ def _open(real: Any, database: Any, *args: Any, **named: Any) -> sqlite3.Connect
 
 
 def _folder_of(process: ProgramProcess) -> Path:
-    if process.shares_databases:
+    if process.is_without_hosts:
         return process.site.scratch / "databases"
     return process.site.scratch / process.name / "databases"
 
@@ -411,9 +447,11 @@ def _target(process: ProgramProcess, path: str, *, is_uri: bool) -> str:
     if path in ("", ":memory:") or options.get("mode") == "memory":
         options["mode"] = "memory"
         file = folder / process.name / str(process.start_number) / quote(path, safe="")
+    elif overlay.stays_real(path):
+        file = Path(path).absolute()
     else:
         file = folder / _file_name(path)
-        if not process.shares_databases:
+        if not process.is_without_hosts:
             _check_other_copies(process, path)
         _prepare(overlay.name_of(path), file, creates=options.get("mode", "rwc") == "rwc")
     return f"file:{quote(str(file))}?{urlencode(options)}"
@@ -431,7 +469,7 @@ def _prepare(name: str, file: Path, *, creates: bool) -> None:
             is_new = files.reserve_for_sqlite(name, creates=creates)
     except OSError as error:
         raise sqlite3.OperationalError(CANNOT_OPEN) from error
-    if not is_new or (here().shares_databases and _exists(file)):
+    if not is_new or (here().is_without_hosts and _exists(file)):
         return
     for suffix in ("", "-wal", "-shm", "-journal"):
         contents = overlay.contents_of(name + suffix)

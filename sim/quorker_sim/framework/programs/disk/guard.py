@@ -14,13 +14,23 @@ from collections.abc import Callable, Generator
 from contextlib import contextmanager, suppress
 from contextvars import Context, ContextVar
 from functools import partial
+from pathlib import Path
+from socket import gethostname
 from threading import get_ident
 from typing import Any, Final, TypeVar
 
 from quorker_sim.framework.programs.disk import terminal
+from quorker_sim.framework.programs.disk.overlay import real_path_of
 from quorker_sim.framework.programs.disk.turns import TURNS
 from quorker_sim.framework.programs.processes.process import ProgramProcess, current, here, refuse
-from quorker_sim.world.effects import STARTING, Effect, effects_of, effects_of_sending, is_in_bytecode_cache
+from quorker_sim.world.effects import (
+    LOOPBACK,
+    STARTING,
+    Effect,
+    effects_of,
+    effects_of_sending,
+    is_in_bytecode_cache,
+)
 from quorker_sim.world.guard import listen
 from quorker_transport.machine import REAL, running_on
 
@@ -28,6 +38,10 @@ T = TypeVar("T")
 REMEDY: Final = (
     "call open, sqlite3.connect or the function of os or socket by its name; a class such as "
     "sqlite3.Connection, or a function that was stored before the run, is not simulated"
+)
+IN_IMPORT: Final = (
+    "name the program by its file, and an installed package in `own_packages`. If the import may do that "
+    "for real, import the module before the run, or use `allow_real`"
 )
 
 
@@ -58,6 +72,10 @@ def _on_event(event: str, args: tuple[Any, ...]) -> None:
         terminal.fail_to_open(args[0])
     if event in STARTING and _importer.get():
         return  # Many libraries ask other programs for paths and versions.
+    if event == "os.mkdir" and _importer.get() and os.path.isdir(args[0]):
+        return  # It changes nothing.
+    if event in ("os.remove", "os.rmdir") and _importer.get() and args[1] >= 0:
+        args = (os.path.join(real_path_of(args[1]), os.fsdecode(args[0])),)
     if (react := _reaction(process)) is not None:
         for effect in _unallowed(effects_of(event, args)):
             react(effect)
@@ -110,7 +128,7 @@ def _end_finalizer(effect: Effect) -> None:
 
 
 def _stop_program(process: ProgramProcess, effect: Effect) -> None:
-    if os.path.normpath(effect.path).startswith(f"{process.site.scratch}/"):
+    if _is_in_scratch(process, effect):
         return
     if current() is not None and not process.site.is_over:
         refuse(f"would {effect.verb} {effect.target}", REMEDY)
@@ -120,6 +138,21 @@ def _stop_program(process: ProgramProcess, effect: Effect) -> None:
     )
     process.errors.evidence.suspicions.setdefault("real file" if effect.path else "real server", text)
     raise PermissionError(text)
+
+
+def _is_in_scratch(process: ProgramProcess, effect: Effect) -> bool:
+    with running_on(REAL):  # SQLite reports its files without links, and macOS has one in this path.
+        return bool(effect.path) and Path(effect.path).resolve().is_relative_to(
+            process.site.scratch.resolve()
+        )
+
+
+def stop_escape(effect: Effect, remedy: str) -> None:
+    """Refuse an effect that raises no audit event, if the caller works for a program."""
+    process = responsible_process()
+    if process is not None and _unallowed([effect]) and not _is_in_scratch(process, effect):
+        with running_on(process.machine):
+            refuse(f"would {effect.verb} {effect.target}", remedy)
 
 
 def responsible_process() -> ProgramProcess | None:
@@ -149,33 +182,29 @@ def stop_unsimulated_code(target: str) -> None:
 
 
 def outside(call: Callable[..., T], /, *args: Any, **named: Any) -> T:
-    """Make a call for a program outside the simulation, and warn if it changes a real file or uses
-    the network. A library that is imported there serves the test too, and may need both."""
+    """Make a call for a program outside the simulation, where it may change no real file and use no
+    network. It may make temporary files, and look up its own machine, as many libraries do."""
     process = here()
-    before = dict[str, object]()
+    temporary: list[Path] = []  # what the call has made in the temporary folder
 
-    def warn(kind: str, deed: str) -> None:
-        text = (
-            f"a shared module {deed} while {process.name} imported it: name the program by its file, and "
-            "an installed package in `own_packages`, or import it before the run"
-        )
-        process.errors.evidence.suspicions.setdefault(kind, text)
+    def is_harmless(effect: Effect) -> bool:
+        if not effect.path:
+            return effect.verb == "look up" and effect.address[0] in (*LOOPBACK, gethostname())
+        path = Path(effect.path).resolve()
+        if path.parent == Path(process.temporary) and not os.path.lexists(path):
+            temporary.append(path)
+        is_temporary = path == Path(process.temporary) or any(map(path.is_relative_to, temporary))
+        return is_temporary or is_in_bytecode_cache(effect.path)
 
     def note(effect: Effect) -> None:
-        if effect.path:
-            before.setdefault(effect.path, _version_of(effect.path))
-        else:
-            warn("network in import", f"was {effect}")
+        if not is_harmless(effect):
+            with running_on(process.machine):
+                refuse(f"would {effect.verb} {effect.target} while it imports a shared module", IN_IMPORT)
 
     def run() -> T:
         _on_change.set(note)
         _importer.set(process)
-        try:
-            return call(*args, **named)
-        finally:
-            for path in (path for path, old in [*before.items()] if _version_of(path) != old):
-                if not is_in_bytecode_cache(path):
-                    warn("import", f"has changed the real file {path!r}")
+        return call(*args, **named)
 
     def register_at_exit(function: Any, /, *given: Any, **keywords: Any) -> Any:
         # Another thread of the test may call this, and so may the module after its import.
@@ -189,13 +218,6 @@ def outside(call: Callable[..., T], /, *args: Any, **named: Any) -> T:
             return Context().run(run)
     finally:
         module.register = register
-
-
-def _version_of(path: str) -> object:
-    with suppress(OSError, ValueError):
-        status = os.stat(path)
-        return status.st_ino, status.st_size, status.st_ctime_ns
-    return None
 
 
 # ---------------------------------------------------------------------- after the run

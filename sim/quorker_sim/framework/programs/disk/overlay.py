@@ -6,6 +6,8 @@ its name is the absolute path without symbolic links. Adoption is for one path, 
 have both real and simulated entries. A path is adopted only if `copy_on_write` allows it, or if it
 is a new SQLite database, or no existing file and in the temporary folder.
 
+A path that `allow_real` names is always real.
+
 The mark of an adopted path is a hidden, durable entry on the disk itself. So a removed file stays
 hidden after a crash, and what a dead process still adopts does not reach the next one.
 """
@@ -82,7 +84,16 @@ def simulated_name(path: Any, *, follows_link: bool = True) -> str | None:
         name = name_of(path, follows_link=follows_link)
     else:  # Nothing is adopted, so links need no look.
         name = _relative(os.path.abspath(os.fsdecode(path)))
-    return name if is_simulated(name) else None
+    return name if is_simulated(name) and not stays_real(path) else None
+
+
+def stays_real(path: Any) -> bool:
+    """Return whether `allow_real` names this path."""
+    allowed = here().allow_real
+    if not allowed.paths:
+        return False
+    with running_on(REAL):
+        return allowed.allows_path(os.fsdecode(path))
 
 
 def is_simulated(name: str) -> bool:
@@ -186,9 +197,12 @@ def _require_consent(name: str, kind: int) -> None:
         with running_on(REAL):
             option = f"copy_on_write=[{str(next(filter(Path.is_dir, Path(name).parents), ROOT))!r}]"
         risk = "a library can still clean up there at the exit, unless it is in `own_packages`"
+        remedy = f"to let it change a copy, pass {option} to Programs; {risk}"
+        if host.is_without_hosts:
+            remedy = f"write in {host.data_dir} or the temporary folder, which are simulated"
         refuse(
             f"would change the real file {name!r}",
-            f"to let it change a copy, pass {option} to Programs; {risk}",
+            f"{remedy}. To change the real one, name it in `allow_real`",
         )
 
 

@@ -9,13 +9,14 @@ import errno
 import math
 import socket
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from selectors import EVENT_READ, EVENT_WRITE
 from typing import Any, Final, NoReturn, TypeAlias, TypeVar
 
 import trio
 
+from quorker_sim.framework.programs.network import real_servers
 from quorker_sim.framework.programs.network.tcp import (
     DEFAULTS,
     IDLE,
@@ -50,17 +51,27 @@ EPHEMERAL_PORTS: Final = range(32_768, 61_000)
 SERVICES: Final = {"http": 80, "https": 443}
 KNOWN_FLAGS: Final = sum(getattr(socket, name, 0) for name in ("MSG_PEEK", "MSG_DONTWAIT", "MSG_NOSIGNAL"))
 USE_A_FAKE: Final = "replace it with a fake, or with a program on another host"
+USE_A_HOST: Final = "replace it with a fake, or run it on a host of Programs({...}, app=app)"
+IF_REAL: Final = 'To use the real server in every run, pass allow_real=["{}"]'
 
 
 def resolve(host: str | bytes | None) -> str:
     """Return the address of a name. An unknown name ends the run, because a program that retries
     would hide it."""
-    name = host.decode() if isinstance(host, bytes) else host or ""
-    peers = here().peers
-    known = {**{key: each.address for each in peers.values() for key in (each.name, each.address)}, **ALIASES}
-    if name.lower() not in known:
-        refuse(f"looks for the host {name!r}", f"add a program of that name; there are {', '.join(peers)}")
-    return known[name.lower()]
+    name = (host.decode() if isinstance(host, bytes) else host or "").lower()
+    process = here()
+    if name in (known := _simulated_addresses(process)):
+        return known[name]
+    if not real_servers.is_allowed(process, name, None):
+        hosts = f"add a program of that name; there are {', '.join(process.peers)}"
+        remedy = USE_A_HOST if process.is_without_hosts else hosts
+        refuse(f"looks for the host {name!r}", f"{remedy}. {IF_REAL.format(name)}")
+    return real_servers.real_address(name)
+
+
+def _simulated_addresses(process: ProgramProcess) -> dict[str, str]:
+    peers = process.peers.values()
+    return {**{key: each.address for each in peers for key in (each.name, each.address)}, **ALIASES}
 
 
 def getaddrinfo(host: Any, port: Any, family: int = 0, type: int = 0, proto: int = 0, flags: int = 0) -> Any:  # noqa: A002  # the names of the standard library
@@ -242,8 +253,7 @@ class ProgramSocket(socket.socket):
         return accepted, accepted.connection.other.address
 
     def connect(self, address: Any, /) -> None:
-        dial = partial(self._dial, resolve(address[0]), address[1])
-        self._refuse_local_service(*dial.args)
+        dial = self._way_to(address[0], address[1])
         if not self._address[1]:
             self.bind(self._address)
         self._is_connecting = True
@@ -261,13 +271,39 @@ class ProgramSocket(socket.socket):
         if self._error:
             raise error_of(self._error)
 
-    def _refuse_local_service(self, host: str, port: int) -> None:
-        if host == LOOPBACK and port not in self.process.ports:
-            for peer in (
-                each for each in self.process.peers.values() if each.is_service and port in each.ports
-            ):
-                act = f"connects to port {port} of localhost, which is its own simulated host,"
+    def _way_to(self, name: Any, port: int) -> Callable[[float], Awaitable[None]]:
+        """Return the function that connects to a simulated server, or to an allowed real one."""
+        process = self.process
+        host = _simulated_addresses(process).get(name)
+        is_simulated = host is not None and (host != LOOPBACK or port in process.host.listened_ports)
+        if not is_simulated and real_servers.is_allowed(process, name, port):
+            return partial(self._dial_real, name, port)
+        host = resolve(name)
+        if_real = IF_REAL.format(f"{name}:{port}")
+        if host not in _simulated_addresses(process):
+            refuse(f"connects to port {port} of the real server {name!r}", f"{USE_A_FAKE}. {if_real}")
+        if host == LOOPBACK and port not in process.ports:
+            act = f"connects to port {port} of localhost, which is its own simulated host,"
+            for peer in (each for each in process.peers.values() if each.is_service and port in each.ports):
                 refuse(act, f"connect to the host {peer.name!r}")
+            if process.is_without_hosts and port not in process.listened_ports:
+                refuse(act, f"{USE_A_HOST}. {if_real}")
+        return partial(self._dial, host, port)
+
+    async def _dial_real(self, host: str, port: int, _: float) -> None:
+        process = self.process
+        self._is_connecting = False
+        process.wake()
+        if self._number < 0:
+            return
+        near = Connection(process, (process.address, self._address[1]), self._options)
+        try:
+            server = real_servers.RealServer(near, (host, port))
+        except OSError as error:
+            self._error = error.errno or errno.ETIMEDOUT
+        else:
+            self.connection = near
+            await server.copy()
 
     def connect_ex(self, address: Any, /) -> int:
         try:

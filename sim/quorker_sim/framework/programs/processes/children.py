@@ -30,6 +30,8 @@ class ChildProcess(ProgramProcess):
         super().__init__(*shared, is_client=False)
         self.host = host
         self.program = program
+        self.allow_real = host.allow_real
+        self.temporary = host.temporary
         self.ended = trio.Event()
         self.main = program
         self.files = host.files

@@ -104,7 +104,7 @@ class ProgramProcess(Process):
         self.memory: Memory | None = None  # None means the shared modules.
         self.up = trio.Event()  # set when the program has started, and waits for the first time
         self.has_foreign_jobs = False  # whether this is a client whose worker runs the hosts' jobs
-        self.shares_databases = False  # whether all clients have the same SQLite databases
+        self.is_without_hosts = False  # whether the run has only an App
         self.in_main_thread: Callable[[Callable[[], None]], None] = lambda call: call()
         self.memories = memories
         self._waiting: list[trio.CancelScope] = []

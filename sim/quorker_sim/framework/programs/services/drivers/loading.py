@@ -11,6 +11,7 @@ from importlib.machinery import ModuleSpec
 from types import ModuleType
 from typing import Any, Final
 
+from quorker_sim.framework.programs.services.drivers.for_c_clients import patch_pycurl, patch_zmq
 from quorker_sim.framework.programs.services.drivers.for_green_threads import forbid_monkey_patches
 from quorker_sim.framework.programs.services.drivers.for_prometheus import patch_registry
 from quorker_sim.framework.programs.services.drivers.for_psycopg import patch_pool, patch_pq, patch_psycopg
@@ -29,6 +30,8 @@ PATCHES: Final[dict[str, Callable[[Any, Patches, Relays], None]]] = {
     "pg8000.core": patch_pg8000,
     "sqlalchemy.engine.base": patch_engine,
     "sqlalchemy.event": patch_events,
+    "pycurl": patch_pycurl,
+    "zmq.backend": patch_zmq,
     "prometheus_client.registry": patch_registry,
     **dict.fromkeys(("gevent.monkey", "eventlet.patcher", "eventlet"), forbid_monkey_patches),
 }

@@ -90,10 +90,9 @@ def test_the_run_waits_for_the_relay_of_another_host(search, source):
     assert "relay" not in str(found.warnings)
 
 
-def test_a_search_warns_if_no_host_has_a_relay(search):
+def test_the_run_fails_if_the_only_relay_ends_with_its_program(search):
     found = search(WITH_SQLALCHEMY + TASK, {"web": "shipping:add_later"}, workers_on=["web"])
-    assert found.failure is None
-    assert "runs no relay" in str(found.warnings)
+    assert "no relay has emptied the outbox" in str(found.failure.violation)
 
 
 def test_the_sync_orm_in_an_async_job_is_refused_before_quorker_reads_the_real_sessions(search):

@@ -122,7 +122,11 @@ async def test_restored_cluster_continues_and_refuses_former_members(operator, t
 
             operator.cluster = new
             new.configs[3].data_dir.rename(tmp_path / "aside")
-            await operator.carries_out(str(failure), "or newer on it with --members and --rejoin", member=3)
+            await operator.carries_out(
+                str(failure),
+                "epoch, move its directory aside, then start it with --members and --rejoin",
+                member=3,
+            )
             await new.wait_leader()
             await new.wait_equal()
             assert await read_counter(new[3], consistency="linearizable") == 3

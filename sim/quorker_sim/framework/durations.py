@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from quorker_sim.cases.case import Case, Fault, FaultKind, TimedT, by_time
+from quorker_sim.cases.case import Case, Fault, FaultKind, Target, TimedT, by_time
 from quorker_sim.cases.fault_rules import length_of, struck_client
 from quorker_sim.cases.fault_table import OF_CLIENTS
 from quorker_sim.world.randomness import Stream
@@ -18,6 +19,10 @@ OUTAGE_SECONDS: Final = (12, 65, 6, 35)  # Each is a little more than a common t
 QUIET_EVERY: Final = 4  # seeds
 OUTAGE_EVERY: Final = 8  # seeds
 QUIET_NS: Final = 3 * SECOND
+LONG_EVERY: Final = 25  # seeds of `Hosts`; such a seed costs as much as four others of a busy protocol
+FIRST_LONG: Final = 15  # Like each fifth seed, it has no storm.
+LONG_SECONDS: Final = (6, 12, 6, 6)
+OF_LONG_RUNS: Final = (K.ISOLATE, K.PAUSE, K.ISOLATE, K.CRASH)
 
 
 def stretched(case: Case, duration_ns: int) -> Case:
@@ -61,6 +66,28 @@ def with_outage(case: Case) -> Case:
         for step in case.custom
     )
     return replace(case, chaos_ns=end_ns + QUIET_NS, plan=tuple(plan), custom=by_time(steps))
+
+
+def with_long_run(case: Case, kinds: Sequence[FaultKind] | None) -> Case | None:
+    """Return the case with an outage that outlasts timeouts of several seconds, and with requests
+    before, during and after it. Return None for most seeds.
+
+    Few seeds are long, so the kinds and lengths take turns, and most outages strike the busiest
+    host. Other faults stay only if the user has named them, because a restart resets timers.
+    """
+    turn, rest = divmod(case.seed, LONG_EVERY)
+    if rest != FIRST_LONG:
+        return None
+    draw = Stream(case.seed, "long run")
+    outage_ns = LONG_SECONDS[turn % len(LONG_SECONDS)] * SECOND
+    case = stretched(case, outage_ns + QUIET_NS)
+    steps = (replace(step, at_ns=draw.below(case.chaos_ns // MS) * MS) for step in case.custom)
+    plan = [] if kinds is None else [*case.plan]
+    if choices := OF_LONG_RUNS if kinds is None else [kind for kind in kinds if kind in OUTAGES]:
+        at_ns = draw.between(QUIET_NS // 3, QUIET_NS // 2) // MS * MS
+        outage = Fault(at_ns, choices[turn % len(choices)], outage_ns, node=draw.choice(case.nodes))
+        plan.append(replace(outage, target=Target.BUSIEST, node=1) if (turn + 1) % 3 else outage)
+    return replace(case, plan=by_time(plan), custom=by_time(steps))
 
 
 def within_duration(case: Case) -> Case:

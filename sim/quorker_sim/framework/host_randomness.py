@@ -11,14 +11,14 @@ from __future__ import annotations
 
 import os
 import random
-import threading
-from collections.abc import Callable, Generator
-from contextlib import ExitStack, contextmanager
+from collections.abc import Callable
+from contextlib import ExitStack
 from contextvars import ContextVar
 from typing import Any, Final, TypeVar
 
-from quorker_sim.framework.imported_names import ImportedNames
+from quorker_sim.world.imported_names import ImportedNames
 from quorker_sim.world.randomness import key
+from quorker_sim.world.replacements import Replacements, replace
 
 T = TypeVar("T")
 
@@ -80,28 +80,9 @@ _SWITCHES: Final[dict[int, object]] = {
 _IMPORTED: Final = ImportedNames(lambda name, _: name not in (__name__, "posix", "nt"))
 
 
-class _Replacements:
-    """Keeps the replacements in place until the last of the runs of all threads has ended."""
-
-    def __init__(self) -> None:
-        self._lock = threading.Lock()
-        self._runs = 0
-        self._undo = ExitStack()
-
-    @contextmanager
-    def __call__(self) -> Generator[None]:
-        try:
-            with self._lock:
-                self._runs += 1
-                for owner, name, replacement in [(random.Random, "seed", _seed), *_IMPORTED.find(_SWITCHES)]:
-                    self._undo.callback(setattr, owner, name, vars(owner)[name])
-                    setattr(owner, name, replacement)
-            yield
-        finally:
-            with self._lock:
-                self._runs -= 1
-                if not self._runs:
-                    self._undo.close()
+def _install(undo: ExitStack) -> None:
+    for owner, name, replacement in [(random.Random, "seed", _seed), *_IMPORTED.find(_SWITCHES)]:
+        replace(undo, owner, name, replacement)
 
 
-replacing: Final = _Replacements()
+replacing: Final = Replacements(_install)

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Mapping
 from dataclasses import replace
-from typing import Final
+from functools import partial
+from typing import Final, Self
 
 import simpy
 from simpy.events import ProcessGenerator
 
 from quorker_core.errors import InvalidInput
+from quorker_core.member.hosted_machine import HostedMachine
 from quorker_core.member.machine_store import check_machine
-from quorker_core.member.state_machine import StateMachine, SwitchCode, versions_of
+from quorker_core.member.state_machine import MachineError, StateMachine, SwitchCode, versions_of
 from quorker_core.raft.messages import NodeId
 from quorker_core.session import SessionState
 from quorker_sim.cases.case import Case, Fault, FaultKind, RunReport
@@ -23,14 +26,20 @@ from quorker_sim.cluster.members.machine_node import MachineNode
 from quorker_sim.framework.director import Part
 from quorker_sim.framework.fast_stage import FastStage
 from quorker_sim.framework.handles import ClientCall, Done, SimulatedCluster
+from quorker_sim.framework.programs.verdict.lines import class_and_line
+from quorker_sim.framework.refusals import refusal
 from quorker_sim.framework.subjects import Subject
 from quorker_sim.framework.timeline import Resolve, Timeline
 from quorker_sim.runs.machine_cluster import MachineCluster
 from quorker_sim.runs.reports import report_of
 from quorker_sim.stories.trace import Trace
+from quorker_sim.world.effects import AllowedReal, Effect
+from quorker_sim.world.error_rule import ExpectedError, is_expected
+from quorker_sim.world.guard import Guard, guarded_frames
 from quorker_sim.world.units import MS, SECOND
 
 CALM_NS: Final = 15 * SECOND
+ADVICE: Final = "keep the state in the instance, and leave all effects to the callers"
 RESTART_MS: Final = 100
 PROFILE: Final = replace(
     JOBS,
@@ -63,8 +72,16 @@ def machine_case(seed: int, members: int) -> Case:
 
 class MachineSubject(Subject):
     def __init__(self, machine: type[StateMachine]) -> None:
-        check_machine(machine)
         self._machine = machine
+
+    def declaring(self, expected_errors: tuple[ExpectedError, ...], allow_real: AllowedReal) -> Self:
+        """Check the class too. That runs its code, so it must wait for `allow_real`."""
+
+        def refuse(name: str, effect: Effect) -> Exception:
+            return InvalidInput(refusal(ADVICE, name, effect).detail)
+
+        Guard(allow_real.allows, _calling_machine, refuse).run(partial(check_machine, self._machine))
+        return super().declaring(expected_errors, allow_real)
 
     def case(self, seed: int, members: int) -> Case:
         return machine_case(seed, members)
@@ -72,8 +89,24 @@ class MachineSubject(Subject):
     def run(self, case: Case, trace: Trace, parts: Mapping[str, Part]) -> tuple[RunReport, SimulatedCluster]:
         if case.network.outlive_ppm:
             raise InvalidInput(ONLY_OF_HOSTS.format("network.outlive"))
-        run = MachineRun(case, trace, self._machine, parts, self.resolved)
+        guard = Guard(self.allow_real.allows, _calling_machine, partial(refusal, ADVICE))
+        run = guard.run(partial(MachineRun, case, trace, self._machine, parts, self.resolved, guard))
+        run.journal.on_error = partial(_judge, self.expected_errors, run.timeline.cluster.evidence.errors)
         return run.timeline.concluded(report_of(run))
+
+
+def _calling_machine() -> str:
+    """Each call of a state machine goes through a `HostedMachine`, except a workload's own."""
+    is_hosted = any(frame.f_globals.get("__name__") == HostedMachine.__module__ for frame in guarded_frames())
+    return "the state machine" if is_hosted else ""
+
+
+def _judge(expected: tuple[ExpectedError, ...], counts: Counter[str], error: MachineError) -> None:
+    """Let the caller get an expected error as a real member gives it, and raise any other."""
+    cause = error.__cause__
+    if cause is None or not is_expected(cause, expected):
+        raise error
+    counts[class_and_line(cause)] = 1  # The members and the oracles repeat each call many times.
 
 
 class MachineRun(MachineCluster, FastStage[MachineNode]):
@@ -86,7 +119,9 @@ class MachineRun(MachineCluster, FastStage[MachineNode]):
         machine: type[StateMachine],
         parts: Mapping[str, Part],
         resolve: Resolve,
+        guard: Guard,
     ) -> None:
+        self._guard = guard
         if case.real:
             raise InvalidInput("real: a state machine runs on the fast simulator; leave `real` out")
         super().__init__(case, trace, machine)
@@ -110,6 +145,9 @@ class MachineRun(MachineCluster, FastStage[MachineNode]):
             self.schedule(replace(op, at_ns=self.world.kernel.now + op.at_ns))
 
     def live(self) -> None:
+        self._guard.run(self._live)
+
+    def _live(self) -> None:
         super().live()
         self.journal.saved = self._final_state()
         named = {call.request[1] for call in self.journal.changes if call.request[0] == SwitchCode.OP}
@@ -121,6 +159,7 @@ class MachineRun(MachineCluster, FastStage[MachineNode]):
         return max(stores, key=lambda store: store.applied_index).hosted.save() if stores else b""
 
     def on_applied(self, node_id: NodeId, index: int, machine: StateMachine) -> None:
+        self._guard.raise_refusal()
         self.director.on_applied(machine)
 
     def settle_members(self, leader: MachineNode, core: Collection[MachineNode]) -> list[MachineNode]:

@@ -149,7 +149,8 @@ class SimulationRun(Pictures):
         self.is_repeated = True
         simulation = self._simulation
         again = simulation.report(self.case, trace := Trace(Story() if self.violation else None))
-        if (again.digest, again.violation is None) == (self.report.digest, self.violation is None):
+        is_same = (again.digest, again.contents) == (self.report.digest, self.report.contents)
+        if is_same and (again.violation is None) == (self.violation is None):
             if trace.story is not None:
                 self.story = trace.story  # This saves a third run.
             return self

@@ -200,9 +200,14 @@ def _is_record(value: object) -> bool:
     return is_dataclass(value) or hasattr(value, "_fields")
 
 
+def text_of(value: object) -> str:
+    """Return the `repr` of a user's value, without the addresses of objects."""
+    return _ADDRESS.sub("", repr(value))
+
+
 def format_value(value: object) -> str:
     """Return a user's value as a short text that is the same in every process."""
-    text = _ADDRESS.sub("", repr(value))
+    text = text_of(value)
     return text if len(text) <= VALUE_CHARS_MAX else f"{text[: VALUE_CHARS_MAX - 1]}…"
 
 

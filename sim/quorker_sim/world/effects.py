@@ -56,6 +56,7 @@ class Effect(NamedTuple):
     target: str
     path: str = ""  # if it changes a file
     address: Any = None  # if it reaches a server: a host and a port, or the path of a Unix socket
+    database: str = ""  # on that server, if the driver tells
 
     def __str__(self) -> str:
         return f"{self.doing} {self.target}"
@@ -68,6 +69,21 @@ def reaching(address: Any) -> Effect:
 
 def changing(path: str) -> Effect:
     return Effect("change", "changing", f"the real file {path!r}", path)
+
+
+def remedy_for(effect: Effect, advice: str) -> str:
+    """Return the advice, followed by the option that would allow the effect, if there is one."""
+    address = effect.address
+    if isinstance(address, tuple):
+        host, port = cast("tuple[object, object]", address[:2])
+        name = host.decode() if isinstance(host, bytes) else str(host)
+        entry = f"[{name}]" if ":" in name else name
+        entry += f":{port}" if port else ""
+    elif effect.path or address:
+        entry = os.path.abspath(effect.path or os.fsdecode(address))
+    else:
+        return advice
+    return f"{advice}, or pass allow_real=[{entry!r}] if every run may really use it"
 
 
 def effects_of(event: str, args: tuple[Any, ...]) -> list[Effect]:
@@ -165,7 +181,7 @@ class AllowedReal:
 
     def allows_server(self, host: str | bytes, port: int | None) -> bool:
         """Return whether this name or address is allowed. Without a port, any port will do."""
-        name = _plain_host(host.decode() if isinstance(host, bytes) else str(host))
+        name = plain_host(host.decode() if isinstance(host, bytes) else str(host))
         if _is_among(name, port, (*self.servers, *self._resolved)):
             return True
         if _is_address(name) or name in LOOPBACK:
@@ -178,7 +194,7 @@ class AllowedReal:
             if port in (None, wanted) and name not in LOOPBACK and not _is_address(name):
                 with suppress(OSError):
                     found = getaddrinfo(name, None)
-                    self._resolved.update((_plain_host(str(each[4][0])), port) for each in found)
+                    self._resolved.update((plain_host(str(each[4][0])), port) for each in found)
 
 
 NOTHING_REAL: Final = AllowedReal()
@@ -188,7 +204,7 @@ def _is_among(name: str, port: int | None, servers: Sequence[Server]) -> bool:
     return any(host == name and (port is None or allowed in (None, port)) for host, allowed in servers)
 
 
-def _plain_host(host: str) -> str:
+def plain_host(host: str) -> str:
     """Give the loopback one name, because a client of "localhost" tries both of its addresses."""
     return LOOPBACK[0] if host.lower() in LOOPBACK else host.lower()
 
@@ -201,12 +217,12 @@ def _is_path(given: object) -> bool:
 
 def _server_of(given: object) -> Server:
     if isinstance(given, str) and _is_address(given):
-        return _plain_host(given), None
+        return plain_host(given), None
     if isinstance(given, str) and not {*given} & {*"/\\@?#* "}:
         with suppress(ValueError):
             parts = urlsplit(f"//{given}")
             if parts.hostname:
-                return _plain_host(parts.hostname), parts.port
+                return plain_host(parts.hostname), parts.port
     raise InvalidInput(
         f'allow_real has {given!r}: name a server as "host:port" or "host", and a file or a folder by a '
         "Path or an absolute path"

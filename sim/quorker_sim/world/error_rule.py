@@ -6,6 +6,7 @@ This module needs no simpy. `framework.programs.verdict.errors` explains the rul
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import Iterable, Sequence
 from typing import Any, Final, TypeAlias, cast
 
@@ -43,6 +44,12 @@ def is_expected(error: BaseException, expected: Iterable[ExpectedError]) -> bool
     """Compare names, because a host with its own modules has its own copy of each class."""
     names = {_name_of(each) for each in expected if not isinstance(each, int)}
     return not isinstance(error, Violation) and not names.isdisjoint(map(_name_of, type(error).__mro__))
+
+
+def is_among(error: BaseException, classes: ErrorClasses) -> bool:
+    """Return whether the error has one of these classes. A library's own subclass does not count,
+    because the library raises it on purpose."""
+    return type(error).__module__.partition(".")[0] in sys.stdlib_module_names and isinstance(error, classes)
 
 
 def _name_of(kind: type) -> tuple[str, str]:

@@ -1,17 +1,34 @@
-"""Holds the one audit hook that keeps simulated code away from the real machine.
+"""Keeps simulated code away from the real machine.
 
-The hook cannot be removed, so it only passes the `EVENTS` on to listeners. Each of them does
-nothing unless the caller is code that it simulates.
+There is one audit hook. It cannot be removed, so it only passes the `EVENTS` on to listeners. Each
+of them does nothing unless the caller is code that it simulates. `Programs` have a listener of
+their own, because they get simulated files and sockets. Hosts, state machines and `@survives` have
+no substitute for what they try to reach, so a `Guard` simply stops them.
 """
 
 from __future__ import annotations
 
+import os
+import socket
 import sys
-from collections.abc import Callable
-from typing import Any, Final, TypeAlias
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from contextvars import ContextVar
+from functools import partial, reduce, wraps
+from inspect import getattr_static
+from types import FrameType
+from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
+from weakref import WeakSet
 
-from quorker_sim.world.effects import EVENTS
+from quorker_sim.world.drivers import CALLS
+from quorker_sim.world.effects import EVENTS, LOOKING_UP, Effect, effects_of, reaching
+from quorker_sim.world.replacements import Replacements, patch_modules, replace
 
+T = TypeVar("T")
+LOGGERS: Final = ("logging", "loguru")
+IMPORTER: Final = "importlib._bootstrap"
 Listener: TypeAlias = Callable[[str, tuple[Any, ...]], None]
 """Gets the name and the arguments of an audit event, and stops the call by raising an error."""
 
@@ -36,3 +53,185 @@ def _hook(listeners: list[Listener]) -> Listener:
                 listener(event, args)
 
     return hook
+
+
+# ---------------------------------------------------------------------- stopping code
+
+
+class Stopped(BaseException):
+    """Ends code just before an effect. It is no `Exception`, so that nothing tries again."""
+
+
+class Guard:
+    """Stops the code of one run before each effect that it may not have. Logging may have any, and
+    an import may change files and start processes, as it would at the top of the test.
+
+    `allows` says whether an effect is allowed. `culprit` returns the name of the simulated code
+    that calls, or "" for other code. `refuse` gets that name and the effect, and returns the error
+    of the run. The first such error is kept in `refusal`, so the code cannot swallow it.
+    """
+
+    def __init__(
+        self,
+        allows: Callable[[Effect], bool],
+        culprit: Callable[[], str],
+        refuse: Callable[[str, Effect], Exception],
+    ) -> None:
+        self.culprit = culprit
+        self.refusal: Exception | None = None
+        self._allows = allows
+        self._refuse = refuse
+
+    def run(self, call: Callable[[], T]) -> T:
+        """Make the call under guard, and raise the refusal instead of its outcome."""
+        __tracebackhide__ = True
+        listen(_on_event)
+        with _replacements():
+            try:
+                return _run(_Watch(self, self.culprit), call)
+            finally:
+                self.raise_refusal()
+
+    def raise_refusal(self) -> None:
+        __tracebackhide__ = True
+        if self.refusal is not None:
+            raise self.refusal from None
+
+    def check(self, name: str, effect: Effect) -> None:
+        if _run(None, partial(self._allows, effect)):
+            return
+        modules = {*_calling_modules()}
+        is_logging = any(module.partition(".")[0] in LOGGERS for module in modules)
+        if is_logging or (IMPORTER in modules and effect.address is None):
+            return
+        self.refusal = self.refusal or self._refuse(name, effect)
+        raise Stopped(f"{name} was kept from {effect}")
+
+
+class _Watch(NamedTuple):
+    guard: Guard
+    culprit: Callable[[], str]
+
+
+_watch: Final = ContextVar[_Watch | None]("the guard of the calling code", default=None)
+_pairs: Final = WeakSet[socket.socket]()
+
+
+def _run(watch: _Watch | None, call: Callable[..., T], /, *args: Any, **named: Any) -> T:
+    __tracebackhide__ = True
+    token = _watch.set(watch)
+    try:
+        return call(*args, **named)
+    finally:
+        _watch.reset(token)
+
+
+def guarded_frames() -> Iterator[FrameType]:
+    """Yield the callers, from the innermost up to the guard."""
+    frame: FrameType | None = sys._getframe(1)  # pyright: ignore[reportPrivateUsage]
+    while frame is not None and frame.f_code is not _run.__code__:
+        yield frame
+        frame = frame.f_back
+
+
+def _calling_modules() -> Iterator[str]:
+    return (frame.f_globals.get("__name__") or "" for frame in guarded_frames())
+
+
+def _check(effects: Callable[..., list[Effect]], /, *args: Any, **named: Any) -> None:
+    if (watch := _watch.get()) is not None:
+        for effect in effects(*args, **named):
+            if name := watch.culprit():
+                watch.guard.check(name, effect)
+
+
+def _on_event(event: str, args: tuple[Any, ...]) -> None:
+    try:
+        _check(_effects_of_event, event, args)
+    except Stopped:
+        if event == "socket.connect":
+            args[0].close()  # Libraries close it only after an `OSError`.
+        raise
+
+
+def _effects_of_event(event: str, args: tuple[Any, ...]) -> list[Effect]:
+    """A lookup counts only if it has a port, because it then begins a connection. Libraries also
+    look up their own machine, for example for the id of a mail."""
+    effects = effects_of(event, args)
+    if event == "os.mkdir" and effects and os.path.isdir(effects[0].path):
+        return []
+    if event not in LOOKING_UP:
+        return effects
+    port = args[1] if event == "socket.getaddrinfo" else None
+    if not (effects and port):
+        return []
+    return [reaching((args[0], int(port) if str(port).isdigit() else None))]
+
+
+# ---------------------------------------------------------------------- other calls
+
+
+def _install(undo: ExitStack) -> None:
+    _wrap(undo, socket, "socketpair", _make_pair)
+    _wrap(undo, threading.Thread, "start", _start_thread)
+    _wrap(undo, ThreadPoolExecutor, "submit", _submit)
+    patch_modules(undo, CALLS, partial(_patch_driver, undo))
+
+
+def _patch_driver(undo: ExitStack, module_name: str, module: object) -> None:
+    for paths, effects in CALLS[module_name].items():
+        for path in paths.split():
+            *owners, name = path.split(".")
+            owner = reduce(lambda found, part: getattr(found, part, None), owners, module)
+            if hasattr(owner, name):  # Windows and some versions lack a few.
+                _wrap(undo, owner, name, partial(_checked, effects))
+
+
+def _wrap(undo: ExitStack, owner: object, name: str, replacement: Callable[..., Any]) -> None:
+    found = getattr_static(owner, name)
+    is_of_class = type(found) is classmethod
+    real = getattr(owner, name).__func__ if is_of_class else getattr(owner, name)
+
+    @wraps(real)
+    def call(*args: Any, **named: Any) -> Any:
+        return replacement(real, *args, **named)
+
+    replace(undo, owner, name, classmethod(call) if is_of_class else call)
+
+
+def _checked(effects: Callable[..., list[Effect]], real: Any, /, *args: Any, **named: Any) -> Any:
+    if not (args and isinstance(args[0], socket.SocketType) and args[0] in _pairs):
+        _check(effects, *args, **named)
+    return real(*args, **named)
+
+
+def _make_pair(real: Any, /, *args: Any, **named: Any) -> Any:
+    """Event loops wake themselves through a pair, which Windows connects on loopback."""
+    pair = _run(None, real, *args, **named)
+    _pairs.update(pair)
+    return pair
+
+
+def _followed(call: Callable[..., T]) -> Callable[..., T]:
+    """Return a function that keeps the guard of the caller in another thread, even after the run.
+    A thread that an import or a logger starts serves the test too."""
+    watch = _watch.get()
+    name = "" if watch is None else watch.culprit()
+    if watch is None or not name or not {IMPORTER, *LOGGERS}.isdisjoint(_calling_modules()):
+        return call
+    return partial(_run, _Watch(watch.guard, lambda: name), call)
+
+
+def _start_thread(real: Any, thread: Any) -> None:
+    run = thread.run
+    if (followed := _followed(run)) is not run:
+        thread.run = followed
+    real(thread)
+
+
+def _submit(real: Any, pool: object, function: Callable[..., object], /, *args: Any, **named: Any) -> Any:
+    """Guard the function, and not the pool's thread, which may work for the test later."""
+    return _run(None, real, pool, _followed(function), *args, **named)
+
+
+_replacements: Final = Replacements(_install)

@@ -15,6 +15,7 @@ from typing import Final, NoReturn, Protocol, TypeVar
 import greenback
 import trio
 
+from quorker.body_scope import step_observers
 from quorker.client.gateway import QueryRequest, Request, WaitFinished, sync_code
 from quorker.client.lending import wait_in_task
 from quorker.context import enter_job, timeout_seconds
@@ -45,6 +46,7 @@ from quorker.worker.children import Done
 from quorker.worker.step_watch import PROCESS_DIED
 from quorker_core.errors import NotApplied
 from quorker_core.packing import Decoded
+from quorker_sim.world.error_rule import BLUNDERS, MISTAKES, ErrorClasses
 from quorker_transport.member.memory import MemoryConnection
 
 T = TypeVar("T")
@@ -86,6 +88,8 @@ class Strikes(Protocol):
     def fault_at(self, caller: Caller, when: When, what: str, subject: Subject | None) -> str: ...
     def heal_later(self, process: SimulatedProcess, seconds: float) -> None: ...
     def refuse(self, why: str) -> NoReturn: ...
+    def judge(self, error: BaseException, fatal: ErrorClasses) -> None: ...
+    def judge_fake(self, error: BaseException) -> None: ...
     def check(self) -> None: ...
     def overtake(self) -> None: ...
 
@@ -127,8 +131,11 @@ class Caller:
         event = self.run.story.record(self.who, subject, what, user_line())
         try:
             yield event
-        except Exception as error:
-            event.text += f" raises {type(error).__name__}"
+        except BaseException as error:
+            if isinstance(error, Exception):
+                event.text += f" raises {type(error).__name__}"
+            if subject == "call" and not self.is_dead:
+                self.run.judge_fake(error)
             raise
         self.run.check()
         self.reach("after", what, subject)
@@ -220,9 +227,11 @@ class Caller:
 
     # ------------------------------------------------------------------ calling the function
 
-    async def call(self, function: UserFunction, runs_in: str, args: Args, kwargs: Kwargs) -> object:
+    async def call(
+        self, function: UserFunction, runs_in: str, args: Args, kwargs: Kwargs, fatal: ErrorClasses
+    ) -> object:
         """Call the user's function, and return its result or raise its exception. If the simulated
-        process dies, this method never returns a result."""
+        process dies, this method never returns a result. No fault excuses an error in `fatal`."""
         here.set(self)
         self._on_trio = current_state()
         self._is_sync = not inspect.iscoroutinefunction(function)
@@ -231,15 +240,37 @@ class Caller:
             enter_worker_process()
         run = partial(function, *args, **kwargs)
         try:
-            if runs_in == "trio":
-                value = await greenback.with_portal_run_tree(self._on_points, run)
-            else:
-                value = await greenback.with_portal_run_sync(self._call_sync, run)
+            with self._judging(fatal), self._judging_steps():
+                if runs_in == "trio":
+                    value = await greenback.with_portal_run_tree(self._on_points, run)
+                else:
+                    value = await greenback.with_portal_run_sync(self._call_sync, run)
         except BaseException:
             await self._end()
             raise
         await self._end()
         return value
+
+    def _judge(self, error: BaseException | None, fatal: ErrorClasses) -> None:
+        if error is not None and not self.is_dead:
+            self.run.judge(error, fatal)
+
+    @contextmanager
+    def _judging(self, fatal: ErrorClasses) -> Generator[None]:
+        try:
+            yield
+        except BaseException as error:
+            self._judge(error, fatal)
+            raise
+
+    @contextmanager
+    def _judging_steps(self) -> Generator[None]:
+        """The error of a step does not leave its task, because the step is tried again."""
+        token = step_observers.set((*step_observers.get(), lambda _: self._judging(BLUNDERS)))
+        try:
+            yield
+        finally:
+            step_observers.reset(token)
 
     async def _end(self) -> None:
         """Keep a killed job from reporting an outcome. Raise `LostProcess` if only its worker
@@ -288,6 +319,10 @@ class Caller:
             return await work
 
         with asyncio.Runner(loop_factory=lambda: VirtualLoop(VirtualSelector(sleep))) as runner:
+            # asyncio reports here the error of a task that nobody has awaited.
+            runner.get_loop().set_exception_handler(
+                lambda _, told: self._judge(told.get("exception"), MISTAKES)
+            )
             return runner.run(attempt())
 
     async def _nap(self, seconds: float) -> None:
@@ -324,7 +359,7 @@ class GreenletExecutor:
                 trio.move_on_after(math.inf if timeout is None else timeout),
                 self._run.running(caller, again),
             ):
-                result = await caller.call(function, task.runs_in, args, kwargs)
+                result = await caller.call(function, task.runs_in, args, kwargs, BLUNDERS)
                 return Done(packed_result(task.function, result, self._result_bytes_max))
         except LostProcess:
             return Failure((PROCESS_DIED,), f"the worker process of task {task.name} died", "")

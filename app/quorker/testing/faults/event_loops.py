@@ -10,7 +10,6 @@ import asyncio
 import selectors
 import sys
 import threading
-import time
 from collections.abc import Awaitable, Callable, Generator, Sequence
 from contextlib import contextmanager
 from typing import TypeVar
@@ -21,6 +20,7 @@ import trio
 from quorker.client.gateway import sync_code
 from quorker.testing.loop_state import NO_LOOP, LoopState, seeming
 from quorker.values.aliases import UserFunction
+from quorker_sim.world.dates import Clock, following
 
 T = TypeVar("T")
 
@@ -69,29 +69,18 @@ def call_without_loop(function: Callable[..., T], *args: object) -> T:
 
 
 @contextmanager
-def virtual_time(
-    now_lt: Callable[[], int], now_wt: Callable[[], int], sleep: Callable[[float], object]
-) -> Generator[None]:
-    """Make `time.time`, `time.monotonic` and `time.sleep` use the simulated clock in this thread
-    until the block ends. Work that trio or anyio would hand to a thread is called directly."""
+def virtual_time(clock: Clock) -> Generator[None]:
+    """Make `time` and `datetime` use the simulated clock in this thread until the block ends. Work
+    that trio or anyio would hand to a thread is called directly."""
     thread = threading.get_ident()
-
-    def here(virtual: UserFunction, real: UserFunction) -> UserFunction:
-        return lambda *args: (virtual if threading.get_ident() == thread else real)(*args)
 
     async def in_place(function: UserFunction, *args: object, **options: object) -> object:
         return call_without_loop(function, *args)
 
-    began = time.monotonic()
-    changes: list[tuple[object, str, object]] = [
-        (time, "sleep", here(sleep, time.sleep)),
-        (time, "time", here(lambda: now_wt() / 1000, time.time)),
-        (time, "monotonic", here(lambda: began + now_lt() / 1000, time.monotonic)),
-        (trio.to_thread, "run_sync", in_place),
-    ]
+    changes: list[tuple[object, str, object]] = [(trio.to_thread, "run_sync", in_place)]
     if "anyio.to_thread" in sys.modules:
         changes.append((sys.modules["anyio.to_thread"], "run_sync", in_place))
-    with replaced(changes):
+    with replaced(changes), following(lambda: clock if threading.get_ident() == thread else None):
         yield
 
 

@@ -17,12 +17,15 @@ from typing import Any, Final, TypeAlias, overload
 
 from quorker.tasks import AppHost
 from quorker.testing.faults.plan import FAULTS, FaultPoint, Plan, from_replay, to_replay
+from quorker.testing.faults.servers import guard_of_servers
 from quorker.testing.faults.simulation import FaultSimulation
 from quorker.testing.faults.story import usual_cure
 from quorker.testing.faults.world import World, open_world
 from quorker.testing.loop_state import NO_LOOP, seeming
 from quorker_core.errors import ConfigurationError, InvalidInput
 from quorker_core.signatures import signature_of
+from quorker_sim.world.effects import AllowedReal, RealThings
+from quorker_sim.world.error_rule import ExpectedErrors, expected_classes
 from quorker_transport.loggers import get_logger
 
 Scenario: TypeAlias = Callable[[World], object]
@@ -63,6 +66,8 @@ def try_faults(
     seconds: float = SECONDS,
     workers: int = WORKERS,
     replay: str | Sequence[str] = "",
+    expected_errors: ExpectedErrors = (),
+    allow_real: RealThings = (),
 ) -> Tried:
     """Run the scenario without faults, then with each single fault, then with several. Raises the
     scenario's first error, with the events of the failing run attached as a note.
@@ -79,9 +84,14 @@ def try_faults(
         seconds: The CPU time after which the search ends.
         workers: The number of simulated processes that run jobs.
         replay: The value from a failure report. Only the faults that it names are run.
+        expected_errors: The classes of errors that tasks, steps, requests or fakes raise on
+            purpose.
+        allow_real: The servers that every run may really use, as "host:port" or "host", or as the
+            path of a Unix socket. A connection to any other server stops the test. Files, SQLite
+            and Django's test database need no entry.
     """
     __tracebackhide__ = True
-    explorer = Explorer(app, scenario, workers)
+    explorer = Explorer(app, scenario, workers, expected_errors, allow_real)
     if replay:
         explorer.require(explorer.run(from_replay(replay)))
         return Tried(1, 1)
@@ -91,12 +101,21 @@ def try_faults(
 class Explorer:
     """Runs one scenario repeatedly, each time with a different plan of faults."""
 
-    def __init__(self, app: AppHost, scenario: Scenario, workers: int) -> None:
+    def __init__(
+        self,
+        app: AppHost,
+        scenario: Scenario,
+        workers: int,
+        expected_errors: ExpectedErrors = (),
+        allow_real: RealThings = (),
+    ) -> None:
         if workers < 1:
             raise InvalidInput(f"workers is {workers}: jobs need at least one")
         self._app = app
         self._scenario = scenario
         self._workers = workers
+        self._expected = expected_classes(expected_errors)
+        self._allowed = AllowedReal.read(allow_real)
         self._seen: list[object] = []
         self._runs = 0
         self._draw = random.Random(0)
@@ -148,11 +167,11 @@ class Explorer:
     def _run(self, plan: Plan) -> RunResult:
         __tracebackhide__ = True
         error: BaseException | None = None
-        opening = open_world(self._app, plan, self._workers, self._seen)
+        opening = open_world(self._app, plan, self._workers, self._expected, self._seen)
         # Hide the caller's event loop, because a notebook always has one running.
         with seeming(NO_LOOP), opening as (world, simulation), same_randomness():
             try:
-                self._scenario(world)
+                guard_of_servers(self._allowed).run(functools.partial(self._scenario, world))
             except (KeyboardInterrupt, SystemExit):
                 raise
             except BaseException as raised:  # noqa: BLE001  # pytest.fail raises no `Exception`
@@ -258,6 +277,8 @@ def survives(
     seconds: float = SECONDS,
     workers: int = WORKERS,
     replay: str | Sequence[str] = "",
+    expected_errors: ExpectedErrors = (),
+    allow_real: RealThings = (),
 ) -> Callable[[Callable[..., object]], Callable[..., None]]: ...
 def survives(
     app: AppHost | Callable[..., object] | None = None,
@@ -266,6 +287,8 @@ def survives(
     seconds: float = SECONDS,
     workers: int = WORKERS,
     replay: str | Sequence[str] = "",
+    expected_errors: ExpectedErrors = (),
+    allow_real: RealThings = (),
 ) -> Callable[..., Any]:
     """Run a test under faults: `@survives(app)` above `def test_x(world: World)`. See `try_faults`.
 
@@ -281,6 +304,11 @@ def survives(
         seconds: The CPU time after which the search ends.
         workers: The number of simulated processes that run jobs.
         replay: The value from a failure report. Only the faults that it names are run.
+        expected_errors: The classes of errors that tasks, steps, requests or fakes raise on
+            purpose.
+        allow_real: The servers that every run may really use, as "host:port" or "host", or as the
+            path of a Unix socket. A connection to any other server stops the test. Files, SQLite
+            and Django's test database need no entry.
     """
     if inspect.isfunction(app):
         return survives()(app)
@@ -308,7 +336,16 @@ def survives(
                 __tracebackhide__ = True
                 test(**given, world=world)
 
-            try_faults(tested, scenario, runs=runs, seconds=seconds, workers=workers, replay=replay)
+            try_faults(
+                tested,
+                scenario,
+                runs=runs,
+                seconds=seconds,
+                workers=workers,
+                replay=replay,
+                expected_errors=expected_errors,
+                allow_real=allow_real,
+            )
 
         others = [each for name, each in signature.parameters.items() if name != WORLD]
         if app is None and APP not in signature.parameters:

@@ -6,10 +6,12 @@ from __future__ import annotations
 import math
 import random
 import re
+import sys
+import time
 from collections import Counter
 from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager
-from contextvars import Context
+from contextvars import Context, copy_context
 from dataclasses import dataclass
 from functools import partial
 from itertools import count
@@ -18,6 +20,7 @@ from typing import Any, Final, NoReturn
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
+from quorker.errors import StepFailed
 from quorker.options import WorkerSettings
 from quorker.runtime.loop_choice import enter_internal_loop
 from quorker.tasks import AppHost
@@ -32,11 +35,24 @@ from quorker.values.failure import sole_member
 from quorker.worker.worker import serve_jobs
 from quorker_core.jobs.records.lifecycle import SCHEDULED, TAKEABLE
 from quorker_core.packing import UserValue
+from quorker_sim.world.dates import Clock
+from quorker_sim.world.error_rule import (
+    BLUNDERS,
+    MISTAKES,
+    ErrorClasses,
+    ExpectedError,
+    is_among,
+    is_expected,
+    leaves_of,
+)
+from quorker_sim.world.guard import Stopped
+from quorker_sim.world.units import MS
 from quorker_transport.member.memory import MemoryStore
 from quorker_transport.task_order import tasks_ordered_by
 
 RESTART_SECONDS: Final = 5.0
 IDLE_MS_MAX: Final = 3600 * 1000
+ON_PURPOSE: Final = "If the code raises this error on purpose, pass expected_errors=[{}]."
 ARGUMENTS: Final = re.compile(r"\(.*|\[.*\]|(?<= = ).*")
 
 
@@ -81,7 +97,8 @@ class FaultSimulation:
     """Runs jobs and web requests with the faults in `plan`. `workers` is the number of simulated
     processes that run jobs."""
 
-    def __init__(self, app: AppHost, plan: Plan, workers: int) -> None:
+    def __init__(self, app: AppHost, plan: Plan, workers: int, expected: Sequence[ExpectedError]) -> None:
+        self._expected = expected
         self.memory = MemoryStore()
         self.story = RunStory(lambda: self._ms)
         self.later: list[FaultPoint] = []  # The points that were reached after the last fault.
@@ -98,6 +115,7 @@ class FaultSimulation:
         self._processes: list[SimulatedProcess] = []
         self._refusal: BaseException | None = None
         self._nursery: trio.Nursery
+        self._context: Context  # that of the test, with the simulated clock
 
     # ------------------------------------------------------------------ faults
 
@@ -132,7 +150,7 @@ class FaultSimulation:
 
         call = partial(request.function, *request.args, **request.kwargs)
         try:
-            request.answer = Context().run(call_without_loop, call)
+            request.answer = self._context.copy().run(call_without_loop, call)
             request.answered = True
         except BaseException as error:  # noqa: BLE001  # raised again by `run`
             self._stop(error)
@@ -152,6 +170,30 @@ class FaultSimulation:
             self._stop(error)
             raise ProcessDied from None
 
+    def judge(self, error: BaseException, fatal: ErrorClasses) -> None:
+        """End the run for an error that has left a task, a step or a request, unless the test
+        expects it. After a fault, only the classes in `fatal` end it."""
+        self._stop_for(
+            error, lambda each: is_among(each, fatal) or (not self._has_faults and _is_failure(each))
+        )
+
+    def judge_fake(self, error: BaseException) -> None:
+        """End the run if a fake has failed its own check, which no task may hide by catching it."""
+        if self._stop_for(error, lambda each: is_among(each, BLUNDERS)):
+            raise ProcessDied from None
+
+    def _stop_for(self, error: BaseException, is_fatal: Callable[[BaseException], bool]) -> bool:
+        for each in leaves_of(error):
+            if isinstance(each, Stopped) or _fails_test(each):
+                self._stop(each)
+                return True
+            if is_fatal(each) and not is_expected(each, self._expected):
+                if self._refusal is None:
+                    each.add_note(ON_PURPOSE.format(type(each).__name__))
+                self._stop(each)
+                return True
+        return False
+
     def _stop(self, error: BaseException) -> None:
         self._refusal = self._refusal or error
         self._nursery.cancel_scope.cancel()
@@ -163,19 +205,20 @@ class FaultSimulation:
         than a day."""
         clock = MockClock()
         start_wt = self.memory.wt - self._ms
-        with (
-            tasks_ordered_by(InOrder()),
-            virtual_time(lambda: self._ms, lambda: start_wt + _read_clock(self._ms), _sleep),
-        ):
+        began_ns = time.monotonic_ns()
+
+        def read(is_wall: bool, name: str) -> int:
+            return (start_wt + _read_clock(self._ms, name)) * MS if is_wall else began_ns + self._ms * MS
+
+        with tasks_ordered_by(InOrder()), virtual_time(Clock(read, _sleep)):
+            self._context = copy_context()
             try:
                 trio.run(self._run, requests, least_ms, clock, clock=clock)
             except BaseExceptionGroup as group:
-                raise sole_member(group) from None
+                if self._refusal is None:  # Otherwise, stopping the run has caused these errors.
+                    raise sole_member(group) from None
         if self._refusal is not None:
             raise self._refusal
-        for request in requests:
-            if request.error is not None and not self._has_faults:
-                raise request.error
 
     async def _run(self, requests: Sequence[Request], least_ms: int, clock: MockClock) -> None:
         enter_internal_loop()
@@ -283,7 +326,9 @@ class FaultSimulation:
         caller = Caller(self, process, call_text(name, request.args, request.kwargs), name)
         with process.scope, self.running(caller):
             try:
-                request.answer = await caller.call(request.function, "asyncio", request.args, request.kwargs)
+                request.answer = await caller.call(
+                    request.function, "asyncio", request.args, request.kwargs, MISTAKES
+                )
                 request.answered = True
             except Exception as error:  # noqa: BLE001  # The web client receives this error.
                 request.error = error
@@ -301,14 +346,24 @@ class FaultSimulation:
             self._running.remove(caller)
 
 
-def _read_clock(now_ms: int) -> int:
-    """Return the milliseconds on the calling process's simulated clock, for the replacement of
-    `time.time`. A clock fault can be injected here."""
+def _is_failure(error: BaseException) -> bool:
+    """A `StepFailed` only repeats the error of a step, which was judged before."""
+    return isinstance(error, Exception) and not isinstance(error, StepFailed)
+
+
+def _fails_test(error: BaseException) -> bool:
+    """Return whether the error comes from `pytest.fail`, which raises no `Exception`."""
+    return "pytest" in sys.modules and isinstance(error, sys.modules["pytest"].fail.Exception)
+
+
+def _read_clock(now_ms: int, name: str) -> int:
+    """Return the milliseconds on the calling process's simulated wall clock, for the function
+    `name`. A clock fault can be injected here."""
     caller = here.get(None)
     if caller is None:
         return now_ms
     if is_called_by_user():
-        caller.reach("before", "time.time()", "clock")
+        caller.reach("before", f"{name}()", "clock")
     return now_ms + caller.process.ahead_ms
 
 

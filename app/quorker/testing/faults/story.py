@@ -11,11 +11,12 @@ from types import FrameType
 from typing import Final, Literal, NamedTuple, TypeAlias
 
 from quorker.testing.faults.plan import short
+from quorker_sim.world import guard
 
 LINES_MAX: Final = 20
 _LIBRARIES: Final = {sysconfig.get_path(name) for name in ("stdlib", "platstdlib", "purelib", "platlib")}
-_OWN: Final = str(Path(__file__).parents[2])
-_NOT_OF_USERS: Final = (_OWN, *_LIBRARIES, "<")
+_OWN: Final = (str(Path(__file__).parents[2]), str(Path(guard.__file__).parent))
+_NOT_OF_USERS: Final = (*_OWN, *_LIBRARIES, "<")
 
 
 Kind: TypeAlias = Literal["start", "call", "enqueue", "request", "clock", "fault", "end"]
@@ -83,7 +84,7 @@ class RunStory:
 
 def is_called_by_user() -> bool:
     """Return whether user code calls quorker, without a library in between."""
-    frame = _caller_outside((_OWN,))
+    frame = _caller_outside(_OWN)
     return frame is not None and not frame.f_code.co_filename.startswith(_NOT_OF_USERS)
 
 

@@ -19,6 +19,7 @@ from quorker.testing.memory_gateway import MemoryGateway
 from quorker.values.checks import Duration, JobState
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.schedules.commands import SetRecurring
+from quorker_sim.world.error_rule import ExpectedError
 from quorker_transport.member.memory import MemoryConnection
 
 P = ParamSpec("P")
@@ -155,11 +156,11 @@ class World:
 
 @contextmanager
 def open_world(
-    app: AppHost, plan: Plan, workers: int, seen: list[object]
+    app: AppHost, plan: Plan, workers: int, expected: Sequence[ExpectedError], seen: list[object]
 ) -> Generator[tuple[World, FaultSimulation]]:
     """Yield a new world, to which the app is connected during the block. `seen` lists the fake
     services that earlier runs created, so that `World.outside` can refuse to reuse one."""
-    simulation = FaultSimulation(app, plan, workers)
+    simulation = FaultSimulation(app, plan, workers, expected)
     connection = simulation.memory.connect("test")
     app.load_imports()
     with ExitStack() as patches:

@@ -56,7 +56,9 @@ class MachineNode(MemberNode):
         super().__init__(world, node_id, clock, disk)
         self.installed = journal.deployed[-1]  # the class with which the next process starts
         self._journal = journal
-        self._store_type = store_type(lambda: CheckedMachine(self._started_with, self._on_change))
+        self._store_type = store_type(
+            lambda: CheckedMachine(self._started_with, self._on_change, journal.on_error)
+        )
         self._started_with = self.installed
         self._on_applied = on_applied
 

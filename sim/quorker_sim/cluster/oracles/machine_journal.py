@@ -12,7 +12,7 @@ from quorker_core.jobs.commands.outcome import Reply
 from quorker_core.member.hosted_machine import HostedMachine
 from quorker_core.member.state_machine import MachineError, StateMachine, versions_of
 from quorker_core.packing import Decoded
-from quorker_sim.cluster.oracles.machines import first_state
+from quorker_sim.cluster.oracles.machines import first_state, raise_error
 
 
 class MachineCall(NamedTuple):
@@ -36,6 +36,7 @@ class Journal:
         self.changes: list[MachineCall] = []
         self.reads: list[MachineCall] = []
         self.saved = b""
+        self.on_error: Callable[[MachineError], None] = raise_error  # returns if the error is expected
         self._index = 0
         self._first = ""  # the process that has applied `_index` first
 

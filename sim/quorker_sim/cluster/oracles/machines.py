@@ -18,6 +18,7 @@ from quorker_core.errors import ConfigurationError
 from quorker_core.jobs.commands.outcome import Reply
 from quorker_core.member.hosted_machine import HostedMachine
 from quorker_core.member.state_machine import (
+    FAILED,
     FireTimer,
     MachineCommand,
     MachineError,
@@ -56,11 +57,16 @@ class CheckedMachine(HostedMachine):
     example if it is not deterministic. `on_change` receives each command in wire form with its
     reply."""
 
-    def __init__(self, machine: type[StateMachine], on_change: Callable[[Decoded, Reply], None]) -> None:
-        super().__init__(machine, raise_error)
+    def __init__(
+        self,
+        machine: type[StateMachine],
+        on_change: Callable[[Decoded, Reply], None],
+        on_error: Callable[[MachineError], None],
+    ) -> None:
+        super().__init__(machine, on_error)
         self._newest = machine
         self._on_change = on_change
-        self._never_saved = HostedMachine(machine, raise_error)
+        self._never_saved = HostedMachine(machine, on_error)
 
     def load(self, saved: bytes, version: int = 0) -> None:
         super().load(saved, version)
@@ -70,7 +76,8 @@ class CheckedMachine(HostedMachine):
         call = call_words(self.name, wire)
         before, after = self._compare(call, lambda hosted: HostedMachine.perform(hosted, wire, now_ms))
         if after.reply[0] and not is_same_state(before, after.saved):
-            raise Violation("a refusal changes nothing", f"{call} raised Rejected after it changed the state")
+            raised = "an error" if after.reply[1] == FAILED else "Rejected"
+            raise Violation("a refusal changes nothing", f"{call} raised {raised} after it changed the state")
         if wire[0] == FireTimer.OP and (due_ms := self.next_timer_ms()) is not None and due_ms <= now_ms:
             raise Violation("a timer ends", f"after {call} at {now_ms}, next_timer_ms() still gives {due_ms}")
         self._on_change(wire, after.reply)
@@ -124,7 +131,7 @@ class CheckedMachine(HostedMachine):
         return before, own
 
     def _copy(self, saved: bytes) -> HostedMachine:
-        copy = HostedMachine(self._newest, raise_error)
+        copy = HostedMachine(self._newest, self._on_error)
         copy.load(saved, self.version)
         return copy
 

@@ -36,13 +36,13 @@ from quorker_sim.framework.programs.disk.attaching import (
     authorize,
     with_literals,
 )
-from quorker_sim.framework.programs.immutable_types import replaced_methods
 from quorker_sim.framework.programs.processes.process import ProgramProcess, here, refuse
 from quorker_sim.framework.programs.threading.switching import crash_point, die, pause, wait_until, wake
 from quorker_sim.framework.programs.time.timeouts import duration_of
 from quorker_sim.real.threads import in_loop
 from quorker_sim.stories.events import EventKind, Note, Trait
 from quorker_sim.world.effects import Effect
+from quorker_sim.world.immutable_types import replaced_methods
 from quorker_sim.world.text import Tag, tagged
 from quorker_sim.world.units import SECOND
 from quorker_transport.machine import REAL, running_on

@@ -15,7 +15,7 @@ from quorker_core.errors import InvalidInput, NotApplied, Rejected, Unknown
 from quorker_sim.framework.handles import TIMEOUT_MS, Done, SimulatedCluster
 from quorker_sim.framework.programs.processes.hosts import ProgramDeployment
 from quorker_sim.framework.programs.processes.process import ProgramProcess
-from quorker_sim.framework.programs.verdict.errors import class_and_line
+from quorker_sim.framework.programs.verdict.lines import class_and_line
 from quorker_sim.framework.programs.verdict.waits import Stack, place_of, stack_of, trio_stacks
 from quorker_sim.real.cancellation import CallCancelled, cancellable
 from quorker_sim.real.devices import Process

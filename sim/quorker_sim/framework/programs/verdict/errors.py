@@ -27,7 +27,7 @@ from weakref import WeakValueDictionary
 from quorker.errors import JobFailed, StepFailed
 from quorker_sim.framework.evidence import Evidence
 from quorker_sim.framework.programs.verdict.before_faults import Incidents, has_healthy_world
-from quorker_sim.framework.programs.verdict.lines import line_of, without_own_package
+from quorker_sim.framework.programs.verdict.lines import class_and_line, line_of
 from quorker_sim.framework.programs.verdict.waits import is_users_frame
 from quorker_sim.real.devices import Process
 from quorker_sim.real.threads import in_loop
@@ -285,12 +285,6 @@ def _is_forgotten(future: asyncio.Future[Any]) -> bool:
 @assumption("the mark of asyncio's unretrieved errors", otherwise="a simulation may miss the error of a task")
 def _tasks_mark_their_errors() -> bool:
     return hasattr(asyncio.Task, "_log_traceback")
-
-
-def class_and_line(error: BaseException) -> str:
-    """Return the key under which a search counts an error. Users' tests compare these keys, so
-    their form is fixed. It leaves out the error's text, which may differ each time."""
-    return f"{type(error).__name__} at {without_own_package(line_of(error))}"
 
 
 def _fail(process: Process, error: BaseException, remark: str = "") -> None:

@@ -1,0 +1,65 @@
+"""Keeps a test that is repeated hundreds of times from the servers that it has not allowed."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from functools import partial
+from typing import Any, Final
+
+from quorker.testing.draining import TestingStopped
+from quorker.testing.faults.caller import here
+from quorker.testing.faults.story import user_line
+from quorker_sim.world.drivers import MYSQL_PORT, POSTGRES_PORT
+from quorker_sim.world.effects import AllowedReal, Effect, plain_host, remedy_for
+from quorker_sim.world.guard import Guard
+
+ADVICE: Final = "replace the service by a fake, with world.outside(...)"
+PORTS: Final = {"postgresql": POSTGRES_PORT, "mysql": MYSQL_PORT, "oracle": 1521}
+
+
+def guard_of_servers(allowed: AllowedReal) -> Guard:
+    """Return the guard of one run. It allows files, SQLite and processes."""
+    return Guard(partial(_allows, allowed), _culprit, _refusal)
+
+
+def _allows(allowed: AllowedReal, effect: Effect) -> bool:
+    if effect.address is None or allowed.allows(effect):
+        return True
+    return any(_leads_to(database, effect) for database in _test_databases())
+
+
+def _test_databases() -> Iterator[Any]:
+    """Yield Django's connections whose database its test runner has replaced."""
+    if "django.db" not in sys.modules or not sys.modules["django.conf"].settings.configured:
+        return
+    for connection in sys.modules["django.db"].connections.all():
+        settings = connection.settings_dict
+        prefix = settings["TEST"]["NAME"] or "test_"  # A parallel run adds a suffix.
+        if connection.vendor != "sqlite" and str(settings["NAME"]).startswith(prefix):
+            yield connection
+
+
+def _leads_to(connection: Any, effect: Effect) -> bool:
+    """The server of the test database often has a real database too, so compare the names of
+    databases if the driver tells them."""
+    settings = connection.settings_dict
+    if effect.database:
+        return bool(effect.database == settings["NAME"])
+    host = settings["HOST"] or "localhost"
+    if host.startswith("/"):
+        return AllowedReal.read([host]).allows(effect)
+    port = int(settings["PORT"] or PORTS.get(connection.vendor, 0))
+    return AllowedReal(((plain_host(host), port),)).allows(effect)
+
+
+def _culprit() -> str:
+    caller = here.get(None)
+    return "the test" if caller is None else caller.label
+
+
+def _refusal(name: str, effect: Effect) -> Exception:
+    line = user_line() or "an unknown line"
+    return TestingStopped(
+        f"{name} would {effect.verb} {effect.target} at {line}: {remedy_for(effect, ADVICE)}"
+    )

@@ -1,0 +1,158 @@
+"""Makes the clocks of `time` and `datetime` follow a simulated machine.
+
+`Programs`, `Hosts` and `@survives` share these replacements. Programs switch the functions with
+all their others. The rest use `following`.
+"""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections.abc import Callable, Generator
+from contextlib import ExitStack, contextmanager
+from contextvars import ContextVar
+from datetime import UTC, date, datetime, tzinfo
+from functools import partial
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from quorker_sim.world.immutable_types import replaced_methods
+from quorker_sim.world.imported_names import ImportedNames
+from quorker_sim.world.replacements import Replacements, replace
+from quorker_sim.world.units import SECOND
+
+ReadClock: TypeAlias = Callable[[bool, str], int]
+"""Returns the nanoseconds of the wall clock, or else of the monotonic clock. The second argument
+names the function that asks, such as "time.time"."""
+Replacement: TypeAlias = Callable[..., Any]
+OF_WALL: Final = [getattr(time, name) for name in ("CLOCK_REALTIME", "CLOCK_TAI") if hasattr(time, name)]
+NOT_SEARCHED: Final = sys.stdlib_module_names | {"trio", "_pytest", "quorker_sim", "quorker_transport"}
+"""These packages time real waits, which would never end on a clock that stands still."""
+
+
+def of_time(read: ReadClock) -> dict[str, Replacement]:
+    """Return the replacements of the functions of `time`. Each gets the real function first."""
+
+    def in_ns(is_wall: bool, name: str, _: object) -> int:
+        return read(is_wall, f"time.{name}")
+
+    def in_seconds(is_wall: bool, name: str, real: object) -> float:
+        return in_ns(is_wall, name, real) / SECOND
+
+    def of_clock(reading: Callable[[bool, str, object], float], name: str, real: object, clock: int) -> float:
+        return reading(clock in OF_WALL, name, real)
+
+    def from_seconds(name: str, real: Any, seconds: float | None = None, /) -> Any:
+        return real(in_seconds(True, name, real) if seconds is None else seconds)
+
+    def formatted(arguments: int, real: Any, /, *args: Any) -> Any:
+        """Replace a function whose last argument is the current local time by default."""
+        return real(*args) if len(args) >= arguments else real(*args, time.localtime())
+
+    return {
+        "time": partial(in_seconds, True, "time"),
+        "time_ns": partial(in_ns, True, "time_ns"),
+        **{name: partial(in_seconds, False, name) for name in ("monotonic", "perf_counter")},
+        **{name: partial(in_ns, False, name) for name in ("monotonic_ns", "perf_counter_ns")},
+        "clock_gettime": partial(of_clock, in_seconds, "clock_gettime"),
+        "clock_gettime_ns": partial(of_clock, in_ns, "clock_gettime_ns"),
+        **{name: partial(from_seconds, name) for name in ("gmtime", "localtime", "ctime")},
+        "asctime": partial(formatted, 1),
+        "strftime": partial(formatted, 2),
+    }
+
+
+@contextmanager
+def simulated_dates(read: ReadClock, is_simulated: Callable[[], object]) -> Generator[None]:
+    """Replace the methods of `datetime` and `date` that read the clock in C."""
+
+    def now(kind: type[datetime], tz: tzinfo | None = None) -> datetime:
+        return kind.fromtimestamp(read(True, "datetime.now") / SECOND, tz)
+
+    def utcnow(kind: type[datetime]) -> datetime:
+        return now(kind, UTC).replace(tzinfo=None)
+
+    def today(kind: type[date]) -> date:
+        return kind.fromtimestamp(read(True, "date.today") / SECOND)
+
+    def switch(owner: type, name: str, simulated: Replacement) -> dict[str, object]:
+        real = vars(owner)[name]
+
+        def method(kind: type, /, *args: Any, **named: Any) -> Any:
+            if is_simulated():
+                return simulated(kind, *args, **named)
+            return real.__get__(None, kind)(*args, **named)
+
+        method.__name__ = name
+        method.__qualname__ = real.__qualname__
+        return {name: classmethod(method)}
+
+    of_datetime = switch(datetime, "now", now) | switch(datetime, "utcnow", utcnow)
+    with replaced_methods(datetime, of_datetime), replaced_methods(date, switch(date, "today", today)):
+        yield
+
+
+# ---------------------------------------------------------------------- outside of Programs
+
+
+class Clock(NamedTuple):
+    """Stands for the clocks of one simulated machine. Without `sleep`, `time.sleep` is real."""
+
+    read: ReadClock
+    sleep: Callable[[float], object] | None = None
+
+
+FindClock: TypeAlias = Callable[[], Clock | None]
+"""Returns the clock of the calling code, or None if that code is not simulated."""
+_finder: Final = ContextVar[FindClock]("the finder of a simulated clock", default=lambda: None)
+_IMPORTED: Final = ImportedNames(lambda name, _: name.partition(".")[0] not in NOT_SEARCHED)
+
+
+def _clock() -> Clock | None:
+    return _finder.get()()
+
+
+def _read(is_wall: bool, name: str) -> int:
+    clock = _clock()
+    assert clock is not None, "only simulated code gets here"
+    return clock.read(is_wall, name)
+
+
+def _sleep(real: Any, seconds: float) -> None:
+    clock = _clock()
+    sleep = real if clock is None or clock.sleep is None else clock.sleep
+    sleep(seconds)
+
+
+def _switch(real: Any, simulated: Replacement) -> object:
+    def call(*args: Any) -> Any:
+        return real(*args) if _clock() is None else simulated(real, *args)
+
+    return staticmethod(call)  # Like the real function, it is not bound if a class stores it.
+
+
+_OF_TIME: Final[dict[str, Replacement]] = {**of_time(_read), "sleep": _sleep}
+
+
+def _install(undo: ExitStack) -> None:
+    by_name = {
+        name: _switch(getattr(time, name), each) for name, each in _OF_TIME.items() if hasattr(time, name)
+    }
+    by_id = {id(getattr(time, name)): switch for name, switch in by_name.items()}
+    for module, name, switch in [*_IMPORTED.find(by_id), *((time, *each) for each in by_name.items())]:
+        replace(undo, module, name, switch)
+    undo.enter_context(simulated_dates(_read, _clock))
+
+
+_replacements: Final = Replacements(_install)
+
+
+@contextmanager
+def following(find_clock: FindClock) -> Generator[None]:
+    """Let `time` and `datetime` read the clock that `find_clock` returns, during the block. That
+    includes the functions that modules have imported by name. Other threads keep the real time."""
+    with _replacements():
+        token = _finder.set(find_clock)
+        try:
+            yield
+        finally:
+            _finder.reset(token)

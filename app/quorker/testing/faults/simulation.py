@@ -20,7 +20,7 @@ from typing import Any, Final, NoReturn
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
-from quorker.errors import StepFailed
+from quorker.errors import JobFailed, StepFailed
 from quorker.options import WorkerSettings
 from quorker.runtime.loop_choice import enter_internal_loop
 from quorker.tasks import AppHost
@@ -347,8 +347,8 @@ class FaultSimulation:
 
 
 def _is_failure(error: BaseException) -> bool:
-    """A `StepFailed` only repeats the error of a step, which was judged before."""
-    return isinstance(error, Exception) and not isinstance(error, StepFailed)
+    """`JobFailed` and `StepFailed` only pass on an error that was judged before."""
+    return isinstance(error, Exception) and not isinstance(error, JobFailed | StepFailed)
 
 
 def _fails_test(error: BaseException) -> bool:

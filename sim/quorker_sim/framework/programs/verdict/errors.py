@@ -15,7 +15,6 @@ from __future__ import annotations
 import asyncio
 import errno
 import re
-import sys
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from functools import partial
@@ -40,6 +39,7 @@ from quorker_sim.world.error_rule import (
     ErrorClasses,
     ExpectedError,
     follows_io_error,
+    is_among,
     is_expected,
     leaves_of,
 )
@@ -199,17 +199,16 @@ class ErrorJudge:
         has the only classes that fail the run."""
         if process.is_dead or process.site.is_over:
             return
-        is_standard = type(error).__module__.partition(".")[0] in sys.stdlib_module_names
-        is_mistake = is_standard and isinstance(error, MISTAKES)
+        is_mistake = is_among(error, MISTAKES)
         is_own = any(is_users_frame(frame) for frame, _ in walk_tb(error.__traceback__))
         is_healthy = self.is_healthy()
         is_handled = bool(fatal)
         if isinstance(error, OF_FAULTS):
             fails = is_mistake = False
         elif is_handled:
-            fails = is_own and is_standard and isinstance(error, fatal)
+            fails = is_own and is_among(error, fatal)
         elif is_healthy:
-            fails = is_mistake or (is_standard and isinstance(error, ValueError))
+            fails = is_mistake or is_among(error, (ValueError,))
         else:
             fails = is_mistake and is_own
         if fails:

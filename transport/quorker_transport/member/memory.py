@@ -334,7 +334,8 @@ class MemoryConnection:
     def cut(self) -> None:
         """Hold back all commands and notices until `heal`. The session expires if that takes too
         long."""
-        self._healed = self._healed or trio.Event()
+        if self._healed is None:
+            self._healed = trio.Event()
 
     def heal(self) -> None:
         """Deliver what was held back. A session that has expired is replaced, and its jobs are

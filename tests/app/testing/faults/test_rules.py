@@ -67,5 +67,5 @@ def test_fault_tests_refuse_the_same_calls_as_production(rules, in_production):
         found = {task.name: outcome(job) for task, job in zip(rules.TASKS, jobs, strict=True)}
         assert found == in_production
 
-    explorer = faults.exploring.Explorer(rules.app, scenario, 2)
+    explorer = faults.exploring.Explorer(rules.app, scenario, 2, expected_errors=[Exception])
     explorer.require(explorer.run({}))

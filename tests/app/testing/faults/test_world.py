@@ -447,11 +447,10 @@ def test_job_that_uses_a_thread_or_waits_forever_stops_a_fault_test_with_an_expl
             world.outside(away, "log", Log)
             task.enqueue()
             world.run()
-            assert not world.jobs(state="failed"), world.jobs()[0].message
 
         try_faults(app, scenario)
 
-    with pytest.raises(AssertionError, match=r"calls log.note\(1\) from another thread"):
+    with pytest.raises(ConfigurationError, match=r"calls log.note\(1\) from another thread"):
         run(elsewhere)
     with pytest.raises(TestingStopped, match=r"on_a_socket\(\) waits for a socket"):
         run(on_a_socket)

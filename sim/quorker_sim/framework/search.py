@@ -92,7 +92,7 @@ class Search:
     _number: int = field(default=0, repr=False, compare=False)  # among the searches of its test
     is_replay: bool = field(default=False, repr=False)
     errors: Counter[str] = field(default_factory=Counter[str])
-    """The number of errors of `Programs` that did not fail their run, by class and line. That
+    """The number of errors that did not fail their run, by class and line. That
     includes expected errors and the attempts of jobs. Each log record of an error counts."""
     unknown: Counter[str] = field(default_factory=Counter[str])
     """The number of unknown calls, by cause. The errors of clients' functions count here."""

@@ -80,25 +80,27 @@ def _connecting_mysql(_: object, host: str = "", *__: object, **named: Any) -> l
     return [reaching(named.get("unix_socket") or (host or "localhost", named.get("port") or MYSQL_PORT))]
 
 
-def _of_url(url: str) -> list[Effect]:
+def address_of(url: str) -> object:
+    """Return the host and the port of a URL or an endpoint of pyzmq, or the path of its socket."""
+    if url.startswith("ipc://"):
+        return url.removeprefix("ipc://")
     parts = urlsplit(url if "://" in url else f"http://{url}")
-    if parts.scheme == "ipc":
-        return [reaching(url.removeprefix("ipc://"))]
-    return [reaching((parts.hostname or "", parts.port or PORTS.get(parts.scheme, 0)))]
+    port = parts.netloc.rpartition(":")[2]
+    return parts.hostname or "", int(port) if port.isdigit() else PORTS.get(parts.scheme, 0)
 
 
 def _connecting_grpc(target: str, *_: object, **__: object) -> list[Effect]:
-    return _of_url(f"https://{target.rpartition('/')[2]}")
+    return [reaching(address_of(f"https://{target.rpartition('/')[2]}"))]
 
 
 def _performing_curl(*handles: Any) -> list[Effect]:
     """The last argument is a `Curl`, also in `CurlMulti.add_handle`."""
-    return _of_url(handles[-1].getinfo(sys.modules["pycurl"].EFFECTIVE_URL) or "")
+    return [reaching(address_of(handles[-1].getinfo(sys.modules["pycurl"].EFFECTIVE_URL) or ""))]
 
 
 def _connecting_zmq(_: object, addr: str) -> list[Effect]:
     """A notebook prints through `inproc`, which stays within the process."""
-    return [] if not addr or addr.startswith("inproc://") else _of_url(addr)
+    return [] if not addr or addr.startswith("inproc://") else [reaching(address_of(addr))]
 
 
 def _sending_zmq(sock: Any, *_: object, **__: object) -> list[Effect]:

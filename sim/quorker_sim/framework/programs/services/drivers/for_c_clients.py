@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import os
 from typing import Any, Final
-from urllib.parse import urlsplit
 
 from quorker_sim.framework.programs.disk.guard import responsible_process, stop_escape
 from quorker_sim.framework.programs.network.sockets import USE_A_FAKE
 from quorker_sim.framework.programs.services.drivers.patches import Patches
+from quorker_sim.world.drivers import address_of
 from quorker_sim.world.effects import Effect
 
 LAST_ENDPOINT: Final = 32  # ZMQ_LAST_ENDPOINT
@@ -43,11 +43,4 @@ def _check_endpoint(endpoint: str) -> None:
     """`inproc` stays within Python. A notebook's kernel passes what is printed through it."""
     if endpoint and not endpoint.startswith("inproc://"):
         target = f"the real address {endpoint!r} with pyzmq"
-        stop_escape(Effect("reach", "reaching", target, address=_address_of(endpoint)), USE_A_FAKE)
-
-
-def _address_of(endpoint: str) -> object:
-    if endpoint.startswith("ipc://"):
-        return endpoint.removeprefix("ipc://")
-    port = endpoint.rpartition(":")[2]
-    return (urlsplit(endpoint).hostname, int(port)) if port.isdigit() else None
+        stop_escape(Effect("reach", "reaching", target, address=address_of(endpoint)), USE_A_FAKE)

@@ -97,19 +97,21 @@ def _refuse_real_database(connection: sqlite3.Connection) -> None:
         guard.stop_escape(Effect("use", "using", target, path), remedy)
 
 
-def _checked(real: Any, owner: Any, /, *args: Any, **named: Any) -> Any:
-    """Call a method of a connection or a cursor. A backup also changes its target."""
-    for each in (owner, *args, *named.values()):
-        if isinstance(each, sqlite3.Connection | sqlite3.Cursor):
-            _refuse_real_database(each.connection if isinstance(each, sqlite3.Cursor) else each)
-    return real(owner, *args, **named)
+def _checked(real: Callable[..., object]) -> Callable[..., object]:
+    """Wrap a method of a connection or a cursor. A backup also changes its target."""
+
+    @wraps(real)
+    def call(*args: object, **named: object) -> object:
+        for each in (*args, *named.values()):
+            if isinstance(each, sqlite3.Connection | sqlite3.Cursor):
+                _refuse_real_database(each.connection if isinstance(each, sqlite3.Cursor) else each)
+        return real(*args, **named)
+
+    return call
 
 
 def _with_check(kind: type, names: str) -> dict[str, object]:
-    def checked(real: Any) -> Callable[..., Any]:
-        return wraps(real)(lambda *args, **named: _checked(real, *args, **named))  # pyright: ignore[reportUnknownLambdaType]
-
-    return {name: checked(vars(kind)[name]) for name in names.split()}
+    return {name: _checked(vars(kind)[name]) for name in names.split()}
 
 
 class _Cursor(sqlite3.Cursor):

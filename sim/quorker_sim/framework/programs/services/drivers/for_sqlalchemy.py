@@ -36,8 +36,8 @@ def patch_engine(module: Any, patches: Patches, _: object) -> None:
     memory."""
     pools: dict[tuple[ProgramProcess, object], Any] = {}
 
-    def get_pool(engine: Any) -> Any:
-        shared = vars(engine)["pool"]
+    def get_pool(engine: object) -> Any:
+        shared: Any = vars(engine)["pool"]
         process = current()
         if process is None or not isinstance(shared, sys.modules["sqlalchemy.pool"].QueuePool):
             return shared
@@ -45,7 +45,7 @@ def patch_engine(module: Any, patches: Patches, _: object) -> None:
             set_pool(engine, shared.recreate())
         return pools[process, engine]
 
-    def set_pool(engine: Any, pool: Any) -> None:
+    def set_pool(engine: object, pool: Any) -> None:
         if (process := current()) is None:
             vars(engine)["pool"] = pool
             return

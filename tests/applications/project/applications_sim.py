@@ -85,6 +85,14 @@ def of_sdk(name):
     )
 
 
+def of_zeo():
+    from ZODB.POSException import ConflictError  # Two clients that change one object get it on purpose.
+
+    hosts = {"db": "ZEO.runzeo -a 0.0.0.0:8100 -f /data/Data.fs"}
+    programs = Programs(hosts, own_packages=["ZEO"], expected_errors=[ConflictError])
+    return Simulation(programs, Items("zeo_client:add", "zeo_client:listing"))
+
+
 SIMULATIONS = {  # Each is made on demand, because only its own packages are installed.
     "datasette": lambda: on_web(
         "datasette serve shop.db -m datasette.json -h 0.0.0.0 -p 8000",
@@ -129,10 +137,7 @@ SIMULATIONS = {  # Each is made on demand, because only its own packages are ins
     "rq": lambda: on_redis("rq_app:add"),
     "celery": lambda: on_redis("shop:add"),
     "dbos": lambda: on_web("dbos_app.py", notes(settle_ms=8000), own_packages=["dbos"]),
-    "ZEO": lambda: Simulation(
-        Programs({"db": "ZEO.runzeo -a 0.0.0.0:8100 -f /data/Data.fs"}, own_packages=["ZEO"]),
-        Items("zeo_client:add", "zeo_client:listing"),
-    ),
+    "ZEO": of_zeo,
     "tornado": lambda: on_web("tornado_app.py", notes()),
     "grpclib": lambda: on_web("grpclib_app:serve", Items("grpclib_app:add", "grpclib_app:listing")),
     "APScheduler": lambda: on_web("apscheduler_app.py", notes(settle_ms=5000, may_lose=True)),

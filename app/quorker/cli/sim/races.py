@@ -15,6 +15,7 @@ from quorker_sim.framework.races.saved import read_saved
 from quorker_sim.framework.seed_runs import Budget
 from quorker_sim.framework.tracebacks import traceback_lines
 from quorker_sim.runs.processes import interrupts_wait
+from quorker_sim.world.not_tested import NotTested
 from quorker_sim.world.violation import Violation, hints_of, plain_name
 
 if TYPE_CHECKING:
@@ -41,7 +42,8 @@ def replay_races(file: Path, output: Format) -> int:
         raise InvalidInput(
             f"{file}: simulation is {reference!r}: name your Races as FILE.py:NAME, or call `races.replay(FILE)`"
         )
-    return _report(partial(races.replay, file), None, partial(print_result, output), lambda: False)
+    replay = partial(races.search_topics, races.saved_topics(file))
+    return _report(replay, None, partial(print_result, output), lambda: False)
 
 
 def _report(
@@ -54,6 +56,9 @@ def _report(
         verdict = f'the run breaks the guarantee "{plain_name(violation.oracle)}": {violation.detail}'
         show({"wrong": str(violation), "reports": []}, verdict, *cause, *hints_of(violation))
         return EXIT_REFUSED
+    except NotTested as error:
+        show({"wrong": "", "reports": [], "not_tested": error.missing}, *str(error).splitlines())
+        return EXIT_REFUSED
     document = search.as_dict() | {"wrong": str(search.violation or ""), "interrupted": is_stopped()}
     lines = str(search).splitlines()
     if search.reports and to is not None:
@@ -65,4 +70,5 @@ def _report(
             document["file"] = str(to)
             lines.append(f"written: {to} ({file_line(to)})")
     show(document, *lines)
-    return EXIT_REFUSED if search.reports else EXIT_OK
+    is_replay = to is None  # There, what is missing is only data.
+    return EXIT_REFUSED if search.reports or (search.missing and not is_replay) else EXIT_OK

@@ -26,6 +26,7 @@ DUE_SOON_NS: Final = 60 * SECOND  # This covers the first retries of a job.
 class Background:
     def __init__(self, run: ProgramRun, settle_ns: int) -> None:
         self.committed_ns = 0  # the time of the last commit that a call has caused
+        self.late_tasks: set[str] = set()  # with a job that is due after its trial
         self._run = run
         self._deployment = run.deployment
         self._env = run.kernel
@@ -82,9 +83,7 @@ class Background:
         for job in store.jobs.values():
             task = job.spec.task
             if job.state == SCHEDULED and job.due_wt - store.wt > soon_ms:
-                self._run.timeline.cluster.evidence.suspicions[f"late {task}"] = (
-                    f"a job of {task} is due after its trial, so its work is not compared: shorten its delay"
-                )
+                self.late_tasks.add(task)
             elif job.state in (ENQUEUED, SCHEDULED, PROCESSING):
                 return f"a job of {task} is still {job.state.lower()}"
         return ""

@@ -4,19 +4,18 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
-from itertools import permutations, product
+from itertools import permutations
 from typing import Final, NamedTuple
 
 from quorker_sim.cases.case import FaultKind, Step
 from quorker_sim.framework.on_programs import ProgramRun
-from quorker_sim.framework.races.accept import accepting
 from quorker_sim.framework.races.background import Script
+from quorker_sim.framework.races.early_answers import early_answer_of
 from quorker_sim.framework.races.excerpt import finding_of
 from quorker_sim.framework.races.footprints import Footprint, joined
 from quorker_sim.framework.races.oracle import SerialOracle
 from quorker_sim.framework.races.plan import Disturbance, Plan, Topic, title_of
 from quorker_sim.framework.races.serial import SerialRuns
-from quorker_sim.framework.races.state import JOBS
 from quorker_sim.framework.races.statements import SqlStep, numbered, with_other_rows, without_long_loops
 from quorker_sim.framework.races.tally import Alone, Tally
 from quorker_sim.framework.races.trials import Habits, Trial, Trials
@@ -56,7 +55,7 @@ class Explorer:
     def prepare(self, names: Iterable[str], on_new: Callable[[Alone], None] = lambda _: None) -> Script[None]:
         """Run the setup, and each of these calls alone."""
         yield from self._trials.prepare()
-        self._doubt_restless()
+        self._doubt_setup()
         for name in dict.fromkeys(names):
             yield from self._serial.survey(name)
             self._doubt_call(name)
@@ -118,9 +117,11 @@ class Explorer:
             yield from self._serial.checked(disturbance.calls[:1])
             trial = yield from self._trials.disturbed(disturbance, hold_ns)
         if trial.struck is None:
-            self._warn(
-                f"{disturbance.calls[0]} does not always run the same statements, so some of its steps were "
-                "not tried: turn off its caches and random choices"
+            name = disturbance.calls[0]
+            self._lack(
+                f"{name} alone: varying statements",
+                f"{name} does not always run the same statements, so some of its steps were not tried: "
+                "turn off its caches and random choices",
             )
         else:
             self._tally.struck[str(disturbance.kind)] += 1
@@ -199,17 +200,14 @@ class Explorer:
 
     # ------------------------------------------------------------------ what a pass does not show
 
-    def _warn(self, text: str) -> None:
-        self._tally.warnings[text] = text
+    def _lack(self, place: str, text: str, topic: Topic = ()) -> None:
+        self._tally.lack(self._plan.accept, place, text, topic)
 
-    def _doubt_restless(self) -> None:
+    def _doubt_setup(self) -> None:
+        if incident := self.run.deployment.errors.incidents.first():
+            self._tally.missing["setup"] = incident.text
         for place in self._trials.habits.restless:
-            self._tally.accepted.update(entries := accepting(self._plan.accept, (), place))
-            if not entries:
-                self._warn(
-                    f"{place} changes without any call, so it is not compared: "
-                    f"turn that work off, or add {place!r} to `accept`"
-                )
+            self._lack(place, f"{place} changes without any call, so it is not compared: turn that work off")
 
     def _doubt_call(self, name: str) -> None:
         alone = self._serial.alone(name)
@@ -221,39 +219,36 @@ class Explorer:
             self._tally.with_background.add(name)
         if any(each.status >= 400 for each in call.exchanges):
             self._tally.with_error_status.add(name)
-        entry = f"{name} alone: status {call.last_status}"
-        if call.last_status >= 400 and entry in self._plan.accept:
-            self._tally.accepted.add(entry)
-        elif call.last_status >= 400:
-            self._tally.warnings[f"idle {name}"] = (
+        if call.last_status >= 400:
+            self._tally.idle.add(name)
+            self._lack(
+                f"{name} alone: status {call.last_status}",
                 f"even when {name} runs alone, its last request fails ({call.exchanges[-1]}): "
-                f"check its login and its data. If it should fail, add {entry!r} to `accept`"
+                "check its login and its data",
             )
         elif not alone.changes and call.answer.value is None:
-            self._tally.warnings[f"idle {name}"] = (
-                f"{name} ends with {call.answer}, but changes no row: check its login and its data. "
-                "If it only reads, call `raise_for_status()` and return what should be compared, such as `response.json()`"
+            self._tally.idle.add(name)
+            self._lack(
+                f"{name} alone: no change",
+                f"{name} ends with {call.answer}, but changes no row: check its login and its data. If it only "
+                "reads, call `raise_for_status()` and return what should be compared, such as `response.json()`",
             )
-        self._doubt_early_answer(alone)
-        for error in alone.errors:
-            self._warn(f"even when {name} runs alone, a program has the error {error}: correct that first")
+        self._doubt_errors(alone)
+        if finding := early_answer_of(alone, self.run.deployment.installation.workers_on):
+            self._tally.early_answers[name] = finding
 
-    def _doubt_early_answer(self, alone: Trial) -> None:
-        """Warn of a transaction that is open while its own process answers. If a worker shares that
-        process, the transaction may belong to a job."""
+    def _doubt_errors(self, alone: Trial) -> None:
+        """Serial runs define what is correct, so they must be free of errors."""
         [call] = alone.calls
-        has_jobs = any(table.startswith(JOBS) for table in alone.changes)
-        with_worker = self.run.deployment.installation.workers_on if has_jobs else ()
-        commits = (step for step in alone.steps if step.has_committed and step.process not in with_worker)
-        for step, exchange in product(commits, call.exchanges):
-            is_open = call.began_ns < step.began_ns <= exchange.answered_ns < step.at_ns
-            if is_open and step.session[1].partition("#")[0] == exchange.server:
-                self._tally.warnings.setdefault(
-                    f"early answer {call.name}",
-                    f"{call.name} gets its answer ({exchange}) before {step.process} commits its transaction"
-                    f"{f' at {step.line}' if step.line else ''}, so the next request may miss the change, and a "
-                    "crash undoes it: commit before the response is sent",
-                )
+        judge = self.run.deployment.errors
+        errors = [f"has the error {each}" for each in alone.errors if each in judge.undeclared]
+        statuses = {each.status for each in call.exchanges[:-1]} - judge.expected_statuses
+        errors += [f"answers with status {each}" for each in sorted(statuses) if each >= 500]
+        for error in errors:
+            self._tally.missing[f"{call.name} {error}"] = (
+                f"even when {call.name} runs alone, a program {error}: correct that first. "
+                "If it does that on purpose, name it in `expected_errors`"
+            )
 
     def _doubt_overlap(self, topic: Topic, trials: Iterable[Trial]) -> None:
         for trial in (each for each in trials if len(each.calls) > 1):
@@ -263,14 +258,12 @@ class Explorer:
             if any(step.footprint.conflicts_with(held) for step in meanwhile):
                 return
         cause = (IN_MEMORY + IN_REDIS) if self._has_redis else IN_MEMORY
-        self._tally.warnings.setdefault(
-            "no overlap",
-            f"the statements of {title_of(topic)} never overlapped: {cause}",
-        )
+        self._lack("no overlap", f"the statements of {title_of(topic)} never overlapped: {cause}", topic)
 
     def finish(self) -> None:
-        for kind, text in self.run.timeline.cluster.evidence.suspicions.items():
-            self._tally.warnings[kind] = text
-        self._tally.skipped_handlers |= self.run.timeline.cluster.evidence.skipped_handlers
-        for kind, text in self._trials.state.unrestored():
-            self._tally.warnings.setdefault(kind, text)
+        evidence = self.run.timeline.cluster.evidence
+        self._tally.warnings |= evidence.suspicions
+        self._tally.missing |= {text: text for text in evidence.proofs.unmet()}
+        self._tally.skipped_handlers |= evidence.skipped_handlers
+        for place, text in (*self._trials.state.unrestored(), *self._trials.late_jobs()):
+            self._lack(place, text)

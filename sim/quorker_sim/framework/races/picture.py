@@ -22,7 +22,8 @@ def draw_finding(figure: c.Drawing, title: str, finding: Finding) -> None:
     heights = [
         len(text) + (1 if line.code else 0) + 0.6 for line, text in zip(finding.story, texts, strict=True)
     ]
-    verdict = [f"unlike {finding.nearest}:", *finding.differences.values()]
+    heading = f"unlike {finding.nearest}:" if finding.nearest else f"{finding.how}:"
+    verdict = [heading, *finding.differences.values()]
     axes = c.axes_of(figure, title, 2 + sum(heights) + len(verdict), ROW_INCHES)
     y = 1.4
     figure.set_figwidth(len(lanes) * COLUMN_INCHES)

@@ -22,9 +22,9 @@ DIFFERENCES_MAX: Final = 8
 
 
 class RaceReport:
-    """Describes an outcome that no serial order gives. `print` shows the whole report. Other pairs
-    that go wrong at the same statement, and in the same tables or statuses, belong to it too. So do
-    all interruptions of one call."""
+    """Describes an outcome that no serial order gives, or an answer that comes before its commit.
+    `print` shows the whole report. Other pairs that go wrong at the same statement, and in the same
+    tables or statuses, belong to it too. So do all interruptions of one call."""
 
     title: str
     """The calls, such as "redeem & redeem" or "buy interrupted"."""
@@ -48,7 +48,8 @@ class RaceReport:
     def _lines(self) -> Iterator[str]:
         first, *others = self._findings
         yield f"{self.title}: {first.how}"
-        yield f"  unlike the nearest serial outcome ({first.nearest}):"
+        if first.nearest:
+            yield f"  unlike the nearest serial outcome ({first.nearest}):"
         yield from _difference_lines(first)
         width = max(len(line.who) for line in first.story)
         for who, text, code, _ in first.story:

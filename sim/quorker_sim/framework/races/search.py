@@ -9,6 +9,7 @@ from textwrap import wrap
 from typing import TYPE_CHECKING, Final
 
 from quorker_core.errors import InvalidInput
+from quorker_sim.framework.races.early_answers import EARLY_ANSWER
 from quorker_sim.framework.races.plan import Topic, title_of
 from quorker_sim.framework.races.report import RaceReport
 from quorker_sim.framework.races.saved import SavedRaces
@@ -47,13 +48,17 @@ class RaceSearch:
     """The pairs and the calls that the search has not begun, or not finished."""
     not_repeated: list[str]
     """The differences that did not come again after a fresh start, and so got no report."""
+    missing: list[str]
+    """What the search has not tested, each with its remedy. Without a report, the verdict is "not
+    tested" unless this list is empty."""
     warnings: list[str]
-    """The reasons why the search has shown less than it should."""
+    """Other remarks, such as an entry of `accept` that matches nothing."""
 
     def __init__(self, races: Races, topics: Sequence[Topic], tally: Tally, *, is_whole: bool) -> None:
         self._races = races
         self._tally = tally
         self._findings = sorted(tally.findings, key=lambda each: topics.index(each.topic))
+        self._findings += self._early_answers(topics, is_whole=is_whole)
         self._alone = [tally.alone[name] for name in races.plan.calls if name in tally.alone]
         self.reports = [RaceReport(races, findings) for findings in _by_cause(self._findings)]
         self.trials = tally.trials
@@ -64,32 +69,56 @@ class RaceSearch:
         finished = {*tally.tried, *tally.skipped} - {*tally.unfinished}
         self.not_reached = [title_of(each) for each in topics if each not in finished]
         self._left = [f"the rest of {each}" if each in self.tried else each for each in self.not_reached]
-        self.warnings = [*map(harmless, [*tally.warnings.values(), *self._doubts(is_whole=is_whole)])]
+        if is_whole and not self.not_reached:
+            self._doubt_conflicts()
+        self.missing = [*map(harmless, [*tally.missing.values(), *self._unfinished()])]
+        self.warnings = [*map(harmless, [*tally.warnings.values(), *self._remarks(is_whole=is_whole)])]
 
-    def _doubts(self, *, is_whole: bool) -> Iterator[str]:
+    def _early_answers(self, topics: Sequence[Topic], *, is_whole: bool) -> Iterator[Finding]:
+        """The replay of a saved pair is only about its race."""
+        plan = self._races.plan
+        for name in plan.calls:
+            finding = self._tally.early_answers.get(name)
+            if finding is None or not (is_whole or finding.topic in topics):
+                continue
+            if not self._tally.is_accepted(plan.accept, EARLY_ANSWER, finding.topic):
+                yield finding
+
+    def _doubt_conflicts(self) -> None:
+        tally = self._tally
+        plan = self._races.plan
+        if not any(len(each) > 1 for each in tally.tried):
+            text = "no two calls have conflicting statements before their answers: pass calls that write"
+            tally.lack(plan.accept, "no conflict", text)
+        for name in plan.calls:
+            if name not in tally.idle and not any(name in each for each in tally.tried):
+                text = f"{name} conflicts with no call: check its login and its data"
+                tally.lack(plan.accept, f"{name} alone: no conflict", text)
+
+    def _unfinished(self) -> Iterator[str]:
         if self.not_repeated:
             yield (
                 f"these differences did not repeat after a fresh start: {shortened(self.not_repeated, NAMES_MAX)}. "
-                "Look for random choices, state in memory, or work that outlasts `settle`"
+                "Look for random choices, state in memory, or work that outlasts `settle`. If they are harmless, "
+                "add them to `accept`"
             )
         if self._tally.error is not None:
             yield f"the search stopped early, because {self._tally.error}"
         elif self.not_reached:
             yield f"the search ended before {shortened(self._left, NAMES_MAX)}: allow more time, or more jobs"
-        elif not is_whole:
+
+    def _remarks(self, *, is_whole: bool) -> Iterator[str]:
+        if self.not_reached:
+            return
+        if is_whole:
+            for entry in (each for each in self._races.plan.accept if each not in self._tally.accepted):
+                yield f"accept has {entry!r}, which matches no difference: correct or remove it"
+        else:
             for topic in self._tally.skipped:
                 yield (
                     f"{title_of(topic)} has no conflicting statement or commit any more, so its replay tests "
                     f"nothing ({self._tally.alone_words(topic)})"
                 )
-        else:
-            if not any(len(each) > 1 for each in self._tally.tried):
-                yield "no two calls have conflicting statements before their answers: pass calls that write"
-            for name in self._races.plan.calls:
-                if not (f"idle {name}" in self._tally.warnings or any(name in t for t in self._tally.tried)):
-                    yield f"{name} conflicts with no call, so it was not tested: check its login and its data"
-            for entry in (each for each in self._races.plan.accept if each not in self._tally.accepted):
-                yield f"accept has {entry!r}, which matches no difference: correct or remove it"
 
     def __repr__(self) -> str:
         return "\n\n".join([*map(repr, self.reports), self.evidence()])
@@ -126,7 +155,8 @@ class RaceSearch:
         if hosts := sorted(tally.servers):
             servers = f"one process{' each' if len(hosts) > 1 else ''} ({shortened(hosts, NAMES_MAX)})"
             lines += _wrapped(f"served by {servers}, so a lock in memory can hide a race between processes")
-        return "\n".join([*lines, *_wrapped(f"cannot see: {'; '.join(UNSEEN)}")])
+        lines += _wrapped(f"cannot see: {'; '.join(UNSEEN)}")
+        return "\n".join([*lines, *(f"not tested: {each}" for each in self.missing)])
 
     def as_dict(self) -> dict[str, object]:
         """Return the result as `quorker sim test --output json` prints it."""
@@ -146,6 +176,7 @@ class RaceSearch:
             "skipped_handlers": sorted(self._tally.skipped_handlers),
             "served_by": sorted(self._tally.servers),
             "cannot_see": [*UNSEEN],
+            "not_tested": self.missing,
             "warnings": self.warnings,
         }
 

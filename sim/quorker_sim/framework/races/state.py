@@ -75,7 +75,7 @@ class State:
         return {job: task for job, task in tasks.items() if task not in periodic}
 
     def unrestored(self) -> Iterator[tuple[str, str]]:
-        """Yield the kind and the text of a warning for each change that `restore` leaves."""
+        """Yield an entry for `accept` and a sentence for each change that `restore` leaves."""
         effect = "which Races neither restores nor compares: test that with a Workload"
         for host, path in sorted(dict(self._files.items() ^ dict(self._read_files()).items())):
             yield f"files of {host}", f"{host} writes files, such as {path}, {effect}"

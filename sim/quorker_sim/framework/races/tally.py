@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
+from quorker_sim.framework.races.accept import accepting, entry_for
 from quorker_sim.framework.races.comparison import Differences
 from quorker_sim.framework.races.plan import Origin, Topic
 from quorker_sim.framework.summary import harmless
@@ -29,7 +30,7 @@ class Finding(NamedTuple):
     cause: tuple[Origin, ...]  # the disturbed step, and the statements that have failed
     how: str
     answers: list[str]
-    nearest: str
+    nearest: str  # "" if no serial outcome is compared
     differences: Differences
     errors: list[str]
     story: list[ReportLine]
@@ -73,6 +74,9 @@ class Tally:
     servers: set[str] = field(default_factory=set[str])  # the hosts that run the first statement of a call
     skipped_handlers: set[str] = field(default_factory=set[str])
     warnings: dict[str, str] = field(default_factory=dict[str, str])  # by their kind
+    missing: dict[str, str] = field(default_factory=dict[str, str])  # what was not tested, by its kind
+    early_answers: dict[str, Finding] = field(default_factory=dict[str, Finding])  # by call
+    idle: set[str] = field(default_factory=set[str])  # the calls that do nothing, or fail, even alone
 
     @property
     def done(self) -> int:
@@ -80,6 +84,17 @@ class Tally:
 
     def alone_words(self, names: Iterable[str]) -> str:
         return ". ".join(str(self.alone[name]) for name in dict.fromkeys(names))
+
+    def is_accepted(self, accept: tuple[str, ...], place: str, topic: Topic = ()) -> bool:
+        entries = accepting(accept, topic, place)
+        self.accepted.update(entries)
+        return bool(entries)
+
+    def lack(self, accept: tuple[str, ...], place: str, text: str, topic: Topic = ()) -> None:
+        """Record something that was not tested, unless the user accepts that."""
+        if not self.is_accepted(accept, place, topic):
+            entry = entry_for(topic, place) if topic else place
+            self.missing.setdefault(entry, f"{text}. If that is intended, add {entry!r} to `accept`")
 
     def add(self, other: Tally) -> None:
         self.alone |= other.alone
@@ -101,3 +116,6 @@ class Tally:
         self.servers |= other.servers
         self.skipped_handlers |= other.skipped_handlers
         self.warnings |= other.warnings
+        self.missing |= other.missing
+        self.early_answers |= other.early_answers
+        self.idle |= other.idle

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterator
 from copy import deepcopy
 from dataclasses import dataclass, field
 from typing import Final
@@ -220,6 +220,12 @@ class Trials:
     def restarted(self) -> list[str]:
         """Return the hosts that have started again since the setup."""
         return [*(self._background.starts() - self._starts)]
+
+    def late_jobs(self) -> Iterator[tuple[str, str]]:
+        """Yield an entry for `accept` and a sentence for each task whose work no trial has seen."""
+        for task in sorted(self._background.late_tasks):
+            text = f"a job of {task} is due after its trial, so its work is not compared: shorten its delay"
+            yield f"late job of {task}", text
 
     def restart(self) -> Script[None]:
         self.may_be_damaged = False

@@ -4,7 +4,6 @@ import importlib
 import re
 import sys
 import time
-import warnings
 from functools import partial
 from urllib.request import urlopen
 
@@ -12,7 +11,8 @@ import httpx2
 import pytest
 import requests
 
-from quorker_sim import Postgres, Programs, Races, SimulationWarning
+from quorker_sim import Postgres, Programs, Races, Violation
+from quorker_sim.framework.races.saved import SavedRaces
 from tests.sim.framework.races.direct import POSTS
 from tests.support.postgres import needs_postgres
 
@@ -170,7 +170,9 @@ def test_async_and_sync_drivers_and_clients(program, monkeypatch):
         return urlopen(f"{url}/like", b"")
 
     program.write_text(DRIVERS)
-    programs = Programs({"web": "uvicorn raced:api --host 0.0.0.0", "db": Postgres(sql=POSTS)})
+    programs = Programs(
+        {"web": "uvicorn raced:api --host 0.0.0.0", "db": Postgres(sql=POSTS)}, keeps_variables=["web"]
+    )
     of_note, of_like = map(str, Races(programs, [note, like], setup=lambda: URL).search().reports)
     assert "note ends with status 200, not status 409" in of_note
     assert "note 2 | INSERT INTO note DEFAULT VALUES -> 1 row  (raced.py:14)" in of_note
@@ -182,14 +184,14 @@ def test_transaction_that_commits_after_the_answer_belongs_to_its_call(program):
     program.write_text(LATE_COMMIT)
     programs = Programs({"web": "uvicorn raced:api --host 0.0.0.0", "db": Postgres(sql=POSTS)})
     races = Races(programs, {"like": lambda: requests.post(f"{URL}/like")}, crashes=False)
-    with pytest.warns(SimulationWarning, match="like gets its answer"):
-        [report] = races.search().reports
+    report, early = races.search().reports
+    assert early.accept == ["like interrupted: answer before commit"]
     assert report.accept == ["like & like: post.likes"]
     assert re.search(r"like 2 +\| UPDATE post SET likes = 1 ", str(report)), report
 
 
 @pytest.mark.parametrize("scope", ["request", "function"])
-def test_answer_before_the_commit_gives_a_warning_but_a_background_task_does_not(scope, program):
+def test_answer_before_the_commit_is_a_report_but_a_background_task_is_not(scope, program, tmp_path):
     def like():
         requests.post(f"{URL}/like").raise_for_status()
         time.sleep(1)  # The call ends after the commit.
@@ -197,10 +199,19 @@ def test_answer_before_the_commit_gives_a_warning_but_a_background_task_does_not
     source = LATE_COMMIT.replace("Depends(get_post)", f"Depends(get_post, scope={scope!r})")
     program.write_text(source.replace("FROM post", "FROM post FOR UPDATE").replace("time.sleep(0.2)", ""))
     programs = Programs({"web": "uvicorn raced:api --host 0.0.0.0", "db": Postgres(sql=POSTS)})
-    with warnings.catch_warnings(action="ignore", category=SimulationWarning):
-        found = Races(programs, [like], crashes=False).search().warnings
-    early = "like gets its answer (POST /like 200) before web commits its transaction at raced.py:"
-    assert [each.startswith(early) for each in found] == [True] * (scope == "request")
+    races = Races(programs, [like], crashes=False)
+    if scope == "function":
+        races.check()
+        return
+    [report] = races.search().reports
+    assert "like gets its answer before web commits its transaction at raced.py:" in str(report)
+    assert report.plot().png()
+    report.save(file := tmp_path / "early.toml")
+    with pytest.raises(Violation, match="1 report, about like interrupted"):
+        races.check_regression(file)
+    SavedRaces((("like", "like"),)).write(file)
+    races.check_regression(file)
+    Races(programs, [like], crashes=False, accept=report.accept).check()
 
 
 def test_code_that_a_poll_shares_is_held_and_rows_of_a_restart_get_no_report(program):

@@ -18,7 +18,7 @@ import trustme
 from django.views import View
 
 from quorker_core.errors import InvalidInput
-from quorker_sim import SimulationWarning
+from quorker_sim import NotTested, SimulationWarning
 from tests.sim.framework.races.direct import connect, found, like, like_safely, races_of, response, run
 from tests.support.postgres import needs_postgres
 
@@ -84,7 +84,7 @@ def test_requests_of_each_call_are_shown_before_the_pairs_and_in_the_result(sche
 
     hosts = {"web": partial(serve, view, of_server if scheme == "https" else None)}
     with pytest.warns(SimulationWarning) as caught:
-        search = races_of(api, page, hosts=hosts).check(time="1ms")
+        search = races_of(api, page, hosts=hosts).search(time="1ms")
     assert "api runs alone, its last request fails (GET /api 401)" in str(caught[0].message)
     lines = [
         "api alone: GET /api 401; changes post",
@@ -126,11 +126,8 @@ def test_call_that_should_fail_gets_remedies_that_work():
     def hosts(status):
         return {"web": partial(serve, lambda _: like_safely() or status)}
 
-    with pytest.warns(SimulationWarning) as caught:
-        found(guess, hosts=hosts(503))
-    of_call, of_server = (str(each.message) for each in caught)
-    assert "add 'guess alone: status 503' to `accept`" in of_call
-    assert "strict_errors" not in of_server
+    with pytest.raises(NotTested, match="add 'guess alone: status 503' to `accept`"):
+        races_of(guess, hosts=hosts(503)).check()
     assert not races_of(guess, hosts=hosts(401), accept=["guess alone: status 401"]).check().warnings
 
 
@@ -162,7 +159,7 @@ def test_crash_keeps_the_file_of_a_signing_key():
 @pytest.mark.parametrize("options", [{}, {"retried": ["ann"], "accept": ["post"]}])
 def test_search_starts_afresh_if_its_crash_has_ended_the_login(options):
     with pytest.warns(SimulationWarning, match="no further crashes .* restart of web.* 401.* signing key"):
-        search = races_with_login(uuid.uuid4, **options).check()
+        search = races_with_login(uuid.uuid4, **options).search()
     assert search.tried[-2:] == ["ann interrupted", "bob interrupted"]
 
 

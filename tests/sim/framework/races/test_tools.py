@@ -18,7 +18,7 @@ from unittest.mock import patch
 import pytest
 
 from quorker_core.errors import InvalidInput
-from quorker_sim import Races, SimulationWarning, Violation
+from quorker_sim import NotTested, Races, SimulationWarning, Violation
 from quorker_sim.framework.races.accept import accepting
 from quorker_sim.framework.races.calls import perform
 from quorker_sim.framework.races.parallel import shares_of
@@ -125,7 +125,7 @@ def test_report_replays_alone_and_its_rows_stay_text(tmp_path):
     report.save(file := tmp_path / "saved.toml")
     with pytest.raises(Violation, match="1 report, about append & append"):
         Races(races.programs, {"append": moved}).check_regression(file)
-    with pytest.warns(SimulationWarning), pytest.raises(InvalidInput, match=r"tested nothing .*append alone"):
+    with pytest.warns(SimulationWarning), pytest.raises(NotTested, match=r"tested nothing .*append alone"):
         Races(races.programs, {"append": lambda: run("SELECT 2")}).check_regression(file)
 
 
@@ -174,7 +174,7 @@ def test_saved_race_whose_reader_no_longer_conflicts_fails_only_for_an_error_sta
 
     SavedRaces((("like", "view"),)).write(file := tmp_path / "saved.toml")
     races = races_of(like, view, hosts={"web": lambda: HTTPServer(("", 80), Answer).serve_forever(60)})
-    refusal = pytest.raises(InvalidInput, match=r"view alone: .*403") if status >= 400 else nullcontext()
+    refusal = pytest.raises(NotTested, match=r"view alone: .*403") if status >= 400 else nullcontext()
     with pytest.warns(SimulationWarning) as caught, refusal:
         races.check_regression(file)
     assert re.search(
@@ -205,7 +205,9 @@ def test_processes_get_all_pairs_before_any_interruption():
 @needs_postgres
 def test_search_names_what_its_time_did_not_reach():
     with pytest.warns(SimulationWarning, match="the search ended before like & like"):
-        search = races_of(like_safely, like, accept=["unused"]).check(time="1ms")
+        search = races_of(like_safely, like, accept=["unused"]).search(time="1ms")
+    with pytest.raises(NotTested, match="allow more time"):
+        races_of(like_safely, like).check(time="1ms")
     assert (search.tried, search.not_reached) == (
         ["like_safely & like_safely"],
         ["like & like", "like & like_safely"],
@@ -227,6 +229,15 @@ def test_command_line(tmp_path):
     fixed = python(tmp_path, f"quorker sim replay {document['file']}")
     assert fixed.returncode == 0
     assert "trials of 2 pairs" in fixed.stdout
+
+
+@pytest.mark.slow
+@needs_postgres
+def test_command_fails_if_its_time_ends_first(tmp_path):
+    (tmp_path / "likes.py").write_text(FIXED)
+    done = python(tmp_path, "quorker sim test likes.py --time 1ms")
+    assert done.returncode == 1
+    assert done.stdout.splitlines()[-1].startswith("not tested: the search ended before b & b")
 
 
 @pytest.mark.slow

@@ -2,7 +2,9 @@
 
 import itertools
 import json
+import logging
 import random
+import re
 import socket
 import threading
 import time
@@ -14,7 +16,7 @@ import pytest
 import redis
 
 from quorker_core.errors import InvalidInput
-from quorker_sim import Redis, SimulationWarning
+from quorker_sim import NotTested, Postgres, Programs, Races, Redis, SimulationWarning
 from tests.sim.framework.races.direct import POSTS, connect, found, like, like_safely, races_of, response, run
 from tests.support.postgres import needs_postgres
 
@@ -72,12 +74,12 @@ def test_correct_calls_get_no_report():
         races_of(*calls, sql=SEATS).check()
 
 
-@pytest.mark.filterwarnings("ignore:these differences did not repeat")
+@pytest.mark.filterwarnings("ignore:not tested. these differences did not repeat")
 def test_random_choice_gets_no_report():
     def coin():
         write_note(random.choice(["ann", "bob"]))
 
-    races_of(coin, crashes=True).check()
+    assert not races_of(coin, crashes=True).search().reports
 
 
 def test_varying_values_do_not_hide_a_bug():
@@ -170,12 +172,9 @@ def test_search_that_tests_nothing_does_not_pass():
     def logged_out():
         return {"detail": "log in first"}
 
-    with (
-        pytest.warns(SimulationWarning) as caught,
-        pytest.raises(InvalidInput, match="has tested nothing"),
-    ):
-        races_of(logged_out, crashes=True).check()
-    assert any("logged_out conflicts with no call" in str(each.message) for each in caught)
+    with pytest.raises(NotTested, match="has tested nothing") as caught:
+        races_of(logged_out, crashes=True).search()
+    assert "logged_out conflicts with no call" in str(caught.value)
 
 
 def test_accepted_extra_row_does_not_hide_a_lost_update_in_its_table():
@@ -217,18 +216,17 @@ def test_wait_names_the_call_that_has_the_lock():
     assert "add 2 | waits for a lock of add 1: INSERT" in str(report)
 
 
-def test_difference_that_does_not_repeat_is_only_counted():
+def test_difference_that_does_not_repeat_is_not_tested():
     starts = []
 
     def moody():
         return like() if len(starts) == 1 else like_under_advisory_lock()
 
-    with pytest.warns(SimulationWarning, match="did not repeat after a fresh start"):
-        search = races_of(moody, setup=lambda: starts.append(1)).check()
-    assert search.not_repeated == ["moody & moody: post.likes"]
+    with pytest.raises(NotTested, match=r"did not repeat after a fresh start: moody & moody: post\.likes"):
+        races_of(moody, setup=lambda: starts.append(1)).check()
 
 
-def test_pass_warns_of_what_it_has_not_tested():
+def test_search_names_what_it_has_not_tested_with_entries_that_accept_it():
     locks = []
 
     def locked():
@@ -238,15 +236,28 @@ def test_pass_warns_of_what_it_has_not_tested():
     def upload():
         Path("/data/photo").write_text("x")
 
-    with pytest.warns(SimulationWarning) as caught:
-        races_of(locked, upload, setup=lambda: locks.append(threading.Lock()), accept=["post.liks"]).check()
-    for words in (
-        "locked & locked never overlapped",
-        "but changes no row",
-        "such as /data/photo",
-        "'post.liks', which matches no",
-    ):
-        assert any(words in str(each.message) for each in caught), words
+    def check(accept):
+        locks.clear()
+        return races_of(locked, upload, setup=lambda: locks.append(threading.Lock()), accept=accept).check()
+
+    with pytest.raises(NotTested) as caught:
+        check([])
+    for words in ("locked & locked never overlapped", "but changes no row", "such as /data/photo"):
+        assert words in str(caught.value)
+    entries = re.findall("add '(.*)' to `accept`", str(caught.value))
+    assert entries == ["upload alone: no change", "locked & locked: no overlap", "files of c1"]
+    with pytest.warns(SimulationWarning, match=r"'post\.liks', which matches no"):
+        assert len(check([*entries, "post.liks"]).warnings) == 1
+
+
+def test_error_of_a_call_that_runs_alone_must_be_expected():
+    def noisy():
+        like_safely()
+        logging.getLogger("shop").error("no mail", exc_info=RuntimeError())
+
+    with pytest.raises(NotTested, match="noisy runs alone, a program has the error RuntimeError"):
+        races_of(noisy).check()
+    Races(Programs({"db": Postgres(sql=POSTS)}, expected_errors=RuntimeError), [noisy], crashes=False).check()
 
 
 def test_redis_is_restored_and_its_race_shows_in_the_rows():

@@ -82,6 +82,21 @@ def test_a_search_warns_of_a_program_without_a_module_of_its_own(names):
     assert any("`own_packages`" in each for each in search.warnings) == (not names)
 
 
+@pytest.mark.parametrize("options", [{}, {"own_packages": ["installed_shop"]}, {"keeps_variables": ["web"]}])
+def test_script_that_starts_the_installed_project_needs_a_declaration(options, tmp_path, monkeypatch):
+    (metadata := tmp_path / "site-packages/my_shop-1.dist-info").mkdir()
+    (metadata / "RECORD").write_text("installed_shop/server.py,,\n")
+    (tmp_path / "pyproject.toml").write_text('[project]\nname = "my-shop"\n')
+    (tmp_path / "main.py").write_text("from installed_shop.server import serve\nserve()\n")
+    monkeypatch.chdir(tmp_path)
+    simulation = Simulation(Programs({"web": "main.py"}, **options), Takes, faults=[])
+    _, evidence = simulation._observe(simulation.case(0))
+    demands = [
+        "installed package 'installed_shop' of your project" in each for each in evidence.proofs.unmet()
+    ]
+    assert demands == ([] if options else [True])
+
+
 @pytest.mark.parametrize("names", [[], ["installed_shop"]])
 def test_a_failure_names_the_shared_package_that_a_command_starts(names):
     def script(cluster, client):

@@ -4,8 +4,12 @@ from __future__ import annotations
 
 import re
 import sys
+import tomllib
 from collections.abc import Generator, Iterator, Sequence
 from contextlib import contextmanager
+from functools import cache, partial
+from importlib.metadata import PackageNotFoundError, distribution
+from pathlib import Path
 from typing import Final
 
 from quorker_core.errors import InvalidInput
@@ -16,6 +20,7 @@ from quorker_sim.framework.programs.processes.process import ProgramProcess
 from quorker_sim.framework.programs.standard_library import REPLACEMENTS
 from quorker_sim.framework.programs.verdict.lines import is_users, own_places
 from quorker_sim.framework.summary import harmless
+from quorker_transport.machine import REAL, running_on
 
 OF_SIMULATOR: Final = frozenset(
     {
@@ -80,7 +85,9 @@ def owning(packages: Sequence[str]) -> Generator[None]:
 
 
 def expect_own_module(program: NamedProgram, process: ProgramProcess, proofs: Demands) -> None:
-    """Demand of a search that some process of this program imports a module of its own."""
+    """Demand of a search that some process of this program imports a module of its own, and
+    that none shares a package of the user's project."""
+    process.at_end.append(partial(_expect_own_project, process, proofs))
     command = program.commands[-1]
     if command.target.endswith(".py") or command.package in sys.stdlib_module_names:
         return
@@ -95,6 +102,36 @@ def expect_own_module(program: NamedProgram, process: ProgramProcess, proofs: De
             proofs.expect(demand, met=process.memory.has_own_module)
 
     process.at_end.append(judge)
+
+
+def _expect_own_project(process: ProgramProcess, proofs: Demands) -> None:
+    if (memory := process.memory) is None:
+        return
+    with running_on(REAL):
+        packages = _packages_of_project(Path.cwd())
+    for package in sorted(packages & memory.imported):
+        if not (memory.is_own(package) or is_always_shared(package)):
+            proofs.expect(
+                f"{process.name} imports the installed package {package!r} of your project, so a crash forgets none "
+                "of its variables: add it to `own_packages` of Programs, or, if they may survive, the host to "
+                "`keeps_variables`"
+            )
+
+
+@cache
+def _packages_of_project(folder: Path) -> frozenset[str]:
+    """Return the installed top-level packages of the project that the nearest pyproject.toml
+    names."""
+    files = (each / "pyproject.toml" for each in (folder, *folder.parents))
+    file = next(filter(Path.is_file, files), None)
+    if file is None:
+        return frozenset()
+    try:
+        name = tomllib.loads(file.read_text(encoding="utf-8"))["project"]["name"]
+        installed = distribution(name).files or ()
+    except (ValueError, KeyError, PackageNotFoundError):  # The folder has no installed project.
+        return frozenset()
+    return frozenset(each.parts[0].removesuffix(".py") for each in installed if each.suffix == ".py")
 
 
 def hints_of_sharing(process: ProgramProcess) -> Iterator[str]:

@@ -8,7 +8,7 @@ from typing import Final
 
 from quorker_sim.cases.case import Case, Fault, FaultKind, Target, TimedT, by_time
 from quorker_sim.cases.fault_rules import length_of, struck_client
-from quorker_sim.cases.fault_table import OF_CLIENTS
+from quorker_sim.cases.fault_table import OF_CLIENTS, rule_of
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.units import MS, SECOND
 
@@ -83,7 +83,8 @@ def with_long_run(case: Case, kinds: Sequence[FaultKind] | None) -> Case | None:
     case = stretched(case, outage_ns + QUIET_NS)
     steps = (replace(step, at_ns=draw.below(case.chaos_ns // MS) * MS) for step in case.custom)
     plan = [] if kinds is None else [*case.plan]
-    if choices := OF_LONG_RUNS if kinds is None else [kind for kind in kinds if kind in OUTAGES]:
+    wanted = OF_LONG_RUNS if kinds is None else [kind for kind in kinds if kind in OUTAGES]
+    if choices := [kind for kind in wanted if rule_of(kind).members <= len(case.nodes)]:
         at_ns = draw.between(QUIET_NS // 3, QUIET_NS // 2) // MS * MS
         outage = Fault(at_ns, choices[turn % len(choices)], outage_ns, node=draw.choice(case.nodes))
         plan.append(replace(outage, target=Target.BUSIEST, node=1) if (turn + 1) % 3 else outage)

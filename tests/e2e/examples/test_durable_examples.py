@@ -47,7 +47,7 @@ def test_order_saga_example_either_ships_an_order_or_undoes_all_its_steps(cents,
         assert state in ({"Deleted", "Failed"} if cancel.answer else {end})
         assert [len(each.entries) for each in services] == [state == "Succeeded"] * 3
 
-    try_faults(saga.app, scenario, runs=1)
+    try_faults(saga.app, scenario, runs=1, expected_errors=[saga.Declined])
     assert ends == {end, "Deleted"}
 
 

@@ -17,6 +17,7 @@ import pytest
 from quorker.machines import StateMachine
 from quorker_core.errors import InvalidInput
 from quorker_sim import Host, Hosts, Simulation, Workload
+from quorker_sim.framework.durations import FIRST_LONG, LONG_EVERY
 from quorker_sim.framework.refusals import STAYING
 
 
@@ -219,3 +220,11 @@ def test_default_search_outlasts_a_timeout_of_five_seconds():
         long = [case for case in map(simulation.case, range(first, first + 100)) if case.chaos_ns > 5 * 10**9]
         assert any(simulation.run(case).violation for case in long)
         assert all(case.custom[-1].at_ns - case.custom[0].at_ns > case.chaos_ns / 3 for case in long)
+
+
+@pytest.mark.parametrize("faults", [None, [], ["crash"], ["fsync-error"]])
+def test_long_seeds_suit_a_single_host_and_the_named_faults(faults):
+    simulation = of_host(lambda _: None, faults=faults)
+    for seed in range(FIRST_LONG, 100, LONG_EVERY):
+        run = simulation.run(seed).check()
+        assert faults is None or {fault.kind for fault in run.case.plan} <= {*faults}

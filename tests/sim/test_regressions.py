@@ -57,8 +57,6 @@ from quorker_sim.world.randomness import MILLION
 from quorker_sim.world.units import MS
 from quorker_sim.world.violation import plain_name
 
-# Seeds drew these plans, and the files must keep their exact execution.
-pytestmark = pytest.mark.filterwarnings(r"ignore:.*toml\.plan:quorker_sim.world.warning.SimulationWarning")
 FOLDER = Path(__file__).parent / "regressions"
 FILES = sorted(FOLDER.glob("*.toml"))
 made = JobOracles.on_made

@@ -24,6 +24,7 @@ from quorker_core.errors import InvalidInput, QuorkerError
 from quorker_sim.cases.limits import checked_seed
 from quorker_sim.cases.scenario import Scenario, judge
 from quorker_sim.cases.simulation_files import import_file, moved
+from quorker_sim.cases.untested import untested
 from quorker_sim.experiments.experiment import Run, has_used_its_story, recorded_run, run, scenario_of
 from quorker_sim.runs.processes import JOBS_MAX, Died, Pool
 from quorker_sim.runs.remote import Work, remote_of
@@ -204,7 +205,9 @@ def _measured(measure: Measure, recorder: _Recorder, task: _Task) -> _Measured:
         recorder.run(task) as done,
     ):
         if not (wrong := judge(task.scenario, done.report)):
-            returned: Any = measure(done.check())
+            for miss in untested(task.scenario, [done.report]):
+                warn(miss)
+            returned: Any = measure(done)
             if not hasattr(returned, "keys"):
                 raise InvalidInput(f"measure returned {returned!r:.80}: return a dict of figures by name")
             figures = dict(returned)

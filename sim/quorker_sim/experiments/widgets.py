@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import html
-import warnings
 from collections.abc import Callable
 from dataclasses import replace
 from importlib import import_module
@@ -33,11 +32,11 @@ with installed_by("quorker[notebooks]"):
     from quorker_sim.cases.limits import check_case
     from quorker_sim.cases.real_stack import profile_of, timing_of
     from quorker_sim.cases.scenario import Found, Scenario, is_saved_failure
-    from quorker_sim.experiments.experiment import Run, recorded_run, warn_of_idle_faults
+    from quorker_sim.cases.untested import misses
+    from quorker_sim.experiments.experiment import Run, recorded_run
     from quorker_sim.stories.diagram import page_of
     from quorker_sim.stories.pictures.canvas import Picture
     from quorker_sim.world.units import MS
-    from quorker_sim.world.warning import SimulationWarning
 
     _widgets = import_module("ipywidgets")
 
@@ -126,9 +125,7 @@ def _own_scenario(original: Run, case: Case) -> Scenario:
 
 def _doubts_of(result: Run) -> list[str]:
     """Return what `Run.check` would say about faults without an effect."""
-    with warnings.catch_warnings(record=True, action="always", category=SimulationWarning) as warned:
-        warn_of_idle_faults([result.report], _own_scenario(result, result.case))
-    return [str(each.message) for each in warned or ()]
+    return misses(_own_scenario(result, result.case), [result.report])
 
 
 def _verdict_html(words: str, doubts: list[str]) -> str:

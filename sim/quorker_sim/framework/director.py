@@ -22,7 +22,6 @@ from quorker_sim.framework.parts import CustomFault, Oracle, Workload
 from quorker_sim.stories.events import NEMESIS, NOTHING, EventKind
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.violation import Violation
-from quorker_sim.world.warning import warn
 
 Background: TypeAlias = Callable[[SimulatedCluster], ProcessGenerator]
 Part: TypeAlias = type[Oracle] | Oracle | Background
@@ -84,6 +83,7 @@ class Director:
     def __init__(self, parts: Mapping[str, Part], cluster: SimulatedCluster) -> None:
         self.cluster = cluster
         self.has_begun = False  # whether a request or a custom fault of the case has begun
+        self._has_applied = False
         self._story = cluster.story
         self._oracles: dict[str, Oracle] = {}
         self._background: dict[str, Background] = {}
@@ -164,21 +164,17 @@ class Director:
             yield from _as_process(name, oracle.check, self.cluster.clients[0])
 
     def _expect_use(self) -> None:
-        """Record which parts have had something to do."""
-        proofs = self.cluster.evidence.proofs
-        used = {step.name for step in self.cluster.case.custom}
+        """Demand that each oracle which watches a state machine is called."""
         for name, part in self._oracles.items():
-            if isinstance(part, Workload | CustomFault):
-                count = "requests" if isinstance(part, Workload) else "strikes"
-                if getattr(part, count):
-                    proofs.expect(
-                        f"{name} never ran: raise its `{count}`, or run more seeds", met=name in used
-                    )
             if _overrides(type(part), "on_applied"):
-                warning = f"{name}.on_applied was never called, because it needs a state machine: use `check`"
-                proofs.expect(warning, met=self.cluster.journal is not None)
+                self.cluster.evidence.proofs.expect(
+                    f"{name}.on_applied was never called: it needs a state machine that applies a command. "
+                    "For other code, use `on_returned` or `check`",
+                    met=self._has_applied,
+                )
 
     def on_applied(self, machine: object) -> None:
+        self._has_applied = True
         for name, oracle in self._oracles.items():
             with _blaming(name):
                 oracle.on_applied(machine)
@@ -192,7 +188,7 @@ class Director:
 class _UsersStream(Stream):
     def chance(self, per_million: float) -> bool:
         if 1 < per_million <= 100 or (isinstance(per_million, int) and per_million == 1):
-            warn(
+            raise InvalidInput(
                 f"chance({per_million}) means {per_million} in a million: write a float up to 1.0, such as 0.5"
             )
         return super().chance(per_million)
@@ -211,15 +207,15 @@ def _followed(name: str, script: Any, demands: Demands) -> ProcessGenerator:
         innermost = script
         while inspect.isgenerator(innermost.gi_yieldfrom):
             innermost = cast("Any", innermost.gi_yieldfrom)
-        warning = f"{name} never continued after line {innermost.gi_frame.f_lineno}: pass a longer `duration` to Simulation"
-        demands.expect(warning, met=not isinstance(event, simpy.Timeout | simpy.Process | Condition))
+        missing = f"{name} never continued after line {innermost.gi_frame.f_lineno}: pass a longer `duration` to Simulation"
+        demands.expect(missing, met=not isinstance(event, simpy.Timeout | simpy.Process | Condition))
         try:
             value = yield event
             resume = script.send
         except BaseException as error:  # noqa: BLE001  # It is raised again inside the generator.
             resume = script.throw
             value = error
-        demands.expect(warning, met=not isinstance(value, GeneratorExit))
+        demands.expect(missing, met=not isinstance(value, GeneratorExit))
 
 
 def _as_process(name: str, hook: Callable[..., object], *arguments: object) -> ProcessGenerator:

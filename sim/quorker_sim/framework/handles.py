@@ -26,7 +26,6 @@ from quorker_sim.stories.words import format_value
 from quorker_sim.world.kernel import SimKernel
 from quorker_sim.world.text import Tag, fill, tagged
 from quorker_sim.world.units import MS
-from quorker_sim.world.warning import warn
 
 TIMEOUT_MS: Final = 1_000
 PATIENT_MS: Final = 20_000  # the timeout in `setup` and `check`, when no fault strikes
@@ -202,8 +201,7 @@ class SimulatedCluster(ABC):
         """
         injection = Injection(self.case, kind, member, step, nth)
         fault = injection.fault(injection.length_ns(ms, duration), amount, peer, self.resolve)
-        for doubt in injection.doubts:
-            self.evidence.orders.expect(f"{injection.call}: {doubt}")
+        self.evidence.orders.add(injection.demands)
         self.on_inject(fault, f"line {sys._getframe(1).f_lineno}: {injection.call}")  # pyright: ignore[reportPrivateUsage]
         return self.env.timeout(fault.for_ns)
 
@@ -350,7 +348,7 @@ class SimulatedClient:
         `expected_errors=[TimeoutError]` allows all timeouts.
         """
         if any(isinstance(each, ClientCall) for each in args):
-            warn(
+            raise InvalidInput(
                 "an argument of `client.call` is another call, not its result: "
                 "check `call.ok`, and pass `call.value`"
             )

@@ -14,7 +14,8 @@ from quorker_sim.cases.data import Table, as_toml, from_table
 from quorker_sim.cases.doubts import doubts_of_amount
 from quorker_sim.cases.fault_table import OF_CLIENTS, OF_SIDES, advice_on_kind, rule_of
 from quorker_sim.cases.limits import check_fault
-from quorker_sim.cases.units import FRACTION, NODES, BadValue, duration_ns
+from quorker_sim.cases.units import FRACTION, BadValue, duration_ns
+from quorker_sim.framework.evidence import Demands
 from quorker_sim.world.units import MS, SECOND
 
 Duration: TypeAlias = float | str | timedelta
@@ -41,7 +42,7 @@ def read_duration(value: object, where: str, unit_ns: int = SECOND) -> int:
 
 
 class Injection:
-    """Turns one call of `inject` into a fault. `doubts` collects the warnings about that call."""
+    """Turns one call of `inject` into a fault. `demands` says whether it can have an effect."""
 
     def __init__(self, case: Case, kind: str, member: object, step: object, nth: object) -> None:
         self._step: Table = {"step": step, "nth": as_toml(nth)}
@@ -49,7 +50,7 @@ class Injection:
         self._kind = fault_kind(kind)
         self._member = as_toml(member)
         self.call = f"inject({str(kind)!r}, {member!r})"
-        self.doubts: list[str] = []
+        self.demands = Demands()
 
     def length_ns(self, ms: object, duration: object) -> int:
         if ms is not None and duration is not None:
@@ -71,7 +72,8 @@ class Injection:
         if rule_of(self._kind).of == "files" and not (case.disk.files or fault.host):
             raise InvalidInput(f"{self.call}: these disks have no files; name this kind in faults=[...] too")
         check_fault(fault, case, self.call)
-        self.doubts += doubts_of_amount(fault)
+        for doubt in doubts_of_amount(replace(fault, amount=0)):  # A drawn amount may be 0 by chance.
+            self.demands.expect(f"{self.call}: {doubt}", met=bool(fault.amount))
         return fault
 
     def _target(self) -> Table:
@@ -95,8 +97,9 @@ class Injection:
             return amount
         if unit is FRACTION and isinstance(amount, float) and abs(amount) <= 1:
             return round(amount, 6)
-        if self._kind in OF_SIDES:
-            self.doubts.append(f"amount={amount} is a bit mask; write amount={NODES.write(round(amount))}")
-        elif amount != round(amount):
-            self.doubts.append(f"amount={amount} means {unit.write(round(amount))!r}; give a {unit.hint}")
+        if self._kind in OF_SIDES and amount:
+            raise InvalidInput(f"{self.call}: amount is {amount}: give one side as a list, such as [1, 2]")
+        if amount != round(amount):
+            meaning = unit.write(round(amount))
+            raise InvalidInput(f"{self.call}: amount={amount} means {meaning!r}; give a {unit.hint}")
         return unit.write(round(amount))

@@ -7,7 +7,6 @@ All simulated members share one process. Real members have different process ids
 from __future__ import annotations
 
 import json
-import logging
 import sys
 from collections.abc import Sequence
 from contextlib import redirect_stdout
@@ -20,12 +19,10 @@ from quorker_sim.cases.case import RunReport
 from quorker_sim.cases.replay import case_of, token_of
 from quorker_sim.cluster.oracles.machine_journal import Journal, host_all
 from quorker_sim.cluster.oracles.machines import Outcome, call_words, is_same_state
-from quorker_sim.runs.interpreter import ChildFailed, Interpreter, ask, has_fixed_hash_seed
+from quorker_sim.runs.interpreter import Interpreter, ask, has_fixed_hash_seed
 from quorker_sim.runs.reports import report_of_simulation
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.violation import Violation
-
-log = logging.getLogger("quorker.sim")
 
 HASH_SEEDS: Final = ("1", "2")  # With two, at least one differs from the seed of this process.
 # A child adds this to its arguments. A module that runs a simulation when it is imported would
@@ -45,31 +42,22 @@ def packed_journal(seed: int, journal: Journal | None) -> bytes:
 
 def repeat_elsewhere(journals: Sequence[bytes]) -> None:
     """Raise a `Violation` if another process gets other results or another state from the commands
-    of these packed journals."""
+    of these packed journals. Raises `ChildFailed` if that process cannot run them."""
     if not journals or IS_CHILD in sys.argv:
         return
     question = {"path": [*map(str, sys.path)], "runs": [each.hex() for each in journals]}
     for hash_seed in HASH_SEEDS:
-        try:
-            difference = ask(Interpreter(hash_seed=hash_seed), question, CHILD)
-        except ChildFailed as error:
-            log.warning("cannot repeat the commands in another process: %s", error)
-            return
-        if difference:
+        if difference := ask(Interpreter(hash_seed=hash_seed), question, CHILD):
             raise Violation("the machine is deterministic", f"{difference}: {ADVICE}")
 
 
 def rerun_elsewhere(reports: Sequence[RunReport]) -> int | None:
     """Return the seed of the first of these runs that differs in a process with another hash seed.
-    Nothing is checked if the user has fixed the hash seed."""
+    Nothing is checked if the user has fixed the hash seed. Raises `ChildFailed`."""
     if not reports or IS_CHILD in sys.argv or has_fixed_hash_seed():
         return None
     question = {"path": [*map(str, sys.path)], "cases": [token_of(each.case) for each in reports]}
-    try:
-        digests = ask(Interpreter(hash_seed=HASH_SEEDS[0]), question, CHILD)
-    except ChildFailed as error:
-        log.warning("cannot repeat the runs in another process: %s", error)
-        return None
+    digests = ask(Interpreter(hash_seed=HASH_SEEDS[0]), question, CHILD)
     pairs = zip(reports, digests, strict=True)
     return next((report.case.seed for report, digest in pairs if report.digest != digest), None)
 

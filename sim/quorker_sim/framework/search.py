@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import sys
 import time
 from collections import Counter
@@ -9,22 +10,33 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from quorker_core.errors import InvalidInput
 from quorker_sim.cases.case import (
     RunReport,
 )
 from quorker_sim.framework.evidence import Demands, Evidence
 from quorker_sim.framework.handles import outcome_name
 from quorker_sim.framework.other_process import packed_journal, repeat_elsewhere, rerun_elsewhere
-from quorker_sim.framework.simulation_run import DETERMINISTIC, UNNAMED, SimulationRun, unreliable_words
+from quorker_sim.framework.simulation_run import (
+    DETERMINISTIC,
+    NO_SUCCESS,
+    UNDECIDED,
+    UNNAMED,
+    SimulationRun,
+    unreliable_words,
+)
 from quorker_sim.framework.summary import count_lines, harmless
+from quorker_sim.runs.interpreter import ChildFailed
 from quorker_sim.runs.remote import differs_on_a_worker
+from quorker_sim.world.not_tested import NotTested
 from quorker_sim.world.violation import Violation
 from quorker_sim.world.warning import warn
 
+log = logging.getLogger("quorker.sim")
+
 PROGRESS_SECONDS: Final = 10  # between two lines about a long search
-FRUITLESS_BY_CHANCE: Final = 3  # Faults alone can spoil this many runs of a very short search.
-SEEDS: Final = 100
+FRUITFUL_ONE_IN: Final = 10  # runs must have a successful request. Faults can spoil most others.
+SEEDS: Final = 100  # by default. A shorter search goes on until this many runs if something is missing.
+SEEDS_END: Final = 1 << 63
 SEEDS_MIN: Final = 20  # A pass of fewer seeds says that it is short.
 CHEAP_SEEDS: Final = 1_000  # on the command line, for state machines and `Hosts`
 REPEATED_FIRST: Final = 3  # which of the runs that pass a search repeats
@@ -74,7 +86,7 @@ class Search:
     failure: SimulationRun | None = None
     """The run that broke a guarantee, if any."""
     undecided: int = 0
-    """The number of runs in which `Linearizable` reached no verdict."""
+    """The number of runs in which `Linearizable` reached no verdict, even with fewer requests."""
     struck: Counter[str] = field(default_factory=Counter[str])
     """The number of built-in faults that struck, by kind."""
     sometimes: Counter[str] = field(default_factory=Counter[str])
@@ -85,7 +97,7 @@ class Search:
     _remarks: Counter[str] = field(default_factory=Counter[str], repr=False)
     _switches: Counter[int] = field(default_factory=Counter[int], repr=False)
     _demands: Demands = field(default_factory=Demands, repr=False)
-    _orders: Demands = field(default_factory=Demands, repr=False)
+    _next_seed: int = field(default=0, repr=False)  # after the highest that has run
     _shown_at: float = field(default_factory=time.monotonic, repr=False, compare=False)
     _journals: list[bytes] = field(default_factory=list[bytes], repr=False)
     _reports: list[RunReport] = field(default_factory=list[RunReport], repr=False)
@@ -109,6 +121,7 @@ class Search:
     def add(self, result: Result) -> None:
         case = result.report.case
         self.runs += 1
+        self._next_seed = max(self._next_seed, case.seed + 1)
         if result.difference:
             self._unreliable = self._unreliable or unreliable_words(case.seed, harmless(result.difference))
         self.calls.update(result.calls)
@@ -153,36 +166,49 @@ class Search:
         self.sometimes.update({name: min(1, count) for name, count in evidence.sometimes.items()})
         self._remarks.update(evidence.remarks)
         self._switches.update({version: int(is_done) for version, is_done in evidence.switches.items()})
-        self._orders.add(evidence.orders)
-        self._demands.add(evidence.orders)
-        self._demands.add(evidence.steps)
-        self._demands.add(evidence.proofs)
+        self._demands.add(evidence.demands())
 
     def _show_progress(self, seed: int) -> None:
         if time.monotonic() - self._shown_at >= PROGRESS_SECONDS:
             self._shown_at = time.monotonic()
-            sys.stderr.write(f"no failure up to seed {seed}: {self}\n")
+            sys.stderr.write(f"no failure up to seed {seed}: {self._counts()}\n")
             sys.stderr.flush()
 
     @property
-    def warnings(self) -> list[str]:
-        """Return the reasons why a replay is unreliable, or why a search without a failure has
-        proved less than it should."""
-        doubts = [*self._suspicions.values(), *self._demands.unmet(), *self._fruitless(), *self._unreached()]
-        return [*filter(None, [self._unreliable]), *(() if self.failure else doubts)]
+    def verdict(self) -> str:
+        """Return "held", "broken" or "not tested"."""
+        if self.failure is not None:
+            return "broken"
+        return "not tested" if self.missing else "held"
 
     @property
-    def warnings_of_any_run(self) -> list[str]:
-        # A shrunk case need not use every workload and fault, as a whole search must.
-        return [*filter(None, [self._unreliable]), *self._orders.unmet()]
+    def missing(self) -> list[str]:
+        """Return what a search without a failure was asked to test, and has not tested."""
+        if self.failure is not None or self.is_replay:
+            return []
+        undecided = [UNDECIDED] if self.undecided else []
+        return [*self._demands.unmet(), *undecided, *self._fruitless(), *self._unreached()]
+
+    @property
+    def warnings(self) -> list[str]:
+        """Return the reasons why a replay is unreliable, and the signs of a bug in a pass."""
+        return [*filter(None, [self._unreliable]), *(() if self.failure else self._suspicions.values())]
+
+    def further_seed(self) -> int | None:
+        """Return the seed with which a short search goes on while something is missing, or None."""
+        if self.runs < SEEDS and self.missing and not self.undecided:
+            return self._next_seed % SEEDS_END
+        return None
 
     def _fruitless(self) -> list[str]:
-        """Warn if most runs have achieved nothing. If all have, a demand of the timeline warns."""
-        if not max(self.runs / 2, FRUITLESS_BY_CHANCE) < self.runs_without_success < self.runs:
+        fruitful = self.runs - self.runs_without_success
+        if fruitful * FRUITFUL_ONE_IN >= self.runs:
             return []
+        if not fruitful:
+            return [NO_SUCCESS]
         text = (
-            f"in {self.runs_without_success} of {self.runs} runs, no call succeeded outside of `setup` and "
-            "`check`: raise `requests` or `timeout_ms`, or look for state that outlives a run"
+            f"a request succeeded in only {fruitful} of {self.runs} runs: raise `requests` or `timeout_ms`, "
+            "or look for state that outlives a run"
         )
         return [text]
 
@@ -197,7 +223,7 @@ class Search:
         counts, and the attributes have all."""
         causes = Counter({f"({cause})": count for cause, count in self.unknown.items()})
         lines = [
-            str(self),
+            self._counts(),
             *(count_lines("faults that struck", self.struck, 2) or ["faults that struck: none"]),
             *count_lines("excused errors", self.errors, 3),
             *count_lines("unknown calls", causes, 2),
@@ -210,18 +236,22 @@ class Search:
             f"sometimes, {name}: in {runs} of {self.runs} runs" for name, runs in self.sometimes.items()
         ]
         lines += [f"in {runs} runs, {remark}" for remark, runs in sorted(self._remarks.items())]
-        return "\n".join(map(harmless, lines + self.notes))
-
-    def require_situations(self) -> None:
-        for problem in self._unreached():
-            raise Violation("sometimes", problem)
+        return "\n".join(map(harmless, lines + self.notes + [f"not tested: {each}" for each in self.missing]))
 
     def repeat_in_other_processes(self, *, was_remote: bool = False) -> None:
         """Repeat the commands of a state machine, or some runs, in processes with other hash seeds.
         Raises a `Violation` if the commands differ. If a run differs, it warns by default, and
         raises `QuorkerError` after a search on a Dask cluster."""
-        repeat_elsewhere(self._journals)
-        if not self._unreliable and (seed := rerun_elsewhere(self._reports)) is not None:
+        try:
+            repeat_elsewhere(self._journals)
+            seed = None if self._unreliable else rerun_elsewhere(self._reports)
+        except ChildFailed as error:
+            problem = f"cannot repeat the runs in another process: {error}"
+            if self._requires_determinism:
+                raise NotTested(f"`require_determinism` {problem}") from None
+            log.warning("%s", problem)
+            return
+        if seed is not None:
             if was_remote:
                 raise differs_on_a_worker(seed)
             advice = "do not let hash() or the order of a set decide, or set PYTHONHASHSEED"
@@ -230,11 +260,10 @@ class Search:
                 raise Violation(DETERMINISTIC, f"seed {seed} {difference}")
             warn(unreliable_words(seed, f"it {difference}"))
 
-    def require_success(self) -> None:
-        if not self.calls["ok"]:
-            raise InvalidInput(f"nothing was tested, because no call succeeded ({self}): check the requests")
-
     def __str__(self) -> str:
+        return self._counts() + ("; not tested" if self.missing else "")
+
+    def _counts(self) -> str:
         outcomes = ", ".join(f"{self.calls[each]} {each}" for each in ("ok", "failed", "unknown"))
         undecided = f"; Linearizable is undecided in {self.undecided} runs" if self.undecided else ""
         switches = "".join(

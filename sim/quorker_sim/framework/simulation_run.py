@@ -28,6 +28,7 @@ from quorker_sim.stories.outline import full_outline
 from quorker_sim.stories.pictures.methods import Pictures
 from quorker_sim.stories.story import Story, line_of
 from quorker_sim.stories.trace import Trace
+from quorker_sim.world.not_tested import NotTested, require_assertions
 from quorker_sim.world.violation import Violation
 from quorker_sim.world.warning import warn
 
@@ -42,6 +43,10 @@ SHRINK_LONGER: Final = (
     "Shrinking was stopped. For a shorter story, run the test with a higher limit, "
     "such as --quorker-shrink-time=10m."
 )
+NO_SUCCESS: Final = (
+    "no call succeeded outside of `setup` and `check`: check the requests, and their `timeout_ms`"
+)
+UNDECIDED: Final = "Linearizable reached no verdict: pass `key`, or let fewer calls overlap"
 UNNAMED: Final = "unnamed"  # the name of a simulation that is not a variable in a file
 
 
@@ -72,6 +77,8 @@ class SimulationRun(Pictures):
     ) -> None:
         self.journal = journal
         self.undecided = undecided
+        self.missing: list[str] = []  # what this run has not tested, as far as it can tell alone
+        self.require_tested: Callable[[], None] = lambda: None  # `Simulation.run` knows what to demand.
         self.is_repeated = False
         self.is_shrunk_in_part = False  # whether shrinking was stopped while it had more to try
         self.search_number = 0  # which search of a test has found this failure, from 1
@@ -82,6 +89,8 @@ class SimulationRun(Pictures):
 
     def __repr__(self) -> str:
         verdict = f"breaks {self.violation}" if self.violation else "keeps every guarantee"
+        if self.missing:
+            verdict = "not tested"
         return f"<run of seed {self.case.seed}: {verdict}>"
 
     @property
@@ -121,9 +130,16 @@ class SimulationRun(Pictures):
         return replay_line(replace(self.case, simulation=reference))
 
     def check(self) -> SimulationRun:
-        """Return this run if it passed. Otherwise raise its `Violation`, with the story."""
+        """Return this run if it passed. Otherwise raise its `Violation`, with the story.
+
+        Raise `NotTested` if a written scenario misses one of its faults or oracles, or if a seed
+        misses a fault that a background function injects. A drawn fault may miss. Under pytest, the
+        examples of a Hypothesis test are judged together after the last one, like a search.
+        """
         __tracebackhide__ = True
         if self.violation is None:
+            require_assertions()
+            self.require_tested()
             return self
         unreliable = [unreliable_words(self.case.seed, self.difference)] if self.difference else []
         outline = self._simulation.subject.outline(self.story, self._remedy_below())
@@ -133,6 +149,8 @@ class SimulationRun(Pictures):
         if self.is_shrunk_in_part and STEERING.test:
             self.violation.add_note(SHRINK_LONGER)
         STEERING.raised = self
+        if STEERING.examples is not None:
+            STEERING.examples.failure = self  # The test may expect this failure.
         raise self.violation.with_traceback(None)
 
     def _remedy_below(self) -> str:
@@ -242,8 +260,8 @@ class SimulationRun(Pictures):
     def tell(self) -> str:
         """Return the outline of the run, what its clients experienced, and the verdict."""
         verdict = f"This run breaks {self.violation}" if self.violation else "Every guarantee held."
-        if self.undecided and not self.violation:
-            verdict = "No guarantee broke, but Linearizable reached no verdict."
+        if self.missing:
+            verdict = str(NotTested(*self.missing))
         return "\n".join([self.outline(), "", *experience(self.story.calls), verdict])
 
     def save_scenario(self, path: str | Path, *, name: str = "") -> None:

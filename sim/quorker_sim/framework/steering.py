@@ -26,6 +26,7 @@ from quorker_sim.world.units import SECOND
 from quorker_sim.world.violation import Violation
 
 if TYPE_CHECKING:
+    from quorker_sim.framework.search import Search
     from quorker_sim.framework.simulation_run import SimulationRun
 
 SEARCH_NAME: Final = re.compile(r"search \d+ of .*::")
@@ -84,6 +85,9 @@ class Steering:
     searches: int = 0  # how many the current test has begun
     was_used: bool = False  # whether a search of the current test has taken the replay, or else the limits
     raised: SimulationRun | RacesFailure | None = None  # the last failure that the current test has raised
+    # Raises unless the examples of Hypothesis that the current test has checked have held together.
+    judge_examples: Callable[[], object] | None = None
+    examples: Search | None = None
     passes: list[str] = field(default_factory=list[str])  # what pytest prints if the current test passes
 
     def set_options(
@@ -110,6 +114,8 @@ class Steering:
         self.searches = 0
         self.was_used = False
         self.raised = None
+        self.judge_examples = None
+        self.examples = None
         self.passes.clear()
 
     def begin_search(self, reference: str) -> str:

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterable
+from typing import Final
 
 from quorker_core.errors import QuorkerError
+
+SKIPS_ASSERTIONS: Final = "Python skips all `assert` statements: run it without -O, and unset PYTHONOPTIMIZE"
 
 
 class NotTested(QuorkerError):
@@ -34,4 +37,4 @@ def require_assertions() -> None:
     """Raise `NotTested` if Python skips `assert` statements, of which most checks consist."""
     __tracebackhide__ = True
     if sys.flags.optimize:
-        raise NotTested("Python skips all `assert` statements: run it without -O, and unset PYTHONOPTIMIZE")
+        raise NotTested(SKIPS_ASSERTIONS)

@@ -11,7 +11,7 @@ from hashlib import blake2b
 from random import Random
 from typing import Final, TypeVar
 
-from quorker_sim.world.warning import warn
+from quorker_core.errors import InvalidInput
 
 MILLION: Final = 1_000_000
 WORD: Final = (1 << 64) - 1
@@ -49,7 +49,9 @@ class Stream:
     def between(self, low: int, high: int) -> int:
         """Return an integer in low..high, both included."""
         if low % 1 or high % 1 or (high == 1 and isinstance(high, float)):
-            warn(f"between({low}, {high}) draws only in steps of 1: use a smaller unit, such as milliseconds")
+            raise InvalidInput(
+                f"between({low}, {high}) draws only in steps of 1: use whole numbers of a smaller unit"
+            )
         return low + self._bits(64) * (high - low + 1) // (WORD + 1)
 
     def chance(self, per_million: float) -> bool:

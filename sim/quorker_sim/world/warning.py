@@ -1,4 +1,4 @@
-"""Defines the warning of a simulation that tests less than it was asked to."""
+"""Defines the warning of a simulation, for what changes no verdict."""
 
 from __future__ import annotations
 
@@ -11,24 +11,11 @@ from typing import Any
 
 
 class SimulationWarning(UserWarning):
-    """Warns that a simulation does not do what it was told, or that its pass proves little.
+    """Warns of something that does not change the verdict, such as a run that is not deterministic,
+    or a part of a service that the simulator only imitates.
 
-    A search warns if one of the following is true of all its runs:
-
-    * No call succeeded outside of `setup` and `check`.
-    * A kind of fault that you named or injected had no effect.
-    * A call of `inject` came after the duration, or a crash ended a pause and you injected one.
-    * No command was sent to the new class of a `cluster.upgrade`.
-    * A custom fault or a background function never continued after a line at which it sleeps.
-    * A workload, a custom fault or an `on_applied` method never ran.
-    * `ExactlyOnce` saw no acknowledged write, or `Linearizable` reached no verdict.
-
-    It also warns if no request succeeded in most runs, or if a run is not deterministic. With
-    `Programs`, it warns of these signs of a bug or of a wrong setup:
-
-    * Your code catches and logs an error such as a `KeyError` or an `AssertionError`.
-    * A program imports no module of its own.
-    * Two hosts with different programs open the same SQLite path outside of `data_dir`.
+    A replay, a sweep and `Simulation.search` give data instead of raising an error, so they also
+    report with this warning what `NotTested` would say.
     """
 
 

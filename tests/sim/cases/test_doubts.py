@@ -1,9 +1,10 @@
-"""A scenario does what it seems to say, or a warning names the key that does not."""
+"""A scenario does what it seems to say, or its verdict names the key that does not."""
 
 import pytest
 
+from quorker.cli import main
 from quorker_core.errors import InvalidInput
-from quorker_sim import run
+from quorker_sim import NotTested, run
 from quorker_sim.cases.case import Case, Fault, FaultKind
 from quorker_sim.cases.scenario import Scenario, dump, parse
 from quorker_sim.world.units import SECOND
@@ -32,8 +33,7 @@ def test_last_call_meets_the_network_that_the_scenario_describes():
 def test_saved_case_keeps_its_chaos_of_one_second():
     assert parse({"plan": [PAUSE], "found": {"digest": "00"}}).case.chaos_ns == SECOND
     case = Case(plan=(Fault(0, FaultKind.PAUSE, 2 * SECOND),))
-    with pytest.warns(SimulationWarning, match="lasts 1s instead of 2s"):
-        assert parse(dump(Scenario("saved", case))).case == case
+    assert parse(dump(Scenario("saved", case))).case == case
 
 
 @pytest.mark.parametrize(("client", "frozen"), [(1, {"n1", "c1"}), (2, {"c2"}), (5, {"c5"})])
@@ -42,10 +42,12 @@ def test_fault_strikes_the_process_of_the_client_that_it_names(client, frozen):
     assert {*times_of(run(scenario).check(), "pause")} == frozen
 
 
-def test_node_of_a_client_keeps_its_meaning_and_the_warning_tells_it():
-    with pytest.warns(SimulationWarning, match="node = 1 strikes client 2 in the simulator; write `client"):
-        scenario = parse({"jobs": {"colocated": 0}, "plan": [{**CLIENT_PAUSE, "node": 1}]})
-    assert {*times_of(run(scenario), "pause")} == {"c2"}
+def test_node_of_a_client_keeps_its_meaning_and_the_verdict_tells_it():
+    finished = run({"jobs": {"colocated": 0}, "plan": [{**CLIENT_PAUSE, "node": 1}]})
+    with pytest.raises(NotTested, match="node = 1 strikes client 2 in the simulator; write `client"):
+        finished.check()
+    with pytest.warns(SimulationWarning, match="node = 1 strikes client 2"):
+        assert {*times_of(finished, "pause")} == {"c2"}
 
 
 @pytest.mark.parametrize(
@@ -58,10 +60,11 @@ def test_node_of_a_client_keeps_its_meaning_and_the_warning_tells_it():
         ({"plan": [PAUSE], "guarantees": ["linearizable read", "fenced"]}, "'fenced' is never checked"),
     ],
 )
-def test_doubtful_scenario_causes_one_warning_at_the_line_of_the_caller(table, warning):
-    with pytest.warns(SimulationWarning, match=warning) as caught:
-        parse(table)
-    assert [each.filename for each in caught] == [__file__]
+def test_doubtful_scenario_is_not_tested(table, warning):
+    finished = run(table)
+    assert repr(finished).endswith("not tested>")
+    with pytest.raises(NotTested, match=warning):
+        finished.check()
 
 
 @pytest.mark.parametrize(
@@ -89,19 +92,20 @@ def test_fault_without_its_target_is_refused(fault, problem):
         ({"kind": "client-pause", "client": 1, "node": 2}, "node"),
     ],
 )
-def test_key_without_effect_causes_a_warning_unless_a_run_has_saved_it(keys, idle):
+def test_key_without_effect_is_not_tested_unless_a_run_has_saved_it(keys, idle):
     table = {"jobs": {}, "plan": [PAUSE | keys]}
-    with pytest.warns(SimulationWarning, match=rf"plan\[0\].{idle}: this key has no effect"):
-        parse(table)
-    parse({**table, "found": {"version": "0.7.0"}})
+    with pytest.raises(NotTested, match=rf"plan\[0\].{idle}: this key has no effect"):
+        run(table).check()
+    run({**table, "found": {"version": "0.7.0"}}).check()
 
 
 @pytest.mark.parametrize("engine", [{}, {"real": True, "jobs": {}}])
-def test_each_fault_that_misses_causes_a_warning(engine):
+def test_each_fault_that_misses_is_not_tested(engine):
     crash = {"kind": "crash", "node": 2, "at": "500ms", "for": "300ms"}
     finished = run({"plan": [crash, {**crash, "at": "600ms"}], **engine})
-    with pytest.warns(SimulationWarning, match=r"plan\[1\]: the crash at 600ms had no effect"):
-        assert finished.check().report.missed == (1,)
+    with pytest.raises(NotTested, match=r"plan\[1\]: the crash at 600ms had no effect"):
+        finished.check()
+    assert finished.report.missed == (1,)
     run(finished.case).check()  # A case may be drawn, and then many of its faults miss.
 
 
@@ -113,9 +117,9 @@ def test_drawn_or_saved_case_gets_no_advice_for_an_author(tmp_path):
         {"kind": "crash", "at": "300ms", "for": "9ms"},
     ]
     written = run({"plan": plan})
-    with pytest.warns(SimulationWarning) as caught:
+    with pytest.raises(NotTested) as caught:
         written.check()
-    assert [str(each.message)[:15] for each in caught] == ["these planned f", "no member led w"]
+    assert [each[:15] for each in caught.value.missing] == ["these planned f", "no member led w"]
     run(written.case).check().save_scenario(tmp_path / "saved.toml")
     run(tmp_path / "saved.toml").check()
 
@@ -129,3 +133,23 @@ def test_graceful_stop_is_not_told_as_a_crash():
     finished = run({"jobs": {}, "plan": [{"kind": "stop", "at": "300ms", "for": "100ms"}]})
     ends = [event for event in finished.story.events if event.kind == "crash" and event.at_ns < SECOND]
     assert {event.lane: event.text.partition(";")[0] for event in ends} == {"n1": "stops", "c1": "stops"}
+
+
+def test_command_fails_for_a_fault_that_struck_nobody_and_a_replay_only_reports_it(tmp_path, capsys):
+    (file := tmp_path / "mine.toml").write_text("""
+        plan = [
+            { kind = "crash", node = 2, at = "500ms", for = "300ms" },
+            { kind = "pause", node = 2, at = "600ms", for = "10ms" },
+        ]
+    """)
+    assert main(["sim", "run", str(file)]) == 1
+    printed = capsys.readouterr().out
+    assert "not tested: these planned faults had no effect: pause" in printed
+    assert "as expected" not in printed
+    assert main(["sim", "replay", str(file)]) == 0
+    assert "had no effect: pause" in capsys.readouterr().err
+
+
+def test_situation_that_no_seed_reaches_is_not_tested():
+    with pytest.raises(NotTested, match="no run reaches 'fault crash'"):
+        run({"plan": [PAUSE], "seeds": {"count": 2}, "sometimes": ["fault crash"]}).check()

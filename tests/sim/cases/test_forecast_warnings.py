@@ -6,14 +6,19 @@ from quorker.cli import main
 from quorker_core.timing import SHUTDOWN_SECONDS
 from quorker_sim import SimulationWarning, run
 from quorker_sim.cases.scenario import parse
+from quorker_sim.cases.untested import mistakes_in
 
 JOBS = {"clients": 1, "reliable": True, "work": "1s"}
 REAL = {"real": True, "timing": "fast", "voters": 1, "jobs": JOBS}
 SLOW = {"kind": "disk-slow", "at": "1s", "for": "1s", "amount": 4}
 
 
-@pytest.mark.parametrize("keys", [{"plan": [SLOW]}, {"disk": {"median": "500us"}}])
-def test_disk_that_is_too_fast_to_take_time_warns_only_on_the_real_stack_with_timing(keys):
+def test_slow_disk_that_is_still_too_fast_is_a_mistake():
+    assert "syncs its log in no time" in str(mistakes_in(parse(REAL | {"plan": [SLOW]})))
+
+
+def test_disk_that_is_too_fast_to_take_time_warns_only_on_the_real_stack_with_timing():
+    keys = {"disk": {"median": "500us"}}
     with pytest.warns(SimulationWarning, match="syncs its log in no time"):
         parse(REAL | keys)
     parse(REAL | keys | {"disk": {"median": "1ms"}})
@@ -40,9 +45,9 @@ def test_replay_and_story_warn_of_a_job_that_is_cut_short(tmp_path, capsys):
     assert "A job starts after the end of `chaos`" in run(file).tell()
 
 
-def test_amount_of_a_wipe_warns_unless_it_has_an_effect():
+def test_amount_of_a_wipe_is_a_mistake_unless_it_has_an_effect():
     wipe = {"kind": "wipe", "at": "1s", "for": "1s"}
-    parse({"real": True, "jobs": JOBS, "plan": [wipe | {"amount": 1}]})
+    assert mistakes_in(parse({"real": True, "jobs": JOBS, "plan": [wipe | {"amount": 1}]})) == []
     for real, amount in ((False, 1), (True, 2)):
-        with pytest.warns(SimulationWarning, match="amount: this key has no effect"):
-            parse({"real": real, "jobs": JOBS, "plan": [wipe | {"amount": amount}]})
+        scenario = parse({"real": real, "jobs": JOBS, "plan": [wipe | {"amount": amount}]})
+        assert "amount: this key has no effect" in str(mistakes_in(scenario))

@@ -9,7 +9,7 @@ import pytest
 
 from quorker.cli import main
 from quorker_core.errors import InvalidInput
-from quorker_sim import Host, Hosts, Simulation, SimulationWarning, Workload, run
+from quorker_sim import Host, Hosts, NotTested, Simulation, Workload, run
 from quorker_sim.cases.case import FaultKind
 from quorker_sim.cases.fault_table import OF_CLIENTS
 from quorker_sim.cases.long_work import waiting_ns
@@ -68,8 +68,9 @@ def test_fault_strikes_whichever_client_holds_the_job(real):
 def test_fault_without_a_holder_says_that_it_had_no_effect(real):
     scenario = one_job(FREEZE | {"at": "1.2s", "for": "100ms"}, real=real, chaos="1.6s")
     scenario["ops"].insert(0, {"kind": "lock", "node": 2, "at": "1s", "hold": "50ms"})
-    with pytest.warns(SimulationWarning, match="had no effect: client-pause"):
-        finished = run(scenario).check()
+    finished = run(scenario)
+    with pytest.raises(NotTested, match="had no effect: client-pause"):
+        finished.check()
     assert "The planned fault `client-pause` has no effect." in finished.tell()
 
 
@@ -117,8 +118,9 @@ def test_recovery_waits_for_long_work(real):
 @pytest.mark.slow
 def test_recovery_waits_for_the_long_lease_of_a_worker_that_stays_away():
     scenario = one_job(chaos="2s", clients=3, colocated=3, slots=1, ttl="13s")
-    with pytest.warns(SimulationWarning, match="1 job started after its end"):
-        finished = run(scenario | {"voters": 3, "dead_in_calm": 1, "ops": 3 * scenario["ops"]}).check()
+    finished = run(scenario | {"voters": 3, "dead_in_calm": 1, "ops": 3 * scenario["ops"]})
+    with pytest.raises(NotTested, match="1 job started after its end"):
+        finished.check()
     assert finished.leases()[-1]["from_ms"] > 2_000 + 10_000  # `chaos` and `calm`
 
 

@@ -10,7 +10,16 @@ from pathlib import Path
 import pytest
 
 from quorker_core.errors import InvalidInput
-from quorker_sim import Host, Hosts, Run, Simulation, SimulationRun, SimulationWarning, Workload, run
+from quorker_sim import (
+    Host,
+    Hosts,
+    NotTested,
+    Run,
+    Simulation,
+    SimulationRun,
+    Workload,
+    run,
+)
 from quorker_sim.stories.calls import CallRecord, experience, longest_outage
 
 pytestmark = pytest.mark.slow
@@ -263,8 +272,8 @@ def test_calls_that_a_dead_client_cannot_make_count_as_an_outage():
         ('voters = 1\nsometimes = ["fsync failed"]', "does not reach 'fsync failed'"),
     ],
 )
-def test_check_warns_if_the_run_has_missed_its_subject(scenario, warning):
-    with pytest.warns(SimulationWarning, match=warning):
+def test_check_fails_if_the_run_has_missed_its_subject(scenario, warning):
+    with pytest.raises(NotTested, match=warning):
         run(scenario).check()
 
 

@@ -1,6 +1,8 @@
-"""A pass says what it has tested, and warns if that is little."""
+"""A pass says what it has tested, and is no pass if something is missing."""
 
 import json
+import subprocess
+import sys
 from collections import Counter
 
 import pytest
@@ -9,7 +11,7 @@ import trio
 from quorker.cli.sim.check import run_tests
 from quorker_core import self_checks
 from quorker_core.errors import InvalidInput
-from quorker_sim import ExactlyOnce, Oracle, Simulation, Stream, Violation, Workload
+from quorker_sim import ExactlyOnce, NotTested, Oracle, Simulation, Stream, Violation, Workload
 from quorker_sim.cases.course import CourseChanged
 from quorker_sim.cases.replay import token_of
 from quorker_sim.world.warning import SimulationWarning
@@ -103,13 +105,13 @@ def test_endless_background_process_causes_no_warning():
     "misuse",
     [lambda draw: draw.chance(50), lambda draw: draw.chance(50.0), lambda draw: draw.between(0.0, 1.0)],
 )
-def test_draw_that_cannot_be_meant_warns(misuse):
+def test_draw_that_cannot_be_meant_is_refused(misuse):
     class Draws(Workload):
         def request(self, client, draw):
             yield client.ask(1, misuse(draw))
 
-    with pytest.warns(SimulationWarning, match="in a million|in steps of 1"):
-        Simulation(HOSTS, Draws, faults=[]).run(0)
+    with pytest.raises(Violation, match=r"in a million|in steps of 1"):
+        Simulation(HOSTS, Draws, faults=[]).run(0).check()
 
 
 def test_pass_counts_the_faults_and_situations_that_its_runs_show():
@@ -124,7 +126,7 @@ def test_pass_counts_the_faults_and_situations_that_its_runs_show():
 
 @pytest.mark.parametrize(("parts", "names"), [((Hopes,), ()), ((), ["a call times out"])])
 def test_situation_that_no_run_reaches_fails_the_check(parts, names):
-    with pytest.raises(Violation, match="'a call times out' happened in none of 2 runs"):
+    with pytest.raises(NotTested, match="'a call times out' happened in none of 100 runs"):
         Simulation(HOSTS, Asks, *parts, faults=[], sometimes=names).check(2)
 
 
@@ -138,16 +140,61 @@ def test_situation_that_no_run_reaches_fails_the_check(parts, names):
         ((Asks, delegates), "delegates never continued"),
         ((Asks, waits_for_two_sleeps), "waits_for_two_sleeps never continued"),
         ((Asks, waits_for_a_process), "waits_for_a_process never continued"),
-        ((Asks, speeds_up_without_a_unit), "amount=1.5 means"),
         ((Asks, breaks_an_unused_disk), "the fault fsync-error never had an effect"),
         ((Asks, CrashesTwice), "did not strike, because the duration was over"),
         ((Asks, freeze_the_dead), "the fault pause never had an effect"),
     ],
 )
-def test_search_that_proves_little_warns(parts, warning):
-    with pytest.warns(SimulationWarning, match=warning) as caught:
-        search = Simulation(HOSTS, *parts, faults=[]).check(2)
-    assert search.warnings == [str(each.message) for each in caught]
+def test_search_that_misses_something_is_not_tested(parts, warning):
+    simulation = Simulation(HOSTS, *parts, faults=[])
+    with pytest.warns(SimulationWarning, match=f"not tested: .*{warning}"):
+        search = simulation.search([0, 1])
+    assert (search.verdict, search.runs, str(search).endswith("not tested")) == ("not tested", 2, True)
+    with pytest.raises(NotTested, match=warning):
+        simulation.check(2)
+
+
+def test_amount_that_cannot_be_meant_is_refused():
+    assert "amount=1.5 means" in str(Simulation(HOSTS, Asks, speeds_up_without_a_unit).run().violation)
+
+
+def test_short_search_goes_on_until_its_demands_are_met():
+    class Rare(Oracle):
+        def check(self, client):
+            self.cluster.sometimes("a late seed", self.cluster.case.seed == 6)
+
+    search = Simulation(HOSTS, Asks, Rare, faults=[]).check(1)
+    assert (search.verdict, search.runs) == ("held", 7)
+
+
+def test_examples_of_hypothesis_are_judged_together_after_the_test(tmp_path):
+    (tmp_path / "test_examples.py").write_text(f"""
+from hypothesis import given, settings
+from {__name__} import HOSTS, Applied, Asks, Simulation
+
+def recipe(simulation):
+    @settings(max_examples=3, deadline=None, database=None)
+    @given(simulation.cases())
+    def test(case):
+        simulation.run(case).check()
+
+    return test
+
+test_held = recipe(Simulation(HOSTS, Asks, faults=["pause"]))
+test_idle_oracle = recipe(Simulation(HOSTS, Asks, Applied, faults=["pause"]))
+""")
+    done = python("-m", "pytest", "-q", "--tb=line", str(tmp_path))
+    assert "1 failed, 1 passed" in done.stdout
+    assert "not tested: Applied.on_applied was never called" in done.stdout
+
+
+def test_python_that_skips_assertions_tests_nothing():
+    done = python("-O", "-m", "quorker", "sim", "run", "figure-8")
+    assert (done.returncode, "not tested: Python skips" in done.stderr) == (1, True)
+
+
+def python(*words):
+    return subprocess.run([sys.executable, *words], capture_output=True, text=True, check=False)
 
 
 @pytest.mark.parametrize("name", TARGETS)
@@ -157,7 +204,7 @@ def test_pause_that_a_crash_ends_is_reported(name):
             yield TARGETS[name][1](client)
 
     with pytest.warns(SimulationWarning, match="a crash ended a pause early"):
-        search = Simulation(TARGETS[name][0], Calls, kills_the_frozen, faults=[]).search(1)
+        search = Simulation(TARGETS[name][0], Calls, kills_the_frozen, faults=[]).search([0])
     assert "in 1 runs, a crash ended a pause early" in search.evidence()
 
 
@@ -176,7 +223,7 @@ def test_upgrade_that_comes_too_late_is_named():
     with pytest.warns(
         SimulationWarning, match="no command was sent to code_version 2|a restart of `upgrade`"
     ) as caught:
-        search = Simulation(machine, Calls, upgrades, faults=[], duration=2).search(1)
+        search = Simulation(machine, Calls, upgrades, faults=[], duration=2).search([0])
     assert "switched to code_version 2 in 0 runs" in str(search)
     assert "no command was sent" in str(caught[0].message)
 
@@ -197,7 +244,7 @@ def test_deploy_that_drops_the_previous_code_too_late_is_named():
         cluster.upgrade(alone)
 
     with pytest.warns(SimulationWarning) as caught:
-        Simulation(machine, Calls, upgrades, members=1, faults=[], duration=2).search(1)
+        Simulation(machine, Calls, upgrades, members=1, faults=[], duration=2).search([0])
     (unused,) = [str(each.message) for each in caught if "no command was sent" in str(each.message)]
     assert "code_version 2 (Newer without previous_code)" in unused
 
@@ -212,8 +259,6 @@ def test_token_of_other_sources_warns_if_it_passes(monkeypatch):
 
 
 def test_demands_that_would_hold_in_vain_are_named():
-    with pytest.warns(SimulationWarning, match="call `check` too"):
-        Simulation(HOSTS, Asks, sometimes=["a race"]).cases()
     with pytest.raises(InvalidInput, match="no member of quorker"):
         Simulation(HOSTS, Asks).run().leaders()
     passes_a_function = Simulation(HOSTS, Asks, lambda cluster: (yield cluster.sometimes("a race", bool)))
@@ -237,12 +282,10 @@ def test_requested_fault_that_never_strikes_is_named():
             yield TARGETS["machine"][1](client)
 
     with pytest.warns(SimulationWarning, match="the fault isolate never had an effect"):
-        Simulation(TARGETS["machine"][0], Puts, members=1, faults=["isolate"]).search(1)
+        Simulation(TARGETS["machine"][0], Puts, members=1, faults=["isolate"]).search([0])
 
 
-def test_command_reports_evidence_on_stdout_and_progress_and_warnings_on_stderr(
-    tmp_path, monkeypatch, capsys
-):
+def test_command_reports_evidence_on_stdout_and_progress_on_stderr(tmp_path, monkeypatch, capsys):
     file = tmp_path / "hopeful_sim.py"
     file.write_text(f"from {__name__} import *\nsimulation = Simulation(HOSTS, Asks, Hopes, faults=[])")
     monkeypatch.syspath_prepend(tmp_path)
@@ -252,7 +295,8 @@ def test_command_reports_evidence_on_stdout_and_progress_and_warnings_on_stderr(
     document = json.loads(out)
     assert (document["struck"], document["sometimes"]) == ({}, {"a call times out": 0})
     assert "no failure up to seed 1: 2 runs" in err
-    assert f"warning: {document['warnings'][0]}" in err
+    assert document["verdict"] == "not tested"
+    assert "'a call times out' happened in none" in document["missing"][0]
 
 
 @pytest.mark.parametrize(("fraction", "per_million"), [(0.0, 0), (0.25, 250_000), (1.0, 1_000_000)])
@@ -266,7 +310,7 @@ def test_misuse_of_draw_is_named():
             draw.randint(1, 6)
 
     assert "`draw` has below, between, chance" in str(Simulation(HOSTS, Guesses).run().violation)
-    with pytest.warns(SimulationWarning, match="only in steps of 1"):
+    with pytest.raises(InvalidInput, match="only in steps of 1"):
         Stream(0).between(0.1, 0.5)
 
 

@@ -8,9 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from quorker_sim import Linearizable, Simulation, Violation, Workload
+from quorker_sim import Linearizable, NotTested, Simulation, Violation, Workload
 from quorker_sim.framework import checkers
-from quorker_sim.world.warning import SimulationWarning
 
 pytestmark = pytest.mark.slow
 
@@ -47,8 +46,8 @@ def test_model_with_time_finds_a_lease_that_never_ends():
 
 def test_search_that_ends_early_is_undecided(monkeypatch):
     monkeypatch.setattr(checkers, "STEPS_MAX", 1)
-    with pytest.warns(SimulationWarning, match="Linearizable never reached a verdict"):
-        assert "undecided in 1 runs" in str(Simulation(Locks, Contend, Linearizable, faults=[]).check(1))
+    with pytest.raises(NotTested, match="Linearizable reached no verdict"):
+        Simulation(Locks, Contend, Linearizable, faults=[]).check(1)
 
 
 def test_workload_can_wait_for_a_long_lease_and_its_timer():

@@ -11,8 +11,8 @@ from quorker_sim import (
     ExactlyOnce,
     Host,
     Hosts,
+    NotTested,
     Simulation,
-    SimulationWarning,
     Violation,
     Workload,
 )
@@ -131,5 +131,5 @@ def test_fsync_error_that_has_not_struck_ends_with_the_other_faults():
         def check(self, client):
             assert (yield client.ask(1, "write")).ok
 
-    with pytest.warns(SimulationWarning, match="fsync-error"):  # It has had no effect.
+    with pytest.raises(NotTested, match="fsync-error"):  # It has had no effect.
         Simulation(Hosts(Syncs), WritesInCheck, faults=[]).run(0).check()

@@ -8,7 +8,7 @@ import pytest
 
 from quorker_core.errors import InvalidInput
 from quorker_core.version import VERSION
-from quorker_sim import CourseChanged, Host, Hosts, Simulation, Violation, Workload
+from quorker_sim import CourseChanged, Host, Hosts, NotTested, Simulation, Violation, Workload
 from quorker_sim.cases.case import Case, CustomStep, Fault, FaultKind, JobsKnobs, Point, Step, Trap
 from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.nearby import SCHEDULES, nearby
@@ -76,19 +76,27 @@ def test_bug_is_found_after_an_edit_that_the_exact_replay_misses(save, wait_ms):
     assert eval(raised.value.__notes__[-1].removeprefix("Again: ")).violation is not None
 
 
+def test_further_seeds_find_a_bug_that_the_file_and_its_schedules_have_lost(save):
+    file = save(CRASH)
+    simulation = counting(wait_ms=400)
+    simulation.check_regression(file, seeds=0)
+    with pytest.raises(Violation, match="issued twice"):
+        simulation.check_regression(file)
+
+
 def test_first_run_is_the_exact_replay(save):
     with pytest.raises(Violation, match="issued twice"):
-        counting().check_regression(save(CRASH), schedules=0)
+        counting().check_regression(save(CRASH), schedules=0, seeds=0)
 
 
 def test_fix_passes_in_silence_even_if_a_saved_fault_never_struck(save):
     file = save(replace(AT_SEND, nth=50), CRASH)
-    assert counting(is_fixed=True).check_regression(file).runs == 1 + SCHEDULES
+    assert counting(is_fixed=True).check_regression(file).runs == 1 + SCHEDULES + 100
 
 
 def test_fault_that_no_longer_strikes_causes_a_warning(save):
     with pytest.warns(CourseChanged, match=r"the crash of plan\[0\] struck in none of 21 runs") as caught:
-        counting(wait_ms=900, is_fixed=True).check_regression(save(AT_SEND))
+        counting(wait_ms=900, is_fixed=True).check_regression(save(AT_SEND), seeds=0)
     assert caught[0].filename == __file__
 
 
@@ -172,10 +180,10 @@ def test_nearby_cases_are_valid_and_different_and_keep_the_order(kind):
             assert order(each) == order(case)
 
 
-def test_code_that_no_longer_answers_gives_a_warning(save):
+def test_code_that_no_longer_answers_is_not_tested(save):
     class Takes(Workload):
         def request(self, client, draw):
             yield client.ask(1, 0)
 
-    with pytest.warns(CourseChanged, match="no call succeeded"):
+    with pytest.raises(NotTested, match="no call succeeded"):
         Simulation(counting(wait_ms=10**9).subject, Takes).check_regression(save(CRASH))

@@ -16,6 +16,7 @@ from quorker_sim import (
     CustomFault,
     ExactlyOnce,
     Linearizable,
+    NotTested,
     Oracle,
     Simulation,
     Violation,
@@ -223,7 +224,7 @@ def test_mistake_in_a_request_is_reported(request_, verdict):
 
 
 def test_check_raises_if_no_client_call_ever_succeeds():
-    with pytest.raises(InvalidInput, match="no call succeeded"):
+    with pytest.raises(NotTested, match="no call succeeded"):
         requesting(lambda self, client, draw: client.submit(["misspelled"])).check(seeds=1)
 
 

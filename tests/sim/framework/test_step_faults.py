@@ -7,7 +7,7 @@ import tomli_w
 from hypothesis import Phase, find, settings
 
 from quorker_core.errors import InvalidInput
-from quorker_sim import Host, Hosts, Simulation, SimulationWarning, Workload
+from quorker_sim import Host, Hosts, NotTested, Simulation, Workload
 from quorker_sim.cases.scenario import parse
 from quorker_sim.world.units import SECOND
 from tests.sim.framework.programs.running import idle
@@ -91,8 +91,10 @@ def test_two_faults_for_one_step_both_strike():
 @pytest.mark.parametrize("keys", [{"nth": 4}, {"node": 2}])
 def test_fault_that_misses_its_step_changes_nothing_and_causes_a_warning(keys, tmp_path):
     (tmp_path / "s.toml").write_text(tomli_w.dumps(table(CRASH | {"step": "after-send"} | keys)))
-    with pytest.warns(SimulationWarning, match=r"plan\[0\]: the crash at 0s had no effect: its step"):
-        report = counting.run(tmp_path / "s.toml").report
+    run = counting.run(tmp_path / "s.toml")
+    with pytest.raises(NotTested, match=r"plan\[0\]: the crash at 0s had no effect: its step"):
+        run.check()
+    report = run.report
     assert (report.digest, report.sometimes, report.missed) == (run_of().report.digest, {}, (0,))
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from quorker_core.errors import InvalidInput
-from quorker_sim import CustomFault, Oracle, Simulation, Workload
+from quorker_sim import CustomFault, NotTested, Oracle, Simulation, Workload
 from quorker_sim.cases.case import Case, CustomStep, Fault, FaultKind, JobsKnobs, NetworkKnobs, Point, Trap
 from quorker_sim.cases.fault_table import rule_of
 from quorker_sim.cases.limits import check_case
@@ -16,7 +16,6 @@ from quorker_sim.framework.simulation import simulation_at
 from quorker_sim.runs.shrink import shrink
 from quorker_sim.world.units import MS, SECOND
 from quorker_sim.world.violation import Violation
-from quorker_sim.world.warning import SimulationWarning
 from tests.sim.framework.targets import TARGETS
 
 pytestmark = pytest.mark.slow
@@ -61,15 +60,15 @@ def test_injected_fault_outlasts_the_duration_and_a_shorter_fault_of_its_kind(na
 
 
 @on_each_target
-def test_fault_that_comes_too_late_or_is_too_long_causes_a_warning(name):
+def test_fault_that_comes_too_late_or_is_too_long_is_not_tested(name):
     def restart(cluster):
         cluster.inject("pause", 3, duration="1h")
         for node in (1, 2):
             yield cluster.inject("crash" if name == "hosts" else "stop", node, ms=600)
 
-    with pytest.warns(SimulationWarning) as caught:
+    with pytest.raises(NotTested) as caught:
         Simulation(TARGETS[name][0], restart, faults=[], duration=0.5).run().check()
-    too_long, too_late = (str(each.message) for each in caught)
+    too_long, too_late = caught.value.missing
     assert "('pause', 3) ends with the duration, and not after 3600s" in too_long
     assert ", 2) did not strike, because the duration was over" in too_late
 
@@ -82,16 +81,16 @@ class PausesTwice(CustomFault):
             yield self.cluster.inject("pause", node, ms=600)
 
 
-def test_late_fault_of_a_step_causes_a_warning_only_in_a_search_or_a_written_scenario(tmp_path):
+def test_late_fault_of_a_step_is_not_tested_only_in_a_search_or_a_written_scenario(tmp_path):
     """A drawn step may begin at the last instant, so no duration is long enough for every run."""
     simulation = Simulation(TARGETS["hosts"][0], calling("hosts"), PausesTwice, faults=[], duration=0.5)
     simulation.run(simulation.case(0)).check()
-    with pytest.warns(SimulationWarning, match="did not strike"):
+    with pytest.raises(NotTested, match="did not strike"):
         simulation.check(2)
     path = tmp_path / "late.toml"
     path.write_text('simulation = "a.py"\nchaos = "500ms"\n[[custom]]\nat = "0s"\nname = "PausesTwice"\n')
-    with pytest.warns(SimulationWarning, match="did not strike"):
-        simulation.run(path)
+    with pytest.raises(NotTested, match="did not strike"):
+        simulation.run(path).check()
 
 
 @pytest.mark.parametrize("name", ["machine", "hosts"])
@@ -197,10 +196,9 @@ def test_inject_takes_plain_numbers_in_the_units_of_a_case():
     def inject(cluster):
         yield cluster.inject("clock-rate", "a", ms=1, amount=50_000)
         yield cluster.inject("slow-pair", "a", ms=1, amount=3_000, peer=2)
-        yield cluster.inject("split", ms=1, amount=2)
+        yield cluster.inject("split", ms=1, amount=[1])
 
-    with pytest.warns(SimulationWarning, match=r"amount=2 is a bit mask; write amount=\[1\]"):
-        told = Simulation(TARGETS["programs"][0], inject, faults=[]).run().outline()
+    told = Simulation(TARGETS["programs"][0], inject, faults=[]).run().outline()
     assert [words for words in ("5% too fast", "3 ms longer", "separates a from") if words not in told] == []
 
 

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 from hypothesis import Phase, given, settings
 
-from quorker_sim import SimulationWarning, deployments, run
+from quorker_sim import NotTested, SimulationWarning, deployments, run
 from quorker_sim.cases.scenario import parse
 from quorker_sim.real import deployment, troubles
 from quorker_sim.real.deployment import RECORD_EVERY
@@ -164,9 +164,10 @@ def test_story_counts_writes_that_commit_together():
     assert "The client adds 1 to the counter `counter`. (5 times)" in run(scenario).tell()
 
 
-def test_fault_at_zero_is_told_and_one_without_a_target_warns():
-    with pytest.warns(SimulationWarning, match="the freeze at 1s had no effect: no worker held a job"):
-        result = run(file(at(0, "kill", member=2), at(1, "freeze", target="holder"))).check()
+def test_fault_at_zero_is_told_and_one_without_a_target_is_not_tested():
+    result = run(file(at(0, "kill", member=2), at(1, "freeze", target="holder")))
+    with pytest.raises(NotTested, match="the freeze at 1s had no effect: no worker held a job"):
+        result.check()
     assert "0 ms  Member 2 is killed, and stays down for the rest of the run." in result.tell()
 
 

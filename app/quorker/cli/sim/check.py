@@ -51,6 +51,7 @@ from quorker_sim.runs.remote import remote_of
 from quorker_sim.runs.shrink import describe
 from quorker_sim.verification.exhaustive.search import STATES_MAX, Scope, search
 from quorker_sim.verification.mutants.catalogue import with_bug
+from quorker_sim.world.not_tested import NotTested, require_assertions
 from quorker_sim.world.violation import Violation
 from quorker_sim.world.warning import printed_warnings, warn
 
@@ -92,12 +93,13 @@ def run_tests(
     ] = None,
     output: Output = "table",
 ) -> int:
-    """Test your protocol, state machine, App, programs or Races. Exit code 1 means a failure.
+    """Test your protocol, state machine, App, programs or Races. Exit code 1 means no pass.
 
     The first failing run is shrunk, printed as a story, and saved as a scenario file. A run that
     fails before its first request and its first fault is not shrunk. A terminal also shows the
-    story before shrinking. A pass says what was tested. The exit code is also 1 if no run reaches a
-    situation of `sometimes`.
+    story before shrinking. A pass says what was tested. The exit code is also 1 if the verdict is
+    "not tested", for example because a fault that you named never struck. A search of fewer than
+    100 runs first goes on with further seeds.
 
     If the file has `races = Races(...)`, the command tries its pairs of calls, and prints and saves
     all reports. If it also has `simulation`, each gets half of --time. The reports are then under
@@ -106,6 +108,7 @@ def run_tests(
 
     Ctrl-C stops after the current runs, and reports what was found.
     """
+    require_assertions()
     check_budget(seeds, time, jobs)
     checked_seed(first, "--first")
     check_writable(to or SHRUNK_FILE)
@@ -146,6 +149,8 @@ class _Results:
     def show(self, document: dict[str, object], *lines: str) -> None:
         if first := self._document:
             either = {key: first[key] or document.get(key, first[key]) for key in ("wrong", "interrupted")}
+            if either["wrong"] and not first["wrong"]:
+                either["verdict"] = document.get("verdict", "broken")
             document = {**first, **either, "races": document}
             lines = ("", "The file also has `races`:", *lines)
         self._document = document
@@ -229,6 +234,8 @@ def _document(found: Search, warnings: list[str]) -> dict[str, object]:
         "faults": found.faults,
         "calls": dict(found.calls),
         "wrong": "",
+        "verdict": found.verdict,
+        "missing": found.missing,
         "struck": dict(found.struck),
         "sometimes": dict(found.sometimes),
         "errors": dict(found.errors),
@@ -243,17 +250,16 @@ def _document(found: Search, warnings: list[str]) -> dict[str, object]:
 
 
 def _judge_pass(found: Search, document: dict[str, object], show: Show, *, was_remote: bool) -> int:
-    found.require_success()
     try:
         found.repeat_in_other_processes(was_remote=was_remote)
     except Violation as violation:
-        show({**document, "wrong": str(violation)}, f"another process breaks {violation}")
+        show(
+            {**document, "wrong": str(violation), "verdict": "broken"}, f"another process breaks {violation}"
+        )
         return EXIT_REFUSED
-    try:
-        found.require_situations()
-    except Violation as violation:
-        lines = f"too little was tested: {found.evidence()}".splitlines()
-        show({**document, "wrong": str(violation)}, *lines)
+    if found.missing:
+        lines = f"not tested: {found.evidence()}".splitlines()
+        show({**document, "wrong": str(NotTested(*found.missing))}, *lines)
         return EXIT_REFUSED
     show(document, *f"every guarantee held: {found.evidence()}".splitlines())
     return EXIT_OK
@@ -313,6 +319,7 @@ def check(
     ):
         if not low <= value <= high:
             raise InvalidInput(f"{name} is {value}: give a number from {low} to {high:,}")
+    require_assertions()
     with with_bug(mutant):
         result = search(Scope(voters, elections, proposals, crashes, instant_writes), max_states)
     if output != "table":

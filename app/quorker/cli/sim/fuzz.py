@@ -47,6 +47,7 @@ from quorker_sim.verification.guarantees.fuzz import (
 from quorker_sim.verification.guarantees.table import GUARANTEES
 from quorker_sim.verification.mutants.catalogue import with_bug
 from quorker_sim.verification.score.functions import FLOOR_PERCENT, function_probe
+from quorker_sim.world.not_tested import require_assertions
 from quorker_sim.world.phrases import counted
 
 SEEDS: Final = 1000  # Each profile runs this many seeds unless --seeds or --time is given.
@@ -95,6 +96,7 @@ class FuzzOptions:
         for name in profiles:
             if name not in PROFILES:
                 raise InvalidInput(f"--profile {name!r} does not exist. Known: {','.join(PROFILES)}")
+        require_assertions()
         check_budget(self.seeds, self.time, self.jobs)
         seeds = SEEDS if self.seeds is None and self.time is None else self.seeds
         start = checked_seed(self.start, "--start")

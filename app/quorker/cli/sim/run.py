@@ -47,6 +47,7 @@ from quorker_sim.cases.doubts import doubts_of_forecast
 from quorker_sim.cases.expansion import PROFILES
 from quorker_sim.cases.keys import NOTES, Section, deployment_sections, sections
 from quorker_sim.cases.limits import check_case, checked_seed
+from quorker_sim.cases.nearby import SCHEDULES
 from quorker_sim.cases.oracle_names import ORACLES
 from quorker_sim.cases.real_processes import obstacles
 from quorker_sim.cases.real_stack import converted, unused_settings
@@ -56,12 +57,14 @@ from quorker_sim.cases.scenario import (
     ExpectedOutcome,
     Found,
     Scenario,
+    is_saved_failure,
     judge,
     load,
     shipped,
     unreached,
 )
-from quorker_sim.experiments.experiment import warn_of_idle_faults, warn_of_twins
+from quorker_sim.cases.untested import untested
+from quorker_sim.experiments.experiment import warn_of_twins
 from quorker_sim.runs.determinism import can_run_app, check, everywhere
 from quorker_sim.runs.failure_story import retold, without_story
 from quorker_sim.verification.mutants import matrix
@@ -69,6 +72,7 @@ from quorker_sim.verification.mutants.catalogue import MUTANTS, fast, mutant_nam
 from quorker_sim.verification.mutants.hunt import lost_mutant, overlooked, replay, run_with
 from quorker_sim.verification.mutants.matrix import Row
 from quorker_sim.verification.mutants.mutant import Mutant
+from quorker_sim.world.not_tested import NotTested, require_assertions
 from quorker_sim.world.phrases import counted
 from quorker_sim.world.violation import plain_name
 from quorker_sim.world.warning import warn
@@ -94,8 +98,11 @@ def run(
 ) -> int:
     """Run a scenario over its seeds, and tell one run. Exit code 1 means an unexpected outcome.
 
+    The exit code is also 1 if the verdict is "not tested", for example because a planned fault
+    struck nobody, or a key has no effect.
+
     With `--mutant`, it succeeds if one of the seeds shows that bug. Without it, the seeds also run
-    with the bug of `expect.mutant`, and it warns if none shows that bug.
+    with the bug of `expect.mutant`, and one of them must show that bug.
 
     It tells the first run that goes wrong, or else the one that reaches most of `sometimes`.
 
@@ -109,6 +116,7 @@ def run(
     With `--processes`, exit code 1 means a broken guarantee, or a kind of fault without an effect.
     """
     require_kind(file, ArgumentKind.SCENARIO)
+    require_assertions()
     if processes:
         if mutant or output != "table":
             raise InvalidInput("only the simulator has --mutant and --output: leave them or --processes out")
@@ -127,25 +135,34 @@ def run(
     reports = [run_traced(case, trace=trace, output=output) for case in cases]
     runs = [Judged(report, judge(scenario, report)) for report in reports]
     missed = unreached(scenario, reports) if seed is None else []
-    warn_of_idle_faults(reports, scenario)
+    missing = untested(scenario if seed is None else replace(scenario, sometimes=()), reports)
     change = note_course(scenario, reports)
-    lost = _warn_of_lost_bug(scenario) if seed is None and exit_code_of(runs) == EXIT_OK else ""
-    if output != "table":
-        about = {"scenario": scenario.name, "unreached": missed, "course": change, "overlooked": lost}
-        print_documents(runs, about, output)
-    else:
-        _print_runs(scenario, runs, missed, real=real, counts=counts or trace)
-    return EXIT_REFUSED if missed else exit_code_of(runs)
-
-
-def _warn_of_lost_bug(scenario: Scenario) -> str:
-    """Warn if no seed shows the bug of `expect.mutant`, and return the reason, or else ""."""
-    lost = lost_mutant(scenario)
+    lost = _lost_bug(scenario) if seed is None and exit_code_of(runs) == EXIT_OK else ""
     if lost:
-        warn(
+        missing.append(
             f"{scenario.name} no longer finds its bug: {lost}. Raise `seeds.count`, or change its faults, "
             f"until `quorker sim run {shlex.quote(scenario.source)} --mutant {scenario.expect.mutant}` succeeds"
         )
+    if exit_code_of(runs) != EXIT_OK:
+        missing = []
+    if output != "table":
+        about = {"scenario": scenario.name, "unreached": missed, "course": change, "overlooked": lost}
+        print_documents(runs, {**about, "missing": missing}, output)
+    else:
+        _print_runs(scenario, runs, missing, real=real, counts=counts or trace)
+    return EXIT_REFUSED if missed or missing else exit_code_of(runs)
+
+
+def _lost_bug(scenario: Scenario) -> str:
+    """Return why no seed shows the bug of `expect.mutant`, or "". A saved failure whose course has
+    changed only gets a warning, if another seed still shows the bug."""
+    lost = lost_mutant(scenario)
+    if lost and is_saved_failure(scenario) and not lost_mutant(replace(scenario, seeds=SCHEDULES)):
+        warn(
+            f"{scenario.name} finds its bug only with another seed: renew the file with "
+            f"`quorker sim shrink FILE --to FILE --mutant {scenario.expect.mutant} --seed N`"
+        )
+        return ""
     return lost
 
 
@@ -163,7 +180,7 @@ def _run_on_processes(file: str, **options: object) -> int:
 
 
 def _print_runs(
-    scenario: Scenario, runs: Sequence[Judged], missed: Sequence[str], *, real: bool, counts: bool
+    scenario: Scenario, runs: Sequence[Judged], missing: Sequence[str], *, real: bool, counts: bool
 ) -> None:
     """Tell the first wrong run, or else the one that reaches most of what the scenario is about."""
     told = min(runs, key=lambda each: -1 if each.wrong else len(unreached(scenario, [each.report])))
@@ -180,16 +197,18 @@ def _print_runs(
             print_failure(retold(report), title_of(scenario, case))
         else:
             print_story(scenario, case, f"use `quorker sim replay` with --seed {case.seed} --full")
-        print(f"{sum(not each.wrong for each in runs)} of {counted(len(runs), 'seed')} ended as expected.")
+        if not missing:
+            print(
+                f"{sum(not each.wrong for each in runs)} of {counted(len(runs), 'seed')} ended as expected."
+            )
     if case.simulation:
         print_problems(runs, "" if real else scenario.source)
     elif told.wrong:
         if scenario.expect.outcome is ExpectedOutcome.VIOLATION:
             print(f"This run lacks the expected violation (oracle: {plain_name(scenario.expect.oracle)}).")
         print(_replay_hint(scenario, case.seed, real=real))
-        return  # A run that ends early cannot reach all situations.
-    for what in missed:
-        print(f"never came up, though the scenario is for it: {what}")
+    if missing:
+        print(NotTested(*missing))
 
 
 def _replay_hint(scenario: Scenario, seed: int, mutant: str = "", *, real: bool) -> str:

@@ -22,6 +22,7 @@ from quorker_sim.verification.guarantees.sources import SourceKind
 from quorker_sim.verification.guarantees.table import GROUPS, GUARANTEES, Guarantee, selected
 from quorker_sim.verification.guarantees.verdicts import Row, Verdict, rows_of
 from quorker_sim.verification.mutants.catalogue import mutant_named
+from quorker_sim.world.not_tested import require_assertions
 from quorker_sim.world.phrases import counted
 
 FIRST_MAX: Final = 10**15  # Some aimed cases multiply their seed.
@@ -56,6 +57,7 @@ def verify(
     another command can test causes that code only if nothing else was tested.
     """
     wanted = _selected(guarantees)
+    require_assertions()
     check_budget(None, time, jobs)
     check_range("--first", first, 0, FIRST_MAX)
     if mutant:

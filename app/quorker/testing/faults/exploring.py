@@ -26,6 +26,7 @@ from quorker_core.errors import ConfigurationError, InvalidInput
 from quorker_core.signatures import signature_of
 from quorker_sim.world.effects import AllowedReal, RealThings
 from quorker_sim.world.error_rule import ExpectedErrors, expected_classes
+from quorker_sim.world.not_tested import require_assertions
 from quorker_transport.loggers import get_logger
 
 Scenario: TypeAlias = Callable[[World], object]
@@ -91,6 +92,7 @@ def try_faults(
             and Django's test database need no entry.
     """
     __tracebackhide__ = True
+    require_assertions()
     explorer = Explorer(app, scenario, workers, expected_errors, allow_real)
     if replay:
         explorer.require(explorer.run(from_replay(replay)))

@@ -156,7 +156,7 @@ def test_expected_violation_is_exit_code_0(capsys: Capture, small: str, hasty: N
 def test_scenario_fails_if_a_situation_that_it_requires_never_occurs(capsys: Capture, small: str) -> None:
     Path(small).write_text('sometimes = ["fault crash"]\n' + SMALL)
     assert main(["sim", "run", small]) == EXIT_REFUSED
-    assert "never came up, though the scenario is for it: fault crash\n" in capsys.readouterr().out
+    assert "sometimes: no run reaches 'fault crash'\n" in capsys.readouterr().out
     assert main(["sim", "run", small, "--seed", "1"]) == EXIT_OK  # one seed need not reach everything
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from quorker_sim import SimulationWarning, run
+from quorker_sim import NotTested, run
 from quorker_sim.cases.fault_table import OF_CLIENTS, On, Strikes, kinds_on, rule_of
 
 pytestmark = pytest.mark.slow
@@ -90,7 +90,7 @@ def test_jobs_that_the_end_of_the_chaos_cuts_short_cause_a_warning(real):
     ops = [{"kind": "send", "node": 1, "at": "1500ms", "count": 3}]
     scenario = {"real": real, "timing": "fast", "jobs": jobs, "ops": ops}
     run(scenario | {"chaos": "4s"}).check()
-    with pytest.warns(SimulationWarning, match="chaos: 2 jobs started after its end at 2s"):
+    with pytest.raises(NotTested, match="chaos: 2 jobs started after its end at 2s"):
         run(scenario | {"chaos": "2s"}).check()
 
 

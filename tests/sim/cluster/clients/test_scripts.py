@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from quorker_core.errors import InvalidInput
-from quorker_sim import SimulationWarning, run
+from quorker_sim import NotTested, run
 from quorker_sim.cases.scenario import dump, parse
 
 OFFER = {"kind": "offer", "node": 1, "at": "1500ms"}
@@ -109,8 +109,8 @@ def test_script_that_cannot_work_says_why():
         parse(scenario([OFFER, FETCH], reliable=False))
     with pytest.raises(InvalidInput, match="all printable"):
         parse(scenario([{"kind": "increment", "node": 1, "at": "1s", "counter": "\x1b[2J"}]))
-    with pytest.warns(SimulationWarning, match="only the jobs of `offer`"):
-        parse(scenario([FETCH]))
+    with pytest.raises(NotTested, match="only the jobs of `offer`"):
+        run(scenario([FETCH])).check()
 
 
 def test_story_of_many_writes_tells_the_scripted_read(play):

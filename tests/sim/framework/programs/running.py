@@ -46,6 +46,6 @@ class Idle(Workload):
 
 def warnings_of(hosts):
     with warnings.catch_warnings(action="ignore"):
-        search = Simulation(with_functions(hosts), Idle, faults=[]).search(1)
+        search = Simulation(with_functions(hosts), Idle, faults=[]).search([0])
     assert search.failure is None
     return "\n".join(search.warnings)

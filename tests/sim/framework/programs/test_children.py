@@ -141,4 +141,4 @@ def test_a_search_warns_of_an_ampersand_inside_a_command(tmp_path):
 
     (web := tmp_path / "web.py").touch()
     with pytest.warns(SimulationWarning, match="passes & as an argument"):
-        Simulation(Programs({"web": f"{web} & worker.py"}), Idle, faults=[]).search(1)
+        Simulation(Programs({"web": f"{web} & worker.py"}), Idle, faults=[]).search([0])

@@ -78,8 +78,8 @@ def test_the_errors_of_a_named_package_are_the_users():
 @pytest.mark.parametrize("names", [[], ["installed_shop"]])
 def test_a_search_warns_of_a_program_without_a_module_of_its_own(names):
     with warnings.catch_warnings(action="ignore", category=SimulationWarning):
-        search = Simulation(Programs(HOSTS, own_packages=names), Takes, faults=[]).search(1)
-    assert any("`own_packages`" in each for each in search.warnings) == (not names)
+        search = Simulation(Programs(HOSTS, own_packages=names), Takes, faults=[]).search([0])
+    assert any("`own_packages`" in each for each in search.missing) == (not names)
 
 
 @pytest.mark.parametrize("options", [{}, {"own_packages": ["installed_shop"]}, {"keeps_variables": ["web"]}])

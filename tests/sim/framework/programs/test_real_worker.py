@@ -109,7 +109,7 @@ class ShippedOrders(Orders):
 
 def warnings_of(programs):
     with warnings.catch_warnings(action="ignore", category=SimulationWarning):
-        search = Simulation(programs, Orders, faults=[]).search(1)
+        search = Simulation(programs, Orders, faults=[]).search([0])
     assert search.failure is None
     return "\n".join(search.warnings)
 

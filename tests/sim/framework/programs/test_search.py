@@ -212,5 +212,5 @@ def test_call_that_is_passed_instead_of_its_value_gets_a_warning():
             room = yield client.call(int, "17")
             yield client.call(bool, room)
 
-    with pytest.warns(SimulationWarning, match=r"is another call, not its result.*`call\.value`"):
+    with pytest.raises(Violation, match=r"is another call, not its result.*`call\.value`"):
         Simulation(with_functions({"web": idle}), Guests, faults=[]).run(0).check()

@@ -78,7 +78,7 @@ def search(tmp_path, monkeypatch):
         monkeypatch.chdir(tmp_path)
         programs = Programs({"db": Postgres("shipping:migrate"), **hosts}, app=App("shop"), **options)
         with warnings.catch_warnings(action="ignore", category=SimulationWarning):  # It makes no calls.
-            return Simulation(programs, Idle, faults=[]).search(1)
+            return Simulation(programs, Idle, faults=[]).search([0])
 
     return search
 
@@ -87,7 +87,7 @@ def search(tmp_path, monkeypatch):
 def test_the_run_waits_for_the_relay_of_another_host(search, source):
     found = search(source + TASK, {"web": "shipping:add_later", "worker": "quorker worker shipping:app"})
     assert (found.failure, found.jobs) == (None, {"succeeded": 1})
-    assert "relay" not in str(found.warnings)
+    assert "relay" not in str(found.missing)
 
 
 def test_the_run_fails_if_the_only_relay_ends_with_its_program(search):

@@ -105,7 +105,7 @@ def warnings_of(function):
             yield client.call(int)
 
     with catch_warnings(action="ignore", category=SimulationWarning):
-        search = Simulation(Programs({"db": DB}), Once, faults=[]).search(1)
+        search = Simulation(Programs({"db": DB}), Once, faults=[]).search([0])
     assert search.failure is None
     return " ".join(each for each in search.warnings if "in PostgreSQL" in each)
 

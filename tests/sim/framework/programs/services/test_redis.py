@@ -311,7 +311,7 @@ def test_gap_of_the_imitation_is_an_error_and_a_warning(command, words):
             assert (yield client.call(answer_to, command + b"\r\nQUIT\r\n")).value.startswith(b"-ERR")
 
     with pytest.warns(SimulationWarning, match=words):
-        assert Simulation(Programs(CACHE), Send, faults=[]).search(1).failure is None
+        assert Simulation(Programs(CACHE), Send, faults=[]).search([0]).failure is None
 
 
 def test_outline_has_one_line_for_a_transaction_and_hides_no_error():

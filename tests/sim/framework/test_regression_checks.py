@@ -48,7 +48,7 @@ def counting(*, wait_ms=1, is_fixed=False):
             yield from self.check(client)
 
         def check(self, client):
-            if (call := (yield client.ask(1, self.cluster.env.now))).ok:
+            if (call := (yield client.ask(1, f"call {len(self.cluster.history)}"))).ok:
                 assert call.value not in self.taken, "issued twice"
                 self.taken.add(call.value)
 

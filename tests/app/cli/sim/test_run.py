@@ -333,27 +333,28 @@ def test_help_lists_every_subcommand(capsys: Capture) -> None:
     assert places == sorted(places)
 
 
-def test_run_plants_the_expected_bug_and_warns_if_no_seed_shows_it(capsys: Capture, small: str) -> None:
+def test_run_plants_the_expected_bug_and_fails_if_no_seed_shows_it(capsys: Capture, small: str) -> None:
     def run_expecting(mutant: str, oracle: str, *options: str) -> tuple[str, str]:
         Path(small).write_text(f'expect = {{ mutant = "{mutant}", oracle = "{oracle}" }}\n{SMALL}')
-        assert main(["sim", "run", small, "-o", "json", *options]) == EXIT_OK
-        told = capsys.readouterr()
-        return json.loads(told.out)["overlooked"], told.err
+        code = main(["sim", "run", small, "-o", "json", *options])
+        told = json.loads(capsys.readouterr().out)
+        assert code == (EXIT_REFUSED if told["overlooked"] else EXIT_OK)
+        return told["overlooked"], "".join(told["missing"])
 
     assert run_expecting(BUG, "durable before sent") == ("", "")
     assert "failed: durable before sent" in run_expecting(BUG, "liveness")[0]
     assert run_expecting("learners-may-lead", "leader is a voter", "--seed", "0") == ("", "")
-    overlooked, warning = run_expecting("learners-may-lead", "leader is a voter")
+    overlooked, missing = run_expecting("learners-may-lead", "leader is a voter")
     assert overlooked.startswith("learners-may-lead was not found")
-    assert warning.startswith(f"warning: small no longer finds its bug: {overlooked}")
+    assert missing.startswith(f"small no longer finds its bug: {overlooked}")
 
 
-def test_run_warns_of_a_fault_without_effect(capsys: Capture, tmp_path: Path) -> None:
+def test_run_fails_for_a_fault_without_effect(capsys: Capture, tmp_path: Path) -> None:
     (tmp_path / "s.toml").write_text("""plan = [
         { kind = "power-cut", at = "200ms", for = "300ms" }, { kind = "crash", at = "300ms", for = "9ms" },
     ]""")
-    assert main(["sim", "run", str(tmp_path / "s.toml")]) == EXIT_OK
-    assert capsys.readouterr().err.startswith("warning: these planned faults had no effect: crash;")
+    assert main(["sim", "run", str(tmp_path / "s.toml")]) == EXIT_REFUSED
+    assert "not tested: these planned faults had no effect: crash;" in capsys.readouterr().out
 
 
 def test_sim_without_its_extra_says_what_to_install(capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -48,4 +48,4 @@ def warnings_of(hosts):
     with warnings.catch_warnings(action="ignore"):
         search = Simulation(with_functions(hosts), Idle, faults=[]).search([0])
     assert search.failure is None
-    return "\n".join(search.warnings)
+    return "\n".join([*search.warnings, *search.missing])

@@ -88,7 +88,7 @@ def test_short_pass_says_so_without_a_warning(seeds):
 @pytest.mark.parametrize("faults", [[], ["hold"], None])
 @pytest.mark.parametrize("host", [echo, Redis()])
 def test_pass_without_faults_beside_a_service_names_hold(host, faults):
-    search = Simulation(with_functions({"web": host}), Calls(int, requests=1), faults=faults).search(1)
+    search = Simulation(with_functions({"web": host}), Calls(int, requests=1), faults=faults).search([0])
     assert ('faults=["hold"]' in search.evidence()) == (faults == [] and host is not echo)
 
 

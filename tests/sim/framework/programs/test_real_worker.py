@@ -111,7 +111,7 @@ def warnings_of(programs):
     with warnings.catch_warnings(action="ignore", category=SimulationWarning):
         search = Simulation(programs, Orders, faults=[]).search([0])
     assert search.failure is None
-    return "\n".join(search.warnings)
+    return "\n".join([*search.warnings, *search.missing])
 
 
 @pytest.mark.parametrize(("hosts", "options"), [(WITH_COMMAND, {}), (ALONE, {"workers_on": ["web"]})])

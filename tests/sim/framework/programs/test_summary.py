@@ -133,8 +133,8 @@ def test_jobs_are_counted_by_their_last_state_and_attempts_by_their_error(has_pr
     assert re.search(f"excused errors: 6 RuntimeError {LINE}", search.evidence())
 
 
-@pytest.mark.parametrize(("runs", "working", "warns"), [(7, 3, True), (8, 4, False), (4, 1, False)])
-def test_search_warns_if_most_runs_achieve_nothing(runs, working, warns):
+@pytest.mark.parametrize(("runs", "working", "is_missing"), [(11, 1, True), (7, 3, False), (4, 1, False)])
+def test_search_is_not_tested_if_nearly_all_runs_achieve_nothing(runs, working, is_missing):
     def script(cluster):
         yield cluster.clients[0].call(get, 200, 80 if cluster.case.seed < working else 81)
 
@@ -142,7 +142,7 @@ def test_search_warns_if_most_runs_achieve_nothing(runs, working, warns):
         runs
     )
     assert f"no request succeeded in {runs - working} of {runs} runs" in search.evidence()
-    assert ["in 4 of 7 runs, no call succeeded" in each for each in search.warnings] == [True] * warns
+    assert ["succeeded in only 1 of 11 runs" in each for each in search.missing] == [True] * is_missing
 
 
 def test_summary_stays_short_and_loses_no_count():

@@ -44,7 +44,8 @@ def misses(scenario: Scenario, reports: Sequence[RunReport]) -> list[str]:
             f"these planned faults had no effect: {', '.join(kinds)}; change their time or their target"
         )
     if len(reports) >= scenario.seeds:
-        found += missed_faults(reports, known=kinds)
+        at_steps = {fault.kind for fault in scenario.case.plan if fault.waits}  # They have another remedy.
+        found += missed_faults(reports, known={*kinds} - at_steps)
         found += _unmet(reports)
     found += shortened_jobs(reports)
     if reports and all(map(has_missed_the_leader, reports)):

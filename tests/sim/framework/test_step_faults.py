@@ -89,7 +89,7 @@ def test_two_faults_for_one_step_both_strike():
 
 
 @pytest.mark.parametrize("keys", [{"nth": 4}, {"node": 2}])
-def test_fault_that_misses_its_step_changes_nothing_and_causes_a_warning(keys, tmp_path):
+def test_fault_that_misses_its_step_changes_nothing_and_is_not_tested(keys, tmp_path):
     (tmp_path / "s.toml").write_text(tomli_w.dumps(table(CRASH | {"step": "after-send"} | keys)))
     run = counting.run(tmp_path / "s.toml")
     with pytest.raises(NotTested, match=r"plan\[0\]: the crash at 0s had no effect: its step"):

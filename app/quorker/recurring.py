@@ -156,8 +156,7 @@ def definition(recurring_id: str, job: NewJob, timing: RecurringTiming) -> SetRe
         )
     refuse_large(job.args, f"recurring job {recurring_id!r}")
     command: SetRecurring = SetDatedRecurring(recurring_id, job, **timing._asdict())
-    # Without dates, use the older `SetRecurring`, which clusters below format level 5 understand
-    # too.
+    # Without dates, use the shorter `SetRecurring`.
     if not timing.start_wt and not timing.end_wt:
         command = SetRecurring(**{each.name: getattr(command, each.name) for each in fields(SetRecurring)})
     try:

@@ -34,7 +34,6 @@ from quorker_core.jobs.schedules.commands import (
     RECURRING_HEADER,
     PauseRecurring,
     RemoveRecurring,
-    SetDatedRecurring,
     SetRecurring,
     TriggerRecurring,
     dates_of,
@@ -218,16 +217,7 @@ def _submit(command: RemoveRecurring) -> Operation[bool]:
 
 def store_recurring(command: SetRecurring) -> Operation[bool]:
     """Store a definition, and return whether it changed. Raises `Rejected`."""
-    try:
-        return bool((yield SubmitOne(command)))
-    except Rejected as refused:
-        if refused.reason != "bad_command" or not isinstance(command, SetDatedRecurring):
-            raise
-    raise Rejected(
-        "bad_command",
-        "start_date= and end_date= need a cluster at level 5: upgrade all members to quorker 0.3.0 or newer. "
-        "`quorker upgrade status` shows what the next level waits for",
-    )
+    return bool((yield SubmitOne(command)))
 
 
 def change_recurring(command: Change, app: AppHost) -> Operation[Decoded]:

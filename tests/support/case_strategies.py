@@ -115,6 +115,7 @@ CHOICES: Final[dict[type, dict[str, Sequence[object]]]] = {
         "max_lost_deliveries": (10, 1, 2),
         "supports": tuple(sorted(LEVELS, reverse=True)),
         "upgrades_to": (NEWEST,),
+        "serves_from": (0,),
         "max_jobs": (1_000_000, 1_000_000, 5),
         "least_retention_ms": (0, 200),
         "max_locks": (100_000, 1),

@@ -232,10 +232,6 @@ def set_store_limits(actor: str, limits: Mapping[str, int]) -> Operation[None]:
     names = [each.name for each in fields(StoreLimits)]
     if given := ", ".join(f"{name}={limits[name]}" for name in names if name in limits):
         values = [limits.get(name) for name in names]
-        while len(values) > names.index("untaken_ms") and values[-1] is None:
-            # Leave out newer limits that are not being set, because a cluster at an older format
-            # level would refuse the command.
-            values.pop()
         yield from submit_audited(actor, SetLimits(tuple(values)), f"Set store limits: {given}")
     if (least_ms := limits.get(LEAST_RETENTION)) is not None:
         command = SetRangeInHash(SETTINGS_KEY, ((LEAST_RETENTION, str(least_ms)),))

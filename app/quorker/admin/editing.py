@@ -31,13 +31,11 @@ from quorker_core.jobs.commands.catalogue import EditJob
 from quorker_core.jobs.queries.rows import JobDetailRow
 from quorker_core.jobs.records.lifecycle import FAILED, QUARANTINED, WAITING
 from quorker_core.packing import Decoded
-from quorker_transport.client.session_driver import LEVEL_HINT
 
 Position: TypeAlias = int | str
 """The index of a positional argument, or the name of a keyword argument."""
 
 
-REFUSALS: Final = {"wrong_state": "a worker has it", "bad_command": LEVEL_HINT}
 MESSAGE_FIELDS: Final = frozenset({"args", "kwargs", "message"})
 """The names of the keyword arguments of a job that stores a Celery or Dramatiq message. The real
 arguments are inside `message`; `args` and `kwargs` are only text for display."""
@@ -233,8 +231,6 @@ def edit_job(
     try:
         yield from submit_audited(actor, EditJob(job_id, packed), f"Edit: job {job_id}", f"/jobs/{job_id}")
     except Rejected as refused:
-        if refused.reason not in REFUSALS:
+        if refused.reason != "wrong_state":
             raise
-        # A cluster at format level 4 can edit only waiting jobs.
-        is_old_level = refused.detail in (FAILED, QUARANTINED)
-        raise not_editable(job_id, LEVEL_HINT if is_old_level else REFUSALS[refused.reason]) from None
+        raise not_editable(job_id, "a worker has it") from None

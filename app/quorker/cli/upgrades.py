@@ -16,6 +16,7 @@ from quorker.cli.status import raise_text
 from quorker.cli.values import option
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, EXIT_TIMEOUT, InvalidInput
 from quorker_core.jobs.commands.bounds import NAME_CHARS_MAX
+from quorker_core.jobs.levels import OLDEST_SERVED
 from quorker_core.member.upgrade import finish as finish_raise
 from quorker_core.member.upgrade import hold as hold_level
 from quorker_transport.connection import Connection, Status
@@ -82,6 +83,8 @@ async def hold(
     if not 0 < len(reason) <= NAME_CHARS_MAX:
         raise InvalidInput(f"--reason has {len(reason)} characters: give 1 to {NAME_CHARS_MAX}")
     await write(client, submit_audited(client.actor, hold_level(reason), f"Hold the level: {reason}"))
+    if (level := (await seen_by_leader(client)).level) < OLDEST_SERVED:
+        print_note(f"level {level} cannot be held: an upgraded leader raises it to {OLDEST_SERVED} at once")
     print_result(client.output, {"held": reason}, "the level is held: `quorker upgrade release` ends that")
 
 

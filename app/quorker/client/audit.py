@@ -15,8 +15,8 @@ from quorker.body_scope import current_body
 from quorker.client.gateway import SubmitOne
 from quorker.client.operations import Operation
 from quorker.values.checks import author_or_default, shortened
-from quorker_core.errors import QuorkerError, Rejected, Unknown
-from quorker_core.jobs.commands.catalogue import AppendAudit, ExpireList, InsertToList, Transaction, TrimList
+from quorker_core.errors import QuorkerError, Unknown
+from quorker_core.jobs.commands.catalogue import AppendAudit
 from quorker_transport.clock import wall_ms
 from quorker_transport.loggers import get_logger
 
@@ -33,25 +33,10 @@ def write(actor: str, what: str, path: str = "", *, routine: bool = False) -> Op
     what = shortened(what, CHARS_MAX)
     text = json.dumps((wall_ms(), user, what, path if len(path) <= 2 * CHARS_MAX else ""))
     try:
-        yield from _append(text, routine)
-    except QuorkerError as error:
-        logger.warning("the audit trail may lack the change %r by %r: %s", what, user, error)
-
-
-def _append(text: str, routine: bool) -> Operation[None]:
-    try:
         # The store accepts this command even when the store is full.
         yield SubmitOne(AppendAudit(text, routine), WRITE_SECONDS)
-    except Rejected:  # The cluster is below format level 5.
-        from quorker_core.jobs.operators import audit  # This module is slow to import.
-
-        key = audit.ROUTINE_AUDIT_KEY if routine else audit.AUDIT_KEY
-        calls = (
-            InsertToList(key, text),
-            TrimList(key, 0, audit.AUDIT_ENTRIES_MAX - 1),
-            ExpireList(key, audit.AUDIT_KEPT_MS),
-        )
-        yield SubmitOne(Transaction((), calls), WRITE_SECONDS)
+    except QuorkerError as error:
+        logger.warning("the audit trail may lack the change %r by %r: %s", what, user, error)
 
 
 def audited(

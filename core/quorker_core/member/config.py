@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
+from quorker_core.jobs.commands.bounds import FIRST_LEVEL
 from quorker_core.raft.config import RaftConfig
 
 # Real members use the following three limits, and the simulator uses them as base values.
@@ -35,6 +36,9 @@ class ReplicaConfig:
     keep_bytes: int = 1 << 62
     # See `entry_work.py` (recordings made by 0.4.0 and earlier lack this field).
     entry_work_max: int = 1 << 62
+    # A leader raises a lower format level to this one before it appends any command (recordings made
+    # by 0.11.0 and earlier lack this field).
+    serves_from: int = FIRST_LEVEL
 
     @property
     def leader_silent_ms(self) -> int:

@@ -2,7 +2,7 @@
 
 A name does not identify a cluster: members that start on empty directories found a new cluster with
 the old name. So the leader draws an identity, and puts it into the log entry that raises the format
-level to 7. A new cluster writes that entry as soon as all its members are connected.
+level to 7 or higher. A new cluster writes that entry before its first command.
 
 Job ids and fencing tokens are made from the log index, which starts at 1 in every new cluster. The
 same entry therefore moves the tokens of a new cluster forward to the position of the wall clock, at

@@ -6,6 +6,9 @@ follow. Until the raise, each member can return to the previous version.
 The leader waits some minutes before the raise, so that operators can still do that. A new cluster
 has no previous version, and does not wait. Its first leader may stop before the raise, so the first
 command of the log tells later leaders that the cluster is new (decision 148).
+
+All this concerns the levels above `ReplicaConfig.serves_from`. The replica raises a lower level to
+that one by itself, whatever operators hold and whoever is connected.
 """
 
 from __future__ import annotations
@@ -29,7 +32,9 @@ FINISH: Final = "finish"
 FOUNDED: Final = "founded"
 RAISE_AFTER_MS: Final = 5 * 60 * 1000  # time to notice that a version is bad, and to roll back
 CHECK_MS: Final = 1_000
-SOON_MS: Final = 10  # replaces `CHECK_MS` while a cluster that may be new waits for its leader's first entry
+SOON_MS: Final = (
+    10  # replaces `CHECK_MS` while a cluster that may be new waits for its leader's first entries
+)
 
 
 def hold(reason: str) -> SetRangeInHash:
@@ -44,8 +49,9 @@ def finish(level: int) -> SetRangeInHash:
 
 
 def _inherits_no_commands(replica: Replica) -> bool:
-    """Return whether earlier leaders wrote nothing but the empty entries with which terms begin."""
-    if replica.store.applied_index or replica.loading is not None:
+    """Return whether earlier leaders wrote nothing but raises, and the empty entries with which
+    terms begin. Only an entry with commands sets the store's wall time."""
+    if replica.store.wt or replica.loading is not None:
         return False
     raft = replica.raft
     entries = raft.log.entries(raft.first_index, raft.last_index + 1)
@@ -74,7 +80,7 @@ class Upgrade:
     def on_leader_changed(self) -> None:
         self.check_at_ms = 0
         self._ready_since_ms = None
-        self._founds = self.is_pending and _inherits_no_commands(self._replica)
+        self._founds = self._has_level_to_wait_for and _inherits_no_commands(self._replica)
         if self._founds:
             self._recorded_ms = None
             self._record_founding()
@@ -100,13 +106,16 @@ class Upgrade:
         `check_at_ms` to the time of the next check."""
         replica = self._replica
         now = self._replica.now_ms
-        if not self.is_pending:
+        if not self._has_level_to_wait_for:
             self.check_at_ms = NEVER
             return
         self.check_at_ms = now + CHECK_MS
+        if replica.is_at_old_level:
+            self.check_at_ms = now + SOON_MS  # `on_applied` is not called for a raise.
+            return
         if replica.has_applied_own_term:
             self._record_founding()
-        elif replica.store.level == FIRST_LEVEL:
+        elif replica.store.level == self._serves_from:
             self.check_at_ms = now + SOON_MS  # `on_applied` is not called for an empty entry.
         if self.obstacle():
             self._ready_since_ms = None
@@ -137,14 +146,22 @@ class Upgrade:
         return {**others, self._replica.node_id: self.supports}
 
     @property
+    def _serves_from(self) -> int:
+        return self._replica.config.serves_from
+
+    @property
+    def _has_level_to_wait_for(self) -> bool:
+        return self.is_pending and self.supports > self._serves_from
+
+    @property
     def _target(self) -> int:
         return min(self._known.values())
 
     @property
     def _founded_for(self) -> int:
         """Return the highest level that all versions in this new cluster have supported. Return -1
-        if the cluster is not known to be new, or has had its first raise."""
-        if self._replica.store.level > FIRST_LEVEL:
+        if the cluster is not known to be new, or has already risen above `serves_from`."""
+        if self._replica.store.level > self._serves_from:
             return -1
         return self._lowest_seen if self._founds else min(self._lowest_seen, self._level_in(FOUNDED))
 
@@ -165,8 +182,8 @@ class Upgrade:
     def waits_ms(self) -> int:
         """Return how long the leader will still wait before it raises the format level, if no
         obstacle appears."""
-        is_new = self._founded_for >= max(self._target, FIRST_LEVEL + 1)
-        if is_new or self._level_in(FINISH) >= self._target:
+        is_new = self._founded_for >= max(self._target, self._serves_from + 1)
+        if is_new or self._replica.is_at_old_level or self._level_in(FINISH) >= self._target:
             return 0
         since = self._replica.now_ms if self._ready_since_ms is None else self._ready_since_ms
         return max(0, since + self._raise_after_ms - self._replica.now_ms)
@@ -175,6 +192,8 @@ class Upgrade:
         """Return why this leader cannot raise the format level yet, apart from the waiting time; ""
         if it can."""
         replica = self._replica
+        if replica.is_at_old_level:
+            return ""
         if reason := self._field(HOLD):
             return f"held: {reason}"
         if older := [f"{node}" for node, level in self._known.items() if level <= replica.store.level]:

@@ -87,7 +87,7 @@ def _other_than_none(wanted: object) -> object:
 
 
 # Earlier versions did not record these fields. Their defaults match the behavior of those versions.
-_LATER_FIELDS: Final = frozenset({"entry_work_max", "keep_bytes", "lazy_commit"})
+_LATER_FIELDS: Final = frozenset({"entry_work_max", "keep_bytes", "lazy_commit", "serves_from"})
 
 
 def _record(wanted: Any, plain: Decoded) -> Any:

@@ -100,6 +100,8 @@ def drawn(case: Case, actions: Sequence[str], faults_max: int, ops_max: int) -> 
         slots=draw.choice((2, 2, 4)),
         supports=NEWEST if is_quiet or draw.below(5) else NEWEST - 1,
     )
+    if jobs.supports < NEWEST and Stream(case.seed, "raised at once").chance(500_000):
+        jobs = replace(jobs, serves_from=NEWEST)
     every = draw.choice((0, 25, 25, 80))
     machine = replace(case.machine, snapshot_every=every, snapshot_failure_ppm=draw.choice((0, 300_000)))
     case = replace(case, jobs=jobs, machine=machine, events_max=EVENTS_MAX, application=True)

@@ -126,6 +126,7 @@ ON_FILES: Final = {
 }
 WITH_UPGRADES: Final = {
     "level raised": "all members support the next level, and the leader raises it",
+    "old log raised at once": "a leader raises the level of a log that has commands, without waiting for anybody",
     "level raised by a later leader": "the first leader of a new cluster is gone before it has raised the level",
     "delay ended by log time": "the wall clock was set back, and a delayed job did not wait for it",
     "lateness judged after clocks were wrong": "the fault clock-wrong-for-good has ended, and the clocks are right again",

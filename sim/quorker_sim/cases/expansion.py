@@ -48,6 +48,7 @@ from quorker_sim.cases.expansion_faults import (
     with_operators,
     with_reconfigurations,
     with_restarts,
+    with_troubled_raise,
     with_upgrades,
     with_wrong_hosts,
 )
@@ -326,7 +327,10 @@ def expand_plain(seed: int, profile: Profile = SHORT) -> Case:
         case = with_tenants(case, profile.tenant_ops_max)
     if profile.aimed_ops_max:
         case = with_aimed_operations(case, profile.aimed_ops_max)
-    case = without_idle_faults(on_files(case, profile.files_ppm, profile.faults_max))
+    case = on_files(case, profile.files_ppm, profile.faults_max)
+    if profile.upgrades:
+        case = with_troubled_raise(case)
+    case = without_idle_faults(case)
     is_steady = not obstacle(case) and Stream(seed, "steadiness").chance(profile.steady_ppm)
     return replace(case, steady=is_steady)
 

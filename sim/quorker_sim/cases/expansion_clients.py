@@ -225,8 +225,8 @@ def with_drawn_operations(case: Case, most: int, durable_ppm: int) -> Case:
 
 
 def after_warm_up(case: Case) -> Case:
-    """Return the case with its faults and operations delayed, for most seeds. A new cluster refuses
-    newer features until it has raised its format level, which needs a leader and all members."""
+    """Return the case with its faults and operations delayed, for most seeds. A new cluster takes
+    no commands until it has a leader and has raised its format level, which a check may delay."""
     if case.changes_versions or Stream(case.seed, "warm-up").chance(150_000):
         return case
     wait_ns = (3 * case.raft.election_ms + (CHECK_MS if case.voters > 1 else 0)) * MS

@@ -21,6 +21,7 @@ from quorker_sim.cases.case import (
     Trap,
     at_level,
     by_time,
+    with_jobs,
     with_ops,
 )
 from quorker_sim.cases.fault_rules import without_idle_faults
@@ -184,6 +185,8 @@ def with_upgrades(case: Case) -> Case:
     if draw.chance(300_000):
         steps.clear()
         if Stream(case.seed, "troubled first start").chance(500_000):
+            # These clusters may skip the wait for the newest level, as they will for the next one.
+            case = with_jobs(case, serves_from=Stream(case.seed, "lowest level").between(NEWEST - 1, NEWEST))
             return with_crashes_at_first_start(_with_visitors(_with_clocks_wrong_for_good(case)))
     else:
         case = at_level(case, Stream(case.seed, "level before the upgrade").between(FIRST_LEVEL, NEWEST - 1))
@@ -193,6 +196,25 @@ def with_upgrades(case: Case) -> Case:
         node = draw.choice(order)
         steps += [(at_ns, K.DOWNGRADE, node), (draw.between(at_ns, case.chaos_ns), K.UPGRADE, node)]
     return with_plan(case, [Fault(at, kind, 0, node=node, amount=draw.below(2)) for at, kind, node in steps])
+
+
+def with_troubled_raise(case: Case) -> Case:
+    """Return the case, for half of the seeds that begin at an old level with upgraded members that
+    raise it at once. Members crash or have a full disk soon after their upgrade, when they may be
+    elected."""
+    draw = Stream(case.seed, "troubled raise")
+    if case.jobs is None or case.jobs.supports == NEWEST or draw.chance(500_000):
+        return case
+    election_ns = case.raft.election_ms * MS
+    kinds = [K.CRASH, K.DISK_LOW, K.FILE_FULL] if case.disk.files else [K.CRASH, K.DISK_LOW]
+    faults = list[Fault]()
+    for upgrade in [fault for fault in case.plan if fault.kind is K.UPGRADE]:
+        at_ns = min(upgrade.at_ns + draw.below(2 * election_ns), case.chaos_ns - 1)
+        for_ns = draw.log_uniform(MS, 4 * election_ns)
+        faults.append(Fault(at_ns, draw.choice(kinds), for_ns, node=upgrade.node))
+    trap = Trap(Point.ELECTED, draw.between(2, 4), draw.log_uniform(MS, election_ns))
+    case = replace(with_plan(case, faults), traps=(*case.traps, trap))
+    return with_jobs(case, serves_from=draw.choice((NEWEST - 1, NEWEST, NEWEST)))
 
 
 def with_crashes_at_first_start(case: Case) -> Case:

@@ -130,7 +130,8 @@ OF_JOBS: Final = {
     "the API does what is asked": "a call of the App sends what its arguments ask for, and returns what the store has replied",
     "finished jobs are kept [D6]": "a finished job is found until its retention ends, unless a gap is reported",
     "members change as asked": "an acknowledged change of the members is in the log",
-    "raised when all support it": "a leader raises the level only if it is connected to all members, and all support it",
+    "raised when all support it": "a leader raises a level that it serves only if it is connected to all members, and all support it",
+    "no command at an old level": "a leader raises an old level before it appends any command",
     "builds apply what they get": "no member gets a log, an entry or a snapshot of a level that it does not support",
     "queries match the records": "each query answers what a scan of the store's records finds",
     "store invariant": "the store's derived data matches its records",
@@ -196,6 +197,9 @@ _BY_LOSS: Final = {
         "intact disks are read", "redundant copies are used", "damage is left as it is",
         "undamaged disks lose nothing", "disk lane", "writes are sealed in time", "raised when all support it",
         "builds apply what they get",
+    ),
+    "A call could be refused, or be applied by the faulty rules of an old version.": (
+        "no command at an old level",
     ),
     "A job could run that nobody asked for, or with wrong arguments.": (
         "no job from nowhere", "tasks get what was sent", "newest arguments run", "only slots of its schedule",

@@ -115,7 +115,7 @@ LEFT_OUT: Final = frozenset(
         *_keys("sizes", "group_bytes overtaking_commands slots_per_step digests unconfirmed_reads"),
         *_keys("sizes", "ended_sessions log_marks entry_work"),
         *_keys("jobs", "visitors ttl retransmit stuck slots piece rounds history_max invisibility"),
-        *_keys("jobs", "pending_groups supports upgrades_to max_jobs least_retention"),
+        *_keys("jobs", "pending_groups supports upgrades_to serves_from max_jobs least_retention"),
         *_keys("jobs", "max_locks durable_jobs max_bytes compare_entries expire_all"),
     ]
 )

@@ -88,7 +88,7 @@ class ClientCluster(Phases[NodeT], Generic[NodeT, ClientT]):
 
         def propose(_: Raft) -> None:
             made = planned(op, leader.view())
-            if made is not None:
+            if made is not None and not leader.refuses_changes:
                 leader.replica.change_members(made.change, made.group)
 
         leader.ask(propose)

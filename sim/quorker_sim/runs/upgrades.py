@@ -1,9 +1,13 @@
 """Simulates members of different versions in one cluster, and upgrades and downgrades them during
 the run.
 
-All members run the same code, so a build differs only in the highest level that it supports. An
-oracle checks that no member gets anything above its level. Members connect by the real rule,
-`PeerIdentity.can_share_log`. This module stands in for `quorker_transport.member.start`.
+All members run the same code, so a build differs only in the highest level that it supports, and in
+the lowest level that it serves. Oracles check that no member gets anything above the first, and
+appends no command below the second. Members connect by the real rule, `PeerIdentity.can_share_log`.
+This module stands in for `quorker_transport.member.start`.
+
+By default, all builds serve the level of the first build, so an upgrade waits for all members, as
+the upgrade to the next level will. With `serves_from`, upgraded members raise an old log at once.
 """
 
 from __future__ import annotations
@@ -16,7 +20,8 @@ from quorker_core.jobs.commands.bounds import FIRST_LEVEL
 from quorker_core.jobs.levels import level_of
 from quorker_core.member import upgrade
 from quorker_core.member.effects import LevelNeeded
-from quorker_core.member.log_time import founding_in, level_in
+from quorker_core.member.log_time import batch_in, founding_in, level_in
+from quorker_core.member.replica import ReplicaConfig
 from quorker_core.raft import effects as e
 from quorker_core.raft import membership
 from quorker_core.raft.confchange import ChangeKind
@@ -24,7 +29,7 @@ from quorker_core.raft.core import Raft
 from quorker_core.raft.messages import LEVEL, AppendEntries, Entry, InstallSnapshot, NodeId
 from quorker_core.wire.handshake import PeerIdentity
 from quorker_core.wire.requests import ProposeRefused
-from quorker_sim.cases.case import Case, Fault, FaultKind
+from quorker_sim.cases.case import Case, Fault, FaultKind, lowest_served
 from quorker_sim.cluster.disks.disk import SimDisk
 from quorker_sim.cluster.faults.network import End, missed
 from quorker_sim.cluster.members.host import MemberHost, Performers
@@ -106,6 +111,13 @@ class UpgradableNode(ReplicaNode):
             self.world.note("older version refused by its disk")
             self.installed = self.disk.supports = self.newest
             self.world.kernel.after(REFUSED_NS, self._restart, self.incarnation)
+
+    @property
+    def _serves_from(self) -> int:
+        return lowest_served(self.knobs, self.supports)
+
+    def _config(self) -> ReplicaConfig:
+        return replace(super()._config(), serves_from=self._serves_from)
 
     def boot(self) -> Raft:
         raft = super().boot()
@@ -213,9 +225,15 @@ class UpgradableNode(ReplicaNode):
 
     def _persist(self, record: e.Persist) -> None:
         for entry in record.entries:
-            if entry.kind is LEVEL and self.replica.is_leader and entry.term == self.replica.raft.term:
-                self._judge_raise(entry)
+            if self.replica.is_leader and entry.term == self.replica.raft.term:
+                self._judge_appended(entry)
         super()._persist(record)
+
+    def _judge_appended(self, entry: Entry) -> None:
+        if entry.kind is LEVEL:
+            self._judge_raise(entry)
+        elif batch_in(entry):
+            self._levels.on_commands(self.id, entry.index, self.replica.store.level, self._serves_from)
 
     def _judge_raise(self, entry: Entry) -> None:
         raft = self.replica.raft
@@ -226,7 +244,10 @@ class UpgradableNode(ReplicaNode):
             if change is not None:
                 members |= {step.node_id for step in change.changes if step.kind is not ChangeKind.REMOVE}
         connected = {peer: supports for peer, (_, supports) in self._connected.items()}
-        self._levels.on_raise(level_in(entry), members, {**connected, self.id: self.supports})
+        if level_in(entry) > self._serves_from:
+            self._levels.on_raise(level_in(entry), members, {**connected, self.id: self.supports})
+        elif self.replica.store.wt:
+            self.world.note("old log raised at once")
         if self.replica.store.level == FIRST_LEVEL:
             self._levels.on_founding(founding_in(entry))
             if not self.world.case.changes_versions and raft.log.term_at(FIRST_ENTRY) != raft.term:

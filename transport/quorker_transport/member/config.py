@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from quorker_core.errors import ConfigurationError
 from quorker_core.history.database import Database
-from quorker_core.jobs.levels import NEWEST
+from quorker_core.jobs.levels import NEWEST, OLDEST_SERVED
 from quorker_core.member.changes import MEMBER_ID_MAX
 from quorker_core.member.state_machine import CLUSTER_MARK, StateMachine
 from quorker_core.member.upgrade import RAISE_AFTER_MS
@@ -57,6 +57,8 @@ class NodeConfig:
     `low_bytes`: with less free disk space, a leader takes no new work.
     `raise_after_ms`: how long all members must support a new level before the leader raises it.
     `supports`: the highest level that this member applies; lower ones are for tests of upgrades.
+    `serves_from`: as a leader, raise a lower level at once to this one, or to `supports` if that is
+    lower. Other values are for tests of upgrades.
     `history_database`: replaces the SQLite file of the history, for simulations.
     `machine`: a state machine to replicate instead of jobs; `quorker.machines` sets it.
     `observe`: returns an async context manager that stays open while this process has the
@@ -91,6 +93,7 @@ class NodeConfig:
     low_bytes: int = LOW_BYTES
     raise_after_ms: int = RAISE_AFTER_MS
     supports: int = NEWEST
+    serves_from: int = OLDEST_SERVED
     record: Path | None = None
     record_bytes_max: int = 256 << 20
     history_database: Database | None = None

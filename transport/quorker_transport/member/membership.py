@@ -287,6 +287,8 @@ class Membership:
         driver = self._driver
         replica = self._driver.replica
         await driver.wait(Wait(is_linearizable=True))  # then the leader knows all earlier changes
+        if replica.is_at_old_level:  # The leader has just appended the raise.
+            await driver.wait(Wait(self._raft.last_index))
         if replica.is_changing_members:
             with trio.move_on_after(UNDER_WAY_SECONDS):
                 await driver.wait(Wait(self._raft.last_index))

@@ -235,7 +235,7 @@ class ClusterClient:
         while True:
             try:
                 self.submit(EnqueueJobs(jobs), PATIENT_SECONDS if is_follow_up else None)
-                return None
+                return
             except Rejected as error:
                 if error.reason != "store_full":
                     raise
@@ -243,18 +243,8 @@ class ClusterClient:
                     continue
                 if not is_follow_up:
                     raise
-            return self._enqueue_in_reserve(jobs)
-
-    def _enqueue_in_reserve(self, jobs: tuple[NewJob, ...]) -> None:
-        """Enqueue jobs in the capacity that a full store reserves for jobs that continue a running
-        task. A cluster below format level 5 has no such reserve, so the call then waits for
-        ordinary capacity."""
-        try:
             self.submit_patiently(EnqueueFollowUps(jobs))
-        except Rejected as error:
-            if error.reason != "bad_command":
-                raise
-            self.submit_patiently(EnqueueJobs(jobs))
+            return
 
     def purge(self, queue: str, states: Sequence[str]) -> int:
         """Delete the jobs of a queue that wait in these states, and return their number."""

@@ -12,6 +12,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Final, Protocol
 
+from quorker_core.jobs.capacity import check_reserve
 from quorker_core.jobs.commands.outcome import Notice
 from quorker_core.jobs.records.lifecycle import ENDED
 from quorker_core.jobs.records.limits import DEFAULT_LIMITS, StoreLimits
@@ -351,6 +352,13 @@ class MemberNode(MemberHost):
     def view(self) -> ClusterView:
         addresses = {node: address_of(node) for node in self.replica.raft.configuration.members()}
         return self.member.view(addresses, self.connected)
+
+    @property
+    def refuses_changes(self) -> bool:
+        """Return whether the store would not write the row of a membership change. Versions that
+        serve a level below 6 then refuse the whole change."""
+        store = self.replica.store
+        return not store.at_level.accepts_member_rows and check_reserve(store) is not None
 
     @property
     def awaiting_vote(self) -> tuple[NodeId, ...]:

@@ -68,7 +68,7 @@ def planned(op: Op, view: ClusterView) -> MemberPlan | None:
     refuses. Only `add-member` goes through all checks that an operator's request gets."""
     change = CHANGES[op.kind](op)
     if op.kind is not OpKind.ADD_MEMBER:
-        return None if view.refuses_rows else MemberPlan(change, rows_of(change))
+        return MemberPlan(change, rows_of(change))
     try:
         return plan(view, MemberChange(Action.ADD, op.node, address_of(op.node)))
     except Rejected:

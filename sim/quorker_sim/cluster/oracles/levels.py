@@ -47,6 +47,16 @@ class Levels:
                 who=[f"n{node}" for node in older],
             )
 
+    def on_commands(self, node_id: NodeId, index: int, level: int, serves_from: int) -> None:
+        """Check an entry with commands that a leader appends while its store is at this `level`."""
+        if level < serves_from:
+            raise Violation(
+                "no command at an old level",
+                f"n{node_id} appends commands at format level {level}, although it must first raise the level to {serves_from}",
+                who=f"n{node_id}",
+                entry=index,
+            )
+
     def on_founding(self, founding: bytes) -> None:
         """Record the identity that a leader proposes for a cluster that was never upgraded."""
         self._of_new_cluster.add(founding[:IDENTITY_BYTES].hex())

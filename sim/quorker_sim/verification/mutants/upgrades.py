@@ -25,6 +25,7 @@ from quorker_sim.cases.case import (
     OpKind,
     RaftKnobs,
     by_time,
+    with_jobs,
 )
 from quorker_sim.cases.expansion_faults import with_crashes_at_first_start
 from quorker_sim.verification.mutants.mutant import (
@@ -115,6 +116,16 @@ def first_start(seed: int) -> Case:
     return with_crashes_at_first_start(replace(dying_members(seed), plan=(), spares=0))
 
 
+def first_start_with_two_raises(seed: int) -> Case:
+    """Return a case like `first_start` in which the newest level needs all members."""
+    return with_jobs(first_start(seed), serves_from=NEWEST - 1)
+
+
+def old_log(seed: int) -> Case:
+    """Return a case in which members that serve only the newest level take over an old log."""
+    return with_jobs(_upgraded(seed), serves_from=NEWEST)
+
+
 def dying_again(seed: int) -> Case:
     """Return a case in which members 1 and 2 come back in turn, and die at their first commands.
     These subscribe a new session after a crash, and resume a suspended one after a partition."""
@@ -156,6 +167,11 @@ def _forget_offset(store: JobStore, *_: object) -> None:
     store.token_offset = 0
 
 
+def _serve_during_the_raise(replica: Replica) -> None:
+    while replica.is_leader and replica._groups and replica._propose():
+        replica._settle()
+
+
 def _close_late(replica: Replica) -> None:
     if replica.store.level > replica.level:
         replica.level = replica.store.level
@@ -189,7 +205,10 @@ UPGRADES: Final = (
         oracles=("tokens grow [C6]",), case=dying_members),
     bug("only-the-first-leader-knows-a-new-cluster", "A new cluster whose first leader crashes waits as after an upgrade.",
         instead(Upgrade, "_record_founding", always(None)),
-        oracles=("liveness",), case=first_start, known="quorker 0.10.0"),
+        oracles=("liveness",), case=first_start_with_two_raises, known="quorker 0.10.0"),
+    bug("commands-overtake-the-raise", "A new leader takes commands before it has raised an old level.",
+        after(Replica, "_leave_old_level", _serve_during_the_raise),
+        oracles=("no command at an old level",), case=old_log),
     bug("dead-members-get-new-jobs", "The leader grants jobs to a member whose connection is gone.",
         instead(Absences, "on_member_gone", always(None)),
         oracles=("no job for who is gone [T5]",), case=dying_members),

@@ -22,7 +22,7 @@ different recurring jobs. For the same reason, nothing is ever removed here.
 
 A cluster that was replaced by an empty one, or restored from a backup, may lack what a running
 process has stored. The process then begins again, as if it had just started. It notices a new
-cluster by its identity, or, below level 7, because the cluster no longer lists its version.
+cluster by its identity, or because the cluster no longer lists its version.
 """
 
 from __future__ import annotations

@@ -36,8 +36,8 @@ class ReplicaConfig:
     keep_bytes: int = 1 << 62
     # See `entry_work.py` (recordings made by 0.4.0 and earlier lack this field).
     entry_work_max: int = 1 << 62
-    # A leader raises a lower format level to this one before it appends any command (recordings made
-    # by 0.11.0 and earlier lack this field).
+    # A leader raises a lower format level to this one before it appends any command (recordings
+    # made by 0.11.0 and earlier lack this field).
     serves_from: int = FIRST_LEVEL
 
     @property

@@ -12,7 +12,7 @@ from quorker.admin.changes import CANCEL, DELETE
 from quorker.admin.reads import run
 from quorker.admin.search_language import read_search
 from quorker.client.audit import write
-from quorker_core.errors import OutOfSpace, QuorkerError, Rejected, Unknown
+from quorker_core.errors import OutOfSpace, QuorkerError, Unknown
 from quorker_core.jobs.commands.catalogue import AppendAudit, DeleteJob, EnqueueJobs, InsertToList, NewJob
 from quorker_core.jobs.operators.audit import AUDIT_KEY
 
@@ -74,14 +74,6 @@ async def test_changes_that_free_space_in_a_full_store_are_recorded_in_the_audit
         "ann: Set store limits: max_state_bytes=1",
         "bob: Delete: 3 jobs matching queue:default state:enqueued",
     ]
-
-
-async def test_audit_entry_is_stored_even_if_the_cluster_does_not_know_the_audit_command(
-    connection, monkeypatch
-):
-    refuse(monkeypatch, connection, AppendAudit, Rejected("bad_command"))
-    await run(connection, changes.pause("ann", kinds.QUEUE, "mail", "outage"))
-    assert await trail(connection) == ["ann: Pause: queue mail (outage)"]
 
 
 async def test_unknown_outcome_is_recorded_as_unknown(connection, monkeypatch):

@@ -95,11 +95,14 @@ async def test_deleted_chain_is_restored_with_all_its_jobs(
 
 
 @pytest.mark.trio
-async def test_cluster_at_an_older_format_level_purges_jobs_but_refuses_to_restore_them(memory, monkeypatch):
+async def test_refusal_of_a_bulk_change_is_raised(memory, monkeypatch):
     connection = memory.connect()
     await connection.submit(EnqueueJobs((NewJob("send", b""),) * 3))
-    refuse(monkeypatch, connection, DeleteJobs | RestoreJob, Rejected("bad_command"))
     assert await run(connection, change_matches("ann", DELETE, waiting_search("default", (), ""))) == 3
+    await connection.submit(EnqueueJobs((NewJob("send", b""),)))
+    refuse(monkeypatch, connection, DeleteJobs | RestoreJob, Rejected("bad_command"))
+    with pytest.raises(Rejected, match="bad_command"):
+        await run(connection, change_matches("ann", DELETE, waiting_search("default", (), "")))
     with pytest.raises(Rejected, match="bad_command"):
         await at_once(connection, read_search("state:deleted", 0))
     assert len(await trail(connection)) == 1

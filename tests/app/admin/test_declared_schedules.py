@@ -173,7 +173,7 @@ async def test_schedule_with_dates_is_stored_when_the_cluster_has_reached_level_
         await next_checks()
         assert stored(memory) == {}
         (error,) = [record.message for record in caplog.records if record.levelno == logging.ERROR]
-        assert "start_date= and end_date= need a cluster at level 5" in error
+        assert "report is not stored: bad_command" in error
         memory.store.switch_to_level(5)
         await next_checks()
         assert stored(memory) == {"report": NEW}

@@ -37,7 +37,7 @@ async def start_newer(cluster, number):
 
 @pytest.mark.slow
 async def test_operators_can_watch_delay_and_finish_an_upgrade(tmp_path, upgrade):
-    async with local_cluster(tmp_path, supports=3) as cluster:
+    async with local_cluster(tmp_path, supports=3, serves_from=3) as cluster:
         await cluster.wait_leader()
         await start_newer(cluster, 1)
         await start_newer(cluster, 2)
@@ -60,7 +60,9 @@ async def test_operators_can_watch_delay_and_finish_an_upgrade(tmp_path, upgrade
             "quorker: the cluster stays at level 3: waits for node 3\n",
         )
         await start_newer(cluster, 3)
-        assert (await upgrade(cluster[3], "hold", "--reason", "until monday"))[0] == EXIT_OK
+        code, text = await upgrade(cluster[3], "hold", "--reason", "until monday")
+        assert code == EXIT_OK
+        assert "level 3 cannot be held: an upgraded leader raises it to 8 at once" in text
         code, text = await upgrade(cluster[3], "finish")
         assert (code, text) == (EXIT_REFUSED, "quorker: the cluster stays at level 3: held: until monday\n")
         assert (await upgrade(cluster[3], "release"))[0] == EXIT_OK

@@ -33,19 +33,6 @@ def test_enqueue_many_tells_for_each_call_whether_the_job_existed(app, quorker, 
     assert [job.existed for job in jobs] == [True, *[False] * (count - 1), True]
 
 
-@pytest.mark.trio
-@pytest.mark.parametrize(("level", "answers"), [(5, [False, True]), (4, [None, None])])
-async def test_older_cluster_enqueues_the_job_but_cannot_tell_whether_it_existed(
-    app, memory, serve, refresh, level, answers
-):
-    memory.store.switch_to_level(level)
-    async with serve(app, workers=0):
-        jobs = [await refresh.aenqueue(1), await refresh.aenqueue(1)]
-        assert [job.existed for job in jobs] == answers
-        assert [*memory.store.jobs] == [jobs[0].id] == [jobs[1].id]
-        assert (await refresh.using(unique=None).aenqueue(1)).existed is False
-
-
 @pytest.mark.parametrize(("unique_while", "runs", "warnings"), [("incomplete", 1, 1), ("queued", 3, 0)])
 def test_job_that_enqueues_a_job_with_its_own_unique_key_gets_a_warning(
     app, quorker, caplog, unique_while, runs, warnings

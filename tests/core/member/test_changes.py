@@ -23,7 +23,6 @@ from quorker_core.member.changes import (
     check_successor,
     due_promotion,
     plan,
-    refuses_rows,
     table_in,
 )
 from quorker_core.member.log_time import stamp_of
@@ -209,18 +208,11 @@ def overfull_store(level: int) -> LoneStore:
 
 def test_overfull_store_still_records_membership_changes_and_upgrade_data() -> None:
     lone = overfull_store(6)
-    planned = plan(replace(THREE, refuses_rows=refuses_rows(lone.store)), ADD_FOUR)
+    planned = plan(THREE, ADD_FOUR)
     lone.apply(encode_entry(lone.lt, lone.wt, [planned.group]))
     assert table_in(lone.store).places[4] == MemberEntry(ADD_FOUR.address, votes=True)
     for command in (hold("why"), SetRangeInHash(MEMBERS_KEY, (("4", "directory"),))):
         assert lone.reply(command, lone.open())[0] == 0
-
-
-@pytest.mark.parametrize("asked", [ADD_FOUR, MemberChange(Action.REMOVE, 3)])
-def test_overfull_store_refuses_a_membership_change_at_format_level_5(asked: MemberChange) -> None:
-    view = replace(THREE, refuses_rows=refuses_rows(overfull_store(5).store))
-    with pytest.raises(Rejected, match="raise the limit"):
-        plan(view, asked)
 
 
 def test_overfull_store_lets_a_session_add_only_so_much_to_a_hash_of_the_cluster(

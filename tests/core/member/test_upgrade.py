@@ -1,16 +1,20 @@
-"""The leader raises the level once every member supports it, and no sooner."""
+"""The leader raises a level that it does not serve at once, and any other level once every member
+supports the next."""
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 import pytest
 
 from quorker_core.jobs.capacity import LEVEL_KEY
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob, SetRangeInHash
+from quorker_core.member.changes import rows_group
 from quorker_core.member.effects import LevelNeeded
-from quorker_core.member.log_time import level_in
+from quorker_core.member.log_time import batch_in, level_in
 from quorker_core.member.upgrade import FINISH, FOUNDED, RAISE_AFTER_MS, SOON_MS, Upgrade, finish, hold
+from quorker_core.raft.confchange import ChangeKind, ChangeStep, ConfigChange
 from quorker_core.raft.effects import Persist, Send
 from quorker_core.raft.messages import LEVEL, AppendEntries, Entry, EntryKind
 
@@ -258,3 +262,99 @@ def test_raise_that_a_transfer_prevents_is_made_when_the_transfer_is_given_up(up
 
 def test_entry_of_a_level_without_data_names_no_level() -> None:
     assert level_in(Entry(1, 2, b"", LEVEL)) == 0
+
+
+# ---------------------------------------------------------------------- levels that are not served
+
+
+def serve_from(cluster: Any, level: int, *nodes: int) -> None:
+    for node in nodes:
+        cluster.replicas[node].config = replace(cluster.replicas[node].config, serves_from=level)
+
+
+def written_in_term(replica: Any) -> list[int | str]:
+    """Return the raises and the batches of the replica's term, in the order of its log."""
+    raft = replica.raft
+    entries = [
+        each for each in raft.log.entries(raft.first_index, raft.last_index + 1) if each.term == raft.term
+    ]
+    return [level_in(each) or "commands" for each in entries if level_in(each) or batch_in(each)]
+
+
+@pytest.mark.parametrize("is_full", [False, True])
+def test_new_leader_raises_an_old_level_first_despite_a_hold_and_a_missing_member(
+    cluster: Any, is_full: bool
+) -> None:
+    cluster.submit(1, hold("not yet"))
+    serve_from(cluster, 8, 2)
+    for replica in cluster.replicas.values():
+        replica.disk_space(low=is_full)
+    cluster.cut = {3}
+    hand_over(cluster, 2)
+    cluster.replicas[2].disk_space(low=False)
+    assert cluster.submit(2, EnqueueJobs((NewJob("t"),))).value
+    first, *others = written_in_term(cluster.replicas[2])
+    assert (first, set(others)) == (8, {"commands"})
+    assert levels(cluster) == [8, 8, OLD]
+
+
+def test_commands_and_changes_of_members_wait_until_the_raise_is_applied(cluster: Any) -> None:
+    leader = cluster.replicas[1]
+    cluster.cut = {2, 3}
+    serve_from(cluster, 8, 1)
+    result = cluster.submit(1, EnqueueJobs((NewJob("t"),)))
+    removal = ConfigChange((ChangeStep(ChangeKind.REMOVE, 3),))
+    assert leader.change_members(removal, rows_group({3: None})) == 0
+    assert written_in_term(leader)[-1] == 8
+    cluster.cut = set()
+    cluster.advance(500)
+    assert result.value
+    assert written_in_term(leader).count(8) == 1
+
+
+def test_leader_applies_an_inherited_raise_before_it_draws_the_founding(cluster: Any) -> None:
+    serve_from(cluster, 8, 2)
+    cluster.replicas[1].raise_level(6)
+    hand_over(cluster, 2)
+    store = cluster.replicas[2].store
+    assert (store.level, store.token_offset) == (8, 0)
+    assert store.identity
+
+
+def test_raise_of_an_old_level_follows_a_failed_transfer(cluster: Any) -> None:
+    cluster.cut = {3}
+    cluster.replicas[1].transfer(3)
+    serve_from(cluster, 8, 1)
+    cluster.settle()
+    assert levels(cluster) == [OLD] * 3
+    cluster.advance(1_500)
+    assert levels(cluster) == [8, 8, OLD]
+
+
+def test_cluster_at_an_old_level_waits_for_the_level_above_the_oldest_served_one(cluster: Any) -> None:
+    serve_from(cluster, NEW, 1, 2, 3)
+    for node in (1, 2, 3):
+        start(cluster, node, NEWER)
+    hand_over(cluster, 2)
+    cluster.advance(RAISE_AFTER_MS - 2_000, step=500)
+    assert levels(cluster) == [NEW] * 3
+    cluster.advance(4_000)
+    assert levels(cluster) == [NEWER] * 3
+
+
+@pytest.mark.parametrize("founder_wrote_only_the_raise", [False, True])
+def test_new_cluster_serves_at_once_and_skips_the_wait_for_the_next_level(
+    unstarted: Any, founder_wrote_only_the_raise: bool
+) -> None:
+    serve_from(unstarted, NEW, 1, 2, 3)
+    if founder_wrote_only_the_raise:
+        unstarted.elect(1)
+        for node in (1, 2):
+            start(unstarted, node, NEWER)
+    else:
+        found(unstarted, NEWER, NEWER)
+    assert levels(unstarted) == [NEW] * 3
+    hand_over(unstarted, 2)
+    start(unstarted, 3, NEWER)
+    unstarted.advance(SOON_MS)
+    assert levels(unstarted) == [NEWER] * 3

@@ -5,10 +5,9 @@ from __future__ import annotations
 import pytest
 import trio
 
-from quorker_core.jobs.levels import NEWEST
 from quorker_jepsen_like.waiting import wait_until
 from tests.support.calls import count_up, enqueue, ignore_cancel, read_counter, receive
-from tests.support.local_cluster import LocalCluster, local_cluster
+from tests.support.local_cluster import LocalCluster
 
 pytestmark = pytest.mark.trio
 
@@ -26,17 +25,6 @@ async def count_many(cluster: LocalCluster, number: int, key: str) -> None:
     async with trio.open_nursery() as callers:
         for _ in range(10):
             callers.start_soon(caller)
-
-
-@pytest.mark.slow
-async def test_new_cluster_has_its_level_after_elect_even_if_another_member_led_first(tmp_path) -> None:
-    async with local_cluster(tmp_path, start=False) as cluster:
-        await cluster.start(1, 2)
-        await cluster.elect(1)
-        assert (await cluster.elect(2)).replica.store.level < NEWEST
-        await cluster.start(3)
-        await cluster.elect(2)
-        assert [node.replica.store.level for node in cluster.nodes] == [NEWEST] * 3
 
 
 @pytest.mark.slow

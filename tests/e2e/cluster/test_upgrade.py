@@ -13,7 +13,7 @@ import trio
 
 from quorker_core.errors import EXIT_USAGE, ConfigurationError, Rejected
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob, StartOptions
-from quorker_core.jobs.levels import NEWEST
+from quorker_core.jobs.levels import NEWEST, OLDEST_SERVED
 from quorker_core.member.upgrade import finish, hold
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.client.session_driver import LEVEL_HINT
@@ -23,7 +23,7 @@ from tests.support.local_cluster import LocalCluster, local_cluster
 pytestmark = pytest.mark.trio
 
 NEW, OLD = 4, 3
-old_cluster = partial(local_cluster, supports=OLD)
+old_cluster = partial(local_cluster, supports=OLD, serves_from=OLD)
 
 
 async def upgrade(cluster: LocalCluster, *numbers: int, supports: int = NEW) -> None:
@@ -51,12 +51,30 @@ async def test_new_cluster_begins_at_the_newest_level(tmp_path: Path) -> None:
 async def test_new_cluster_reaches_the_newest_level_although_its_members_restart_before(
     tmp_path: Path,
 ) -> None:
-    async with local_cluster(tmp_path, start=False) as cluster:
+    async with local_cluster(tmp_path, start=False, serves_from=NEWEST - 1) as cluster:
         await cluster.start(1, 2)
         await count_up(await cluster.wait_leader())
         await cluster.restart(1, 2)
         await cluster.start(3)
         await wait_level(cluster, NEWEST)
+
+
+@pytest.mark.slow
+async def test_held_old_level_is_raised_before_the_first_call_although_a_member_is_missing(
+    tmp_path: Path,
+) -> None:
+    async with local_cluster(tmp_path, supports=OLD) as cluster:
+        await count_up(await cluster.wait_leader())
+        await cluster[1].submit(hold("not yet"))
+        for number in (1, 2, 3):
+            await cluster.stop(number)
+            cluster.configs[number] = replace(cluster.configs[number], supports=NEWEST)
+        await cluster.start(1, 2)
+        assert await cluster[1].submit(EnqueueJobs((NewJob("t", start=StartOptions(tenant="acme")),)))
+        assert await read_counter(cluster[2], consistency="linearizable") == 1
+        await cluster.start(3)
+        await wait_level(cluster, OLDEST_SERVED)
+        await cluster.wait_equal()
 
 
 @pytest.mark.slow
@@ -157,7 +175,7 @@ async def test_member_of_an_older_version_is_refused_with_the_version_that_it_ne
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.ERROR)
-    async with local_cluster(tmp_path, start=False) as cluster:
+    async with local_cluster(tmp_path, start=False, serves_from=OLD) as cluster:
         cluster.configs[3] = replace(cluster.configs[3], supports=OLD)
         await cluster.start(1, 2)
         leader = await cluster.wait_leader()

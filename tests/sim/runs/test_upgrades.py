@@ -9,7 +9,7 @@ import pytest
 from quorker_core.jobs.commands.bounds import FIRST_LEVEL
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.store import JobStore
-from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Point, RaftKnobs, Trap
+from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind, Point, RaftKnobs, Trap
 from quorker_sim.cases.expansion import UPGRADES, expand
 from quorker_sim.cases.expansion_faults import OF_FIRST_STARTS
 from quorker_sim.cases.limits import check_case
@@ -87,10 +87,25 @@ def test_member_can_be_downgraded_only_before_the_level_is_raised(files: bool) -
 @pytest.mark.parametrize("voters", [1, 3])
 @pytest.mark.parametrize("point", OF_FIRST_STARTS)
 def test_new_cluster_does_not_wait_after_a_crash_during_its_first_start(point: Point, voters: int) -> None:
-    new = replace(CASE, voters=voters, chaos_ns=SECOND, jobs=JobsKnobs(colocated=voters, supports=NEW))
+    jobs = JobsKnobs(colocated=voters, supports=NEW, serves_from=NEW - 1)
+    new = replace(CASE, voters=voters, chaos_ns=SECOND, jobs=jobs)
     assert wait_before_raise_ms(new) * MS > new.chaos_ns + new.calm_ns
     for nth in range(1, 5):
         assert run_case(replace(new, traps=(Trap(point, nth, 200 * MS),))).violation is None, nth
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", [FaultKind.CRASH, FaultKind.DISK_LOW, FaultKind.FILE_FULL])
+def test_old_log_is_raised_although_members_crash_or_have_full_disks_meanwhile(kind: FaultKind) -> None:
+    """The member leads again soon after its upgrade, and the fault strikes at each step of that."""
+    work = tuple(Op(at_ms * MS, OpKind.ENQUEUE, 1) for at_ms in range(100, 900, 50))
+    for after_ms in range(2, 14):
+        fault = Fault((500 + after_ms) * MS, kind, 100 * MS, node=1)
+        jobs = JobsKnobs(clients=1, supports=OLD + after_ms % 5, serves_from=NEW)
+        case = replace(CASE, voters=1, chaos_ns=SECOND, jobs=jobs, plan=(*upgrade(1), fault), ops=work)
+        report = run_case(replace(case, disk=replace(case.disk, files=True, median_ns=2 * MS)))
+        assert report.violation is None, after_ms
+        assert "old log raised at once" in report.sometimes
 
 
 FOUND = (
@@ -118,6 +133,12 @@ def test_oracle_rejects_raising_the_level_without_a_members_support() -> None:
     for connected in ({1: NEW}, {1: NEW, 2: OLD}):
         with pytest.raises(Violation, match="raised when all support it"):
             members.on_raise(NEW, (1, 2), connected)
+
+
+def test_oracle_rejects_a_command_at_an_old_level() -> None:
+    Levels().on_commands(1, 5, NEW, NEW)
+    with pytest.raises(Violation, match="no command at an old level"):
+        Levels().on_commands(1, 5, NEW - 1, NEW)
 
 
 def test_oracle_rejects_sending_an_entry_of_a_newer_format_level_to_an_older_version() -> None:

@@ -195,14 +195,9 @@ async def test_jobs_are_completed_one_by_one_at_level_3(believed):
     assert (CompleteJobs in map(type, line.sent)) == (believed == NEWEST)
 
 
-async def test_idle_worker_declares_its_durable_tasks_after_the_level_has_risen(monkeypatch):
-    monkeypatch.setattr("quorker_transport.client.session_driver.monotonic_ms", lambda: 1000)
+async def test_worker_that_the_level_refuses_says_so(caplog):
     line = Line(level=4, believed=4)
-    (session,) = line.lone.store.sessions.values()
     async with line.driver.work(["default"], 1, lambda *_: None, durable=[("task", 7)]) as worker:
         line.deliver()
-        assert (session.slots, session.versions) == (1, {})
-        line.lone.raise_level(5)
-        line.driver.tick(worker.redeclare_at_ms)
-        line.deliver()
-        assert session.versions == {"task": 7}
+        assert not worker.takes_jobs
+        assert "gets no jobs until you restart it at a higher level" in caplog.text

@@ -19,7 +19,6 @@ from quorker_core.jobs.commands.catalogue import (
     SlotAllocation,
 )
 from quorker_core.jobs.records.limits import StoreLimits
-from quorker_core.jobs.store import JobStore
 from quorker_transport.member.memory import FIRST_WT, MemoryConnection, MemoryStore
 
 pytestmark = pytest.mark.trio
@@ -247,17 +246,3 @@ async def test_cancelled_command_is_not_applied(memory: MemoryStore) -> None:
         await enqueue(connection)
     assert scope.cancelled_caught
     assert (await connection.query("statistics", {})).value["jobs"] == 0
-
-
-async def test_worker_with_durable_tasks_works_at_level_4_and_declares_them_at_level_5(memory) -> None:
-    memory.store = JobStore(level=4)
-    client = memory.connect()
-    async with client.worker(["default"], 1, ignore, durable=[("task", 7)]) as worker:
-        await enqueue(client)
-        (grant,) = await worker.receive()
-        assert grant.steps is None
-        memory.store.raise_level(memory.store.applied_index + 1, 5)
-        for _ in range(2):  # The first of these grants makes the worker subscribe again.
-            worker.release_nowait(grant)
-            (grant,) = await worker.receive()
-        assert grant.steps.version == 7

@@ -350,7 +350,8 @@ def test_new_cluster_serves_at_once_and_skips_the_wait_for_the_next_level(
     if founder_wrote_only_the_raise:
         unstarted.elect(1)
         for node in (1, 2):
-            start(unstarted, node, NEWER)
+            unstarted.members[node].upgrade = Upgrade(unstarted.replicas[node], NEWER)
+        unstarted.members[2].peer_connected(1, NEWER)
     else:
         found(unstarted, NEWER, NEWER)
     assert levels(unstarted) == [NEW] * 3

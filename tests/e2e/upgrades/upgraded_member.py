@@ -1,4 +1,4 @@
-"""A member of this build that raises the level after a second. Takes the arguments of `run_member`.
+"""A member of this build that may die while it raises an old level. Takes the arguments of `run_member`.
 
 The first leader that raises it is killed in between if there is one of these files in the directory
 MOMENTS: `unsent`, when only its own disk has the raise; `acknowledged`, when another member has it
@@ -8,10 +8,6 @@ too, but this one has not heard of it.
 import os
 import signal
 from pathlib import Path
-
-from quorker_core.member import upgrade
-
-upgrade.RAISE_AFTER_MS = 1000  # set before the members' settings take it as their default
 
 from quorker.members.local_members import run_member
 from quorker_core.member.replica import Replica

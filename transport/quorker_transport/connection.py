@@ -225,6 +225,6 @@ class Connection(Protocol):
         The first queue is the most urgent, unless `division` says otherwise. `on_cancel(token,
         reason)` is called when a running job must stop. `tasks` has the names of the worker's
         tasks, which must pass `bounds.task_names`. `durable` has the name and version of each
-        durable task.steps`, and the worker must postpone them.
+        durable task.
         """
         ...

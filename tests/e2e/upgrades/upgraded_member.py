@@ -1,5 +1,6 @@
-"""A member of this build that may die while it raises an old level. Takes the arguments of `run_member`.
+"""A member of this build that may die while it raises an old level.
 
+It takes the arguments of `run_member`.
 The first leader that raises it is killed in between if there is one of these files in the directory
 MOMENTS: `unsent`, when only its own disk has the raise; `acknowledged`, when another member has it
 too, but this one has not heard of it.

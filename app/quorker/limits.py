@@ -14,9 +14,10 @@ from string import Formatter
 from typing import Final, Literal, TypeAlias
 
 from quorker.values.aliases import Annotation, Args, Kwargs
-from quorker.values.checks import SPELLINGS_MS, UNIT_PATTERN, Duration, checked_option, milliseconds
+from quorker.values.checks import Duration, checked_option, milliseconds
 from quorker.values.hints import fields_of, is_record, positional, with_fields
 from quorker.values.objects import secret_class
+from quorker_core.durations import SECOND_NS, UNIT_NS, UNIT_PATTERN
 from quorker_core.errors import InvalidInput
 from quorker_core.frozen import record
 from quorker_core.jobs.commands import bounds
@@ -159,7 +160,7 @@ def read_rate(value: object) -> Rate:
         raise InvalidInput(
             f'rate={value!r}: write "10/s", "100/m", "1/30s" (ms, s, m, h, d) or Rate(10, per=1)'
         )
-    return Rate(int(found[1]), int(found[2] or 1) * SPELLINGS_MS[found[3]] / 1000)
+    return Rate(int(found[1]), int(found[2] or 1) * UNIT_NS[found[3]] / SECOND_NS)
 
 
 def read_limit(value: Limit | int) -> Limit:

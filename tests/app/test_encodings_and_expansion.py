@@ -1,20 +1,20 @@
 """Files in the encodings of Windows tools, and small inputs that expand to huge ones."""
 
-import codecs
 from dataclasses import dataclass
 
 import pytest
 
-from quorker import App, BadPayload, InvalidInput, QuorkerError
+from quorker import App, BadPayload, InvalidInput
 from quorker.dashboard.guard import read_token
 from quorker.values.payload import encode_result
+from quorker_core.errors import ConfigurationError
 from quorker_sim.cases import scenario
 from quorker_transport.network.credential_files import open_secrets
 
 SECRET = "a-secret-that-is-long-enough-for-a-token"
 SCENARIO = 'voters = 3\nchaos = "1s"\n'
 OPERATION = '[[ops]]\nat = "1ms"\nkind = "propose"\nnode = 0\n'
-ENCODINGS = ["utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"]
+OTHER_ENCODINGS = ["utf-16", "utf-16-le", "utf-16-be", "utf-32"]
 
 
 def saved(path, text, encoding):
@@ -22,34 +22,33 @@ def saved(path, text, encoding):
     return path
 
 
-@pytest.mark.parametrize("encoding", ENCODINGS)
-def test_secret_token_and_scenario_files_are_read_in_every_supported_text_encoding(tmp_path, encoding):
-    secret = saved(tmp_path / "secret", SECRET, encoding)
-    assert open_secrets(secret).value == (secret.read_bytes().strip(), SECRET.encode())
+def test_secret_token_and_scenario_files_may_have_a_byte_order_mark(tmp_path):
+    secret = saved(tmp_path / "secret", SECRET, "utf-8-sig")
+    assert open_secrets(secret).value == open_secrets(secret.read_text("utf-8")) == (SECRET.encode(),)
     assert read_token(secret) == SECRET
     text = SCENARIO + OPERATION
-    assert scenario.load(saved(tmp_path / "one.toml", text, encoding)) == scenario.parse(text, name="one")
+    assert scenario.load(saved(tmp_path / "one.toml", text, "utf-8-sig")) == scenario.parse(text, name="one")
 
 
-@pytest.mark.parametrize("mark", [b"", codecs.BOM_UTF8, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE])
-@pytest.mark.parametrize("length", [16, 31, 32])
-def test_binary_secret_that_begins_like_a_byte_order_mark_is_accepted_unchanged(mark, length):
-    secret = mark + bytes(range(200, 200 + length))
-    assert open_secrets(secret)[0] == secret
+@pytest.mark.parametrize("encoding", OTHER_ENCODINGS)
+def test_token_and_scenario_files_in_another_encoding_are_refused_with_the_cause(tmp_path, encoding):
+    with pytest.raises(ConfigurationError, match=r"UTF-16.*save the file as UTF-8"):
+        read_token(saved(tmp_path / "token", SECRET, encoding))
+    with pytest.raises(InvalidInput, match=r"UTF-16.*save the file as UTF-8"):
+        scenario.load(saved(tmp_path / "one.toml", SCENARIO, encoding))
 
 
-def test_member_with_utf16_secret_files_accepts_the_current_and_the_next_secret(tmp_path, caplog):
+def test_secret_in_another_encoding_matches_only_the_same_bytes(tmp_path):
     key = saved(tmp_path / "key", SECRET, "utf-16")
-    following = saved(tmp_path / "key.next", SECRET.upper(), "utf-16")
     app = App("shop")
     with App("shop").node(tmp_path / "data", workers=0, secret=key, profile="fast") as member:
-        for secret in (SECRET, SECRET.upper(), key, following):
-            with app.connect(member.address, secret=secret):
-                assert app.monitoring.jobs() is not None
-        with pytest.raises(QuorkerError, match="secret"), app.connect(member.address, secret=SECRET * 2):
+        with app.connect(member.address, secret=key):
+            assert app.monitoring.jobs() is not None
+        with (
+            pytest.raises(ConfigurationError, match="same encoding"),
+            app.connect(member.address, secret=SECRET),
+        ):
             pass
-    assert open_secrets(key).value[:2] == (key.read_bytes().strip(), following.read_bytes().strip())
-    assert "save both as UTF-8 without a mark" in caplog.text
 
 
 @dataclass

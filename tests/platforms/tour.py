@@ -39,7 +39,6 @@ OF_OTHER_EXTRAS = (
     "matplotlib",
     "prometheus_client",
     "redis",
-    "watchfiles",
 )
 ONLY_ELSEWHERE = ("node", "worker tasks:app", "dev tasks:app", "demo", "wal data", "restore file data",
                   "doctor --data data", "backup file --data data", "status --address unix:data")  # fmt: skip

@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import errno
 import os
+import stat
 import sys
 from collections.abc import Generator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from typing import Final
 
 from quorker_transport.systems import IS_WINDOWS
@@ -62,18 +63,31 @@ def sync_parent(path: str) -> None:
             raise
 
 
-def make_directories(path: str) -> None:
-    """Create the directory at this absolute path and its missing parents, with durable names.
+def make_directories(path: str, mode: int = 0o777) -> None:
+    """Create the directory at this absolute path and its missing parents, with durable names. Only
+    the directory itself gets `mode`.
 
     The deepest directory that exists is synced too, because the process that has created it may not
     have got that far. Its parents need no sync, as each was synced before it got a child.
     """
     parent = os.path.dirname(path)
-    if parent != path and not os.path.isdir(path):
+    if parent != path and not _is_directory(path):
         make_directories(parent)
-        with suppress(FileExistsError):
-            os.mkdir(path)
+        os.scandir(parent).close()  # Create nothing in a parent that this user cannot open to sync it.
+        try:
+            os.mkdir(path, mode)
+        except FileExistsError:
+            if not _is_directory(path):  # Otherwise another process has just created it.
+                raise
     sync_parent(path)
+
+
+def _is_directory(path: str) -> bool:
+    """Like `os.path.isdir`, but raise errors such as that of a failed device."""
+    try:
+        return stat.S_ISDIR(os.stat(path).st_mode)
+    except (FileNotFoundError, NotADirectoryError):
+        return False
 
 
 @contextmanager

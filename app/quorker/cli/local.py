@@ -23,6 +23,7 @@ from quorker.runtime.importing import require_module
 from quorker.values.failure import sole_member
 from quorker_core.disk.storage_open import describe_storage
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput, QuorkerError
+from quorker_core.optional import installed_by
 from quorker_transport.directory.disk import LOCK, lock_directory
 from quorker_transport.directory.errors import errors_naming
 from quorker_transport.network.endpoint import parse_endpoint
@@ -58,7 +59,8 @@ async def dev(app: str, *, options: DevOptions = DevOptions()) -> None:
     `quorker node`.
     """
     refuse_windows("`quorker dev`")
-    from quorker.members.dev_server import DevMembers, DevServer  # Only this command needs it.
+    with installed_by("quorker[cli]"):
+        from quorker.members.dev_server import DevMembers, DevServer  # Only this command needs it.
 
     check_range("--nodes", options.nodes, 1, NODES_MAX)
     require_module(app)

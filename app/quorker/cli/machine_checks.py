@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Final, cast
 
 from quorker.cli.check_results import CheckResult, judged
+from quorker.runtime.cpus import cpu_quota, times_throttled
 from quorker_core.errors import InvalidInput
 from quorker_core.wire.frames import WireLimits
 from quorker_transport.directory.disk import read_lock
@@ -41,7 +42,6 @@ UNSAFE_FILE_SYSTEMS: Final = {
     "nfs4": "its locks and syncs are not reliable",
 }
 MOUNTS: Final = Path("/proc/self/mountinfo")
-CGROUPS: Final = Path("/sys/fs/cgroup")
 _PROCESS: Final = re.compile(r"process (\d+) on \S+ \(boot (\S+)\)")
 _FILES: Final = re.compile(r"^Max open files +(\d+|unlimited)", re.MULTILINE)
 
@@ -128,11 +128,11 @@ def check_space(directory: Path) -> CheckResult:
     return judged("disk space", text, free, max(GIB, size // 20), LOW_BYTES, remedy, low=True)
 
 
-def check_processor(process: int | None, cgroups: Path = CGROUPS) -> CheckResult:
+def check_processor(process: int | None, root: str = "") -> CheckResult:
     """Check the CPU quota of a container or service, and whether the quota has caused
     throttling."""
-    groups = Path(f"/proc/{process or 'self'}/cgroup")
-    quota, throttled = _cpu_limits(groups.read_text() if groups.exists() else "", cgroups)
+    quota = cpu_quota(process, root)
+    throttled = times_throttled(process, root)
     text = "no quota" if quota is None else f"a quota of {quota:g} CPUs"
     if quota is not None and quota < 1:
         return CheckResult("warning", "processor", text, "give each member at least one CPU")
@@ -140,27 +140,6 @@ def check_processor(process: int | None, cgroups: Path = CGROUPS) -> CheckResult
         remedy = "remove the CPU limit, because each pause looks like a dead member"
         return CheckResult("warning", "processor", f"{text}, throttled {throttled:,} times", remedy)
     return CheckResult("ok", "processor", text)
-
-
-def _cpu_limits(groups: str, cgroups: Path) -> tuple[float | None, int]:
-    """Return the CPU quota of a cgroup (None without one) and how often it was throttled."""
-    for line in groups.splitlines():
-        _, controllers, path = line.split(":", 2)
-        if controllers and "cpu" not in controllers.split(","):
-            continue
-        root = cgroups / "cpu" if controllers else cgroups
-        for directory in (root / path.lstrip("/"), root):  # A container sees its cgroup as the root.
-            with suppress(OSError, ValueError):
-                return _cpu_limits_in(directory, is_v1=bool(controllers))
-    return None, 0
-
-
-def _cpu_limits_in(directory: Path, *, is_v1: bool) -> tuple[float | None, int]:
-    names = ("cpu.cfs_quota_us", "cpu.cfs_period_us") if is_v1 else ("cpu.max",)
-    quota, period = " ".join((directory / name).read_text() for name in names).split()
-    reported = dict(line.split() for line in (directory / "cpu.stat").read_text().splitlines())
-    cpus = None if quota in ("max", "-1") else int(quota) / int(period)
-    return cpus, int(reported.get("nr_throttled", 0))
 
 
 def check_file_system(directory: Path, mounts: str) -> CheckResult:

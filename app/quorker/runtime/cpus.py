@@ -1,5 +1,4 @@
-"""Counts the CPUs that this process may use, which in a container are fewer than the machine
-has."""
+"""Counts the CPUs that a process may use, which in a container are fewer than the machine has."""
 
 from __future__ import annotations
 
@@ -10,29 +9,44 @@ from contextlib import suppress
 
 
 def usable_cpus(root: str = "") -> int:
-    """Return the lowest of the CPU affinity and the CPU quotas of the process's cgroups, rounded
-    up."""
+    """Return the lower of this process's CPU affinity and CPU quota, rounded up."""
     allowed = getattr(os, "sched_getaffinity", None)  # Only Linux has it.
     cpus = len(allowed(0)) if allowed else os.cpu_count() or 1
-    quotas = [quota for folder in _cgroup_folders(root) if (quota := _quota(folder)) > 0]
-    return math.ceil(min([cpus, *quotas]))
+    return math.ceil(min(cpus, cpu_quota(None, root) or cpus))
 
 
-def _cgroup_folders(root: str) -> Iterator[str]:
-    """Yield the cgroups of this process and their ancestors, whose quotas apply too.
+def cpu_quota(process: int | None, root: str = "") -> float | None:
+    """Return the lowest quota of the cgroups of a process in CPUs, or None if they have none."""
+    quotas = [quota for folder in _cgroup_folders(process, root) if (quota := _quota(folder)) > 0]
+    return min(quotas, default=None)
+
+
+def times_throttled(process: int | None, root: str = "") -> int:
+    """Return how often a quota has paused the cgroups of a process."""
+    times = 0
+    for folder in _cgroup_folders(process, root):
+        with suppress(OSError, ValueError):
+            reported = dict(line.split() for line in _read(f"{folder}/cpu.stat").splitlines())
+            times += int(reported.get("nr_throttled", 0))
+    return times
+
+
+def _cgroup_folders(process: int | None, root: str) -> Iterator[str]:
+    """Yield the cgroups of a process, by default of this one, and their ancestors, whose quotas
+    apply too.
 
     A container may see its own cgroup at the top of the mount while /proc names its path on the
     host. The folders of that path do not exist then, and the last ancestor is the right one.
     """
     try:
-        lines = _read(f"{root}/proc/self/cgroup").splitlines()
+        lines = _read(f"{root}/proc/{process or 'self'}/cgroup").splitlines()
     except OSError:
         return
     for line in lines:
         _, controllers, path = line.split(":", 2)
         if not controllers or "cpu" in controllers.split(","):  # Version 2 of cgroups names no controllers.
             mount = f"{root}/sys/fs/cgroup/{'cpu' if controllers else ''}"
-            names = path.split("/")
+            names = path.rstrip("/").split("/")
             yield from (os.path.join(mount, *names[:depth]) for depth in range(len(names), 0, -1))
 
 

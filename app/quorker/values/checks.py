@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import getpass
 import math
-import re
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
-from itertools import pairwise
 from typing import Final, Literal, TypeAlias, TypeVar
 
 from quorker.runtime.late_imports import platform
+from quorker_core.durations import SECOND_NS, exact_nanoseconds
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import BadCommand
@@ -23,36 +22,17 @@ T = TypeVar("T")
 Duration: TypeAlias = float | timedelta | str
 """Seconds, a timedelta, or text such as "250ms", "90s", "10 min", "1h30m" or "7d"."""
 
-UNIT_MS: Final = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
-_WORDS: Final = {"second": "s", "minute": "m", "hour": "h", "day": "d"}
-SPELLINGS_MS: Final = {
-    **UNIT_MS,
-    "min": UNIT_MS["m"],
-    **{word + plural: UNIT_MS[unit] for word, unit in _WORDS.items() for plural in ("", "s")},
-}
-"""Maps each spelling of a time unit to its length in milliseconds. Every spelling that quorker
-prints is included."""
-UNIT_PATTERN: Final = "|".join(sorted(SPELLINGS_MS, key=len, reverse=True))
-_PART: Final = re.compile(rf"([1-9][0-9]{{0,2}}(?:,[0-9]{{3}})+|[0-9]+(?:\.[0-9]+)?) ?({UNIT_PATTERN}) ?")
-_PARTS: Final = re.compile(f"(?:{_PART.pattern})+")
-
 
 def parse_duration(text: str) -> float | None:
-    """Return the seconds that a text stands for, or None if the text is not a duration.
-
-    Python code, the HTTP API, the command line and quorker.toml all use this parser. A number
-    without a unit counts seconds, and the caller checks its range. Several parts must go from the
-    largest unit to the smallest, so that a slip such as "1m30m" is not taken for 31 minutes.
-    """
-    if not _PARTS.fullmatch(text.strip()):
-        try:
-            return float(text)
-        except ValueError:
-            return None
-    parts = [(float(number.replace(",", "")), SPELLINGS_MS[unit]) for number, unit in _PART.findall(text)]
-    if any(first <= second for (_, first), (_, second) in pairwise(parts)):
+    """Return the seconds that a text stands for, or None if the text is not a duration. A number
+    without a unit counts seconds. The caller checks the range."""
+    nanoseconds = exact_nanoseconds(text)
+    if nanoseconds is not None:
+        return float(nanoseconds / SECOND_NS)
+    try:
+        return float(text)
+    except ValueError:
         return None
-    return sum(number * unit for number, unit in parts) / 1000
 
 
 def milliseconds(value: Duration, what: str) -> int:

@@ -6,32 +6,18 @@ Cases hold only integers. Each conversion is exact or refused.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable
 from dataclasses import dataclass
 from decimal import Decimal
-from itertools import pairwise
 from typing import Final, TypeGuard
 
+from quorker_core.durations import UNIT_NS, exact_nanoseconds
 from quorker_core.errors import InvalidInput
 from quorker_core.packing import Decoded
 from quorker_sim.world.naming import FILTERED
 from quorker_sim.world.randomness import MILLION
 
-_NS: Final = {
-    "s": 10**9,
-    "ms": 10**6,
-    "us": 10**3,
-    "ns": 1,
-    "m": 60 * 10**9,
-    "min": 60 * 10**9,
-    "h": 3_600 * 10**9,
-    "d": 86_400 * 10**9,
-}
 _SHOWN: Final = ("s", "ms", "us", "ns")
-_WORDS: Final = {"second": "s", "minute": "m", "hour": "h", "day": "d"}
-_PART: Final = re.compile(r"(\d+(?:\.\d+)?) ?(?:(second|minute|hour|day)s?|(ns|us|ms|s|min|m|h|d)) ?")
-_DURATION: Final = re.compile(f"([-+]?)(?:{_PART.pattern})+")
 MESSAGES: Final = tuple(FILTERED.values())
 
 
@@ -74,22 +60,19 @@ def instant_ns(instant: str | int) -> int:
 
 def duration_text(ns: int) -> str:
     """Return the shortest exact text for a duration."""
-    name = next((name for name in _SHOWN if abs(ns) >= _NS[name]), "s")
-    text = f"{Decimal(ns) / _NS[name]:f}"
+    name = next((name for name in _SHOWN if abs(ns) >= UNIT_NS[name]), "s")
+    text = f"{Decimal(ns) / UNIT_NS[name]:f}"
     return (text.rstrip("0").rstrip(".") if "." in text else text) + name
 
 
 def _read_duration(value: object, unit_ns: int) -> int:
-    found = _DURATION.fullmatch(value) if isinstance(value, str) else None
-    if found is None:
-        raise BadValue('is not a duration; write one such as "1.2s", "400ms" or "250us"')
-    parts = [(Decimal(number), _NS[unit or _WORDS[word]]) for number, word, unit in _PART.findall(found[0])]
-    if any(first <= second for (_, first), (_, second) in pairwise(parts)):
-        raise BadValue('is not a duration; go from the largest unit to the smallest, as in "1m30s"')
-    units = Decimal(f"{found[1]}1") * sum(number * ns for number, ns in parts) / unit_ns
-    if units != units.to_integral_value():
+    nanoseconds = exact_nanoseconds(value) if isinstance(value, str) else None
+    if nanoseconds is None:
+        raise BadValue('is not a duration; write one such as "1.2s", "400ms", "250us" or "1m30s"')
+    units, rest = divmod(nanoseconds, unit_ns)
+    if rest:
         raise BadValue(f"is finer than the smallest step of {duration_text(unit_ns)}")
-    return int(units)
+    return units
 
 
 def _duration(unit_ns: int) -> Unit:
@@ -149,8 +132,8 @@ def _write_message(number: int) -> int | str:
 
 WHOLE: Final = Unit("number", _read_whole, lambda number: number)
 NANOSECONDS: Final = _duration(1)
-MICROSECONDS: Final = _duration(_NS["us"])
-MILLISECONDS: Final = _duration(_NS["ms"])
+MICROSECONDS: Final = _duration(UNIT_NS["us"])
+MILLISECONDS: Final = _duration(UNIT_NS["ms"])
 FRACTION: Final = Unit("fraction", _read_fraction, lambda parts: parts / MILLION)
 CHANCE: Final = Unit("fraction", _read_chance, lambda parts: parts / MILLION)
 NODES: Final = Unit("nodes, such as [1, 2]", _read_nodes, _write_nodes)

@@ -86,14 +86,16 @@ def test_setting_that_cannot_be_used_is_refused(options_from, lines, message):
         options_from("node", lines)
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_file_with_windows_encodings_and_line_endings_is_read(options_from, encoding):
-    assert options_from("node", 'cluster = "café"\r', encoding).cluster == "café"
+def test_file_with_a_byte_order_mark_and_windows_line_endings_is_read(options_from):
+    assert options_from("node", 'cluster = "café"\r', "utf-8-sig").cluster == "café"
 
 
-def test_file_in_another_encoding_is_refused(options_from):
-    with pytest.raises(ConfigurationError, match="byte 21 is not valid UTF-8: save the file as UTF-8"):
-        options_from("node", 'cluster = "café"', "cp1252")
+@pytest.mark.parametrize(
+    ("encoding", "cause"), [("cp1252", "byte 21 is not valid UTF-8"), ("utf-16", "like text in UTF-16")]
+)
+def test_file_in_another_encoding_is_refused(options_from, encoding, cause):
+    with pytest.raises(ConfigurationError, match=f"{cause}.*: save the file as UTF-8"):
+        options_from("node", 'cluster = "café"', encoding)
 
 
 def test_tilde_is_the_home_directory(options_from, tmp_path, monkeypatch):

@@ -122,20 +122,17 @@ def test_unsafe_file_systems_are_found(kind, result):
         ({"cpu.max": "max 100000", "cpu.stat": "nr_throttled 0"}, None),
     ],
 )
-@pytest.mark.linux
-def test_processor_quota_is_found(tmp_path, files, said):
+@pytest.mark.parametrize(("cgroups", "mount"), [("0::/", ""), ("4:cpu,cpuacct:/docker/a", "cpu")])
+def test_processor_quota_is_found(tmp_path, files, said, cgroups, mount):
     """The quota is read from the files of cgroups version 2 and version 1."""
-    for root in (tmp_path / "2", tmp_path / "1/cpu"):
-        root.mkdir(parents=True)
-        for name, text in files.items():
-            (root / name).write_text(text + "\n")
-    quota, period = files["cpu.max"].split()
-    (tmp_path / "1/cpu/cpu.cfs_quota_us").write_text(quota.replace("max", "-1"))
-    (tmp_path / "1/cpu/cpu.cfs_period_us").write_text(period)
-    version = (
-        "1" if any(line.split(":")[1] for line in Path("/proc/self/cgroup").read_text().splitlines()) else "2"
-    )
-    found = check_processor(None, tmp_path / version)
+    if mount:
+        quota, period = files["cpu.max"].replace("max", "-1").split()
+        files = {"cpu.cfs_quota_us": quota, "cpu.cfs_period_us": period, "cpu.stat": files["cpu.stat"]}
+    texts = {f"sys/fs/cgroup/{mount}/{name}": text for name, text in files.items()}
+    for name, text in (texts | {"proc/7/cgroup": cgroups}).items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text + "\n")
+    found = check_processor(7, str(tmp_path))
     assert (found.result, found.found) == (("warning", said) if said else ("ok", "no quota"))
 
 

@@ -16,7 +16,7 @@ import trio
 
 from quorker import NO_RETRY, App
 from quorker.cli import main
-from quorker.members.dev_server import polled_changes, source_changes
+from quorker.members.dev_server import source_changes
 from quorker_core.errors import EXIT_OK, EXIT_USAGE
 from quorker_jepsen_like.commands import COMMAND
 from quorker_jepsen_like.waiting import wait_until
@@ -162,8 +162,7 @@ async def test_members_keep_running_when_new_code_cannot_be_imported(tmp_path: P
 
 
 @pytest.mark.trio
-@pytest.mark.parametrize("watch", [source_changes, polled_changes])
-async def test_only_changes_of_python_files_are_noticed(tmp_path: Path, watch: type) -> None:
+async def test_only_changes_of_python_files_are_noticed(tmp_path: Path) -> None:
     (tmp_path / "below").mkdir()
     (tmp_path / ".venv").mkdir()
     changed: set[str] = set()
@@ -179,7 +178,7 @@ async def test_only_changes_of_python_files_are_noticed(tmp_path: Path, watch: t
                     await trio.sleep(0.1)
 
             nursery.start_soon(write_until_noticed)
-            async with aclosing(watch(tmp_path)) as changes:
+            async with aclosing(source_changes(tmp_path)) as changes:
                 changed |= await anext(changes)
     assert changed == {"below/module.py"}
 

@@ -46,10 +46,11 @@ def use_cli(shell):
     with shell.start(NODE) as wait_for:
         address = wait_for(r"127\.0\.0\.1:[1-9]\d*")
         assert "leader" in shell.run(f"quorker status --address {address} --cluster shop")
+    assert shell.python(DEV) == "tasks.py\n"
 
 
 DEV = """
-import pathlib, sys, trio
+import pathlib, trio
 from quorker.members.dev_server import source_changes
 
 async def edit():
@@ -61,17 +62,12 @@ async def main():
     async with trio.open_nursery() as nursery:
         nursery.start_soon(edit)
         changes = source_changes(pathlib.Path.cwd())
-        print(*await anext(changes), "watchfiles" in sys.modules)
+        print(*await anext(changes))
         await changes.aclose()
         nursery.cancel_scope.cancel()
 
 trio.run(main)
 """
-
-
-def use_dev(shell):
-    assert "Run APP" in shell.run("quorker dev --help")
-    assert shell.python(DEV) == "tasks.py True\n"
 
 
 TYPED = """

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ssl
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -343,6 +344,17 @@ def test_unusable_files_are_reported(authority: Authority, tmp_path: Path) -> No
         with pytest.raises(ConfigurationError) as raised:
             Tls(paths)
         assert str(named) in str(raised.value)
+
+
+@pytest.mark.parametrize("file", ["certificate", "key", "authority"])
+def test_file_in_utf16_is_refused_with_the_cause(authority, tmp_path, file):
+    good = authority.paths("node1.example.org")
+    other = tmp_path / "other.pem"
+    other.write_text(getattr(good, file).read_text(), "utf-8-sig", newline="\r\n")
+    assert Tls(replace(good, **{file: other})).lifetimes == Tls(good).lifetimes
+    other.write_text(getattr(good, file).read_text(), "utf-16")
+    with pytest.raises(ConfigurationError, match=r"other\.pem.*UTF-16.*save the file as UTF-8"):
+        Tls(replace(good, **{file: other}))
 
 
 def test_changed_certificate_files_are_read_again_if_they_are_valid(

@@ -16,8 +16,9 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import Any, Final, NamedTuple, NoReturn, TypeAlias
 
-from quorker_core.errors import ConfigurationError
+from quorker_core.errors import ConfigurationError, InvalidInput
 from quorker_core.raft.messages import NodeId
+from quorker_core.text_files import decode_text
 from quorker_transport.network.certificates import (
     Lifetime,
     decode_certificate,
@@ -108,12 +109,25 @@ def _load(context: ssl.SSLContext, paths: TlsPaths) -> None:
     try:
         context.load_cert_chain(paths.certificate, paths.key, partial(_refuse_password, paths.key))
     except (OSError, ValueError) as error:  # SSLError is an OSError
+        _require_text(paths.certificate, paths.key)
         text = f"tls certificate {paths.certificate} with key {paths.key} cannot be used: {error}"
         raise ConfigurationError(text) from error
     try:
         context.load_verify_locations(paths.authority)
     except (OSError, ValueError) as error:
+        _require_text(paths.authority)
         raise ConfigurationError(f"tls authority {paths.authority} cannot be used: {error}") from error
+
+
+def _require_text(*paths: Path) -> None:
+    """Name the encoding if it is why OpenSSL has refused a file, because its own error does not."""
+    for path in paths:
+        try:
+            decode_text(path.read_bytes())
+        except OSError as error:
+            raise ConfigurationError(f"tls file {path} cannot be read: {error}") from error
+        except InvalidInput as error:
+            raise ConfigurationError(f"tls file {path} cannot be used: {error}, in the PEM format") from None
 
 
 def _refuse_password(key: Path) -> NoReturn:

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import sys
-import time
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
@@ -14,6 +13,7 @@ from cyclopts import Parameter
 
 from quorker.cli.output import print_fields, print_json, print_note
 from quorker.cli.sim.failures import print_failure
+from quorker.cli.sim.progress import campaign_progress
 from quorker.cli.sim.runs import Jobs, Output, Scheduler, Time, check_budget, process_count, writing
 from quorker.cli.values import DurationOption, option
 from quorker_core.errors import EXIT_INTERRUPTED, EXIT_OK, EXIT_REFUSED, InvalidInput
@@ -51,8 +51,6 @@ from quorker_sim.world.not_tested import require_assertions
 from quorker_sim.world.phrases import counted
 
 SEEDS: Final = 1000  # Each profile runs this many seeds unless --seeds or --time is given.
-LINE_EVERY_S: Final = 10.0
-REDRAW_EVERY_S: Final = 0.2
 SHRINK_SECONDS: Final = 30
 FAULTS_LISTED: Final = 3
 ShrinkTime: TypeAlias = Annotated[
@@ -171,12 +169,12 @@ def run_campaign(
     options: FuzzOptions, plan: FuzzPlan, totals: Totals, chunks: Iterator[Chunk] | None = None
 ) -> ResultKeeper:
     """Run a campaign until its end or Ctrl-C, show its progress, and add its runs to `totals`."""
-    keeper = ResultKeeper(options, ProgressLine(sys.stderr.isatty(), plan, totals.runs))
-    try:
-        FuzzCampaign(plan, totals, keeper.on_chunk, chunks).run()
-    except KeyboardInterrupt:
-        keeper.is_interrupted = True
-    keeper.progress.end()
+    with campaign_progress(plan, totals.runs) as show:
+        keeper = ResultKeeper(options, show)
+        try:
+            FuzzCampaign(plan, totals, keeper.on_chunk, chunks).run()
+        except KeyboardInterrupt:
+            keeper.is_interrupted = True
     return keeper
 
 
@@ -186,7 +184,7 @@ class ResultKeeper:
     not stop the campaign."""
 
     options: FuzzOptions
-    progress: ProgressLine
+    show_progress: Callable[[Totals], None]
     unwritten: dict[Path, OSError] = field(default_factory=dict[Path, OSError])
     is_interrupted: bool = False
 
@@ -200,7 +198,7 @@ class ResultKeeper:
             self.unwritten.pop(state, None)  # A newer state replaces the unwritten one.
             with self._noting(state):
                 save_state(state, totals)
-        self.progress.show(totals)
+        self.show_progress(totals)
 
     def warn_of_unwritten(self) -> None:
         for path, error in self.unwritten.items():
@@ -212,33 +210,6 @@ class ResultKeeper:
             yield
         except OSError as error:
             self.unwritten[path] = error
-
-
-class ProgressLine:
-    """Shows progress on stderr. A terminal gets one line that is redrawn, and a file gets a new
-    line every 10 s."""
-
-    def __init__(self, is_terminal: bool, plan: FuzzPlan, done_before: int) -> None:
-        self._is_terminal = is_terminal
-        self._wanted = sum(plan.seeds_of(profile) or 0 for profile in plan.profiles) or None
-        self._before = done_before
-        self._begun = self._shown = time.monotonic()
-        self._drawn = False
-
-    def show(self, totals: Totals) -> None:
-        now = time.monotonic()
-        if now - self._shown < (REDRAW_EVERY_S if self._is_terminal else LINE_EVERY_S):
-            return
-        self._shown = now
-        self._drawn = True
-        rate = (totals.runs - self._before) / max(now - self._begun, 1e-9)
-        of_all = "" if self._wanted is None else f" of {self._wanted}"
-        text = f"{totals.runs}{of_all} runs, {rate:.0f} runs/s, {len(totals.failures)} violations"
-        sys.stderr.write(f"\r{text}\x1b[K" if self._is_terminal else f"{text}\n")
-
-    def end(self) -> None:
-        if self._is_terminal and self._drawn:
-            sys.stderr.write("\r\x1b[K")
 
 
 def failure_document(failure: FailedSeed) -> dict[str, object]:

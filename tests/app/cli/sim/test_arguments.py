@@ -47,22 +47,16 @@ def test_pytest_names_the_right_command_too():
         Replay("shop.py:other")
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_report_of_races_has_the_encodings_of_a_scenario(encoding):
-    Path("races.toml").write_text(RACES, encoding)
+def test_report_of_races_may_have_a_byte_order_mark():
+    Path("races.toml").write_text(RACES, "utf-8-sig")
     assert Replay("races.toml").belongs_to("", "shop.py:races")
 
 
-@pytest.mark.parametrize(
-    ("line", "words"),
-    [("a." * 200 + "a = 1", "dotted parts"), ("a = " + "[" * 5000, "too deeply")],
-    ids=["key", "list"],
-)
-def test_report_of_races_has_the_limits_of_a_scenario(capsys, line, words):
-    Path("races.toml").write_text(RACES + line)
+def test_report_of_races_with_too_deep_nesting_is_refused(capsys):
+    Path("races.toml").write_text(RACES + "a = " + "[" * 5000)
     assert main(["sim", "replay", "races.toml"]) == EXIT_USAGE
-    assert words in capsys.readouterr().err
-    with pytest.raises(InvalidInput, match=words):
+    assert "too deeply" in capsys.readouterr().err
+    with pytest.raises(InvalidInput, match="too deeply"):
         Replay("races.toml")
-    with pytest.raises(InvalidInput, match=words):
+    with pytest.raises(InvalidInput, match="too deeply"):
         read_saved(Path("races.toml"))

@@ -13,7 +13,8 @@ import pytest
 
 from quorker.cli import main
 from quorker.cli.sim import fuzz
-from quorker.cli.sim.fuzz import FuzzOptions, ProgressLine
+from quorker.cli.sim.fuzz import FuzzOptions
+from quorker.cli.sim.progress import campaign_progress
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, EXIT_USAGE
 from quorker_core.raft.state import RaftState
 from quorker_sim.cases.lease_situations import Stake
@@ -239,26 +240,26 @@ def test_usage_errors_are_one_line(capsys: Capture, line: str, complaint: str) -
     assert told.err.count("\n") == 1
 
 
-def progress(monkeypatch: pytest.MonkeyPatch, times: list[float], *, is_terminal: bool) -> list[str]:
-    """The progress lines of a campaign of 100 runs at these times."""
-    clock = iter([0.0, *times])
-    monkeypatch.setattr("quorker.cli.sim.fuzz.time.monotonic", lambda: next(clock))
-    said: list[str] = []
-    monkeypatch.setattr("sys.stderr", SimpleNamespace(write=said.append))
-    shown = ProgressLine(is_terminal, FuzzPlan(("short",), 100), 0)
-    for _ in times:
-        shown.show(Totals(runs=30))
-    shown.end()
-    return said
+def progress(monkeypatch, capsys, times, *, is_terminal):
+    """Return what a campaign of 100 runs prints, if it does 30 more runs by each of these times."""
+    clock = SimpleNamespace(now=0.0)
+    monkeypatch.setattr("tqdm.std.time", lambda: clock.now)
+    monkeypatch.setattr("sys.stderr.isatty", lambda: is_terminal)
+    with campaign_progress(FuzzPlan(("short",), 100), 0) as show:
+        for number, now in enumerate(times, 1):
+            clock.now = now
+            show(Totals(runs=30 * number))
+    return capsys.readouterr().err
 
 
-def test_progress_is_redrawn_on_a_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
-    line = "\r30 of 100 runs, 30 runs/s, 0 violations\x1b[K"
-    assert progress(monkeypatch, [0.1, 1.0, 1.1], is_terminal=True) == [line, "\r\x1b[K"]
+def test_progress_is_redrawn_on_a_terminal(monkeypatch, capsys):
+    shown = progress(monkeypatch, capsys, [0.1, 3.0, 3.1], is_terminal=True)
+    assert re.fullmatch(r"\r60 of 100 runs, 20.00 runs/s, 0 violations\r +\r", shown)
 
 
-def test_progress_is_printed_every_ten_seconds_if_the_output_is_not_a_terminal(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    said = progress(monkeypatch, [1.0, 15.0, 16.0, 30.0], is_terminal=False)
-    assert said == ["30 of 100 runs, 2 runs/s, 0 violations\n", "30 of 100 runs, 1 runs/s, 0 violations\n"]
+def test_progress_is_printed_every_ten_seconds_if_the_output_is_not_a_terminal(monkeypatch, capsys):
+    shown = progress(monkeypatch, capsys, [15.0, 16.0, 30.0], is_terminal=False)
+    assert [" ".join(line.split()) for line in shown.strip().split("\n")] == [
+        "30 of 100 runs, 2.00 runs/s, 0 violations",
+        "90 of 100 runs, 3.00 runs/s, 0 violations",
+    ]

@@ -296,7 +296,7 @@ def test_long_replay_shows_its_progress_only_on_a_terminal(
     file = tmp_path / "late.toml"
     file.write_text('cluster = {}\nops = [{ at = "60s", kind = "enqueue" }]')
     command = ["sim", "replay", str(file), *options]
-    monkeypatch.setattr("quorker.cli.sim.progress.monotonic", itertools.count(step=10).__next__)
+    monkeypatch.setattr("tqdm.std.time", itertools.count(step=10).__next__)
     assert main(command) == EXIT_OK
     piped = capsys.readouterr()
     assert not piped.err
@@ -306,9 +306,9 @@ def test_long_replay_shows_its_progress_only_on_a_terminal(
     seconds = [*map(int, re.findall(r"seed 0: (\d+) s simulated; the plan ends at 60 s", shown.err))]
     assert seconds == sorted(seconds)
     assert seconds[0] < seconds[-1]
-    assert shown.err.endswith("\r\x1b[K")
+    assert shown.err.endswith(" \r")
     assert shown.out == piped.out
-    monkeypatch.setattr("quorker.cli.sim.progress.monotonic", lambda: 0)
+    monkeypatch.setattr("tqdm.std.time", lambda: 0)
     assert main(command) == EXIT_OK
     assert not capsys.readouterr().err
 

@@ -126,6 +126,21 @@ async def test_uploads(tmp_path):
     assert statuses == [413, 200, 503, *[200] * UPLOADS.at_most]
 
 
+@pytest.mark.parametrize(
+    ("content_type", "content", "cause"),
+    [
+        ("multipart/form-data", b"", "boundary"),
+        ("multipart/form-data; boundary=B", b"no parts", "cannot be read"),
+        ("multipart/form-data; boundary=B", upload_of()["content"][:-7] * 21 + b"--B--", "Too many files"),
+    ],
+    ids=["no boundary", "no parts", "too many files"],
+)
+async def test_malformed_upload_is_refused(tmp_path, content_type, content, cause):
+    async with dashboard(tmp_path) as (browser, _, _):
+        answer = await browser.post("/timeline", content=content, headers={"Content-Type": content_type})
+    assert (answer.status_code, cause in answer.text) == (400, True)
+
+
 @reaches("Concurrent callers that wait for a result", WAITING_CALLERS.at_most)
 async def test_callers_that_wait_for_a_result(tmp_path):
     limit = WAITING_CALLERS.at_most

@@ -150,7 +150,7 @@ def test_guide_to_databases_runs_as_printed_and_its_fix_passes(tmp_path):
     session = run_guide("simulate/databases.md", tmp_path)
     tickets = tmp_path / "tickets_sim.py"
     without_search, _, _ = tickets.read_text().partition("print(")
-    tickets.write_text(without_search.replace("durable=False", ""))
+    tickets.write_text(without_search.replace("Redis()", "Redis(durable=True)"))
     session.run("quorker sim test tickets_sim.py --seeds 20", "...every guarantee held...")
 
 

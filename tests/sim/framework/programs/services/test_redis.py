@@ -201,6 +201,36 @@ def test_crash_keeps_only_the_keys_of_a_durable_server(durable, kept):
     assert run_script(script, {"cache": Redis(durable=durable)}).check().history[-1].value == (kept, [False])
 
 
+def counters_after(fault, last_command="PING"):
+    """Return what the seeds read after three increments, another command and the fault."""
+
+    def write():
+        cache = connect()
+        for _ in range(3):
+            cache.incr("n")
+        cache.execute_command(last_command)
+
+    def script(cluster, client):
+        yield client.call(write)
+        yield cluster.inject(fault, "cache", duration=1)
+        yield cluster.sleep(100)
+        yield client.call(lambda: connect().get("n"))
+
+    runs = [run_script(script, CACHE, seed=seed).check() for seed in range(30)]
+    for run in runs:
+        assert run.history[-1].value == "3" or "loses the writes of the last" in run.outline()
+    return {run.history[-1].value for run in runs}
+
+
+def test_crash_goes_back_to_any_earlier_state_by_default():
+    assert counters_after("crash") == {None, "1", "2", "3"}
+
+
+@pytest.mark.parametrize(("fault", "command"), [("stop", "PING"), ("crash", "SAVE"), ("crash", "BGSAVE")])
+def test_shutdown_and_save_keep_all_keys(fault, command):
+    assert counters_after(fault, command) == {"3"}
+
+
 def draw_from_everything():
     letters = "a b c d e f g h"
     commands = (

@@ -7,12 +7,15 @@ the client that has waited longest, before any other command can take it, as in 
 from __future__ import annotations
 
 import math
+import signal
 from collections.abc import Callable
+from random import Random
 from typing import Final
 
 import trio
 
 from quorker_sim.framework.programs.network.tcp import Connection
+from quorker_sim.framework.programs.processes.process import here
 from quorker_sim.framework.programs.services.redis.interpreter import Interpreter, Server
 from quorker_sim.framework.programs.services.redis.resp import (
     ProtocolError,
@@ -21,6 +24,7 @@ from quorker_sim.framework.programs.services.redis.resp import (
     encoded,
     take_command,
 )
+from quorker_sim.framework.programs.services.redis.snapshots import Snapshots
 from quorker_sim.framework.programs.services.redis.story import (
     Narrator,
     command_text,
@@ -29,6 +33,7 @@ from quorker_sim.framework.programs.services.redis.story import (
 )
 from quorker_sim.framework.programs.services.service import Engine, Session
 from quorker_sim.stories.events import EventKind
+from quorker_sim.world.randomness import key
 from quorker_sim.world.violation import Violation
 
 HANDSHAKE: Final = (b"AUTH", b"CLIENT", b"HELLO")  # Drivers send these commands, some with a password.
@@ -52,17 +57,30 @@ class RedisSession(Session):
 class RedisEngine(Engine[RedisSession]):
     _server: Server
 
-    def __init__(self, port: int, *, is_durable: bool) -> None:
+    def __init__(self, port: int, *, is_durable: bool | None) -> None:
         super().__init__(port)
         self._is_durable = is_durable
         self._has_started = False
+        self._is_shutting_down = False
+        self._snapshots: Snapshots | None = None
         self._blocked: list[RedisSession] = []
 
     async def serve(self) -> None:
-        if not (self._has_started and self._is_durable):
+        if not self._has_started or self._is_durable is False:
             self._server = Server()
             self._has_started = True
+        if self._is_durable is None:
+            process = here()
+            random = Random(key(process.site.case.seed, "snapshots", process.name, process.computer.starts))
+            self._snapshots = Snapshots(self._server.checkpoint, random)
+            self._is_shutting_down = False
+            process.handlers[signal.SIGTERM] = self._shut_down
         await super().serve()
+
+    def _shut_down(self, number: int, _: object) -> None:
+        self._is_shutting_down = True
+        self.process.handlers[number] = signal.SIG_DFL
+        self.process.on_signal(number)
 
     def accept(self, connection: Connection, number: int) -> RedisSession:
         return RedisSession(connection, number, self._server)
@@ -74,8 +92,17 @@ class RedisEngine(Engine[RedisSession]):
         for each in self.sessions:
             self._close(each)
         self._server.forget_unsaved()
-        if not (self._is_durable or self.process.site.is_over):
-            self.process.site.tell(self.process.name, EventKind.NOTE, "loses all keys", outlined=1)
+        if not self.process.site.is_over and (loss := self._lose_writes()):
+            self.process.site.tell(self.process.name, EventKind.NOTE, loss, outlined=1)
+
+    def _lose_writes(self) -> str:
+        """Drop what the ended process had not saved, and return the words for that."""
+        if self._snapshots is None:
+            return "" if self._is_durable else "loses all keys"
+        age = None if self._is_shutting_down else self._snapshots.go_back()
+        if age is None:
+            return ""
+        return f"loses the writes of the last {age:.3f} s, as it has no later snapshot and is not `durable`"
 
     def step(self) -> float:
         for each in [each for each in self._blocked if each.is_gone]:
@@ -131,6 +158,8 @@ class RedisEngine(Engine[RedisSession]):
             self._warn(session, f"raises {type(error).__name__} for")
         self._tell_command(session)
         self._tell_messages()
+        if self._snapshots is not None and (name := session.command[0].upper()) not in HANDSHAKE:
+            self._snapshots.after_command(name)
         for each in self.sessions:
             if each.interpreter.is_killed and not each.is_closing:  # by CLIENT KILL
                 self._close(each)

@@ -20,16 +20,19 @@ class Redis(Service):
     `CONFIG SET`. Keys that remain keep their expiry times.
 
     Args:
-        durable: Whether a crash keeps all keys, as with `appendfsync always`, or none.
+        durable: What a crash keeps. By default it keeps only the last snapshot, as a real Redis
+            does. A shutdown, `SAVE` and `BGSAVE` save a snapshot, and the seed adds others at
+            random moments. True keeps all keys, as with `appendfsync always`. False keeps none,
+            as with `save ""`.
         port: The port on which it listens.
     """
 
     stateful_clients = ("celery", "dramatiq", "kombu")
 
-    def __init__(self, *, durable: bool = True, port: int = 6379) -> None:
+    def __init__(self, *, durable: bool | None = None, port: int = 6379) -> None:
         super().__init__(port)
-        if type(durable) is not bool:
-            raise InvalidInput(f"durable is {durable!r}: it must be True or False")
+        if durable is not None and type(durable) is not bool:
+            raise InvalidInput(f"durable is {durable!r}: it must be True or False, or be left out")
         self._is_durable = durable
         _require_fakeredis()
 

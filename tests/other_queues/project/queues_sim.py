@@ -36,7 +36,8 @@ def simulation_of(queue):
                 yield self.cluster.sleep(1000)
             raise AssertionError(f"the jobs {sorted(self.accepted - finished)} have not run")
 
-    store = {"cache": Redis()} if queue in ("arq", "dramatiq") else {"db": Postgres(f"{module}:setup")}
+    is_on_redis = queue in ("arq", "dramatiq")
+    store = {"cache": Redis(durable=True)} if is_on_redis else {"db": Postgres(f"{module}:setup")}
     programs = Programs({**store, "worker": f"{module}:worker"}, expected_errors=[SystemExit])
     return Simulation(programs, Jobs, wait_seconds=WAIT_SECONDS + 20)
 

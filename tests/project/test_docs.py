@@ -116,6 +116,7 @@ def test_every_extra_is_used_by_the_source(extra: str) -> None:
     text = "\n".join(path.read_text() for part in ("app", "sim") for path in (ROOT / part).rglob("*.py"))
     needs = {re.split(r"[<>=;\[ ]", need)[0].replace("-", "_") for need in EXTRAS[extra]} - {"quorker"}
     needs = {name.removesuffix("_api") for name in needs}  # opentelemetry-api
+    needs -= {"python_multipart"}  # Starlette imports it to read forms.
     assert {name for name in needs if not re.search(rf"\b{name}\b", text)} == set()
 
 

@@ -132,4 +132,4 @@ def test_fsync_error_that_has_not_struck_ends_with_the_other_faults():
             assert (yield client.ask(1, "write")).ok
 
     with pytest.raises(NotTested, match="fsync-error"):  # It has had no effect.
-        Simulation(Hosts(Syncs), WritesInCheck, faults=[]).run(0).check()
+        Simulation(Hosts(Syncs), WritesInCheck, faults=[]).check()

@@ -24,10 +24,11 @@ from quorker.retry import (
     own_headers,
     require_own,
 )
+from quorker.runtime.django_connections import refusing_sync_queries
 from quorker.values.aliases import UserFunction
 from quorker.values.checks import Duration, mapping_of, milliseconds
 from quorker.values.differences import warn_once
-from quorker.values.failure import MESSAGE_CHARS_MAX, Failure
+from quorker.values.failure import MESSAGE_CHARS_MAX, Failure, note_remedy_for_loop
 from quorker.values.payload import decode_call, decode_result, encode_result
 from quorker.values.typed_values import typed_arguments
 from quorker_core.errors import ConfigurationError, InvalidInput, QuorkerError
@@ -53,6 +54,9 @@ class Filter:
 
     `order` is a class attribute that is 0 by default. If `enqueuing` or `enqueued` is async,
     callers must enqueue with `aenqueue`.
+
+    In the worker, async hooks run on the default event loop of the App, and sync hooks on the
+    worker's own trio loop. So no hook may call Django's sync ORM there.
 
     Sync hooks, and async hooks on trio, share their thread-local state with a task on trio. quorker
     adds no `await` between `performing`, the task, `performed` and `electing`, even for large
@@ -446,9 +450,10 @@ async def call_hooks(call: CallHooks) -> None:
 
 
 async def call_hook(hook: Hook, argument: object) -> None:
-    answer = hook(argument)
-    if answer is not None:
-        await answer
+    with refusing_sync_queries():
+        answer = hook(argument)
+        if answer is not None:
+            await answer
 
 
 def call_hooks_blocking(call: CallHooks) -> None:
@@ -469,6 +474,8 @@ def call_hooks_blocking(call: CallHooks) -> None:
 
 def log_error(hook: Hook) -> None:
     """Log the exception that is being handled as an error of this hook."""
+    if error := sys.exception():
+        note_remedy_for_loop(error)
     logger.exception("%s raised; it is ignored", _name(hook))
 
 

@@ -188,6 +188,6 @@ class _StandIn(App):
         app = self.including_app()
         return super().read_result(task, value) if app is None else app.read_result(task, value)
 
-    def loop_of(self, function: UserFunction) -> Loop:
+    def default_loop(self) -> Loop:
         app = self.including_app()
-        return super().loop_of(function) if app is None else app.loop_of(function)
+        return super().default_loop() if app is None else app.default_loop()

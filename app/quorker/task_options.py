@@ -85,10 +85,10 @@ class RegisteringOptions(TypedDict, total=False):
     replaces the first one with a warning, unless the module was reloaded. So let a factory of
     tasks choose their names: `name=f"export_{region}"`."""
     runs_in: RunsIn | None
-    """An `async def` runs on "asyncio" or "trio"; the default is asyncio unless the program uses
-    trio. A sync function runs in a worker "process", or in a "thread" of the worker, which cannot
-    be killed at its timeout. `App(runs_in=...)` changes the default. If a decorator wraps an async
-    function in a regular function, set `runs_in` on that task."""
+    """An `async def` runs on "asyncio" or "trio"; the default is asyncio, unless your own trio code
+    opens the worker. A sync function runs in a worker "process", or in a "thread" of the worker,
+    which cannot be killed at its timeout. `App(runs_in=...)` changes the default. If a decorator
+    wraps an async function in a regular function, set `runs_in` on that task."""
     hide: Sequence[str]
     """Arguments that the dashboard and commands show as `<hidden>`, such as `["token"]`. To hide
     everything that `*args` or `**kwargs` takes, name that parameter: `["kwargs"]`."""

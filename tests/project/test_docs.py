@@ -146,7 +146,7 @@ def test_reference_describes_every_name_and_long_parameter_list():
     shown = loader.modules_collection["quorker.application.App"].all_members
     assert "is_connected" in shown
     assert [
-        name for name in shown if re.fullmatch("(?!_).*gateways?|filters_for|loop_of|read_result", name)
+        name for name in shown if re.fullmatch("(?!_).*gateways?|filters_for|default_loop|read_result", name)
     ] == []
 
     members = [member for entry in entries for name, member in entry.members.items() if name[0] != "_"]

@@ -30,9 +30,10 @@ _NO_ASYNCIO: Final = (
     "trio.run received unrecognized yield message",
 )
 """These messages begin the errors that asyncio code gets outside of an asyncio loop."""
-_NO_TRIO: Final = "must be called from async context"
-_BLOCKS_ASYNCIO: Final = (
-    "You cannot call this from an async context",  # Django's ORM
+_NO_TRIO: Final = ("must be called from async context", "Task got bad yield")
+"""These messages begin the errors that trio code gets outside of a trio loop."""
+_SYNC_ORM: Final = "You cannot call this from an async context"
+_NESTED_LOOP: Final = (
     "You cannot use AsyncToSync in the same thread as an async event loop",
     "asyncio.run() cannot be called from a running event loop",
 )
@@ -191,18 +192,39 @@ def sole_member(error: BaseException) -> BaseException:
     return sole_member(members[0]) if len(members) == 1 else error
 
 
-def _message_of(error: BaseException) -> str:
+def _text_of(error: BaseException) -> str:
     try:
-        text = str(error)
+        return str(error)
     except Exception as broken:  # noqa: BLE001  # user code runs in __str__
-        text = f"<its message cannot be shown: {type(broken).__name__}>"
-    if isinstance(error, (AttributeError, RuntimeError, TypeError)) and text.startswith(_NO_ASYNCIO):
-        text += ' (asyncio code needs an asyncio task: an async def with @app.task(runs_in="asyncio"))'
-    elif isinstance(error, RuntimeError) and text == _NO_TRIO:
-        text += ' (trio code needs a trio task: an async def with @app.task(runs_in="trio"))'
-    elif text.startswith(_BLOCKS_ASYNCIO):
-        text += ' (this call blocks, and the task runs on asyncio: await its async form, make the task a sync function, or set runs_in="trio")'
+        return f"<its message cannot be shown: {type(broken).__name__}>"
+
+
+def _message_of(error: BaseException) -> str:
+    text = _text_of(error)
+    if remedy := _remedy_for_loop(error, text):
+        text += f" ({remedy})"
     return without_surrogates(text)[:MESSAGE_CHARS_MAX]
+
+
+def _remedy_for_loop(error: BaseException, text: str) -> str:
+    """Return what to do about an error that comes from running on the wrong event loop, or ""."""
+    if isinstance(error, (AttributeError, RuntimeError, TypeError)) and text.startswith(_NO_ASYNCIO):
+        return 'asyncio code needs an async def on asyncio: pass runs_in="asyncio" to the task or the App'
+    if isinstance(error, RuntimeError) and text.startswith(_NO_TRIO):
+        return 'trio code needs an async def on trio: pass runs_in="trio" to the task or the App'
+    if text.startswith(_SYNC_ORM):
+        return "the sync ORM would block the event loop: use its async methods, or make the task a sync function"
+    if text.startswith(_NESTED_LOOP):
+        return "an asyncio loop runs here already: use await, or make the task a sync function"
+    return ""
+
+
+def note_remedy_for_loop(error: BaseException) -> None:
+    """Add a note with the remedy if the error comes from running on the wrong event loop. This is
+    for the errors of hooks that are raised or logged, and do not become a `Failure`."""
+    sole = sole_member(error)
+    if remedy := _remedy_for_loop(sole, _text_of(sole)):
+        error.add_note(remedy)
 
 
 def _user_traceback(error: BaseException) -> TracebackType | None:

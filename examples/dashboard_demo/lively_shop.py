@@ -17,7 +17,7 @@ PHOTOS: Final = ("teapot", "lamp", "bicycle", "chair")
 MERCHANTS: Final = ("acme", "globex", "initech")
 ROWS: Final = 400
 
-app = App("shop")
+app = App("shop", runs_in="trio")
 
 
 @app.task(queue="payments", retry=TWICE)

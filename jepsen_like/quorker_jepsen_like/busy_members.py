@@ -23,7 +23,7 @@ FUNCTIONS: Final = 8
 TICK_SECONDS: Final = 0.02
 PATIENCE_SECONDS: Final = 120.0
 
-app = App("busy")
+app = App("busy", runs_in="trio")
 
 
 @app.task

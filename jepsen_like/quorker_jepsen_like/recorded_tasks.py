@@ -40,7 +40,7 @@ def compute(seconds: float, ballast: bytes) -> None:
 
 
 def recorded_app() -> App:
-    made = App("recorded")
+    made = App("recorded", runs_in="trio")
     made.task(deliver)
     made.task(compute)
     made.task(poison)

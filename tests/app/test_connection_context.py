@@ -288,7 +288,7 @@ def test_closing_does_not_wait_for_a_task_that_ignores_cancellation(
     monkeypatch.setattr(worker_module, "TEAR_DOWN_SECONDS", 0.05)
     started, closed, saw = threading.Event(), threading.Event(), list[bool]()
 
-    @app.task
+    @app.task(runs_in="trio")
     async def stubborn() -> None:
         started.set()
         with trio.CancelScope(shield=True):

@@ -10,8 +10,9 @@ from contextlib import contextmanager
 from typing import Any, Final, NamedTuple
 
 import sniffio
+import trio
 
-from quorker_transport.assumptions import assumption
+from quorker_transport.assumptions import assumption, in_own_thread
 
 
 class LoopState(NamedTuple):
@@ -25,6 +26,7 @@ class LoopState(NamedTuple):
 
 
 NO_LOOP: Final = LoopState()
+_TRIO_CONTEXT: Final = getattr(sys.modules.get("trio._core._run"), "GLOBAL_RUN_CONTEXT", None)
 
 
 def current_state() -> LoopState:
@@ -49,6 +51,33 @@ def seeming(new: LoopState) -> Generator[None]:
         yield
     finally:
         _change(current_state(), before)
+
+
+@contextmanager
+def as_trio_task(task: trio.lowlevel.Task | None) -> Generator[None]:
+    """Make trio see this task as the running one until the block ends.
+
+    An asyncio loop that runs inside a trio task passes None. Otherwise trio code in an asyncio job
+    would pass a test although it fails in a worker, or damage the cancel scopes of that trio task.
+    """
+    state: dict[str, object] = vars(_TRIO_CONTEXT) if _trio_task_can_be_hidden() else {}
+    before = state.pop("task", None)
+    if task is not None:
+        state["task"] = task
+    try:
+        yield
+    finally:
+        state.pop("task", None)
+        if before is not None:
+            state["task"] = before
+
+
+@assumption("trio's record of the running task", otherwise="trio code in an asyncio task may pass a test")
+def _trio_task_can_be_hidden() -> bool:
+    async def look() -> bool:
+        return vars(_TRIO_CONTEXT).get("task") is trio.lowlevel.current_task()
+
+    return in_own_thread(lambda: trio.run(look))
 
 
 def _change(old: LoopState, new: LoopState) -> None:

@@ -26,7 +26,7 @@ import trio
 
 from quorker.client.gateway import sync_code
 from quorker.client.job_threads import shares_objects
-from quorker.testing.loop_state import NO_LOOP, seeming
+from quorker.testing.loop_state import NO_LOOP, as_trio_task, seeming
 from quorker.worker.loops import AsyncioLoop, Start
 from quorker_transport.assumptions import assumption
 
@@ -118,7 +118,7 @@ class SteppedLoop(asyncio.SelectorEventLoop):
         while True:
             # If an asyncio task raises `SystemExit`, keep the loop running. Whoever awaits that
             # task still gets it.
-            with outside_of_loops(), suppress(SystemExit):
+            with outside_of_loops(), as_trio_task(None), suppress(SystemExit):
                 self.run_forever()
             if not self._idle_seconds:
                 await trio.lowlevel.checkpoint()

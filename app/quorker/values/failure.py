@@ -32,6 +32,10 @@ _NO_ASYNCIO: Final = (
 """These messages begin the errors that asyncio code gets outside of an asyncio loop."""
 _NO_TRIO: Final = ("must be called from async context", "Task got bad yield")
 """These messages begin the errors that trio code gets outside of a trio loop."""
+_OTHER_LOOP: Final = (
+    '{0} code needs an async def on {0}: pass runs_in="{0}" to the task, or to the App for all its '
+    "tasks, hooks and filters"
+)
 _SYNC_ORM: Final = "You cannot call this from an async context"
 _NESTED_LOOP: Final = (
     "You cannot use AsyncToSync in the same thread as an async event loop",
@@ -209,11 +213,13 @@ def _message_of(error: BaseException) -> str:
 def _remedy_for_loop(error: BaseException, text: str) -> str:
     """Return what to do about an error that comes from running on the wrong event loop, or ""."""
     if isinstance(error, (AttributeError, RuntimeError, TypeError)) and text.startswith(_NO_ASYNCIO):
-        return 'asyncio code needs an async def on asyncio: pass runs_in="asyncio" to the task or the App'
+        return _OTHER_LOOP.format("asyncio")
     if isinstance(error, RuntimeError) and text.startswith(_NO_TRIO):
-        return 'trio code needs an async def on trio: pass runs_in="trio" to the task or the App'
+        return _OTHER_LOOP.format("trio")
     if text.startswith(_SYNC_ORM):
-        return "the sync ORM would block the event loop: use its async methods, or make the task a sync function"
+        return (
+            "the sync ORM would block the event loop: use its async methods, or move the query to a sync task"
+        )
     if text.startswith(_NESTED_LOOP):
         return "an asyncio loop runs here already: use await, or make the task a sync function"
     return ""

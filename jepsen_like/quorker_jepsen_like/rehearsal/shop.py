@@ -57,7 +57,7 @@ async def send_welcome(user: int) -> str:
 
 def shop_app(directory: Path) -> App:
     """Return the app, whose large values are kept below `directory`."""
-    app = App("shop", large_values=str(directory / "large"))
+    app = App("shop", runs_in="trio", large_values=str(directory / "large"))
     for task in (deliver, resize, mirror, charge_card, send_welcome):
         app.task(task)
     app.task(retry=NO_RETRY)(reject)

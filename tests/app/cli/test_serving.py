@@ -19,7 +19,7 @@ pytestmark = pytest.mark.slow
 TASKS = """
 import trio
 from quorker import App
-app = App("slow")
+app = App("slow", runs_in="trio")
 
 @app.task
 async def wait_for(file: str) -> str:

@@ -19,7 +19,7 @@ from pathlib import Path
 import trio
 from quorker import App
 
-app = App("shop")
+app = App("shop", runs_in="trio")
 
 def note(what: str) -> None:
     with Path("notes").open("a") as file:
@@ -96,7 +96,6 @@ def app():
 def test_worker_waits_for_the_cluster_and_releases_unfinished_jobs_at_exit(run, app, tmp_path):
     (address,) = free_addresses(1)
     worker = run("worker", "shop:app", "--address", f"{address},127.0.0.1:1", "--shutdown-timeout", "0")
-    assert "trio runs end, wait_for, because the module shop imports trio" in worker.stderr.readline()
     assert "connection refused" in worker.stderr.readline()
     assert any("waiting for the cluster: " in line and "start one with" in line for line in worker.stderr)
     member = run("node", "--cluster", "shop", "--listen", address)

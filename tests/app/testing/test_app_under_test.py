@@ -52,7 +52,7 @@ def test_nothing_runs_before_drain(app: App, quorker: AppUnderTest) -> None:
 def test_async_tasks_and_sync_ones_run_on_the_thread_of_the_test(app: App, quorker: AppUnderTest) -> None:
     threads: list[threading.Thread] = []
 
-    @app.task
+    @app.task(runs_in="trio")
     async def on_trio() -> str:
         await trio.lowlevel.checkpoint()
         threads.append(threading.current_thread())
@@ -332,7 +332,7 @@ def test_jobs_run_by_queue_and_priority(app: App, quorker: AppUnderTest) -> None
 def test_sleeping_task_moves_the_clock(app: App, quorker: AppUnderTest) -> None:
     seen: list[str] = []
 
-    @app.task
+    @app.task(runs_in="trio")
     async def sleep() -> None:
         await trio.sleep(7200)
         seen.append("woke")
@@ -351,7 +351,7 @@ def test_sleeping_task_moves_the_clock(app: App, quorker: AppUnderTest) -> None:
 
 
 def test_async_task_is_stopped_at_its_timeout(app: App, quorker: AppUnderTest) -> None:
-    @app.task(timeout=30, retry=NO_RETRY)
+    @app.task(timeout=30, retry=NO_RETRY, runs_in="trio")
     async def outlast() -> None:
         await trio.sleep(3600)
 
@@ -430,11 +430,11 @@ def test_drain_raises_if_a_task_enqueues_itself_forever(app: App, quorker: AppUn
 
 
 def test_drain_raises_an_error_that_names_a_job_that_waits_forever(app: App, quorker: AppUnderTest) -> None:
-    @app.task
+    @app.task(runs_in="trio")
     async def wait() -> None:
         await trio.sleep_forever()
 
-    @app.task
+    @app.task(runs_in="trio")
     async def poll() -> None:
         for _ in range(1_000_000):
             await trio.sleep(1)
@@ -482,7 +482,7 @@ def test_locks_are_exclusive_and_are_released(app: App, quorker: AppUnderTest) -
 def test_jobs_that_need_the_same_lock_wait_their_turn_or_time_out(app: App, quorker: AppUnderTest) -> None:
     order: list[str] = []
 
-    @app.task(retry=NO_RETRY)
+    @app.task(retry=NO_RETRY, runs_in="trio")
     async def work(name: str, timeout: float | None = None) -> None:
         async with app.lock("a", timeout=timeout):
             order.append(f"{name} in")
@@ -506,7 +506,7 @@ def test_jobs_that_need_the_same_lock_wait_their_turn_or_time_out(app: App, quor
 async def check_in_async_code() -> None:
     app = App("async")
 
-    @app.task(retry=Retry(max=1, delays=[60]))
+    @app.task(retry=Retry(max=1, delays=[60]), runs_in="trio")
     async def double(x: int) -> int:
         await trio.lowlevel.checkpoint()
         if current_job.attempt == 1 and x < 0:
@@ -551,7 +551,7 @@ def test_app_testing_works_on_asyncio() -> None:
 async def test_jobs_sleep_by_the_simulated_clock_in_a_trio_test(
     app: App, quorker: AppUnderTest, autojump_clock: trio.abc.Clock
 ) -> None:
-    @app.task
+    @app.task(runs_in="trio")
     async def sleep() -> None:
         await trio.sleep(3600)
 

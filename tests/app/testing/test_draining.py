@@ -16,7 +16,7 @@ WORK_SECONDS = 0.05
 
 
 def test_task_that_waits_for_a_thread_is_neither_stuck_nor_timed_out(app, quorker):
-    @app.task(retry=NO_RETRY)
+    @app.task(retry=NO_RETRY, runs_in="trio")
     async def convert(limit):
         with trio.fail_after(limit or float("inf")):
             await trio.to_thread.run_sync(time.sleep, WORK_SECONDS, abandon_on_cancel=True)
@@ -31,7 +31,7 @@ def test_task_that_waits_for_a_thread_is_neither_stuck_nor_timed_out(app, quorke
 def test_timeout_ends_the_wait_for_a_thread(app, quorker):
     over = threading.Event()
 
-    @app.task
+    @app.task(runs_in="trio")
     async def hang():
         with trio.move_on_after(WORK_SECONDS) as scope:
             await trio.to_thread.run_sync(over.wait, abandon_on_cancel=True)
@@ -58,7 +58,7 @@ def test_thread_of_a_job_can_enqueue_another_job_and_wait_until_it_has_run(app, 
         helper.enqueue()
         return ran.wait(30)
 
-    @app.task(retry=NO_RETRY)
+    @app.task(retry=NO_RETRY, runs_in="trio")
     async def outer():
         return await trio.to_thread.run_sync(enqueue_and_wait)
 
@@ -69,7 +69,7 @@ def test_thread_of_a_job_can_enqueue_another_job_and_wait_until_it_has_run(app, 
 
 
 def test_drain_stops_a_job_that_enqueues_itself_forever_even_if_it_uses_threads(app, quorker):
-    @app.task
+    @app.task(runs_in="trio")
     async def again():
         await trio.to_thread.run_sync(time.sleep, WORK_SECONDS / 10)
         await again.aenqueue()

@@ -107,7 +107,7 @@ async def get_loop() -> None:
 def test_asyncio_code_in_a_trio_task_gets_a_hint(call: Callable[[], Coroutine[Any, Any, Any]]) -> None:
     with pytest.raises((AttributeError, RuntimeError, TypeError)) as caught:
         trio.run(call)
-    assert describe(caught.value).message.endswith('an async def with @app.task(runs_in="asyncio"))')
+    assert 'pass runs_in="asyncio" to the task' in describe(caught.value).message
 
 
 async def wait_on_trio() -> None:
@@ -117,9 +117,7 @@ async def wait_on_trio() -> None:
 def test_trio_code_in_an_asyncio_task_gets_a_hint() -> None:
     with pytest.raises(RuntimeError) as caught:
         asyncio.run(wait_on_trio())
-    assert describe(caught.value).message.endswith(
-        '(trio code needs a trio task: an async def with @app.task(runs_in="trio"))'
-    )
+    assert 'pass runs_in="trio" to the task' in describe(caught.value).message
 
 
 def test_unrelated_errors_get_no_hint_about_event_loops() -> None:

@@ -14,7 +14,6 @@ import trio
 
 from quorker import NO_RETRY, App, JobCancelled, JobFailed, OpenConnection, current_job
 from quorker.worker import loops
-from quorker.worker.loops import open_asyncio_loop
 from quorker_core.errors import ConfigurationError
 
 Serve = Callable[..., AbstractAsyncContextManager[OpenConnection]]
@@ -208,25 +207,3 @@ async def test_calls_in_one_loop_iteration_wake_the_asyncio_thread_once(monkeypa
         for _ in range(50):
             nursery.start_soon(loop.run, lambda: asyncio.sleep(0))
     assert sizes == [50]
-
-
-@pytest.mark.trio
-async def test_no_call_waits_for_the_asyncio_loop_after_a_batch_has_run():
-    async with open_asyncio_loop() as loop:
-        async with trio.open_nursery() as nursery:
-            for _ in range(5):
-                nursery.start_soon(loop.run, lambda: asyncio.sleep(0))
-        assert not loop.has_waiting_calls()
-
-
-@pytest.mark.trio
-async def test_call_waits_for_the_asyncio_loop_until_its_end_is_reported():
-    seen = []
-
-    async def ends():
-        asyncio.get_running_loop().call_soon(lambda: seen.append(loop.has_waiting_calls()))
-        seen.append(loop.has_waiting_calls())
-
-    async with open_asyncio_loop() as loop:
-        await loop.run(ends)
-    assert seen == [False, True]

@@ -34,7 +34,7 @@ from quorker.testing.faults.plan import (
     fault_text,
 )
 from quorker.testing.faults.story import RunStory, StoryLine, Who, user_line
-from quorker.testing.loop_state import NO_LOOP, current_state, seeming
+from quorker.testing.loop_state import NO_LOOP, as_trio_task, current_state, seeming
 from quorker.testing.memory_gateway import MemoryGateway, enter_worker_process
 from quorker.values.aliases import Args, Kwargs, UserFunction
 from quorker.values.failure import Failure, timed_out
@@ -115,6 +115,7 @@ class Caller:
         self._has_lost_process = False
         self._is_cancelled = False  # The asyncio task was cancelled, and may be cleaning up.
         self._on_trio = NO_LOOP
+        self._task: trio.lowlevel.Task | None = None
         self._is_sync = True
 
     @property
@@ -187,7 +188,7 @@ class Caller:
             with trio.move_on_after(seconds, shield=True):
                 await self.process.died.wait()
 
-        wait(pause, self._on_trio)
+        wait(pause, self._on_trio, self._task)
         if self.is_dead:
             raise ProcessDied
 
@@ -216,7 +217,7 @@ class Caller:
         if self.is_dead:
             raise ProcessDied
         try:
-            return wait(step, self._on_trio)
+            return wait(step, self._on_trio, self._task)
         except trio.Cancelled:
             self._is_killed = True
             raise ProcessDied from None
@@ -234,6 +235,7 @@ class Caller:
         process dies, this method never returns a result. No fault excuses an error in `fatal`."""
         here.set(self)
         self._on_trio = current_state()
+        self._task = trio.lowlevel.current_task()
         self._is_sync = not inspect.iscoroutinefunction(function)
         self.has_process = runs_in == "process"
         if self.has_process:
@@ -291,7 +293,8 @@ class Caller:
             self.reach("at the start")
             value = run()
             if inspect.iscoroutine(value):
-                value = self._run_on_asyncio(value)
+                with as_trio_task(None):
+                    value = self._run_on_asyncio(value)
             self.reach("at the end")
             return value
 
@@ -309,7 +312,7 @@ class Caller:
                     f"with world.outside(...)"
                 )
             try:
-                wait(partial(self._nap, seconds), self._on_trio)
+                wait(partial(self._nap, seconds), self._on_trio, self._task)
             except trio.Cancelled:
                 self._is_cancelled = True
                 tasks[0].cancel()

@@ -11,23 +11,24 @@ import selectors
 import sys
 import threading
 from collections.abc import Awaitable, Callable, Generator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from typing import TypeVar
 
 import greenback
 import trio
 
 from quorker.client.gateway import sync_code
-from quorker.testing.loop_state import NO_LOOP, LoopState, seeming
+from quorker.testing.loop_state import NO_LOOP, LoopState, as_trio_task, seeming
 from quorker.values.aliases import UserFunction
 from quorker_sim.world.dates import Clock, following
 
 T = TypeVar("T")
 
 
-def wait(step: Callable[[], Awaitable[T]], on_trio: LoopState) -> T:
-    """Await `step` on trio, from the middle of sync code."""
-    with seeming(on_trio):
+def wait(step: Callable[[], Awaitable[T]], on_trio: LoopState, task: trio.lowlevel.Task | None) -> T:
+    """Await `step` on trio, from the middle of sync code. `task` is the trio task in which that code
+    runs if an asyncio loop hides it."""
+    with seeming(on_trio), nullcontext() if trio.lowlevel.in_trio_task() else as_trio_task(task):
         return greenback.await_(step())
 
 

@@ -17,7 +17,7 @@ from fastapi import FastAPI
 from fastapi.testclient import TestClient
 from flask import Flask
 
-from quorker import NO_RETRY, App, Filter
+from quorker import NO_RETRY, App, Filter, JobFailed
 from quorker.testing import TestingStopped, faults
 from quorker_core.errors import ConfigurationError, InvalidInput
 from tests.app.testing.faults.corpus import Bank, charge, charge_with_key, charged_once
@@ -62,7 +62,7 @@ def test_every_kind_of_task_waits_in_virtual_time(app):
         await asyncio.sleep(60)
         await asyncio.to_thread(away.log.note, "asyncio")
 
-    @app.task
+    @app.task(runs_in="trio")
     async def on_trio():
         async with trio.open_nursery() as nursery:
             nursery.start_soon(trio.sleep, 60)
@@ -82,7 +82,7 @@ def test_every_kind_of_task_waits_in_virtual_time(app):
 
 
 def test_faults_are_also_injected_into_the_trio_subtasks_of_a_job(app):
-    @app.task
+    @app.task(runs_in="trio")
     async def charge_both():
         async with trio.open_nursery() as nursery:
             for name in ("ann", "bob"):
@@ -303,7 +303,7 @@ def test_invariant_given_to_always_fails_at_the_first_call_that_breaks_it(app):
 
 
 def test_shutdown_fault_cancels_an_async_task_and_its_job_runs_again(app):
-    @app.task
+    @app.task(runs_in="trio")
     async def on_trio():
         await work(trio.sleep)
 
@@ -438,7 +438,7 @@ def test_job_that_uses_a_thread_or_waits_forever_stops_a_fault_test_with_an_expl
     async def on_a_socket():
         await asyncio.Event().wait()
 
-    @app.task
+    @app.task(runs_in="trio")
     async def forever():
         await trio.sleep_forever()
 
@@ -501,3 +501,18 @@ def test_async_hook_of_a_filter_runs_in_an_asyncio_app():
 
     try_faults(app, scenario)
     assert set(seen) == {"work"}
+
+
+def test_trio_code_in_a_task_without_runs_in_fails_as_in_a_worker(app):
+    @app.task(retry=NO_RETRY)
+    async def has_a_trio_timeout():
+        with trio.move_on_after(1):
+            await asyncio.sleep(2)
+
+    def scenario(world):
+        job = has_a_trio_timeout.enqueue()
+        world.run()
+        job.result()
+
+    with pytest.raises(JobFailed, match='pass runs_in="trio" to the task'):
+        try_faults(app, scenario)

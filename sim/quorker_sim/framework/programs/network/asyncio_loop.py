@@ -28,7 +28,7 @@ from typing import Any, Final, Self, TypeVar
 import trio
 
 from quorker.client.gateway import sync_code
-from quorker.testing.loop_state import current_state
+from quorker.testing.loop_state import as_trio_task, current_state
 from quorker.testing.stepped_loop import outside_of_loops
 from quorker.worker.loops import AsyncioLoop
 from quorker_sim.framework.programs.network.sockets import getaddrinfo, socket_of
@@ -166,7 +166,7 @@ class ProgramLoop(asyncio.SelectorEventLoop):
     def _step(self) -> None:
         self._is_stepping = True
         try:
-            with outside_of_loops():
+            with outside_of_loops(), as_trio_task(None):
                 super().run_forever()
         finally:
             self._is_stepping = False

@@ -95,8 +95,7 @@ def test_the_run_fails_if_the_only_relay_ends_with_its_program(search):
     assert "no relay has emptied the outbox" in str(found.failure.violation)
 
 
-def test_the_sync_orm_in_an_async_job_is_refused_before_quorker_reads_the_real_sessions(search):
-    """`django_lock_waits` asks `pg_stat_activity` only about queries that block an event loop."""
+def test_the_sync_orm_in_an_async_job_is_refused(search):
     source = f"{WITH_DJANGO}\n@app.task(runs_in='asyncio')\nasync def ship(): add()"
     found = search(source, {"web": "shipping:add", "worker": "quorker worker shipping:app"})
-    assert "worker blocks its event loop" in str(found.failure.violation)
+    assert "SynchronousOnlyOperation" in str(found.failure.violation)

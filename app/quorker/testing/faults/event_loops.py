@@ -26,8 +26,8 @@ T = TypeVar("T")
 
 
 def wait(step: Callable[[], Awaitable[T]], on_trio: LoopState, task: trio.lowlevel.Task | None) -> T:
-    """Await `step` on trio, from the middle of sync code. `task` is the trio task in which that code
-    runs if an asyncio loop hides it."""
+    """Await `step` on trio, from the middle of sync code. `task` is the trio task in which that
+    code runs if an asyncio loop hides it."""
     with seeming(on_trio), nullcontext() if trio.lowlevel.in_trio_task() else as_trio_task(task):
         return greenback.await_(step())
 

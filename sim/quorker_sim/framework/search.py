@@ -93,6 +93,7 @@ class Search:
     """The number of runs that reached each situation of `sometimes`."""
     _requires_determinism: bool = field(default=False, repr=False)
     _suspicions: dict[str, str] = field(default_factory=dict[str, str], repr=False)
+    _gaps: dict[str, str] = field(default_factory=dict[str, str], repr=False)
     _unreliable: str = field(default="", repr=False)  # the warning about a run that is not deterministic
     _remarks: Counter[str] = field(default_factory=Counter[str], repr=False)
     _switches: Counter[int] = field(default_factory=Counter[int], repr=False)
@@ -155,6 +156,8 @@ class Search:
     def _weigh(self, seed: int, evidence: Evidence) -> None:
         for kind, text in evidence.suspicions.items():
             self._suspicions.setdefault(kind, f"in seed {seed}, {harmless(text)}")
+        for kind, text in evidence.gaps.items():
+            self._gaps.setdefault(kind, f"in seed {seed}, {harmless(text)}")
         self.errors.update(evidence.errors)
         self.unknown.update(evidence.unknown)
         self.server_errors.update(evidence.server_errors)
@@ -187,16 +190,22 @@ class Search:
         if self.failure is not None or self.is_replay:
             return []
         undecided = [UNDECIDED] if self.undecided else []
-        return [*self._demands.unmet(), *undecided, *self._fruitless(), *self._unreached()]
+        return [*self.gaps, *self._demands.unmet(), *undecided, *self._fruitless(), *self._unreached()]
+
+    @property
+    def gaps(self) -> list[str]:
+        # This is the part of `missing` that further seeds cannot change.
+        return [*self._gaps.values()]
 
     @property
     def warnings(self) -> list[str]:
         """Return the reasons why a replay is unreliable, and the signs of a bug in a pass."""
-        return [*filter(None, [self._unreliable]), *(() if self.failure else self._suspicions.values())]
+        signs = [text for kind, text in self._suspicions.items() if kind not in self._gaps]
+        return [*filter(None, [self._unreliable]), *(() if self.failure else signs)]
 
     def further_seed(self) -> int | None:
         """Return the seed with which a short search goes on while something is missing, or None."""
-        if self.runs < SEEDS and self.missing and not self.undecided:
+        if self.runs < SEEDS and self.missing and not (self.undecided or self._gaps):
             return self._next_seed % SEEDS_END
         return None
 
@@ -240,10 +249,18 @@ class Search:
 
     def repeat_in_other_processes(self, *, was_remote: bool = False) -> None:
         """Repeat the commands of a state machine, or some runs, in processes with other hash seeds.
-        Raises a `Violation` if the commands differ. If a run differs, it warns by default, and
-        raises `QuorkerError` after a search on a Dask cluster."""
+        Raises a `Violation` if the commands differ, and adds to `missing` if they cannot be repeated.
+        If a run differs, it warns by default, and raises `QuorkerError` after a search on a Dask
+        cluster."""
         try:
             repeat_elsewhere(self._journals)
+        except ChildFailed as error:
+            self._gaps["other process"] = (
+                "another process cannot repeat the commands of the state machine, as real members must: "
+                f"put its class in a module that can be imported by itself ({harmless(str(error).splitlines()[-1])})"
+            )
+            return
+        try:
             seed = None if self._unreliable else rerun_elsewhere(self._reports)
         except ChildFailed as error:
             problem = f"cannot repeat the runs in another process: {error}"

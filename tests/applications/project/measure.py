@@ -11,7 +11,7 @@ search = SIMULATIONS[sys.argv[1]]().search(int(sys.argv[2]))
 failure = f"seed {search.failure.case.seed}: {search.failure.violation}" if search.failure else ""
 print(search.evidence())
 result = {
-    "failure": failure,
+    "failure": failure or "; ".join(f"not tested: {each}" for each in search.missing),
     "is_deterministic": not any("deterministic" in each for each in search.warnings),
     "seconds": sum(os.times()[:4]) / search.runs,  # with the processes of PostgreSQL
 }

@@ -44,7 +44,9 @@ def check_bug(name, seeds):
         fixed = simulation_at(f"{file}:{bug.fix}")
         alarm = fixed.run(failure.case.seed)
         if seeds and not alarm.violation:
-            alarm = fixed.search(seeds).failure or alarm
+            search = fixed.search(seeds)
+            assert not search.missing, f"{bug.fix} is not tested: {search.missing}"
+            alarm = search.failure or alarm
         assert not alarm.violation, f"seed {alarm.case.seed} of {bug.fix}: {alarm.violation}"
     return failure.case.seed
 

@@ -111,7 +111,7 @@ def test_upgrade_passes_through_each_version_and_counts_its_switches():
     assert "switched to code_version 3 in 2 runs" in str(simulation.check(2))
 
 
-def test_later_deploy_may_drop_the_previous_code(tmp_path, monkeypatch, caplog):
+def test_later_deploy_may_drop_the_previous_code(tmp_path, monkeypatch):
     (tmp_path / "deploys.py").write_text(
         "from locks import Locks\n"
         "class Alone(Locks):\n"
@@ -136,7 +136,6 @@ def test_later_deploy_may_drop_the_previous_code(tmp_path, monkeypatch, caplog):
     finally:
         del sys.modules["locks"], sys.modules["deploys"]
     assert "switched to code_version 2 in 3 runs" in str(search)
-    assert "cannot repeat" not in caplog.text
 
 
 def test_migration_that_is_not_deterministic_is_named():
@@ -224,10 +223,21 @@ def test_dependence_on_the_process_is_found(line, tmp_path, monkeypatch):
         del sys.modules["own_machine"]
 
 
-def test_correct_machine_passes_in_other_processes(monkeypatch, caplog):
+def test_machine_that_another_process_cannot_import_is_not_tested(tmp_path, monkeypatch):
+    (file := tmp_path / "own_machine.py").write_text(SOURCE.format("0"))
+    monkeypatch.syspath_prepend(tmp_path)
+    machine = importlib.import_module("own_machine").Machine
+    file.write_text("import needs_the_test")
+    try:
+        with pytest.raises(NotTested, match=r"another process cannot repeat .* 'needs_the_test'"):
+            Simulation(machine, Contend, members=1, faults=[]).check(1)
+    finally:
+        del sys.modules["own_machine"]
+
+
+def test_correct_machine_passes_in_other_processes(monkeypatch):
     monkeypatch.syspath_prepend(Path(__file__).parents[3] / "examples/locks")
     try:
         Simulation(importlib.import_module("locks").Locks, Contend, members=1, faults=[]).check(1)
     finally:
         del sys.modules["locks"]
-    assert "cannot repeat" not in caplog.text

@@ -247,3 +247,13 @@ def test_clients_share_one_copy_of_a_database(colocated, tmp_path):
 
     run = run_script(App("shop"), script, colocated, clients=2).check()
     assert ([call.value for call in run.history], [*tmp_path.iterdir()]) == ([1, 2, 3], [])
+
+
+def test_function_for_another_event_loop_gets_a_remedy_that_an_app_can_follow():
+    class Sleeps(Workload):
+        def request(self, client, draw):
+            yield client.call(trio.sleep, 0.1)
+
+    detail = Simulation(app, Sleeps, faults=[]).run(0).violation.detail
+    assert "must be sync or use asyncio" in detail
+    assert "Programs" not in detail

@@ -259,7 +259,12 @@ def _judge_pass(found: Search, document: dict[str, object], show: Show, *, was_r
         return EXIT_REFUSED
     if found.missing:
         lines = f"not tested: {found.evidence()}".splitlines()
-        show({**document, "wrong": str(NotTested(*found.missing))}, *lines)
+        verdict = {
+            "wrong": str(NotTested(*found.missing)),
+            "verdict": found.verdict,
+            "missing": found.missing,
+        }
+        show({**document, **verdict}, *lines)
         return EXIT_REFUSED
     show(document, *f"every guarantee held: {found.evidence()}".splitlines())
     return EXIT_OK

@@ -263,6 +263,7 @@ class Explorer:
     def finish(self) -> None:
         evidence = self.run.timeline.cluster.evidence
         self._tally.warnings |= evidence.suspicions
+        self._tally.missing |= evidence.gaps
         self._tally.missing |= {text: text for text in evidence.proofs.unmet()}
         self._tally.skipped_handlers |= evidence.skipped_handlers
         for place, text in (*self._trials.state.unrestored(), *self._trials.late_jobs()):

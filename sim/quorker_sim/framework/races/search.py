@@ -72,7 +72,8 @@ class RaceSearch:
         if is_whole and not self.not_reached:
             self._doubt_conflicts()
         self.missing = [*map(harmless, [*tally.missing.values(), *self._unfinished()])]
-        self.warnings = [*map(harmless, [*tally.warnings.values(), *self._remarks(is_whole=is_whole)])]
+        signs = [text for kind, text in tally.warnings.items() if kind not in tally.missing]
+        self.warnings = [*map(harmless, [*signs, *self._remarks(is_whole=is_whole)])]
 
     def _early_answers(self, topics: Sequence[Topic], *, is_whole: bool) -> Iterator[Finding]:
         """The replay of a saved pair is only about its race."""

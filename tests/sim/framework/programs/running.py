@@ -44,8 +44,17 @@ class Idle(Workload):
         yield client.call(int)
 
 
-def warnings_of(hosts):
+def search_beside(hosts):
     with warnings.catch_warnings(action="ignore"):
         search = Simulation(with_functions(hosts), Idle, faults=[]).search([0])
     assert search.failure is None
+    return search
+
+
+def warnings_of(hosts):
+    search = search_beside(hosts)
     return "\n".join([*search.warnings, *search.missing])
+
+
+def missing_in(hosts):
+    return "\n".join(search_beside(hosts).missing)

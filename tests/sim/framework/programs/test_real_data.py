@@ -21,7 +21,9 @@ from pathlib import Path
 import pytest
 import trio
 
-from tests.sim.framework.programs.running import run_call, run_script, value_of, warnings_of
+from quorker_sim import NotTested, Simulation, SimulationWarning
+from tests.sim.framework.programs.running import Idle, missing_in, run_call, run_script, value_of, warnings_of
+from tests.support.function_hosts import with_functions
 
 pytestmark = pytest.mark.slow
 
@@ -188,12 +190,12 @@ def test_new_file_outside_of_the_temporary_folder_needs_consent(tmp_path, monkey
     assert [*snapshot(tmp_path)] == [temporary]
 
 
-def test_code_in_an_empty_context_is_stopped_with_a_warning(tmp_path):
+def test_code_in_an_empty_context_is_stopped_and_not_tested(tmp_path):
     def main():
         with suppress(PermissionError):
             Context().run((tmp_path / "file").write_text, "x")
 
-    assert "web was kept from changing the real file" in warnings_of({"web": main})
+    assert "web was kept from changing the real file" in missing_in({"web": main})
     assert not snapshot(tmp_path)
 
 
@@ -311,22 +313,41 @@ def test_shared_module_keeps_its_finalizers(tmp_path, monkeypatch):
     assert Path("late").exists()
 
 
-def test_two_hosts_that_open_one_database_get_a_warning(tmp_path):
+def test_two_hosts_that_open_one_database_are_not_tested(tmp_path):
     def opening(name):
         return lambda: sqlite3.connect(tmp_path / name).close()
 
-    assert "have two databases" in warnings_of({"web": opening("a"), "worker": opening("a")})
+    assert "have two databases" in missing_in({"web": opening("a"), "worker": opening("a")})
     assert "two databases" not in warnings_of({"web": opening("a"), "worker": opening("b")})
     assert "two databases" not in warnings_of({"web": opening("/data/a"), "worker": opening("/data/a")})
     assert "two databases" not in warnings_of(dict.fromkeys(("one", "two"), opening("a")))
 
 
-def test_reading_a_new_database_outside_of_the_data_directory_gives_only_a_warning(tmp_path):
+def test_reading_a_new_database_outside_of_the_data_directory_is_refused(tmp_path):
     def read_all_files():
         sqlite3.connect(tmp_path / "app.db").close()
-        assert [each.read_bytes() for each in tmp_path.iterdir()] == [b""]
+        (tmp_path / "app.db").read_bytes()
 
-    assert "app.db, which lacks what SQLite has written" in warnings_of({"web": read_all_files})
+    assert "reads the SQLite database" in str(run_call(int, {"web": read_all_files}).violation)
+
+
+def test_gap_fails_every_kind_of_check_without_further_seeds(tmp_path):
+    def opening():
+        return lambda: sqlite3.connect(tmp_path / "app.db").close()
+
+    simulation = Simulation(with_functions({"web": opening(), "worker": opening()}), Idle, faults=[])
+    with pytest.warns(SimulationWarning, match="not tested: in seed 0, .* two databases"):
+        assert simulation.search(2).runs == 2
+    simulation.run(0).save_scenario(file := tmp_path / "saved.toml")
+    for check in (
+        lambda: simulation.check(1),
+        simulation.run(0).check,
+        simulation.run(simulation.case(0)).check,
+        lambda: simulation.check_regression(file, schedules=0, seeds=0),
+        lambda: simulation.check_regression(file, schedules=0, seeds=1),
+    ):
+        with pytest.raises(NotTested, match="two databases"):
+            check()
 
 
 def test_database_follows_the_file_that_the_host_sees(tmp_path):

@@ -21,7 +21,7 @@ import pytest
 import trio
 import trustme
 
-from tests.sim.framework.programs.running import run_call, run_script, warnings_of
+from tests.sim.framework.programs.running import missing_in, run_call, run_script, warnings_of
 
 pytestmark = pytest.mark.slow
 
@@ -172,7 +172,7 @@ def test_code_in_an_empty_context_is_stopped_with_a_warning(real):
         with suppress(PermissionError):
             Context().run(connect, real)
 
-    assert "web was kept from reaching the real address" in warnings_of({"web": main})
+    assert "web was kept from reaching the real address" in missing_in({"web": main})
 
 
 def test_function_that_was_stored_before_the_run_is_refused(real):

@@ -416,7 +416,7 @@ def _file_name(path: str) -> str:
 
 
 def _check_other_copies(process: ProgramProcess, path: str) -> None:
-    """Refuse a job that would change its client's copy of the database of a host, and warn of two
+    """Refuse a job that would change its client's copy of the database of a host, and report two
     hosts that may expect to share one. Replicas do not, and `data_dir` is a host's own."""
     file = _file_name(path)
     is_in_data_dir = not overlay.name_of(path).startswith(overlay.ROOT)
@@ -435,7 +435,7 @@ def _check_other_copies(process: ProgramProcess, path: str) -> None:
                 'host has its own disk: to share one, run both commands on one host, as in ["web.py &", '
                 '"worker.py"]; if they are meant to differ, use different paths or `data_dir`'
             )
-            process.errors.evidence.suspicions.setdefault("two databases", text)
+            process.errors.evidence.gaps.setdefault("two databases", text)
 
 
 def _target(process: ProgramProcess, path: str, *, is_uri: bool) -> str:

@@ -136,7 +136,7 @@ def _stop_program(process: ProgramProcess, effect: Effect) -> None:
         f"{process.name} was kept from {effect} in code that is not simulated, such "
         "as an empty contextvars.Context: use contextvars.copy_context instead"
     )
-    process.errors.evidence.suspicions.setdefault("real file" if effect.path else "real server", text)
+    process.errors.evidence.gaps.setdefault("real file" if effect.path else "real server", text)
     raise PermissionError(text)
 
 

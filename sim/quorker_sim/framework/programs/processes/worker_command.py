@@ -34,7 +34,7 @@ def hosts_with_worker_command(mains: Mapping[str, Main]) -> list[str]:
 def worker_command(
     open_worker: Callable[[App, WorkerSettings], AbstractAsyncContextManager[OpenConnection]],
     slots: int,
-    warn: Callable[[str], None],
+    report_untested: Callable[[str], None],
 ) -> Replacements:
     """Return the replacements for the command. `slots` is its default for `--workers`, because the
     number of real CPUs must not change a run."""
@@ -47,7 +47,9 @@ def worker_command(
         for option in [
             name for name, value in {"--lease": lease, "--http": http}.items() if value is not None
         ]:
-            warn(f"the option {option} of the worker on {here().name} is not simulated: leave it out")
+            report_untested(
+                f"the option {option} of the worker on {here().name} is not simulated: leave it out"
+            )
         return open_worker(app, settings)
 
     return {

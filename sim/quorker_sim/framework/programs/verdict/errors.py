@@ -81,6 +81,9 @@ class ErrorJudge:
     def expected_statuses(self) -> set[int]:
         return {each for each in self._declared if isinstance(each, int)}
 
+    def expects_class_named(self, name: str) -> bool:
+        return any(isinstance(each, type) and each.__name__ == name for each in self._declared)
+
     def expect_all(self) -> None:
         """From now on, only count the errors of programs."""
         self._is_judging = False
@@ -291,6 +294,13 @@ def _fail(process: Process, error: BaseException, remark: str = "") -> None:
         process.site.fail(_violation_of(process, error, remark))
 
 
+def _remedy_for_event_loop(process: Process) -> str:
+    of_tasks = 'a task needs @app.task(runs_in="trio") or "asyncio"'
+    if getattr(process, "is_without_hosts", False):
+        return f"{of_tasks}, and a function that a client calls must be sync or use asyncio"
+    return f'pass runs_in="trio" or runs_in="asyncio" to Programs; {of_tasks}'
+
+
 def _violation_of(process: Process, error: BaseException, remark: str) -> Violation:
     if isinstance(error, Violation):
         return error
@@ -298,7 +308,7 @@ def _violation_of(process: Process, error: BaseException, remark: str) -> Violat
     text = str(error)
     line = line_of(error)
     if "bad yield" in text or "no running event loop" in text:
-        text += ': pass runs_in="trio" or runs_in="asyncio" to Programs'
+        text += f": {_remedy_for_event_loop(process)}"
     if isinstance(error, OSError) and error.errno == errno.EBADF:
         text += " (C code, as in Pillow, cannot use a simulated file: give it a BytesIO)"
     if isinstance(error, AssertionError):

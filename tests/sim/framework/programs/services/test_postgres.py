@@ -93,7 +93,7 @@ def test_timeouts_strike_in_simulated_time():
     value_on_db(wait)
 
 
-def warnings_of(function):
+def missing_after(function, *parts):
     class Once(Workload):
         requests = 1
 
@@ -105,9 +105,9 @@ def warnings_of(function):
             yield client.call(int)
 
     with catch_warnings(action="ignore", category=SimulationWarning):
-        search = Simulation(Programs({"db": DB}), Once, faults=[]).search([0])
+        search = Simulation(Programs({"db": DB}), Once, *parts, faults=[]).search([0])
     assert search.failure is None
-    return " ".join(each for each in search.warnings if "in PostgreSQL" in each)
+    return " ".join(search.missing)
 
 
 @pytest.mark.parametrize(
@@ -119,7 +119,7 @@ def warnings_of(function):
         ("lock_timeout=5000", "lock_timeout=2000", ""),
     ],
 )
-def test_deadlock_that_a_timeout_could_end_first_gets_a_warning(of_waiter, of_victim, words):
+def test_deadlock_that_a_timeout_could_end_first_is_not_tested(of_waiter, of_victim, words):
     def collide():
         waiter, victim = (connect(options=f"-c {each}") for each in (of_waiter, of_victim))
         with waiter, victim, ThreadPoolExecutor() as pool:
@@ -129,12 +129,12 @@ def test_deadlock_that_a_timeout_could_end_first_gets_a_warning(of_waiter, of_vi
             time.sleep(2)
             assert timed(victim.execute, WAIT) == ("DeadlockDetected", 0)
 
-    warnings = warnings_of(collide)
-    assert words in warnings if words else not warnings
+    missing = missing_after(collide)
+    assert words in missing if words else not missing
 
 
 @pytest.mark.parametrize(
-    ("sql", "error", "warns"),
+    ("sql", "error", "is_missed"),
     [
         (f"DO $$ BEGIN {WAIT}; EXCEPTION WHEN OTHERS THEN END $$", "LockNotAvailable", True),
         (
@@ -143,14 +143,50 @@ def test_deadlock_that_a_timeout_could_end_first_gets_a_warning(of_waiter, of_vi
             False,
         ),
         (WAIT, "LockNotAvailable", False),
+        (f"DO $$ BEGIN {WAIT}; END $$", "LockNotAvailable", False),
+        ("CALL catches()", "LockNotAvailable", True),
     ],
 )
-def test_lock_timeout_that_a_handler_would_catch_gets_a_warning(sql, error, warns):
+def test_lock_timeout_that_a_handler_would_catch_is_not_tested(sql, error, is_missed):
     def wait():
         with holder(), connect(options="-c lock_timeout=500") as db:
+            body = f"BEGIN {WAIT}; EXCEPTION WHEN lock_not_available THEN END"
+            db.execute(f"CREATE PROCEDURE catches() LANGUAGE plpgsql AS $$ {body} $$")
             assert timed(db.execute, sql)[0] == error
 
-    assert ("WHEN lock_not_available or OTHERS" in warnings_of(wait)) == warns
+    assert ("WHEN lock_not_available or OTHERS" in missing_after(wait)) == is_missed
+
+
+def running(sql):
+    def run():
+        with connect() as db:
+            db.execute(sql)
+
+    return run
+
+
+@pytest.mark.parametrize("sql", ["CREATE UNLOGGED TABLE u ()", "SET synchronous_commit = off"])
+def test_data_that_a_real_crash_would_lose_is_not_tested_if_the_host_crashes(sql):
+    def crash(cluster):
+        yield cluster.sleep(500)
+        cluster.inject("crash", "db", ms=100)
+
+    assert "loses no data in a simulated crash" in missing_after(running(sql), crash)
+    assert not missing_after(running(sql))
+
+
+def test_timeout_of_a_function_is_not_tested_if_a_statement_waits():
+    def wait():
+        with holder() as held, connect() as db:
+            threading.Timer(1, held.execute, ["COMMIT"]).start()
+            db.execute(f"DO $$ BEGIN SET lock_timeout = 1; {WAIT}; END $$")
+
+    assert "where it is not enforced" in missing_after(wait)
+    assert not missing_after(running("DO $$ BEGIN SET lock_timeout = 1; END $$"))
+
+
+def test_function_that_reads_the_real_clock_is_not_tested():
+    assert "real clock" in missing_after(running("DO $$ BEGIN EXECUTE 'SELECT current_date'; END $$"))
 
 
 def test_locks_isolation_and_notifications_are_those_of_postgresql():

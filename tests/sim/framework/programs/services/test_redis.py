@@ -19,10 +19,9 @@ from hypothesis import strategies as st
 
 from quorker import App
 from quorker_core.errors import InvalidInput
-from quorker_sim import Programs, Redis, Simulation, Workload
+from quorker_sim import NotTested, Programs, Redis, Simulation, Workload
 from quorker_sim.framework.programs.services.redis import host
 from quorker_sim.framework.programs.services.redis.resp import encoded, take_command
-from quorker_sim.world.warning import SimulationWarning
 from tests.sim.framework.programs.running import run_call, run_script, value_of
 
 pytestmark = pytest.mark.slow
@@ -335,13 +334,14 @@ def test_client_kill_closes_the_connection():
         (b"HELLO 2 SETNAME \xff", "raises UnicodeDecodeError for a command HELLO"),
     ],
 )
-def test_gap_of_the_imitation_is_an_error_and_a_warning(command, words):
+def test_gap_of_the_imitation_is_an_error_and_not_tested(command, words):
     class Send(Workload):
         def request(self, client, draw):
             assert (yield client.call(answer_to, command + b"\r\nQUIT\r\n")).value.startswith(b"-ERR")
 
-    with pytest.warns(SimulationWarning, match=words):
-        assert Simulation(Programs(CACHE), Send, faults=[]).search([0]).failure is None
+    with pytest.raises(NotTested, match=words):
+        Simulation(Programs(CACHE), Send, faults=[]).check(1)
+    Simulation(Programs(CACHE), Send, faults=[], expected_errors=[redis.ResponseError]).check(1)
 
 
 def test_outline_has_one_line_for_a_transaction_and_hides_no_error():

@@ -124,6 +124,7 @@ def test_other_forms_are_rewritten(sql, expected):
         ("SELECT * FROM pg_catalog.pg_stat_activity", "pg_stat_activity"),
         ("CREATE UNLOGGED TABLE u ()", "unlogged"),
         ("SET synchronous_commit = off", "synchronous_commit"),
+        ("SELECT set_config('synchronous_commit', 'off', true)", "synchronous_commit"),
         ("SELECT gen_random_bytes(1)", "does not follow the seed"),
         ("CREATE FUNCTION f() RETURNS date AS 'SELECT current_date' LANGUAGE sql", "in a string"),
         ("DO $$ BEGIN EXECUTE 'SET lock_timeout = 1'; END $$", "in a string"),
@@ -134,6 +135,13 @@ def test_other_forms_are_rewritten(sql, expected):
 def test_what_may_not_be_simulated_gets_a_warning(sql, words):
     (doubt,) = rewritten(sql).doubts
     assert words in doubt
+
+
+@pytest.mark.parametrize(
+    "sql", ["SET synchronous_commit TO on", "SHOW synchronous_commit", "SELECT unlogged"]
+)
+def test_durable_settings_cause_no_doubt(sql):
+    assert not rewritten(sql).doubts
 
 
 @pytest.mark.parametrize(

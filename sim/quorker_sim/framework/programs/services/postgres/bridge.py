@@ -10,6 +10,10 @@ which would race in real time. The seed chooses which of the freed ones continue
 
 The server itself never crashes. A crash of its host ends all backends, which keeps exactly what was
 committed.
+
+A doubt about SQL is a warning while it changes nothing. It becomes a gap, and so makes a pass "not
+tested", in a run in which a real server would have acted differently: an unlogged table at a crash,
+or a timeout that is not enforced at a wait.
 """
 
 from __future__ import annotations
@@ -19,6 +23,7 @@ import re
 import signal
 from collections.abc import Callable, Generator, Iterable, Sequence
 from contextlib import ExitStack, closing, contextmanager
+from itertools import starmap
 from typing import Any, Final
 
 from quorker_core.errors import InvalidInput
@@ -32,7 +37,12 @@ from quorker_sim.framework.programs.services.postgres.monitor import Monitor
 from quorker_sim.framework.programs.services.postgres.narration import NarratedLine, is_of_driver
 from quorker_sim.framework.programs.services.postgres.server import Server
 from quorker_sim.framework.programs.services.postgres.session import SqlSession
-from quorker_sim.framework.programs.services.postgres.sql_text import rewritten
+from quorker_sim.framework.programs.services.postgres.sql_text import (
+    NOT_ENFORCED,
+    NOT_LOST,
+    REAL_CLOCK,
+    rewritten,
+)
 from quorker_sim.framework.programs.services.postgres.timeouts import TIMEOUTS, Timeout
 from quorker_sim.framework.programs.services.postgres.values import encoded
 from quorker_sim.framework.programs.services.postgres.wire import Message, Reader
@@ -84,12 +94,19 @@ class Bridge(Engine[SqlSession]):
         with on_real_machine():
             while any(self._advance(each) for each in self._living()):
                 self._continue_freed()
+        self._turn_into_gaps(REAL_CLOCK)
         return min((min(each.starts_at, each.expires_at) for each in self._living()), default=math.inf)
 
     def crash(self) -> None:
         with on_real_machine():
             self._close_sessions()
             self._monitor.has_new_commit()  # Dropping temporary tables is a commit too.
+        if not self.process.site.is_over:
+            self._turn_into_gaps(NOT_LOST)
+
+    def _turn_into_gaps(self, ending: str) -> None:
+        evidence = self.process.errors.evidence
+        evidence.gaps |= {kind: text for kind, text in evidence.suspicions.items() if kind.endswith(ending)}
 
     def _close_sessions(self) -> None:
         """End all backends. A waiter that this frees is still stopped, and ends before it runs."""
@@ -227,6 +244,7 @@ class Bridge(Engine[SqlSession]):
         self._reply(session, expired, has_committed=has_committed)
         if holders:
             self._tell_wait(session, holders)
+            self._turn_into_gaps(NOT_ENFORCED)
         session.is_closing = backend.has_ended
         if has_committed:
             self._notify_listeners()
@@ -264,12 +282,23 @@ class Bridge(Engine[SqlSession]):
     def _reply(
         self, session: SqlSession, expired: Timeout | None = None, *, has_committed: bool = False
     ) -> None:
+        if expired is timeouts.LOCK and any(starmap(self._skips_handler, session.backend.replies)):
+            session.report_gap(timeouts.IN_FUNCTION)
         replies = [
             (request, self._simulated(session, each, expired)) for request, each in session.backend.replies
         ]
         session.backend.replies.clear()
         session.outbox += b"".join(reply.packed() for _, reply in replies)
         self._tell_all(session, session.narrator.lines(replies, has_committed=has_committed))
+
+    def _skips_handler(self, request: Message, reply: Message) -> bool:
+        """Return whether this reply has cancelled PL/pgSQL that may catch a real lock timeout."""
+        error = Reader(reply.body).fields() if reply.kind == wire.ERROR else {}
+        context = error.get(wire.CONTEXT, "")
+        if error.get(wire.CODE) not in INTERRUPTED or "PL/pgSQL function" not in context:
+            return False
+        sql = [] if request.call is None else [request.call.statement.sql]
+        return any(map(timeouts.HANDLER.search, [*sql, *self._monitor.bodies_of_functions(context)]))
 
     def _simulated(self, session: SqlSession, reply: Message, expired: Timeout | None) -> Message:
         """Take note of a reply, and return it with sessions' numbers instead of process ids."""
@@ -309,8 +338,6 @@ class Bridge(Engine[SqlSession]):
         if expired is not None and code in INTERRUPTED:
             code = expired.code
             message = expired.message
-            if expired is timeouts.LOCK and "PL/pgSQL function" in error.get(wire.CONTEXT, ""):
-                session.doubt(timeouts.IN_FUNCTION)
         if code == DEADLOCK and wire.DETAIL in error:
             cycle = map(int, PROCESS_ID.findall(error[wire.DETAIL]))
             for member in filter(None, map(self._by_pid.get, cycle)):

@@ -62,6 +62,11 @@ class Monitor:
     def _activity(self, backend: Backend, column: str) -> list[tuple[Any, ...]]:
         return self._own.run(f"SELECT (pg_stat_get_activity({backend.pid})).{column}")
 
+    def bodies_of_functions(self, context: str) -> list[str]:
+        """Return the code of the functions that the context of an error names."""
+        sql = "SELECT proname::text, prosrc FROM pg_proc WHERE prosrc ILIKE '%exception%'"
+        return [body for name, body in self._own.run(sql) if name in context]
+
     def freed(self, pids: Iterable[int]) -> list[int]:
         """Return those of the parked backends that have got their lock, in the same order."""
         sql = f"SELECT pid FROM unnest(ARRAY{[*pids]}) pid WHERE cardinality(pg_blocking_pids(pid)) = 0"

@@ -48,15 +48,25 @@ UNSIMULATED: Final = {
             "gen_random_bytes gen_salt pgp_sym_encrypt pgp_pub_encrypt uuid_generate_v1 uuid_generate_v1mc "
             "tablesample array_sample array_shuffle"
         ),
-        "loses no data in a simulated crash": "unlogged synchronous_commit",
     }.items()
     for word in words.split()
 }
+NOT_LOST: Final = (
+    "which loses no data in a simulated crash: leave it out in the test, or name the host in `spared`"
+)
+NOT_ENFORCED: Final = "in a function, where it is not enforced: set it before the call"
+REAL_CLOCK: Final = (
+    "in a string of a function, where it would use the real clock: "
+    "write it directly in a body between $$, or use now() or set_config()"
+)
+OFF: Final = ("off", "false", "no", "0")
 FORBIDDEN_ROLES: Final = ("pg_execute_server_program", "pg_read_server_files", "pg_write_server_files")
 WORDS: Final = (
     *CLOCK_KEYWORDS,
     *UNSIMULATED,
     *FORBIDDEN_ROLES,
+    "unlogged",
+    "synchronous_commit",
     "timeout",
     "now",
     "day",
@@ -188,9 +198,7 @@ class _Statement:
     def _note_timeout(self, name: str) -> None:
         self._result.sets_timeout = True
         if self._is_body or self._defines_code or self._word(1) in ("function", "procedure"):
-            self._result.doubts.append(
-                f"sets {name} in a function, where it is not enforced: set it before the call"
-            )
+            self._result.doubts.append(f"sets {name} {NOT_ENFORCED}")
 
     def _note_string(self, at: int) -> None:
         value = self._words[at].removeprefix("e").strip("'$")
@@ -203,15 +211,22 @@ class _Statement:
             is_certain = TIME_TYPE.fullmatch(self._word(at + 2 if is_cast else at - 1))
             (self._result.refusals if is_certain else self._result.doubts).append(relative_time_words(value))
         elif (self._is_body or self._is_code(at)) and (found := REWRITTEN.search(value)):
-            self._result.doubts.append(
-                f"has {found[0]} in a string of a function, where it would use the real clock: "
-                "write it directly in a body between $$, or use now() or set_config()"
-            )
+            self._result.doubts.append(f"has {found[0]} {REAL_CLOCK}")
+        elif (caller, value) == ("set_config", "synchronous_commit"):
+            self._note_synchronous_commit(at)
+
+    def _note_synchronous_commit(self, at: int) -> None:
+        if self._word(at + 2).strip("'\"") in OFF and self._word(at + 1) in ("=", "to", ","):
+            self._result.doubts.append(f"turns synchronous_commit off, {NOT_LOST}")
 
     def _note_name(self, at: int) -> None:
         name = self._words[at].strip('"')
         if name in UNSIMULATED:
             self._result.doubts.append(f"uses {name}, which {UNSIMULATED[name]}")
+        elif name == "unlogged" and self._word(at - 1) in ("create", "set", "into"):
+            self._result.doubts.append(f"uses unlogged, {NOT_LOST}")
+        elif name == "synchronous_commit":
+            self._note_synchronous_commit(at)
         elif name in FORBIDDEN_ROLES:
             self._result.refusals.append(f"uses the role {name}, which can reach real files: leave it out")
         elif name == "listen" and self._is_body and self._word(at - 1) in BEGINNINGS:

@@ -43,15 +43,21 @@ IN_OPTIONS: Final = re.compile(
 DEADLOCK_SECONDS: Final = 1  # A real server looks for a deadlock after so long a wait.
 IN_FUNCTION: Final = (
     "reaches its lock_timeout in PL/pgSQL, where the simulation cancels the statement: unlike on a real "
-    "server, EXCEPTION WHEN lock_not_available or OTHERS does not catch that; if the function has such a "
-    "handler, use NOWAIT or handle the error in the program"
+    "server, EXCEPTION WHEN lock_not_available or OTHERS does not catch that, so use NOWAIT, or handle "
+    "the error in the program"
 )
+HANDLER: Final = re.compile(
+    r"\bexception\s+when\b.*\b(others|lock_not_available|object_not_in_prerequisite_state|55P03|55000)\b",
+    re.IGNORECASE | re.DOTALL,
+)
+"""Finds PL/pgSQL that may catch the error of `lock_timeout`."""
 
 
 def before_deadlock_words(timeout: Timeout) -> str:
     return (
         f"is in a deadlock, which the simulation reports at once (40P01); a real server looks for it after "
-        f"a second, so the {timeout.name} may strike first ({timeout.code}): handle both errors"
+        f"a second, so the {timeout.name} may strike first ({timeout.code}): take locks in one order, or "
+        "leave the timeout more than a second"
     )
 
 

@@ -153,9 +153,9 @@ class RedisEngine(Engine[RedisSession]):
                 return False
         except Violation:
             raise
-        except Exception as error:  # noqa: BLE001  # reported to the client, and as a warning
+        except Exception as error:  # noqa: BLE001  # reported to the client, and as not tested
             session.reply(Status(f"ERR fakeredis raises {error!r}".encode(), is_error=True))
-            self._warn(session, f"raises {type(error).__name__} for")
+            self._report_gap(session, f"raises {type(error).__name__} for")
         self._tell_command(session)
         self._tell_messages()
         if self._snapshots is not None and (name := session.command[0].upper()) not in HANDSHAKE:
@@ -171,7 +171,7 @@ class RedisEngine(Engine[RedisSession]):
         session.is_closing = True
         session.interpreter.kill()
 
-    # ------------------------------------------------------------------ the story and warnings
+    # ------------------------------------------------------------------ the story and the gaps
 
     def _tell_command(self, session: RedisSession) -> None:
         replies, session.untold = session.untold, []
@@ -181,7 +181,7 @@ class RedisEngine(Engine[RedisSession]):
             text, is_outlined = session.narrator.line(session.command, replies)
             self.tell(session, text, is_outlined=is_outlined)
         if any(isinstance(each, Status) and each.text.startswith(UNKNOWN) for each in replies):
-            self._warn(session, "does not know")
+            self._report_gap(session, "does not know")
 
     def _tell_messages(self) -> None:
         for session in self.sessions:
@@ -190,10 +190,13 @@ class RedisEngine(Engine[RedisSession]):
                 self.tell(session, f"is sent {reply_text(each)}", is_outlined=not is_noise)
             session.untold.clear()
 
-    def _warn(self, session: RedisSession, verb: str) -> None:
+    def _report_gap(self, session: RedisSession, verb: str) -> None:
+        if self.process.errors.expects_class_named("ResponseError"):  # The program does without the command.
+            return
         name = command_text([session.command[0].upper()])
-        self.process.errors.evidence.suspicions.setdefault(
+        self.process.errors.evidence.gaps.setdefault(
             f"Redis {name}",
             f"{self.process.name} only imitates Redis, and {verb} a command {name} of {session.client.name}: "
-            f"it answers with an error, so test this code on a real Redis",
+            "it answers with an error, so replace that call in your test, or add redis.ResponseError to "
+            "`expected_errors` if the program works without the command",
         )

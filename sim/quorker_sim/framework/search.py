@@ -249,9 +249,9 @@ class Search:
 
     def repeat_in_other_processes(self, *, was_remote: bool = False) -> None:
         """Repeat the commands of a state machine, or some runs, in processes with other hash seeds.
-        Raises a `Violation` if the commands differ, and adds to `missing` if they cannot be repeated.
-        If a run differs, it warns by default, and raises `QuorkerError` after a search on a Dask
-        cluster."""
+        Raises a `Violation` if the commands differ, and adds to `missing` if they cannot be
+        repeated. If a run differs, it warns by default, and raises `QuorkerError` after a search on
+        a Dask cluster."""
         try:
             repeat_elsewhere(self._journals)
         except ChildFailed as error:

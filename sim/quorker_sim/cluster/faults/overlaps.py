@@ -25,7 +25,7 @@ class Overlaps:
     """Holds back the ends of overlapping faults until the last of them is over.
 
     This applies to a deployment, and to a `Simulation`, whose seeds draw faults beside the user's.
-    Other cases keep the execution that they were saved with, and `doubts_of` warns of an overlap.
+    Other cases keep the execution that they were saved with, and `doubts_of` reports an overlap.
     """
 
     def __init__(self, case: Case) -> None:

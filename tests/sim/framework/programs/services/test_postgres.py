@@ -167,22 +167,28 @@ def running(sql):
 
 @pytest.mark.parametrize("sql", ["CREATE UNLOGGED TABLE u ()", "SET synchronous_commit = off"])
 def test_data_that_a_real_crash_would_lose_is_not_tested_if_the_host_crashes(sql):
-    def crash(cluster):
-        yield cluster.sleep(500)
-        cluster.inject("crash", "db", ms=100)
+    def missing_with(kind):
+        def fault(cluster):
+            yield cluster.sleep(500)
+            cluster.inject(kind, "db", ms=100)
 
-    assert "loses no data in a simulated crash" in missing_after(running(sql), crash)
-    assert not missing_after(running(sql))
+        return missing_after(running(sql), fault)
+
+    assert "loses no data in a simulated crash" in missing_with("crash")
+    assert not missing_with("stop")
 
 
 def test_timeout_of_a_function_is_not_tested_if_a_statement_waits():
+    definition = f"CREATE PROCEDURE waits() LANGUAGE sql SET lock_timeout = 1 AS $$ {WAIT} $$"
+
     def wait():
         with holder() as held, connect() as db:
             threading.Timer(1, held.execute, ["COMMIT"]).start()
-            db.execute(f"DO $$ BEGIN SET lock_timeout = 1; {WAIT}; END $$")
+            db.execute(definition)
+            db.execute("CALL waits()")
 
     assert "where it is not enforced" in missing_after(wait)
-    assert not missing_after(running("DO $$ BEGIN SET lock_timeout = 1; END $$"))
+    assert not missing_after(running(definition))
 
 
 def test_function_that_reads_the_real_clock_is_not_tested():

@@ -101,7 +101,7 @@ class Bridge(Engine[SqlSession]):
         with on_real_machine():
             self._close_sessions()
             self._monitor.has_new_commit()  # Dropping temporary tables is a commit too.
-        if not self.process.site.is_over:
+        if not (self.process.site.is_over or self.process.stopping.is_set()):
             self._turn_into_gaps(NOT_LOST)
 
     def _turn_into_gaps(self, ending: str) -> None:

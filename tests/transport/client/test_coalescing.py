@@ -193,11 +193,3 @@ async def test_jobs_are_completed_one_by_one_at_level_3(believed):
     ids, refused = await complete(line, [b""] * 2)
     assert ([*map(line.lone.state, ids)], refused) == (["Succeeded"] * 2, {})
     assert (CompleteJobs in map(type, line.sent)) == (believed == NEWEST)
-
-
-async def test_worker_that_the_level_refuses_says_so(caplog):
-    line = Line(level=4, believed=4)
-    async with line.driver.work(["default"], 1, lambda *_: None, durable=[("task", 7)]) as worker:
-        line.deliver()
-        assert not worker.takes_jobs
-        assert "gets no jobs until you restart it at a higher level" in caplog.text

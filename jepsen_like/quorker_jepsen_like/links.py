@@ -147,11 +147,6 @@ class Proxies:
         for link in (*self.between.values(), *self.fronts.values()):
             await link.open(nursery)
 
-    async def open_lines(self, client: int, nursery: trio.Nursery) -> None:
-        self.lines[client] = {node: Proxy(front.address) for node, front in self.fronts.items()}
-        for link in self.lines[client].values():
-            await link.open(nursery)
-
     def seen_by(self, node: int, own: str) -> dict[int, str]:
         """Return the addresses at which `node` reaches the members: a proxy for each peer, and
         `own` for itself."""

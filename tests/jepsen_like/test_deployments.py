@@ -1,6 +1,7 @@
 """Real processes come to the conclusions of the simulator, for a file with `[cluster]`."""
 
 import math
+import re
 
 import pytest
 import tomli_w
@@ -135,3 +136,20 @@ def test_call_waits_for_a_real_process_that_is_still_starting():
     )
     scenario = parse(file(*slow_start, at(2.5, "lock", worker=1), members=1, embedded=True))
     assert run_deployment(scenario, 0, print).real.acknowledged == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("kind", "order"),
+    [
+        ("freeze", ["2 gets", "1 gets", "1 is done with", "2 gives up"]),
+        ("partition", ["2 gets", "2 gives up", "1 gets", "1 is done with"]),
+        ("kill", ["2 gets", "1 gets", "1 is done with"]),
+    ],
+)
+def test_lock_shares_the_fate_of_its_process(kind, order):
+    locks = at(0.1, "lock", worker=2, work="11s"), at(2, "lock", worker=1, work="100ms", wait_for="30s")
+    scenario = parse(file(*locks, at(1, kind, worker=2, for_="8s"), members=1, workers=2, lease="5s"))
+    said = []
+    assert run_deployment(scenario, 0, said.append).is_good
+    assert re.findall(r"Worker (\d (?:gets|gives up|is done with)) lock", "\n".join(said)) == order

@@ -1,9 +1,13 @@
 """One scenario file runs in the simulator and on real processes, or the refusal helps."""
 
 import ast
+import os
 import re
 import shlex
+import signal
+import subprocess
 import sys
+import time
 from html import unescape
 from pathlib import Path
 from types import SimpleNamespace
@@ -11,14 +15,14 @@ from types import SimpleNamespace
 import pytest
 
 from quorker.cli import main
-from quorker.demo.ledger import DemoLedger
+from quorker.demo.ledger import DemoLedger, Execution
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, EXIT_USAGE
 from quorker_jepsen_like.chaos import run as chaos_run
 from quorker_jepsen_like.real import run as real_run
 from quorker_jepsen_like.real.pace import LEASE_SECONDS, pace_of
 from quorker_jepsen_like.real.workers import job_holder
 from quorker_sim import run
-from quorker_sim.cases.real_processes import NOT_BUILT, left_out, obstacles
+from quorker_sim.cases.real_processes import NEEDS_CLUSTER, NOT_BUILT, left_out, obstacles
 from quorker_sim.cases.scenario import find, load, parse
 from tests.support.manual import DOCS
 from tests.support.taught_scenarios import taught_scenarios
@@ -26,13 +30,11 @@ from tests.support.taught_scenarios import taught_scenarios
 TAUGHT = taught_scenarios()
 PAGE = (DOCS / "simulate/scenarios.md").read_text()
 EXAMPLE = PAGE.split("```toml\n")[1].split("```")[0]
-TIMED = """
-real = true
-timing = "default"
-chaos = "10s"
+ISOLATED = """
+chaos = "600ms"
 jobs = { clients = 2, colocated = 0, reliable = true }
-plan = [{ at = "4s", kind = "isolate", target = "leader", for = "5s" }]
-ops = [{ at = "3s", kind = "enqueue", node = 1, every = "100ms", times = 40 }]
+plan = [{ at = "300ms", kind = "isolate", target = "leader", for = "200ms" }]
+ops = [{ at = "250ms", kind = "enqueue", node = 1, every = "20ms", times = 10 }]
 """
 LOSSY = 'name = "lossy"\nchaos = "1ms"\nnetwork = { loss = 0.01 }'
 
@@ -66,6 +68,28 @@ def test_command_that_the_refusal_prints_works(path, tmp_path, monkeypatch, caps
     assert capsys.readouterr().out.startswith("lossy, seed 0")
 
 
+@pytest.mark.parametrize("real", ["true", "false"])
+def test_file_with_timing_is_refused_with_the_remedy_and_runs_in_the_simulator(real, tmp_path, capsys):
+    (file := tmp_path / "mine.toml").write_text(f'timing = "fast"\nreal = {real}\nchaos = "1ms"\njobs = {{}}')
+    assert real_run.main([str(file)]) == EXIT_USAGE
+    refusal, _, command = capsys.readouterr().err.partition("Run it in the simulator: quorker ")
+    assert "the key timing (write a file with [cluster] instead" in refusal
+    assert main(shlex.split(command)) == EXIT_OK
+
+
+def test_clients_with_processes_of_their_own_need_a_file_with_cluster():
+    ops = [
+        {"kind": "increment", "node": 2, "at": "0s", "counter": "visits"},
+        {"kind": "fetch", "node": 2, "at": "0s", "wait_for": "9s", "work": "11s", "renew": False},
+        {"kind": "lock", "node": 1, "at": "1s", "wait_for": "30s"},
+        {"kind": "read-local", "node": 1, "at": "1s", "counter": "visits"},
+    ]
+    plan = [{"kind": "client-isolate", "target": "holder", "at": "1s", "for": "1s"}]
+    jobs = {"clients": 2, "colocated": 1, "reliable": True}
+    scenario = parse({"real": True, "chaos": "11s", "jobs": jobs, "ops": ops, "plan": plan})
+    assert {*obstacles(scenario).values()} == {NEEDS_CLUSTER}
+
+
 def test_refusal_of_a_shipped_scenario_offers_its_name(capsys):
     assert real_run.main(["figure-8"]) == EXIT_USAGE
     assert capsys.readouterr().err.endswith(": quorker sim run figure-8\n")
@@ -74,12 +98,10 @@ def test_refusal_of_a_shipped_scenario_offers_its_name(capsys):
 @pytest.mark.parametrize(
     ("keys", "named"),
     [
-        ({"timing": "fast"}, []),
-        ({"timing": "default", "real": True, "jobs": {"ttl": "7s"}, "raft": {"election": "2s"}}, []),
-        ({"timing": "fast", "raft": {"election": "2s"}}, ["raft.election"]),
+        ({}, []),
         ({"real": True, "jobs": {"ttl": "7s"}}, ["jobs.ttl", "real"]),
         (
-            {"timing": "fast", "calm": "50s", "jobs": {"stuck": "1s", "reliable": True}},
+            {"calm": "50s", "jobs": {"stuck": "1s", "reliable": True}},
             ["calm", "jobs.stuck"],
         ),
         ({"ops": [{"kind": "read-linear", "node": 1, "at": "9s", "amount": 7}]}, ["ops.read-linear.draw"]),
@@ -144,6 +166,12 @@ def test_holder_is_the_client_that_has_last_started_a_job_which_still_runs(tmp_p
         assert job_holder(tmp_path) is None
 
 
+def test_holder_of_a_fetch_comes_before_that_of_a_lock(tmp_path):
+    fetch, lock = Execution("job", 1, 0, 2, 1, 0, ""), Execution("lock resource 0", 2, 0, 3, 1, 0, "")
+    assert job_holder(tmp_path, [fetch, lock]) == 2
+    assert job_holder(tmp_path, [fetch._replace(ended=2), lock]) == 3
+
+
 def test_report_without_matplotlib_is_refused_before_the_run(tmp_path, monkeypatch, capsys):
     monkeypatch.setitem(sys.modules, "matplotlib", None)
     assert real_run.main(["job-kills-its-worker", "--report", str(tmp_path / "runs")]) == EXIT_USAGE
@@ -197,10 +225,55 @@ def test_example_of_the_manual_runs_on_real_processes_with_a_report(tmp_path, mo
 
 
 @pytest.mark.slow
-def test_file_with_timing_runs_on_real_processes_with_a_report(tmp_path, monkeypatch, capfd):
+def test_file_without_cluster_runs_on_real_processes_with_a_report(tmp_path, monkeypatch, capfd):
     monkeypatch.chdir(tmp_path)
-    page = report_of(TIMED, capfd)
+    page = report_of(ISOLATED, capfd)
     assert "<td>Faults that had an effect<td>1 of 1<td>1 of 1" in page
-    assert re.search(r"<td>Leaders, in turn<td>member \d, member \d<td>member \d", page)
-    simulated, real = zip(*re.findall(r"<td>Calls [^<]*<td>(\d+)<td>(\d+)", page), strict=True)
-    assert sum(map(int, simulated)) == sum(map(int, real)) == len(parse(TIMED).case.ops)
+
+
+@pytest.mark.slow
+@pytest.mark.trio
+async def test_stopped_member_gets_sigterm_and_its_client_returns(tmp_path):
+    plan = [{"kind": "stop", "at": "1ms", "for": "100ms"}]
+    ops = [{"kind": "enqueue", "node": 1, "at": "400ms", "patience": "2s"}]
+    table = {"voters": 1, "chaos": "500ms", "jobs": {"clients": 1}, "plan": plan, "ops": ops}
+    found = await real_run.run_real(parse(table), 0, tmp_path)
+    assert (found.verdict.broken, [call.outcome for call in found.calls]) == ([], ["ok"])
+    assert (tmp_path / "n1.log").read_text().count("stops on SIGTERM") == 2  # also at the end
+
+
+def test_planted_bug_is_refused_on_real_processes(capsys):
+    assert main(["sim", "run", "partition-leader", "--processes", "--mutant", "any"]) == EXIT_USAGE
+    assert "only the simulator has --mutant" in capsys.readouterr().err
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("runner", ["real", "chaos", "rehearsal"])
+def test_runner_names_its_missing_extra(runner):
+    code = (
+        "import runpy, sys; sys.modules['simpy'] = None; runpy.run_module(sys.argv[1], run_name='__main__')"
+    )
+    command = [sys.executable, "-c", code, f"quorker_jepsen_like.{runner}.run"]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert done.stderr == 'a run on real processes needs an extra: pip install "quorker[sim]"\n'
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("send", "number"), [("kill", signal.SIGTERM), ("killpg", signal.SIGINT)])
+def test_signal_to_the_command_ends_the_run_and_ctrl_c_keeps_its_report(tmp_path, send, number):
+    (tmp_path / "mine.toml").write_text('voters = 1\nchaos = "30s"')
+    command = [sys.executable, "-m", "quorker", "sim", "run", "mine.toml", "--processes", "--report", "runs"]
+    before = signal.signal(signal.SIGINT, signal.default_int_handler)  # A background job ignores it.
+    process = subprocess.Popen(command, cwd=tmp_path, stderr=subprocess.PIPE, start_new_session=True)
+    signal.signal(signal.SIGINT, before)
+    with process:
+        while process.poll() is None and not any(
+            log.stat().st_size for log in tmp_path.glob("runs/*/n1.log")
+        ):
+            time.sleep(0.1)
+        getattr(os, send)(process.pid, number)
+        assert b"Traceback" not in process.communicate()[1]
+    unfinished = [
+        "the run did not finish" in page.read_text() for page in tmp_path.glob("runs/*/report.html")
+    ]
+    assert unfinished == ([True] if number == signal.SIGINT else [])

@@ -35,7 +35,7 @@ from quorker_jepsen_like.links import Proxies
 from quorker_jepsen_like.real.pace import Stopwatch, TimeScale
 from quorker_jepsen_like.recorded_tasks import recorded_app
 from quorker_sim.cases.case import Case, Op, OpKind
-from quorker_sim.cases.real_stack import OF_MEMBERSHIP, timing_of
+from quorker_sim.cases.real_stack import OF_MEMBERSHIP
 from quorker_sim.cluster.clients.ordering import RETRIES
 from quorker_sim.framework.linearizability.histories import HistoryLine, LineKind
 from quorker_sim.stories.calls import FAILED, OK, SKIPPED, UNKNOWN, CallRecord
@@ -59,9 +59,8 @@ class ScenarioClient:
     """Runs a client that reconnects to one of its addresses until its nursery is cancelled. The
     client reads the clocks of `machine`."""
 
-    def __init__(self, name: str, addresses: Sequence[str], lease: float = SESSION_SECONDS) -> None:
+    def __init__(self, name: str, addresses: Sequence[str]) -> None:
         self.name = name
-        self._lease = lease
         self.machine = REAL
         self.known_jobs: list[str] = []
         self.known_batches: list[str] = []
@@ -84,7 +83,7 @@ class ScenarioClient:
 
     async def _live(self) -> None:
         try:
-            async with open_client(self._addresses, name=self.name, session_ttl=self._lease) as opened:
+            async with open_client(self._addresses, name=self.name, session_ttl=SESSION_SECONDS) as opened:
                 self._connection = opened
                 changed, self._changed = self._changed, trio.Event()
                 changed.set()
@@ -212,10 +211,8 @@ class ScenarioWorkload:
         self._pace = pace
         self._tasks = recorded_app().tasks
         self._proposals = count()
-        lease = timing_of(case).session_ttl_ms / 1000 if case.timing else SESSION_SECONDS
         self.clients = {
-            number: ScenarioClient(f"c{number}", self._homes(number, links), lease)
-            for number in self._numbers()
+            number: ScenarioClient(f"c{number}", self._homes(number, links)) for number in self._numbers()
         }
 
     def _numbers(self) -> range:

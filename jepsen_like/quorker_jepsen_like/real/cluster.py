@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 import math
 from collections import Counter
-from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Mapping, Sequence
-from contextlib import asynccontextmanager, contextmanager, suppress
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
@@ -39,8 +39,7 @@ class LinkedCluster(ProcessCluster):
     `damaged` do so if they refuse to start otherwise, as their error tells operators to.
 
     `config` has values for fields of `NodeConfig`. `client_controls` has the clocks of the clients
-    that have their own. `knobs` is set if the clients make their calls in their own processes. A
-    killed process is started `lead_seconds` early, and waits, so that it returns on time.
+    that have their own. `knobs` is set if the clients make their calls in their own processes.
     """
 
     def __init__(self, directory: Path, voters: int, spares: int = 0, seed: int = 0) -> None:
@@ -58,7 +57,6 @@ class LinkedCluster(ProcessCluster):
         self.damaged: set[int] = set()
         self.config: dict[str, object] = {}
         self.knobs: JobsKnobs | None = None
-        self.lead_seconds = 0.0
         self.stopwatch = Stopwatch()
         self._held: Counter[int] = Counter()
         self._locks = {node: trio.Lock() for node in self.all_addresses}
@@ -110,19 +108,8 @@ class LinkedCluster(ProcessCluster):
 
     # ------------------------------------------------------------------ processes
 
-    @contextmanager
-    def starting(self, controls: Controls, due: float) -> Generator[None]:
-        """Keep the process that starts in the block off until `due`, and hold the stopwatch for as
-        long as it is late."""
-        controls.stay_off(max(0, due - trio.current_time()))
-        self.background.start_soon(self.stopwatch.hold_between, due, started := trio.Event())
-        try:
-            yield
-        finally:
-            started.set()
-
-    async def start(self, node: int, due: float = -math.inf) -> None:
-        with self.starting(self.controls[node], due):
+    async def start(self, node: int) -> None:
+        with self.stopwatch.held():
             try:
                 await super().start(node)
             except MemberNotStarted as error:
@@ -148,11 +135,11 @@ class LinkedCluster(ProcessCluster):
             if node in self._processes:
                 await (self.stop(node) if gently else self.kill(node))
             meanwhile()
-        await trio.sleep_until(due - self.lead_seconds)
+        await trio.sleep_until(due)
         self._held[node] -= 1
         async with self._locks[node]:
             if not self._held[node] and node in self.addresses and node not in self._processes:
-                await self.start(node, due)
+                await self.start(node)
 
     async def freeze_in_sync(self, nodes: Sequence[int], seconds: float) -> int:
         """Wait until one of these members has frozen in the middle of a sync, at most for

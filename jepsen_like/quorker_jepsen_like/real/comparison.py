@@ -25,12 +25,7 @@ from quorker_sim.stories.calls import (
 )
 from quorker_sim.world.phrases import format_duration
 
-WITH_TIMING: Final = (
-    "Both runs begin with the same leader. But another worker may get a job, or renew at another moment.",
-    "An election starts after a random time of one to two election timeouts, and may have another winner.",
-    "The scenario's time stands still while a real process returns late, or a fault waits for its target.",
-)
-WITHOUT_TIMING: Final = (
+OF_EVERY_CASE: Final = (
     (
         "The real cluster has a leader before the scenario begins. It may be another member than in the "
         "simulator, so a fault may hit other clients."
@@ -113,7 +108,7 @@ def timing_words(case: Case, pace: TimeScale) -> str:
 
 def differences(case: Case, pace: TimeScale) -> list[str]:
     """Return the reasons why the two runs of this case may have other counts."""
-    found = [timing_words(case, pace), *(WITH_TIMING if case.timing and case.jobs else WITHOUT_TIMING)]
+    found = [timing_words(case, pace), *OF_EVERY_CASE]
     found.append("After the faults, each real member gets one more job, which only the checks count.")
     if any(op.kind in (OpKind.PROPOSE, OpKind.READ) for op in case.ops):
         found.append(

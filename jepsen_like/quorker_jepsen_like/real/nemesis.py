@@ -7,14 +7,13 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace
 from functools import partial
 from typing import Final, TypeAlias
 
 import trio
 
-from quorker.demo.ledger import Execution
 from quorker_core.errors import Rejected
 from quorker_core.member.changes import Action, MemberChange
 from quorker_jepsen_like.links import Proxy
@@ -27,12 +26,11 @@ from quorker_jepsen_like.real.workers import SupervisedWorker, job_holder
 from quorker_jepsen_like.report import NO_EFFECT, Injected
 from quorker_jepsen_like.waiting import poll
 from quorker_sim.cases.case import Case, Fault, FaultKind, Op, OpKind, Target, by_time
-from quorker_sim.cases.fault_rules import length_of, struck_client
-from quorker_sim.cases.fault_table import OF_CLIENTS, OF_NO_MEMBER
+from quorker_sim.cases.fault_rules import length_of
+from quorker_sim.cases.fault_table import OF_NO_MEMBER
 from quorker_sim.cases.real_stack import OF_MEMBERSHIP
 from quorker_sim.cluster.faults.damage import DAMAGE
 from quorker_sim.cluster.faults.network import PARTITIONS, links_cut_by, swizzled
-from quorker_sim.real.faults import SYNC_WAIT_SECONDS
 from quorker_sim.world.clock import STOPPED_PPM
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.units import MS, US
@@ -50,8 +48,7 @@ class RealNemesis:
     """Injects the faults of a plan, and makes the changes of the membership.
 
     `struck` counts by kind those that took effect, and `missed` those that did not, such as the
-    freeze of a process that was down. `log` has each of them with its times. `holds` is a live view
-    of the fetches and locks that clients have held.
+    freeze of a process that was down. `log` has each of them with its times.
     """
 
     def __init__(
@@ -61,7 +58,6 @@ class RealNemesis:
         workers: Mapping[int, SupervisedWorker],
         case: Case,
         pace: TimeScale,
-        holds: Iterable[Execution] = (),
     ) -> None:
         self.struck: Counter[str] = Counter()
         self.missed: Counter[str] = Counter()
@@ -73,7 +69,6 @@ class RealNemesis:
         self._workers = workers
         self._case = case
         self._pace = pace
-        self._holds = holds
         self._power = trio.Lock()
         self.handlers = self._handlers()
 
@@ -92,11 +87,8 @@ class RealNemesis:
             if not fault.client:
                 self.missed[fault.kind] += 1
                 return
-        elif fault.kind in OF_CLIENTS and self._cluster.knobs:
-            fault = replace(fault, client=struck_client(fault, self._cluster.knobs))
         is_in_member = self._case.jobs is not None and 0 < fault.client <= self._case.jobs.colocated
-        is_of_member = is_in_member and fault.kind is not K.CLIENT_ISOLATE
-        kind = K(fault.kind.removeprefix("client-")) if is_of_member else fault.kind
+        kind = K(fault.kind.removeprefix("client-")) if is_in_member else fault.kind
         target = fault.client or await self._target(fault)
         role = "client" if kind.startswith("client-") else "member"
         is_everywhere = role == "member" and kind in OF_NO_MEMBER
@@ -133,7 +125,7 @@ class RealNemesis:
         simulated one."""
 
         async def ask() -> int | None:
-            return await trio.to_thread.run_sync(job_holder, self._cluster.ledger, [*self._holds])
+            return await trio.to_thread.run_sync(job_holder, self._cluster.ledger)
 
         with self._cluster.stopwatch.held(), trio.move_on_after(ELECTION_SECONDS):
             return await poll(ask, "a worker runs a job", math.inf)
@@ -153,7 +145,6 @@ class RealNemesis:
             K.TRANSFER: self._transfer,
             K.CLIENT_CRASH: self._client_crash,
             K.CLIENT_PAUSE: self._client_pause,
-            K.CLIENT_ISOLATE: self._client_isolate,
             **dict.fromkeys(PARTITIONS, self._cut),
             K.FLAPPING: self._flapping,
             K.CLOG: lambda node, fault: self._clog(links.of(links.around(node)), self._length(fault)),
@@ -183,8 +174,7 @@ class RealNemesis:
     async def _power_cut(self, _: int, fault: Fault) -> None:
         """Kill all members, if possible in the middle of a sync. They lose all unsynced writes."""
         async with self._power, trio.open_nursery() as nursery:
-            seconds = SYNC_WAIT_SECONDS if self._case.timing else SYNC_SECONDS
-            self.torn_bytes += await self._cluster.freeze_in_sync(self._cluster.awake, seconds)
+            self.torn_bytes += await self._cluster.freeze_in_sync(self._cluster.awake, SYNC_SECONDS)
             for node in self._cluster.addresses:
                 nursery.start_soon(self._cluster.crash, node, self._length(fault))
 
@@ -261,13 +251,6 @@ class RealNemesis:
     async def _cut(self, node: int, fault: Fault) -> None:
         pairs = links_cut_by(fault, node, self._links.nodes, self._case.seed)
         await self._cut_for(self._links.of(pairs), self._length(fault))
-
-    async def _client_isolate(self, number: int, fault: Fault) -> None:
-        links = self._links
-        if number in links.lines:
-            await self._cut_for([*links.lines[number].values()], self._length(fault))
-        else:
-            await self._cut_for([*links.of(links.around(number)), links.fronts[number]], self._length(fault))
 
     async def _cut_for(self, links: list[Proxy], seconds: float) -> None:
         for link in links:

@@ -36,10 +36,7 @@ class TimeScale:
 def pace_of(case: Case, chaos_seconds_max: float | None = None) -> TimeScale:
     """Return the time scale at which a real run lasts as many election timeouts as the simulated
     one, but at most `CHAOS_SECONDS_MAX`. If a fault outlasts a lease in the simulator, the scale
-    lets it outlast a real lease too. `chaos_seconds_max` limits every run. Apart from that, a case
-    with `timing` is not scaled."""
-    if case.timing:
-        return TimeScale(min(1, (chaos_seconds_max or math.inf) * 1e9 / case.chaos_ns))
+    lets it outlast a real lease too. `chaos_seconds_max` limits every run."""
     stretch = TIMING.election_ms / case.raft.election_ms
     if lease_stretch := stretch_for_leases(case):
         stretch = max(stretch, lease_stretch)
@@ -87,13 +84,6 @@ class Stopwatch:
             if not self._holders:
                 self._behind += trio.current_time() - self._held_at
                 self._released.set()
-
-    async def hold_between(self, moment: float, end: trio.Event) -> None:
-        """Hold the stopwatch from this time of trio's clock until `end`, unless that is earlier."""
-        with trio.move_on_at(moment):
-            await end.wait()
-        with self.held():
-            await end.wait()
 
     async def sleep_until(self, moment: float) -> None:
         await trio.lowlevel.checkpoint()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import fields
-from typing import Final, TypeVar
+from typing import TypeVar
 
 from quorker_core.jobs.commands.catalogue import SetLimits
 from quorker_core.jobs.records.limits import StoreLimits
@@ -15,16 +15,14 @@ from quorker_sim.cases.real_stack import profile_of, timing_of
 from quorker_transport.client.client import open_client
 
 C = TypeVar("C", bound=LinkedCluster)
-LEAD_SECONDS: Final = 4.0  # Python needs less than this to start, unless the machine is busy.
 
 
 def configured(cluster: C, case: Case) -> C:
     """Return the cluster, with the settings of a case and the initial errors of its clocks."""
     workers = separate_workers(case)
-    if case.timing:
+    if case.deployment:
         timing = timing_of(case)
         cluster.knobs = case.jobs
-        cluster.lead_seconds = LEAD_SECONDS
         cluster.config["profile"] = profile_of(case)
         cluster.config["lease"] = timing.session_ttl_ms / 1000
         cluster.config["election_timeout"] = timing.election_ms / 1000
@@ -51,7 +49,7 @@ async def set_limits(cluster: LinkedCluster, case: Case) -> None:
     if case.jobs is None:
         return
     limits = {"max_lost_deliveries": case.jobs.max_lost_deliveries}
-    if case.timing:
+    if case.deployment:
         limits["invisibility_ms"] = case.jobs.invisibility_ms
     async with open_client([*cluster.addresses.values()], name="operator") as connection:
         await connection.submit(SetLimits(tuple([limits.get(each.name) for each in fields(StoreLimits)])))

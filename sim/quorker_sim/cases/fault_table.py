@@ -480,7 +480,7 @@ RULES: Final[Mapping[FaultKind, FaultRule]] = {
         "a client neither sends nor receives",
         "{who} is cut off from everybody for {time}",
         LINKS_WORK,
-        on=On.APP | On.PROGRAMS | On.PROCESSES,
+        on=On.APP | On.PROGRAMS,
         strikes=Strikes.CLIENT,
         of="clients",
     ),

@@ -3,7 +3,7 @@ others cannot. The runner and `quorker sim ls --all` both use this rule.
 
 Each key that a scenario sets is honoured, named in a warning, or refused. Refusal is the default,
 so a key that is added to the simulator can never be dropped silently. Values that the author has
-not written, such as the timeouts that follow from `timing`, are never named.
+not written are never named.
 """
 
 from __future__ import annotations
@@ -17,7 +17,6 @@ from quorker_core.errors import InvalidInput
 from quorker_sim.cases.case import Fault, FaultKind, Op, OpKind
 from quorker_sim.cases.data import slots_of
 from quorker_sim.cases.fault_table import On, kinds_on
-from quorker_sim.cases.real_stack import unused_settings
 from quorker_sim.cases.scenario import Heading, Scenario, Seeds
 
 F = FaultKind
@@ -44,14 +43,8 @@ OPS: Final = {
     **dict.fromkeys((K.ADD_VOTER, K.ADD_MEMBER, K.ADD_LEARNER, K.REMOVE), ""),
 }
 """Lists the operations that real processes perform, each with the keys that they read."""
-OPS_WITH_TIMING: Final = {
-    K.LOCK: "wait_for",
-    K.FETCH: "wait_for work renew then",
-    K.INCREMENT: "counter patience",
-    **dict.fromkeys((K.READ_LOCAL, K.READ_LINEAR), "counter"),
-}
-"""Lists the further operations and keys of clients that have their own processes and leases."""
 
+NEEDS_CLUSTER: Final = "write a file with [cluster] instead, whose words `quorker sim keys` lists"
 _ON_TCP: Final = "TCP does not lose, repeat or reorder single messages"
 _IN_THE_CORE: Final = "nothing outside a member can time its snapshots or slow its state machine"
 REASONS: Final[dict[str, str]] = {
@@ -64,11 +57,15 @@ REASONS: Final[dict[str, str]] = {
     **dict.fromkeys((F.SNAPSHOT, F.SLOW_APPLIER), _IN_THE_CORE),
     F.CAMPAIGN: "nothing outside a member can make its election timer run out",
     K.SWAP: "real clusters change one member at a time",
+    **dict.fromkeys(
+        ("timing", "jobs.timing", "jobs.grace", F.CLIENT_ISOLATE, K.INCREMENT, K.READ_LOCAL), NEEDS_CLUSTER
+    ),
+    **dict.fromkeys(("ops.lock.wait_for", "ops.read-linear.counter"), NEEDS_CLUSTER),
+    **{f"ops.fetch.{key}": NEEDS_CLUSTER for key in ("wait_for", "work", "renew", "then")},
     "simulation": "your own simulation needs the simulator's clients, hosts and oracles",
 }
-"""Says why only the simulator has these keys, faults and operations."""
+"""Says why real processes refuse these keys, faults and operations."""
 NOT_BUILT: Final = "the runner does not support this"
-NEEDS_TIMING: Final = 'add timing = "default" or "fast"'
 
 
 def _keys(table: str, names: str) -> list[str]:
@@ -77,8 +74,8 @@ def _keys(table: str, names: str) -> list[str]:
 
 HONOURED: Final = frozenset(
     [
-        *_keys("", "name description seed voters spares chaos clocks plan ops timing"),
-        *_keys("raft", "election heartbeat"),  # without `timing`, all times are scaled to the real timeouts
+        *_keys("", "name description seed voters spares chaos clocks plan ops"),
+        *_keys("raft", "election heartbeat"),  # all times are scaled to the real timeouts
         *_keys("disk", "files segment_bytes"),
         *_keys("machine", "snapshot_every keep_entries"),
         *_keys("jobs", "clients colocated work max_lost_deliveries"),
@@ -89,17 +86,6 @@ HONOURED: Final = frozenset(
             for key in _keys(f"plan.{kind}", "at kind for target node amount peer client")
         ),
         *(key for kind, names in OPS.items() for key in _keys(f"ops.{kind}", f"at kind node {names}")),
-    ]
-)
-HONOURED_WITH_TIMING: Final = frozenset(
-    [
-        "real",
-        *_keys("jobs", "ttl timing slots visitors invisibility grace"),
-        *(
-            key
-            for kind, names in OPS_WITH_TIMING.items()
-            for key in _keys(f"ops.{kind}", f"at kind node {names}")
-        ),
     ]
 )
 LEFT_OUT: Final = frozenset(
@@ -130,20 +116,15 @@ def obstacles(scenario: Scenario) -> dict[str, str]:
         return {"the key simulation": REASONS["simulation"]}
     if case.deployment:  # Real processes have all its words.
         return {}
-    timed = {
-        F.CLIENT_ISOLATE,
-        *OPS_WITH_TIMING.keys() - OPS.keys(),
-        *HONOURED_WITH_TIMING - HONOURED - LEFT_OUT,
-    }
+    if case.timing:  # A file with [cluster] has other words for all its parts.
+        return {"the key timing": REASONS["timing"]}
     possible = {*FAULTS, *OPS, *HONOURED, *LEFT_OUT}
-    possible = possible | timed if case.timing else possible - timed
     faults = [fault.kind for fault in case.plan if fault.kind not in possible]
     ops = [op.kind for op in case.ops if op.kind not in possible]
     of_these = (*(f"plan.{kind}." for kind in faults), *(f"ops.{kind}." for kind in ops))
     keys = [key for key in keys_of(scenario) if key not in possible and not key.startswith(of_these)]
     parts: dict[str, Sequence[str]] = {"fault": faults, "operation": ops, "key": keys}
-    reasons = REASONS | dict.fromkeys(timed, NEEDS_TIMING)
-    return {f"the {what} {name}": reasons.get(name, NOT_BUILT) for what in parts for name in parts[what]}
+    return {f"the {what} {name}": REASONS.get(name, NOT_BUILT) for what in parts for name in parts[what]}
 
 
 def require_possible(scenario: Scenario) -> None:
@@ -159,15 +140,7 @@ def require_possible(scenario: Scenario) -> None:
 
 def left_out(scenario: Scenario) -> list[str]:
     """Return the keys of the scenario that real processes accept, but do not act on."""
-    case = scenario.case
-    unused = LEFT_OUT
-    if case.deployment:
-        return []
-    if case.timing:
-        unused = (unused - HONOURED_WITH_TIMING) | {
-            key for key in unused_settings(case) if key.startswith("raft.")
-        }
-    return [key for key in keys_of(scenario) if key in unused]
+    return [] if scenario.case.deployment else [key for key in keys_of(scenario) if key in LEFT_OUT]
 
 
 def keys_of(scenario: Scenario) -> list[str]:

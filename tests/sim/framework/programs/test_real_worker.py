@@ -11,7 +11,7 @@ import pytest
 
 from quorker import App, hooks
 from quorker_sim import Programs, Simulation, SimulationWarning, Workload
-from tests.sim.framework.programs.running import idle, run_call, run_script
+from tests.sim.framework.programs.running import idle, run_call, run_script, value_of
 
 pytestmark = pytest.mark.slow
 
@@ -222,3 +222,43 @@ def test_a_django_project_runs_its_server_and_its_worker_from_their_commands(tmp
     hosts = {"web": [f"DJANGO_SETTINGS_MODULE=site_settings django {each}" for each in commands]}
     history = run_script(script, hosts, app=App("django")).check().history
     assert [call.value for call in history] == [b"False", b"True"]
+
+
+ON_TRIO = """
+import trio
+from quorker import NO_RETRY, App
+
+app = App("shop")
+
+
+@app.task(retry=NO_RETRY)
+async def has_a_trio_timeout():
+    with trio.move_on_after(1):
+        return "ran on trio"
+
+
+def outcome():
+    try:
+        return has_a_trio_timeout.enqueue().result(10)
+    except Exception as error:
+        return str(error)
+"""
+
+
+@pytest.mark.parametrize(
+    ("runs_in", "has_command", "expected"),
+    [
+        ("asyncio", False, 'pass runs_in="trio" to the task'),
+        ("trio", False, "ran on trio"),
+        ("trio", True, 'pass runs_in="trio" to the task'),
+    ],
+)
+def test_async_task_gets_the_loop_of_a_real_worker(tmp_path, monkeypatch, runs_in, has_command, expected):
+    (tmp_path / "on_trio.py").write_text(ON_TRIO)
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.delitem(sys.modules, "on_trio", raising=False)
+    module = import_module("on_trio")
+    hosts = {"worker": "quorker worker on_trio:app"} if has_command else None
+    options = {"app": module.app, "runs_in": runs_in, "expected_errors": [RuntimeError]}
+    assert expected in value_of(module.outcome, hosts, **options)

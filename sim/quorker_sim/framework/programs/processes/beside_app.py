@@ -158,7 +158,7 @@ class AppConnections:
         return await in_thread(load)()
 
     async def _run_worker(self, app: App, process: ProgramProcess) -> None:
-        if self._installation.runs_in == "asyncio":
+        if self._installation.runs_in == "asyncio":  # Otherwise the user's trio code opens the worker.
             enter_internal_loop()  # The simulator's own trio must not decide the loop of a task.
         settings = WorkerSettings(self._deployment.knobs.slots, None)
         if process.is_client:

@@ -227,7 +227,7 @@ def _remedy_for_loop(error: BaseException, text: str) -> str:
 
 def note_remedy_for_loop(error: BaseException) -> None:
     """Add a note with the remedy if the error comes from running on the wrong event loop. This is
-    for the errors of hooks that are raised or logged, and do not become a `Failure`."""
+    for the errors that are raised or logged, and do not become a `Failure`."""
     sole = sole_member(error)
     if remedy := _remedy_for_loop(sole, _text_of(sole)):
         error.add_note(remedy)

@@ -31,7 +31,7 @@ from quorker.testing.faults.plan import LEASE_SECONDS, FaultPoint, Plan, Subject
 from quorker.testing.faults.story import RunStory, is_called_by_user, user_line
 from quorker.testing.memory_gateway import MemoryGateway
 from quorker.values.aliases import Args, Kwargs, UserFunction
-from quorker.values.failure import sole_member
+from quorker.values.failure import note_remedy_for_loop, sole_member
 from quorker.worker.worker import serve_jobs
 from quorker_core.jobs.records.lifecycle import SCHEDULED, TAKEABLE
 from quorker_core.packing import UserValue
@@ -189,6 +189,7 @@ class FaultSimulation:
                 return True
             if is_fatal(each) and not is_expected(each, self._expected):
                 if self._refusal is None:
+                    note_remedy_for_loop(each)
                     each.add_note(ON_PURPOSE.format(type(each).__name__))
                 self._stop(each)
                 return True

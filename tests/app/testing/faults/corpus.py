@@ -447,12 +447,12 @@ class Seats:
             self.taken.pop(seat, None)
 
 
-@app.task
+@app.task(runs_in="trio")
 async def book(seat):
     await reserve(seat, 0)
 
 
-@app.task
+@app.task(runs_in="trio")
 async def book_with_fence(seat):
     await reserve(seat, current_job.fence)
 

@@ -17,7 +17,7 @@ from fastapi import FastAPI
 from fastapi.testclient import TestClient
 from flask import Flask
 
-from quorker import NO_RETRY, App, Filter, JobFailed
+from quorker import NO_RETRY, App, Filter
 from quorker.testing import TestingStopped, faults
 from quorker_core.errors import ConfigurationError, InvalidInput
 from tests.app.testing.faults.corpus import Bank, charge, charge_with_key, charged_once
@@ -514,5 +514,5 @@ def test_trio_code_in_a_task_without_runs_in_fails_as_in_a_worker(app):
         world.run()
         job.result()
 
-    with pytest.raises(JobFailed, match='pass runs_in="trio" to the task'):
+    with pytest.raises(RuntimeError, match='pass runs_in="trio" to the task'):
         try_faults(app, scenario)

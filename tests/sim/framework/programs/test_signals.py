@@ -257,7 +257,7 @@ def test_error_of_a_handler_leaves_the_lock_of_a_queue_intact():
 def test_signal_is_handled_during_a_long_call_of_an_app():
     app, seen = App("signals"), []
 
-    @app.task
+    @app.task(runs_in="trio")
     async def slow():
         await trio.sleep(1)
 

@@ -46,6 +46,7 @@ from quorker_sim.world.error_rule import (
 from quorker_sim.world.violation import Violation, error_repr
 from quorker_transport.assumptions import assumption
 
+OF_OTHER_LOOP: Final = ("bad yield", "no running event loop", "must be called from async context")
 RESTART_SECONDS: Final = 0.1
 REMEDY: Final = "if the program does that on purpose, name the class in `expected_errors`"
 UNAVAILABLE: Final = 503
@@ -307,7 +308,7 @@ def _violation_of(process: Process, error: BaseException, remark: str) -> Violat
     name = process.name
     text = str(error)
     line = line_of(error)
-    if "bad yield" in text or "no running event loop" in text:
+    if "runs_in" not in text and any(each in text for each in OF_OTHER_LOOP):
         text += f": {_remedy_for_event_loop(process)}"
     if isinstance(error, OSError) and error.errno == errno.EBADF:
         text += " (C code, as in Pillow, cannot use a simulated file: give it a BytesIO)"

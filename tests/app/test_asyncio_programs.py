@@ -231,5 +231,5 @@ def test_asyncio_run_inside_an_asyncio_task_fails_with_advice(app, quorker):
         finally:
             sleep.close()
 
-    with pytest.raises(JobFailed, match='make the task a sync function, or set runs_in="trio"'):
+    with pytest.raises(JobFailed, match="use await, or make the task a sync function"):
         nested.enqueue().result()

@@ -22,7 +22,7 @@ from quorker import App
 app = App("shop")
 
 
-@app.task
+@app.task(runs_in="trio")
 async def endless():
     await trio.sleep_forever()
 """

@@ -10,6 +10,7 @@ import sys
 from collections.abc import AsyncGenerator
 from contextlib import aclosing, asynccontextmanager
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import pytest
 import trio
@@ -181,6 +182,44 @@ async def test_only_changes_of_python_files_are_noticed(tmp_path: Path) -> None:
             async with aclosing(source_changes(tmp_path)) as changes:
                 changed |= await anext(changes)
     assert changed == {"below/module.py"}
+
+
+WATCHES_AS_ORDINARY_USER = """
+import os, pathlib, trio, watchfiles
+from quorker.members.dev_server import source_changes
+
+async def main():
+    await anext(watchfiles.awatch(".", rust_timeout=1, yield_on_timeout=True))  # for its late imports
+    os.mkdir("database", 0)
+    if os.geteuid() == 0:
+        os.setuid(65534)
+    wanted = {f"package{number}/module.py" for number in range(20)}
+    changes = source_changes(pathlib.Path.cwd())
+
+    async def write():
+        while True:
+            for name in wanted:
+                pathlib.Path(name).write_text("")
+            await trio.sleep(0.1)
+
+    for name in wanted:
+        os.mkdir(os.path.dirname(name))
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(write)
+        while wanted:
+            wanted -= await anext(changes)
+        nursery.cancel_scope.cancel()
+    await changes.aclose()
+
+trio.run(main)
+"""
+
+
+@pytest.mark.slow
+def test_unreadable_directory_hides_no_change_in_other_directories() -> None:
+    with TemporaryDirectory() as project:  # Other users cannot reach `tmp_path`.
+        Path(project).chmod(0o777)
+        subprocess.run([sys.executable, "-c", WATCHES_AS_ORDINARY_USER], cwd=project, check=True, timeout=60)
 
 
 @pytest.mark.parametrize(

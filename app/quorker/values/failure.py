@@ -30,7 +30,12 @@ _NO_ASYNCIO: Final = (
     "trio.run received unrecognized yield message",
 )
 """These messages begin the errors that asyncio code gets outside of an asyncio loop."""
-_NO_TRIO: Final = ("must be called from async context", "Task got bad yield")
+_NO_TRIO: Final = (
+    "must be called from async context",
+    "Task got bad yield",
+    "'RunContext' object has no attribute",  # from trio.open_nursery
+    "this thread wasn't created by Trio",
+)
 """These messages begin the errors that trio code gets outside of a trio loop."""
 _OTHER_LOOP: Final = (
     '{0} code needs an async def on {0}: pass runs_in="{0}" to the task, or to the App for all its '
@@ -40,6 +45,9 @@ _SYNC_ORM: Final = "You cannot call this from an async context"
 _NESTED_LOOP: Final = (
     "You cannot use AsyncToSync in the same thread as an async event loop",
     "asyncio.run() cannot be called from a running event loop",
+    "Runner.run() cannot be called from a running event loop",
+    "Cannot run the event loop while another loop is running",
+    "This event loop is already running",
 )
 """These messages begin the errors of sync code that refuses to block an asyncio loop."""
 _RUNNERS: Final = frozenset(
@@ -214,7 +222,7 @@ def _remedy_for_loop(error: BaseException, text: str) -> str:
     """Return what to do about an error that comes from running on the wrong event loop, or ""."""
     if isinstance(error, (AttributeError, RuntimeError, TypeError)) and text.startswith(_NO_ASYNCIO):
         return _OTHER_LOOP.format("asyncio")
-    if isinstance(error, RuntimeError) and text.startswith(_NO_TRIO):
+    if isinstance(error, (AttributeError, RuntimeError)) and text.startswith(_NO_TRIO):
         return _OTHER_LOOP.format("trio")
     if text.startswith(_SYNC_ORM):
         return (

@@ -192,6 +192,38 @@ def test_sweep_shows_a_progress_bar_in_a_notebook(client: NotebookClient) -> Non
     assert MAKER["without_progress_bars"](client, cell.outputs) == []
 
 
+PRINTING = """
+import logging
+from quorker_sim import Host, Hosts, Programs, Simulation, Workload
+
+def say(text):
+    print(text, flush=True)
+    logging.getLogger("own").warning(text)
+
+class Talker(Host):
+    def boot(self): say("of a host")
+    def on_request(self, request, reply): reply(request)
+    def on_message(self, source, message): pass
+
+class Asks(Workload):
+    def request(self, client, draw): yield client.ask(1, "hi")
+
+class Calls(Workload):
+    def request(self, client, draw): yield client.call(say, "of a client")
+
+Simulation(Hosts(Talker), Asks, faults=[]).run(0).check()
+Simulation(Programs({"web": lambda: say("of a program")}, spared=["web"]), Calls, faults=[]).run(0).check();
+"""
+
+
+def test_guard_lets_simulated_code_print_and_log_in_a_notebook(client: NotebookClient) -> None:
+    client.nb = nbformat.v4.new_notebook(cells=[cell := nbformat.v4.new_code_cell(PRINTING)])
+    client.execute_cell(cell, 0)
+    assert {output.output_type for output in cell.outputs} == {"stream"}
+    printed = "".join(output.text for output in cell.outputs if output.name == "stdout")
+    assert {*printed.splitlines()} == {"of a host", "of a client", "of a program"}
+
+
 def test_one_changed_digit_makes_an_output_stale() -> None:
     def drawn(text: str) -> Any:
         picture, file = Image.new("RGB", (900, 300), "white"), BytesIO()

@@ -46,7 +46,7 @@ def search(words, seeds):
 def is_found(name):
     broken, symptom, fixed = BUGS[name]
     has_failed = re.match(f"fails .*{symptom}", search(broken, 10**6))
-    return (not fixed or search(fixed, SEEDS_OF_FIX).startswith("passes")) and has_failed
+    return (not fixed or re.match("passes (?!.*not tested)", search(fixed, SEEDS_OF_FIX))) and has_failed
 
 
 def main(names):

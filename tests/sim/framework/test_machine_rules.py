@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from quorker_sim import Linearizable, NotTested, Simulation, Violation, Workload
+from quorker.machines import StateMachine
+from quorker_sim import Host, Hosts, Linearizable, NotTested, Simulation, Violation, Workload
 from quorker_sim.framework import checkers
 
 pytestmark = pytest.mark.slow
@@ -48,6 +49,49 @@ def test_search_that_ends_early_is_undecided(monkeypatch):
     monkeypatch.setattr(checkers, "STEPS_MAX", 1)
     with pytest.raises(NotTested, match="Linearizable reached no verdict"):
         Simulation(Locks, Contend, Linearizable, faults=[]).check(1)
+
+
+def test_undecided_run_is_tried_with_fewer_requests_which_show_the_bug():
+    class Model(StateMachine):
+        items = ()
+
+        def apply(self, command):
+            if command == "read":
+                return [*self.items]
+            self.items += (command,)
+
+        def snapshot(self):
+            return self.items
+
+        def restore(self, state):
+            self.items = tuple(state)
+
+    class LosesFirstItem(Host):
+        def boot(self):
+            self.items = []
+
+        def on_request(self, command, reply):
+            if command == "read":
+                reply(self.items[1:])
+            else:
+                self.items.append(command)
+                self.after(200, lambda: reply(None))
+
+        def on_message(self, source, message):
+            pass
+
+    class Appends(Workload):
+        requests = 20
+
+        def request(self, client, draw):
+            yield client.ask(1, draw.below(10**6))
+
+        def check(self, client):
+            yield client.ask(1, "read")
+
+    simulation = Simulation(Hosts(LosesFirstItem, spared=[1]), Appends, Linearizable(Model), faults=[])
+    assert simulation.run(0).undecided
+    assert simulation.search([0]).failure.violation.oracle == "Linearizable"
 
 
 def test_workload_can_wait_for_a_long_lease_and_its_timer():

@@ -59,6 +59,7 @@ def test_undecided_run_is_tried_with_fewer_requests_which_show_the_bug():
             if command == "read":
                 return [*self.items]
             self.items += (command,)
+            return None
 
         def snapshot(self):
             return self.items

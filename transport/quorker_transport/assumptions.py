@@ -48,6 +48,9 @@ def in_own_thread(check: Callable[[], bool]) -> bool:
     # Import it here, because `import quorker` does not need it.
     from concurrent.futures import ThreadPoolExecutor
 
-    with ThreadPoolExecutor(1, "quorker-check") as pool:
-        ended = Context().run(pool.submit, check)
-    return ended.result()
+    def wait_for_thread() -> bool:
+        with ThreadPoolExecutor(1, "quorker-check") as pool:
+            return pool.submit(check).result()
+
+    # In the context of a simulated program, the thread or the wait for it would be simulated.
+    return Context().run(wait_for_thread)

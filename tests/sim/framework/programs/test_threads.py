@@ -22,6 +22,7 @@ import pytest
 import trio
 
 from quorker_sim.framework.programs.processes.process import here
+from quorker_transport.assumptions import in_own_thread
 from tests.sim.framework.programs.running import run_call, run_script, value_of
 
 # All hosts and runs share these, and they were made before any run.
@@ -308,3 +309,14 @@ def test_program_may_wrap_the_start_of_threads_as_sentry_does():
     before = threading.Thread.start
     assert value_of(main)
     assert threading.Thread.start is before
+
+
+def test_first_check_of_a_private_api_waits_for_its_real_thread():
+    def slow_check():
+        time.sleep(0.05)
+        return True
+
+    async def first_use():
+        return in_own_thread(slow_check)
+
+    assert value_of(first_use)

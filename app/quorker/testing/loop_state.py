@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 import sniffio
 import trio
 
-from quorker_transport.assumptions import assumption, in_own_thread
+from quorker_transport.assumptions import assumption
 
 
 class LoopState(NamedTuple):
@@ -74,10 +74,15 @@ def as_trio_task(task: trio.lowlevel.Task | None) -> Generator[None]:
 
 @assumption("trio's record of the running task", otherwise="trio code in an asyncio task may pass a test")
 def _trio_task_can_be_hidden() -> bool:
-    async def look() -> bool:
+    """This check starts no thread, because a simulation would refuse to wait for one."""
+
+    def is_recorded() -> bool:
         return vars(_TRIO_CONTEXT).get("task") is trio.lowlevel.current_task()
 
-    return in_own_thread(lambda: trio.run(look))
+    async def look() -> bool:
+        return is_recorded()
+
+    return is_recorded() if trio.lowlevel.in_trio_task() else trio.run(look)
 
 
 def _change(old: LoopState, new: LoopState) -> None:

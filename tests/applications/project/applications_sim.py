@@ -65,9 +65,10 @@ def on_postgres(name, variables, workload):
     return Simulation(Programs(hosts), workload)
 
 
-def on_redis(add):
+def on_redis(add, settle_ms=15_000, **options):
     hosts = {"cache": Redis(), "worker": os.environ["WORKER_COMMAND"]}
-    return Simulation(Programs(hosts), Items(add, "redis_notes:listing", settle_ms=15_000, may_lose=True))
+    items = Items(add, "redis_notes:listing", settle_ms=settle_ms, may_lose=True)
+    return Simulation(Programs(hosts), items, **options)
 
 
 def notes(**options):
@@ -134,8 +135,10 @@ SIMULATIONS = {  # Each is made on demand, because only its own packages are ins
         [f"django {RUNSERVER} --settings tasks_site &", "django db_worker --no-reload --settings tasks_site"],
         notes(settle_ms=5000, may_lose=True),
     ),
-    "rq": lambda: on_redis("rq_app:add"),
-    "celery": lambda: on_redis("shop:add"),
+    # RQ's worker notices a silent crash of Redis only after about 30 seconds.
+    "rq": lambda: on_redis("rq_app:add", settle_ms=45_000, wait_seconds=60),
+    # After a crash of Redis, kombu may publish on a channel that it has closed.
+    "celery": lambda: on_redis("shop:add", expected_errors=[AttributeError]),
     "dbos": lambda: on_web("dbos_app.py", notes(settle_ms=8000), own_packages=["dbos"]),
     "ZEO": of_zeo,
     "tornado": lambda: on_web("tornado_app.py", notes()),

@@ -1,7 +1,7 @@
 """Lists the calls that reach the real machine without an audit event, and says what they reach.
 
-These are the sends on a connection that is open already, and the known drivers in C. Each function
-gets the arguments of the call, and returns its effects.
+These are the sends on a connection that is open already, the start of a process by multiprocessing,
+and the known drivers in C. Each function gets the arguments of the call, and returns its effects.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 from urllib.parse import urlsplit
 
-from quorker_sim.world.effects import Effect, changing, effects_of_sending, reaching
+from quorker_sim.world.effects import STARTING_PROCESS, Effect, changing, effects_of_sending, reaching
 
 POSTGRES_PORT: Final = 5432
 MYSQL_PORT: Final = 3306
@@ -38,8 +38,12 @@ def _using_sqlite(owner: Any, sql: object = "", *_: object, **__: object) -> lis
     return [changing(os.fsdecode(file)) for _, _, file in databases if file]
 
 
-def _running_script(owner: Any, *_: object) -> list[Effect]:
+def _changing_sqlite(owner: Any, *_: object, **__: object) -> list[Effect]:
     return _using_sqlite(owner)
+
+
+def _copying_sqlite(_: object, target: Any, **__: object) -> list[Effect]:
+    return _using_sqlite(target)
 
 
 def _of_postgres(host: str, port: int, database: str) -> list[Effect]:
@@ -112,8 +116,10 @@ CALLS: Final[dict[str, dict[str, Callable[..., list[Effect]]]]] = {
     "ssl": {"SSLSocket.send SSLSocket.write": _sending},
     "sqlite3": {
         "Connection.execute Connection.executemany Cursor.execute Cursor.executemany": _using_sqlite,
-        "Connection.executescript Cursor.executescript": _running_script,
+        "Connection.executescript Cursor.executescript Connection.blobopen": _changing_sqlite,
+        "Connection.backup": _copying_sqlite,
     },
+    "multiprocessing.util": {"spawnv_passfds": lambda *_: [STARTING_PROCESS]},
     "psycopg": {
         "pq.PGconn.connect pq.PGconn.connect_start": _connecting_psycopg,
         "Connection.wait AsyncConnection.wait": _using_postgres,

@@ -62,6 +62,9 @@ class Effect(NamedTuple):
         return f"{self.doing} {self.target}"
 
 
+STARTING_PROCESS: Final = Effect("start", "starting", "a real process")
+
+
 def reaching(address: Any) -> Effect:
     """Return the effect of a connection to the address of a socket."""
     return Effect("reach", "reaching", f"the real address {address!r}", address=address)
@@ -89,7 +92,7 @@ def remedy_for(effect: Effect, advice: str) -> str:
 def effects_of(event: str, args: tuple[Any, ...]) -> list[Effect]:
     """Return the effects of one of the `EVENTS`. Reading and caching bytecode have none."""
     if event in STARTING:
-        return [Effect("start", "starting", "a real process")]
+        return [STARTING_PROCESS]
     if event in LOOKING_UP:
         host = args[0][0] if isinstance(args[0], tuple) else args[0]  # pyright: ignore[reportUnknownVariableType]
         if not host or (event not in REVERSE_LOOKUPS and _is_address(cast("object", host))):

@@ -11,10 +11,11 @@ from __future__ import annotations
 import os
 import socket
 import sys
+import tempfile
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from contextvars import ContextVar
 from functools import partial, reduce, wraps
 from inspect import getattr_static
@@ -158,8 +159,8 @@ def _effects_of_event(event: str, args: tuple[Any, ...]) -> list[Effect]:
     """A lookup counts only if it has a port, because it then begins a connection. Libraries also
     look up their own machine, for example for the id of a mail."""
     effects = effects_of(event, args)
-    if event == "os.mkdir" and effects and os.path.isdir(effects[0].path):
-        return []
+    if event in ("os.mkdir", "sqlite3.connect") and effects and os.path.exists(effects[0].path):
+        return []  # Each statement of a connection is checked.
     if event not in LOOKING_UP:
         return effects
     port = args[1] if event == "socket.getaddrinfo" else None
@@ -172,6 +173,8 @@ def _effects_of_event(event: str, args: tuple[Any, ...]) -> list[Effect]:
 
 
 def _install(undo: ExitStack) -> None:
+    with suppress(OSError):
+        tempfile.gettempdir()  # Its first call writes a file.
     _wrap(undo, socket, "socketpair", _make_pair)
     _wrap(undo, threading.Thread, "start", _start_thread)
     _wrap(undo, ThreadPoolExecutor, "submit", _submit)

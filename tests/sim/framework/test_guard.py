@@ -1,10 +1,12 @@
 """Hosts and state machines touch nothing real, read simulated clocks, and hide no error."""
 
 import logging
+import multiprocessing
 import socket
 import sqlite3
 import subprocess
 import sys
+import tempfile
 import threading
 import time
 from contextlib import closing, suppress
@@ -56,6 +58,13 @@ def of_machine(act, **options):
     return Simulation(Acting, Submitting, members=1, faults=[], **options)
 
 
+def in_database(file, statement, copy=None):
+    with closing(sqlite3.connect(file)) as database:
+        database.execute(statement)
+        if copy is not None:
+            database.backup(copy)
+
+
 both = pytest.mark.parametrize("simulation_of", [of_host, of_machine])
 
 
@@ -67,7 +76,20 @@ def server():
 
 
 @both
-@pytest.mark.parametrize("way", ["file", "connection", "process", "thread", "old database", "old connection"])
+@pytest.mark.parametrize(
+    "way",
+    [
+        "file",
+        "connection",
+        "process",
+        "spawn",
+        "thread",
+        "database",
+        "backup",
+        "old database",
+        "old connection",
+    ],
+)
 def test_real_effect_is_stopped_with_its_line_although_the_code_catches_everything(
     simulation_of, way, tmp_path, server, monkeypatch
 ):
@@ -92,7 +114,10 @@ def test_real_effect_is_stopped_with_its_line_although_the_code_catches_everythi
             "file": lambda: file.write_text("x"),
             "connection": lambda: socket.create_connection(server.getsockname()),
             "process": lambda: subprocess.call([sys.executable, "-c", f"open({str(file)!r}, 'w')"]),
+            "spawn": lambda: multiprocessing.get_context("spawn").Process(target=file.touch).start(),
             "thread": in_thread,
+            "database": lambda: in_database(tmp_path / "db", "create table rows (x)"),
+            "backup": lambda: in_database(":memory:", "create table rows (x)", copy=database),
             "old database": lambda: database.execute("create table rows (x)"),
             "old connection": lambda: old.sendall(b"x"),
         }
@@ -115,8 +140,12 @@ def test_reading_importing_logging_and_what_is_allowed_work(simulation_of, tmp_p
     handler = logging.FileHandler(tmp_path / "log", delay=True)
     log.addHandler(handler)
     host, port = server.getsockname()
+    in_database(tmp_path / "db", "create table rows (x)")
+    monkeypatch.setattr(tempfile, "tempdir", None)
 
     def act(_):
+        in_database(tmp_path / "db", "select * from rows")
+        tempfile.gettempdir()
         log.error("%s %s", __import__("imported_late").VALUE, (tmp_path / "imported_late.py").read_text())
         (tmp_path / "allowed").write_text("x")
         socket.create_connection((host, port)).close()

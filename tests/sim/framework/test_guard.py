@@ -206,6 +206,29 @@ def test_error_fails_the_run_unless_it_is_declared(simulation_of, kind):
     assert simulation_of(act, expected_errors=[kind]).run(0).violation is None
 
 
+async def awaiting(*_): ...
+
+
+def yielding(*_):
+    yield
+
+
+@pytest.mark.parametrize("handler", [awaiting, yielding])
+@pytest.mark.parametrize("name", ["boot", "on_message", "on_timer"])
+def test_handler_whose_code_would_never_run_is_refused(name, handler):
+    class Waiting(Host):
+        on_message = on_timer = lambda *_: None
+
+        def on_request(self, request, reply):
+            self.send(2, request)
+            self.after(1, self.on_timer)
+            reply("ok")
+
+    setattr(Waiting, name, handler)
+    with pytest.raises(InvalidInput, match=f"{handler.__name__} has `async` or `yield`"):
+        Simulation(Hosts(Waiting, Waiting), Asking, faults=[]).check(1)
+
+
 def test_error_of_a_disk_fault_restarts_the_host():
     def act(host):
         host.files.fsync_dir("")

@@ -104,6 +104,7 @@ class Search:
     _reports: list[RunReport] = field(default_factory=list[RunReport], repr=False)
     _number: int = field(default=0, repr=False, compare=False)  # among the searches of its test
     is_replay: bool = field(default=False, repr=False)
+    has_plain_run: bool = field(default=False, repr=False)
     errors: Counter[str] = field(default_factory=Counter[str])
     """The number of errors that did not fail their run, by class and line. That
     includes expected errors and the attempts of jobs. Each log record of an error counts."""
@@ -162,6 +163,7 @@ class Search:
         self.unknown.update(evidence.unknown)
         self.server_errors.update(evidence.server_errors)
         self.jobs.update(evidence.jobs)
+        self.has_plain_run |= not evidence.is_disturbed
         if evidence.is_fruitless:
             self.runs_without_success += 1
         self.faults += evidence.struck.total()

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given, settings
 
 from quorker import App, Retry
-from quorker_sim import Simulation, Workload
+from quorker_sim import Simulation, Violation, Workload
 from quorker_sim.cases.case import ClockKnobs, CustomStep, NetworkKnobs
 from quorker_sim.world.units import MS
 from tests.support.function_hosts import with_functions
@@ -170,3 +170,22 @@ def test_task_that_fails_on_purpose_must_declare_its_error(expected, fails):
     run = run_of({"web": serve}, Enqueues, app=app, expected_errors=expected)
     assert "JobFailed" in str(run.history[0].error)
     assert bool(run.violation) == fails
+
+
+@pytest.mark.parametrize(("faults", "seeds"), [(["crash"], 3), (None, range(1, 3))])
+def test_search_whose_seeds_all_have_faults_also_runs_without_them(faults, seeds):
+    app = App("shop")
+
+    @app.task(retry=Retry(1))
+    def broken():
+        raise KeyError("order")
+
+    class Orders(Workload):
+        requests = 2
+
+        def request(self, client, draw):
+            yield client.call(broken.enqueue)
+
+    with pytest.raises(Violation, match=f"{WORKING}.*KeyError"):
+        Simulation(app, Orders, faults=faults).check(seeds)
+    assert Simulation(app, Orders, faults=faults, expected_errors=[KeyError]).check(seeds).runs <= 3

@@ -33,6 +33,11 @@ def has_healthy_world(case: Case) -> bool:
     return not (is_slow or has_wrong_clock or case.ops)
 
 
+def is_plain(case: Case) -> bool:
+    """Return whether a case has requests, and nothing that could excuse an incident."""
+    return bool(case.custom) and not (case.plan or case.traps) and has_healthy_world(case)
+
+
 class Incident(NamedTuple):
     """Holds only text, because the frames of an error would keep its sockets open."""
 

@@ -225,8 +225,8 @@ def test_handler_whose_code_would_never_run_is_refused(name, handler):
             reply("ok")
 
     setattr(Waiting, name, handler)
-    with pytest.raises(InvalidInput, match=f"{handler.__name__} has `async` or `yield`"):
-        Simulation(Hosts(Waiting, Waiting), Asking, faults=[]).check(1)
+    violation = Simulation(Hosts(Waiting, Waiting), Asking, faults=[]).run(0).violation
+    assert violation.detail.startswith(f"{handler.__name__} has `async` or `yield`")
 
 
 def test_error_of_a_disk_fault_restarts_the_host():

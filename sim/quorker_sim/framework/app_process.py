@@ -23,6 +23,7 @@ from quorker.worker.executor import Executor, RunsAttempts
 from quorker.worker.loops import AsyncioLoop
 from quorker_sim.framework.programs.processes.process import ProgramProcess
 from quorker_sim.real.app_support import Members, replacements
+from quorker_sim.world.error_rule import fails_test, leaves_of
 from quorker_sim.world.text import Tag, fill, tagged
 from quorker_transport.connection import Connection
 from quorker_transport.machine import running_on, this_machine
@@ -66,9 +67,10 @@ class _Narrator:
         self._process.tell(fill("starts {}", attempt))
         try:
             ended = await self._executor.run(task, job, run)
-        except Exception as error:
-            self._process.tell(fill("fails in {}: {}", attempt, repr(error)))
-            self._process.errors.on_escaped_task(self._process, error)
+        except BaseException as error:
+            if isinstance(error, Exception) or any(map(fails_test, leaves_of(error))):
+                self._process.tell(fill("fails in {}: {}", attempt, repr(error)))
+                self._process.errors.on_escaped_task(self._process, error)
             raise
         self._process.tell(fill("finishes {}", attempt))
         return ended

@@ -48,8 +48,20 @@ def is_expected(error: BaseException, expected: Iterable[ExpectedError]) -> bool
 
 def is_among(error: BaseException, classes: ErrorClasses) -> bool:
     """Return whether the error has one of these classes. A library's own subclass does not count,
-    because the library raises it on purpose."""
+    because the library raises it on purpose. `pytest.fail` counts as an `assert`."""
+    if fails_test(error):
+        return AssertionError in classes
     return type(error).__module__.partition(".")[0] in sys.stdlib_module_names and isinstance(error, classes)
+
+
+def fails_test(error: BaseException) -> bool:
+    """Return whether the error comes from `pytest.fail`, which raises no `Exception`."""
+    return "pytest" in sys.modules and isinstance(error, sys.modules["pytest"].fail.Exception)
+
+
+def unraised_error(error_types: Sequence[str], message: str) -> Exception:
+    """Return the error that stands for a failed attempt without one, as at its timeout."""
+    return TimeoutError(message) if TimeoutError.__name__ in error_types else RuntimeError(message)
 
 
 def _name_of(kind: type) -> tuple[str, str]:

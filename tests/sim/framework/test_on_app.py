@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 import sqlite3
+import threading
 import time
 from contextlib import closing
 from dataclasses import replace
@@ -162,7 +163,7 @@ def run_script(app, script, colocated=0, clients=1, **options):
 
 
 @IN_MEMBER
-@pytest.mark.parametrize("error", [AssertionError, NameError, AttributeError])
+@pytest.mark.parametrize("error", [AssertionError, NameError, AttributeError, pytest.fail.Exception])
 def test_blunder_of_one_attempt_fails_the_run_unless_it_is_expected(colocated, error):
     app = App("shop")
 
@@ -174,8 +175,39 @@ def test_blunder_of_one_attempt_fails_the_run_unless_it_is_expected(colocated, e
     def script(cluster, client):
         yield client.call(stumble.enqueue)
 
-    assert "stumbles" in str(run_script(app, script, colocated).violation)
+    violation = run_script(app, script, colocated).violation
+    assert "stumbles" in violation.detail
+    assert "before any fault" not in violation.detail  # No fault would excuse it.
     run_script(app, script, colocated, expected_errors=[error]).check()
+
+
+@IN_MEMBER
+@pytest.mark.parametrize("name", ["in_thread", "on_trio"])
+def test_job_that_runs_out_of_time_without_faults_must_be_expected(colocated, name):
+    app = App("shop")
+
+    @app.task(timeout=1, retry=Retry(1))
+    def in_thread():
+        time.sleep(5)
+
+    @app.task(timeout=1, retry=Retry(1), runs_in="trio")
+    async def on_trio():
+        await trio.sleep(5)
+
+    def script(cluster, client):
+        yield client.call({"in_thread": in_thread, "on_trio": on_trio}[name].enqueue)
+
+    assert re.search(
+        f"before any fault.*TimeoutError.*{name}", str(run_script(app, script, colocated).violation)
+    )
+    run_script(app, script, colocated, expected_errors=[TimeoutError]).check()
+
+
+def test_failed_test_in_a_thread_is_a_violation():
+    def script(cluster, client):
+        yield client.call(lambda: threading.Thread(target=pytest.fail, args=["charged twice"]).start())
+
+    assert "charged twice" in str(run_script(App("shop"), script).violation)
 
 
 @IN_MEMBER

@@ -113,7 +113,7 @@ class Caller:
         self.has_process = False
         self._is_killed = False  # This code was killed, but its worker lives on.
         self._has_lost_process = False
-        self._is_cancelled = False  # The asyncio task was cancelled, and may be cleaning up.
+        self._cancelled: trio.Cancelled | None = None  # if the asyncio task may be cleaning up
         self._on_trio = NO_LOOP
         self._task: trio.lowlevel.Task | None = None
         self._is_sync = True
@@ -313,8 +313,8 @@ class Caller:
                 )
             try:
                 wait(partial(self._nap, seconds), self._on_trio, self._task)
-            except trio.Cancelled:
-                self._is_cancelled = True
+            except trio.Cancelled as cancelled:
+                self._cancelled = cancelled
                 tasks[0].cancel()
 
         async def attempt() -> object:
@@ -326,10 +326,13 @@ class Caller:
             runner.get_loop().set_exception_handler(
                 lambda _, told: self._judge(told.get("exception"), MISTAKES)
             )
-            return runner.run(attempt())
+            try:
+                return runner.run(attempt())
+            except asyncio.CancelledError as error:
+                raise self._cancelled or error from None  # The worker then knows a timeout.
 
     async def _nap(self, seconds: float) -> None:
-        with trio.CancelScope(shield=self._is_cancelled):
+        with trio.CancelScope(shield=self._cancelled is not None):
             await trio.sleep(seconds)
 
 

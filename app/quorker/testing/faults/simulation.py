@@ -6,7 +6,6 @@ from __future__ import annotations
 import math
 import random
 import re
-import sys
 import time
 from collections import Counter
 from collections.abc import Callable, Generator, Sequence
@@ -24,15 +23,18 @@ from quorker.errors import JobFailed, StepFailed
 from quorker.options import WorkerSettings
 from quorker.runtime.loop_choice import enter_internal_loop
 from quorker.tasks import AppHost
+from quorker.telemetry.task_logging import log_failure
 from quorker.testing.draining import DAY_MS, TestingStopped
 from quorker.testing.faults.caller import Caller, GreenletExecutor, ProcessDied, SimulatedProcess, here
-from quorker.testing.faults.event_loops import call_without_loop, virtual_time
+from quorker.testing.faults.event_loops import call_without_loop, replaced, virtual_time
 from quorker.testing.faults.plan import LEASE_SECONDS, FaultPoint, Plan, Subject, When, call_text
 from quorker.testing.faults.story import RunStory, is_called_by_user, user_line
 from quorker.testing.memory_gateway import MemoryGateway
 from quorker.values.aliases import Args, Kwargs, UserFunction
-from quorker.values.failure import note_remedy_for_loop, sole_member
+from quorker.values.failure import Failure, RaisedFailure, exception_of, note_remedy_for_loop, sole_member
+from quorker.worker import reports
 from quorker.worker.worker import serve_jobs
+from quorker_core.jobs.commands.catalogue import JobGrant
 from quorker_core.jobs.records.lifecycle import SCHEDULED, TAKEABLE
 from quorker_core.packing import UserValue
 from quorker_sim.world.dates import Clock
@@ -41,9 +43,11 @@ from quorker_sim.world.error_rule import (
     MISTAKES,
     ErrorClasses,
     ExpectedError,
+    fails_test,
     is_among,
     is_expected,
     leaves_of,
+    unraised_error,
 )
 from quorker_sim.world.guard import Stopped
 from quorker_sim.world.units import MS
@@ -182,9 +186,19 @@ class FaultSimulation:
         if self._stop_for(error, lambda each: is_among(each, BLUNDERS)):
             raise ProcessDied from None
 
+    def _judge_attempt(self, grant: JobGrant, failure: Failure, level: int, what: str) -> None:
+        """Replace the worker's `log_failure`. An attempt can fail outside of its task, as at its
+        timeout or at a result that cannot be stored."""
+        is_raised = isinstance(failure, RaisedFailure)
+        self.judge(
+            exception_of(failure) if is_raised else unraised_error(failure.error_types, failure.message), ()
+        )
+        if self._refusal is None:
+            log_failure(grant, failure, level, what)
+
     def _stop_for(self, error: BaseException, is_fatal: Callable[[BaseException], bool]) -> bool:
         for each in leaves_of(error):
-            if isinstance(each, Stopped) or _fails_test(each):
+            if isinstance(each, Stopped) or fails_test(each):
                 self._stop(each)
                 return True
             if is_fatal(each) and not is_expected(each, self._expected):
@@ -211,7 +225,8 @@ class FaultSimulation:
         def read(is_wall: bool, name: str) -> int:
             return (start_wt + _read_clock(self._ms, name)) * MS if is_wall else began_ns + self._ms * MS
 
-        with tasks_ordered_by(InOrder()), virtual_time(Clock(read, _sleep)):
+        judging = replaced([(reports, "log_failure", self._judge_attempt)])
+        with tasks_ordered_by(InOrder()), virtual_time(Clock(read, _sleep)), judging:
             self._context = copy_context()
             try:
                 trio.run(self._run, requests, least_ms, clock, clock=clock)
@@ -350,11 +365,6 @@ class FaultSimulation:
 def _is_failure(error: BaseException) -> bool:
     """`JobFailed` and `StepFailed` only pass on an error that was judged before."""
     return isinstance(error, Exception) and not isinstance(error, JobFailed | StepFailed)
-
-
-def _fails_test(error: BaseException) -> bool:
-    """Return whether the error comes from `pytest.fail`, which raises no `Exception`."""
-    return "pytest" in sys.modules and isinstance(error, sys.modules["pytest"].fail.Exception)
 
 
 def _read_clock(now_ms: int, name: str) -> int:

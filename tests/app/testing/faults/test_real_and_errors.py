@@ -15,6 +15,7 @@ from types import SimpleNamespace
 import pytest
 
 from quorker import App
+from quorker.errors import ResultNotStored
 from quorker.testing import try_faults
 from quorker.testing.draining import TestingStopped as Stopped
 
@@ -198,3 +199,30 @@ def test_datetime_and_imported_functions_follow_the_simulated_clock():
     with pytest.raises(AssertionError, match="the clock went back") as raised:
         explore(act)
     assert "jumps an hour back before datetime.now()" in raised.value.__notes__[-1]
+
+
+@pytest.mark.parametrize(
+    ("name", "error"), [("hang", TimeoutError), ("wait", TimeoutError), ("return_object", ResultNotStored)]
+)
+def test_attempt_that_fails_outside_of_its_task_without_faults_must_be_expected(name, error):
+    app = App("slow")
+
+    @app.task(timeout=1)
+    def hang():
+        time.sleep(5)
+
+    @app.task(timeout=1)
+    async def wait():
+        await asyncio.sleep(5)
+
+    @app.task
+    def return_object():
+        return object()
+
+    def scenario(world):
+        {"hang": hang, "wait": wait, "return_object": return_object}[name].enqueue()
+        world.run()
+
+    with pytest.raises(error):
+        try_faults(app, scenario, runs=1)
+    try_faults(app, scenario, runs=1, expected_errors=[error])

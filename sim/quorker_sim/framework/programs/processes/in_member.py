@@ -12,13 +12,15 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextvars import Context
 from functools import partial
-from typing import Any
 
 from quorker.telemetry.task_logging import log_failure
-from quorker_sim.framework.programs.processes.process import POWER_LOSS, ProgramProcess
+from quorker.values.failure import Failure, RaisedFailure
+from quorker_core.jobs.commands.catalogue import JobGrant
+from quorker_sim.framework.programs.processes.process import POWER_LOSS, ProgramProcess, here
 from quorker_sim.real.history_disk import HistoryDisk
 from quorker_sim.real.member_process import MemberProcess
 from quorker_sim.stories.events import Note
+from quorker_sim.world.error_rule import unraised_error
 from quorker_transport.machine import running_on, this_machine
 from quorker_transport.member.node import Node
 
@@ -58,9 +60,14 @@ class Guest(ProgramProcess):
         """Do nothing, because the member has told it."""
 
 
-def log_failure_as_guest(*args: Any) -> None:
-    """Let the judge see the failure of a job, which a member reports in a task of its own."""
+def log_failure_as_guest(grant: JobGrant, failure: Failure, level: int, what: str) -> None:
+    """Let the judge see the failure of a job, which a member reports in a task of its own. The
+    judge reads errors from the log, but a failure such as a timeout has no error."""
     process = this_machine().devices
     guest = process.guest if isinstance(process, MemberProcess) else None
     with running_on(this_machine() if guest is None else guest.machine):
-        log_failure(*args)
+        if isinstance(failure, RaisedFailure):
+            log_failure(grant, failure, level, what)
+        else:
+            log_failure(grant, failure._replace(trace=""), level, what)
+            here().errors.on_failed_attempt(here(), unraised_error(failure.error_types, failure.message))

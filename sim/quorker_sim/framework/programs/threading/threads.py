@@ -21,6 +21,7 @@ from quorker_sim.framework.programs.processes.process import ProgramProcess, her
 from quorker_sim.framework.programs.threading.switching import die, pause, wait_until, wake
 from quorker_sim.framework.programs.verdict.lines import this_thread, users_line
 from quorker_sim.real.threads import PATIENCE_SECONDS, Nap, SimulatedThread, in_loop
+from quorker_sim.world.error_rule import fails_test
 from quorker_sim.world.violation import Violation
 from quorker_transport.machine import REAL, running_on
 
@@ -104,7 +105,9 @@ async def _serve(process: ProgramProcess, thread: threading.Thread) -> None:
         await _finish(process, thread)
     except SystemExit:
         pass  # It ends only its thread.
-    except Exception as error:  # noqa: BLE001  # judged like the error of a task
+    except BaseException as error:  # It is judged like the error of a task.
+        if not (isinstance(error, Exception) or fails_test(error)):
+            raise
         process.errors.on_unhandled(process, error)
 
 

@@ -38,6 +38,7 @@ from quorker_sim.world.error_rule import (
     TYPOS,
     ErrorClasses,
     ExpectedError,
+    fails_test,
     follows_io_error,
     is_among,
     is_expected,
@@ -188,7 +189,7 @@ class ErrorJudge:
     def on_escaped_task(self, process: Process, error: BaseException) -> None:
         """Judge a blunder of a job or of a step at once, because a retry may hide it."""
         for each in self._unexpected(error):
-            if isinstance(each, BLUNDERS):
+            if isinstance(each, BLUNDERS) or fails_test(each):
                 self._weigh(process, each, "raises", BLUNDERS)
 
     def on_failed_attempt(self, process: Process, error: BaseException) -> None:
@@ -278,7 +279,8 @@ class ErrorJudge:
 
 
 def _event_words(process: Process, error: BaseException, verb: str) -> str:
-    return f"{process.name} {verb} {error_repr(error):.200} at {line_of(error)}"
+    place = f" at {line_of(error)}" if error.__traceback__ else ""
+    return f"{process.name} {verb} {error_repr(error):.200}{place}"
 
 
 def _is_forgotten(future: asyncio.Future[Any]) -> bool:
@@ -312,7 +314,7 @@ def _violation_of(process: Process, error: BaseException, remark: str) -> Violat
         text += f": {_remedy_for_event_loop(process)}"
     if isinstance(error, OSError) and error.errno == errno.EBADF:
         text += " (C code, as in Pillow, cannot use a simulated file: give it a BytesIO)"
-    if isinstance(error, AssertionError):
+    if isinstance(error, AssertionError) or fails_test(error):
         violation = Violation(name, f"{text or 'an assertion fails'} at {line}{remark}", blames=name)
     else:
         violation = Violation(

@@ -192,7 +192,7 @@ def test_task_is_stopped_at_its_timeout(app):
         world.run()
         assert ([job.error_type for job in world.jobs()], log) == (["JobTimeout"], [])
 
-    assert try_faults(app, scenario).singles
+    assert try_faults(app, scenario, expected_errors=[TimeoutError]).singles
 
 
 def test_recurring_jobs_run_while_time_passes(app):

@@ -7,7 +7,8 @@ from __future__ import annotations
 
 from collections import UserList
 from collections.abc import AsyncGenerator, Generator, Mapping
-from contextlib import ExitStack, asynccontextmanager, contextmanager
+from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
+from importlib import import_module
 from typing import Any, Final
 from unittest.mock import patch
 
@@ -17,6 +18,7 @@ from quorker import App
 from quorker.client.gateway import Gateway, LoopGateway, async_library
 from quorker.tasks import RegisteredTask, Task, result_limit
 from quorker.values.failure import Failure
+from quorker.values.folders import register_folder
 from quorker.worker.backlog import GrantedJob, PrefetchRun
 from quorker.worker.children import Done as Returned
 from quorker.worker.executor import Executor, RunsAttempts
@@ -29,6 +31,8 @@ from quorker_transport.connection import Connection
 from quorker_transport.machine import running_on, this_machine
 
 _USUAL_RUNS_IN: Final = vars(Task)["runs_in"].fget
+LARGE_VALUES: Final = "memory://quorker-simulation"
+"""Replaces the App's folder or bucket, because each simulated computer has a disk of its own."""
 
 
 @asynccontextmanager
@@ -111,7 +115,15 @@ def simulating_app(app: App, more: Mapping[str, object]) -> Generator[None]:
         undo.enter_context(patch.object(app, "_gateways", _GatewaysByProcess()))
         for target, replacement in changes.items():
             undo.enter_context(patch(target, replacement))
+        if app.large_values:
+            undo.enter_context(patch.object(app, "large_values", register_folder(LARGE_VALUES)))
+            undo.callback(_forget_large_values)
         yield
+
+
+def _forget_large_values() -> None:
+    with suppress(FileNotFoundError):
+        import_module("fsspec").filesystem("memory").rm(LARGE_VALUES, recursive=True)
 
 
 def needs_worker_processes(app: App) -> bool:

@@ -203,6 +203,27 @@ def test_job_that_runs_out_of_time_without_faults_must_be_expected(colocated, na
     run_script(app, script, colocated, expected_errors=[TimeoutError]).check()
 
 
+@IN_MEMBER
+def test_all_clients_share_the_large_values_and_leave_the_real_folder_alone(colocated, tmp_path):
+    app, results = App("shop", large_values=tmp_path / "values"), []
+
+    @app.task
+    def double(text):
+        time.sleep(0.1)
+        return text * 2
+
+    def enqueue():
+        jobs = [double.enqueue("x" * 10**6) for _ in range(6)]
+        results.extend(len(job.result()) for job in jobs)
+
+    def script(cluster, client):
+        yield client.call(enqueue, timeout_ms=5_000)
+
+    assert not run_script(app, script, colocated, clients=2).check().repeated().violation
+    assert results == [2 * 10**6] * 12
+    assert not (tmp_path / "values").exists()
+
+
 def test_failed_test_in_a_thread_is_a_violation():
     def script(cluster, client):
         yield client.call(lambda: threading.Thread(target=pytest.fail, args=["charged twice"]).start())

@@ -89,7 +89,9 @@ class MachineSubject(Subject):
     def run(self, case: Case, trace: Trace, parts: Mapping[str, Part]) -> tuple[RunReport, SimulatedCluster]:
         if case.network.outlive_ppm:
             raise InvalidInput(ONLY_OF_HOSTS.format("network.outlive"))
-        guard = Guard(self.allow_real.allows, _calling_machine, partial(refusal, ADVICE))
+        guard = Guard(
+            self.allow_real.allows, _calling_machine, partial(refusal, ADVICE), self.expected_errors
+        )
         run = guard.run(partial(MachineRun, case, trace, self._machine, parts, self.resolved, guard))
         run.journal.on_error = partial(_judge, self.expected_errors, run.timeline.cluster.evidence.errors)
         return run.timeline.concluded(report_of(run))

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
+import sysconfig
 from collections.abc import Iterable, Sequence
 from typing import Any, Final, TypeAlias, cast
 
@@ -23,6 +24,7 @@ BLUNDERS: Final = (*TYPOS, AssertionError)
 """No correct program leaves these errors of its own code to a worker or a thread pool."""
 MISTAKES: Final = (*BLUNDERS, ArithmeticError, LookupError, NotImplementedError, RecursionError, TypeError)
 """No fault excuses a program that lets one of these errors escape."""
+LIBRARIES: Final = tuple(map(sysconfig.get_path, ("stdlib", "platstdlib", "purelib", "platlib")))
 OF_FAULTS: Final = (OSError, EOFError, NotApplied, Rejected, Unknown, asyncio.CancelledError)
 
 
@@ -52,6 +54,15 @@ def is_among(error: BaseException, classes: ErrorClasses) -> bool:
     if fails_test(error):
         return AssertionError in classes
     return type(error).__module__.partition(".")[0] in sys.stdlib_module_names and isinstance(error, classes)
+
+
+def is_caught_typo(error: BaseException) -> bool:
+    """Return whether the error is one of the `TYPOS`, and no library has caught it."""
+    if error.__traceback__ is None or not is_among(error, TYPOS):
+        return False
+    frame = error.__traceback__.tb_frame
+    is_quorkers = str(frame.f_globals.get("__name__")).startswith(("quorker.", "quorker_"))
+    return not (is_quorkers or frame.f_code.co_filename.startswith(LIBRARIES))
 
 
 def fails_test(error: BaseException) -> bool:

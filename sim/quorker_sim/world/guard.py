@@ -8,12 +8,13 @@ no substitute for what they try to reach, so a `Guard` simply stops them.
 
 from __future__ import annotations
 
+import logging
 import os
 import socket
 import sys
 import tempfile
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from contextvars import ContextVar
@@ -25,6 +26,7 @@ from weakref import WeakSet
 
 from quorker_sim.world.drivers import CALLS
 from quorker_sim.world.effects import EVENTS, LOOKING_UP, Effect, effects_of, reaching
+from quorker_sim.world.error_rule import ExpectedError, is_caught_typo, is_expected
 from quorker_sim.world.replacements import Replacements, patch_modules, replace
 
 T = TypeVar("T")
@@ -70,6 +72,7 @@ class Guard:
     `allows` says whether an effect is allowed. `culprit` returns the name of the simulated code
     that calls, or "" for other code. `refuse` gets that name and the effect, and returns the error
     of the run. The first such error is kept in `refusal`, so the code cannot swallow it.
+    So is a typo that the code catches and logs, unless its class is in `expected`.
     """
 
     def __init__(
@@ -77,11 +80,13 @@ class Guard:
         allows: Callable[[Effect], bool],
         culprit: Callable[[], str],
         refuse: Callable[[str, Effect], Exception],
+        expected: Sequence[ExpectedError] = (),
     ) -> None:
         self.culprit = culprit
         self.refusal: Exception | None = None
         self._allows = allows
         self._refuse = refuse
+        self._expected = expected
 
     def run(self, call: Callable[[], T]) -> T:
         """Make the call under guard, and raise the refusal instead of its outcome."""
@@ -107,6 +112,13 @@ class Guard:
             return
         self.refusal = self.refusal or self._refuse(name, effect)
         raise Stopped(f"{name} was kept from {effect}")
+
+    def on_logged(self, name: str, error: Exception) -> None:
+        if self.refusal is None and is_caught_typo(error) and not is_expected(error, self._expected):
+            error.add_note(
+                f"{name} only logs this error. If that is intended, name its class in `expected_errors`."
+            )
+            self.refusal = error
 
 
 class _Watch(NamedTuple):
@@ -178,6 +190,7 @@ def _install(undo: ExitStack) -> None:
     _wrap(undo, socket, "socketpair", _make_pair)
     _wrap(undo, threading.Thread, "start", _start_thread)
     _wrap(undo, ThreadPoolExecutor, "submit", _submit)
+    _wrap(undo, logging.Logger, "error", _log_error)
     patch_modules(undo, CALLS, partial(_patch_driver, undo))
 
 
@@ -206,6 +219,15 @@ def _checked(effects: Callable[..., list[Effect]], real: Any, /, *args: Any, **n
     if not (args and isinstance(args[0], socket.SocketType) and args[0] in _pairs):
         _check(effects, *args, **named)
     return real(*args, **named)
+
+
+def _log_error(real: Any, /, *args: Any, stacklevel: int = 1, **named: Any) -> None:
+    """Judge the error here, because a disabled logger makes no record."""
+    watch = _watch.get()
+    error = sys.exception()
+    if watch and named.get("exc_info") and isinstance(error, Exception) and (name := watch.culprit()):
+        watch.guard.on_logged(name, error)
+    real(*args, stacklevel=stacklevel + 2, **named)  # The record must not name these two wrappers.
 
 
 def _make_pair(real: Any, /, *args: Any, **named: Any) -> Any:

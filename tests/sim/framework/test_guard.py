@@ -206,6 +206,20 @@ def test_error_fails_the_run_unless_it_is_declared(simulation_of, kind):
     assert simulation_of(act, expected_errors=[kind]).run(0).violation is None
 
 
+@both
+@pytest.mark.parametrize(("kind", "fails"), [(NameError, True), (AssertionError, False)])
+def test_typo_fails_the_run_although_it_is_caught_and_logged(simulation_of, kind, fails, caplog):
+    def act(_):
+        try:
+            raise kind("is only logged")
+        except kind:
+            logging.getLogger("guarded").exception("the request fails")
+
+    assert ("is only logged" in str(simulation_of(act).run(0).violation)) is fails
+    simulation_of(act, expected_errors=[kind]).run(0).check()
+    assert {record.funcName for record in caplog.records} == {"act"}
+
+
 async def awaiting(*_): ...
 
 

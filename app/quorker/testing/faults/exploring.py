@@ -173,7 +173,7 @@ class Explorer:
         # Hide the caller's event loop, because a notebook always has one running.
         with seeming(NO_LOOP), opening as (world, simulation), same_randomness():
             try:
-                guard_of_servers(self._allowed).run(functools.partial(self._scenario, world))
+                guard_of_servers(self._allowed, self._expected).run(functools.partial(self._scenario, world))
             except (KeyboardInterrupt, SystemExit):
                 raise
             except BaseException as raised:  # noqa: BLE001  # pytest.fail raises no `Exception`

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -12,15 +12,16 @@ from quorker.testing.faults.caller import here
 from quorker.testing.faults.story import user_line
 from quorker_sim.world.drivers import MYSQL_PORT, POSTGRES_PORT
 from quorker_sim.world.effects import AllowedReal, Effect, plain_host, remedy_for
+from quorker_sim.world.error_rule import ExpectedError
 from quorker_sim.world.guard import Guard
 
 ADVICE: Final = "replace the service by a fake, with world.outside(...)"
 PORTS: Final = {"postgresql": POSTGRES_PORT, "mysql": MYSQL_PORT, "oracle": 1521}
 
 
-def guard_of_servers(allowed: AllowedReal) -> Guard:
+def guard_of_servers(allowed: AllowedReal, expected: Sequence[ExpectedError]) -> Guard:
     """Return the guard of one run. It allows files, SQLite and processes."""
-    return Guard(partial(_allows, allowed), _culprit, _refusal)
+    return Guard(partial(_allows, allowed), _culprit, _refusal, expected)
 
 
 def _allows(allowed: AllowedReal, effect: Effect) -> bool:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import inspect
-import sysconfig
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -12,11 +11,11 @@ from typing import Final, Literal, NamedTuple, TypeAlias
 
 from quorker.testing.faults.plan import short
 from quorker_sim.world import guard
+from quorker_sim.world.error_rule import LIBRARIES
 
 LINES_MAX: Final = 20
-_LIBRARIES: Final = {sysconfig.get_path(name) for name in ("stdlib", "platstdlib", "purelib", "platlib")}
 _OWN: Final = (str(Path(__file__).parents[2]), str(Path(guard.__file__).parent))
-_NOT_OF_USERS: Final = (*_OWN, *_LIBRARIES, "<")
+_NOT_OF_USERS: Final = (*_OWN, *LIBRARIES, "<")
 
 
 Kind: TypeAlias = Literal["start", "call", "enqueue", "request", "clock", "fault", "end"]

@@ -1,6 +1,7 @@
 """`try_faults` reaches no server that the test has not allowed, and hides no error."""
 
 import asyncio
+import logging
 import socket
 import sqlite3
 import subprocess
@@ -226,3 +227,15 @@ def test_attempt_that_fails_outside_of_its_task_without_faults_must_be_expected(
     with pytest.raises(error):
         try_faults(app, scenario, runs=1)
     try_faults(app, scenario, runs=1, expected_errors=[error])
+
+
+def test_typo_fails_the_test_although_the_task_catches_and_logs_it():
+    def act(services):
+        try:
+            services.bank.chrage()
+        except Exception:
+            logging.getLogger("shop").exception("the charge fails")
+
+    with pytest.raises(AttributeError, match="chrage"):
+        explore(act)
+    explore(act, expected_errors=[AttributeError])

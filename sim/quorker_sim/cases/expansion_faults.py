@@ -201,10 +201,12 @@ def with_upgrades(case: Case) -> Case:
 def with_troubled_raise(case: Case) -> Case:
     """Return the case, for half of the seeds that begin at an old level with upgraded members that
     raise it at once. Members crash or have a full disk soon after their upgrade, when they may be
-    elected."""
+    elected, and some crash while they write the raise."""
     draw = Stream(case.seed, "troubled raise")
     if case.jobs is None or case.jobs.supports == NEWEST or draw.chance(500_000):
         return case
+    if not case.disk.files:
+        case = on_files(case, 300_000, 0)
     election_ns = case.raft.election_ms * MS
     kinds = [K.CRASH, K.DISK_LOW, K.FILE_FULL] if case.disk.files else [K.CRASH, K.DISK_LOW]
     faults = list[Fault]()
@@ -212,8 +214,10 @@ def with_troubled_raise(case: Case) -> Case:
         at_ns = min(upgrade.at_ns + draw.below(2 * election_ns), case.chaos_ns - 1)
         for_ns = draw.log_uniform(MS, 4 * election_ns)
         faults.append(Fault(at_ns, draw.choice(kinds), for_ns, node=upgrade.node))
-    trap = Trap(Point.ELECTED, draw.between(2, 4), draw.log_uniform(MS, election_ns))
-    case = replace(with_plan(case, faults), traps=(*case.traps, trap))
+    points = [(Point.ELECTED, draw.between(2, 4))]
+    points += [(Point.RAISE_ISSUED, nth) for nth in (1, 2, 3) if draw.chance(400_000)]
+    traps = [Trap(point, nth, draw.log_uniform(MS, election_ns)) for point, nth in points]
+    case = replace(with_plan(case, faults), traps=(*case.traps, *traps))
     return with_jobs(case, serves_from=draw.choice((NEWEST - 1, NEWEST, NEWEST)))
 
 

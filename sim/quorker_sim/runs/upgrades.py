@@ -29,7 +29,7 @@ from quorker_core.raft.core import Raft
 from quorker_core.raft.messages import LEVEL, AppendEntries, Entry, InstallSnapshot, NodeId
 from quorker_core.wire.handshake import PeerIdentity
 from quorker_core.wire.requests import ProposeRefused
-from quorker_sim.cases.case import Case, Fault, FaultKind, lowest_served
+from quorker_sim.cases.case import Case, Fault, FaultKind, Point, lowest_served
 from quorker_sim.cluster.disks.disk import SimDisk
 from quorker_sim.cluster.faults.network import End, missed
 from quorker_sim.cluster.members.host import MemberHost, Performers
@@ -228,6 +228,8 @@ class UpgradableNode(ReplicaNode):
             if self.replica.is_leader and entry.term == self.replica.raft.term:
                 self._judge_appended(entry)
         super()._persist(record)
+        if self.raft is not None and any(map(level_in, record.entries)) and self.replica.store.wt:
+            self.reaches(Point.RAISE_ISSUED)
 
     def _judge_appended(self, entry: Entry) -> None:
         if entry.kind is LEVEL:

@@ -135,6 +135,32 @@ def test_oracle_rejects_raising_the_level_without_a_members_support() -> None:
             members.on_raise(NEW, (1, 2), connected)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("nth", [1, 2, 3])
+@pytest.mark.parametrize("files", [False, True])
+def test_old_log_is_raised_although_a_member_crashes_while_it_writes_the_raise(nth: int, files: bool) -> None:
+    work = tuple(Op(at_ms * MS, OpKind.ENQUEUE, 1) for at_ms in range(100, 1900, 100))
+    case = replace(
+        CASE,
+        jobs=JobsKnobs(colocated=3, supports=OLD, serves_from=NEW),
+        disk=replace(CASE.disk, files=files),
+        plan=upgrade(1, 2, 3, at_ms=700),
+        traps=(Trap(Point.RAISE_ISSUED, nth, 50 * MS),),
+        ops=work,
+    )
+    cluster = JobsCluster(case, Trace())
+    armed = cluster.world.traps.armed[Point.RAISE_ISSUED]
+    cluster.run()
+    assert not armed
+
+
+def test_search_aims_crashes_and_full_disks_at_the_raise() -> None:
+    cases = [expand(seed, UPGRADES) for seed in range(200)]
+    aimed = [case for case in cases if any(trap.point is Point.RAISE_ISSUED for trap in case.traps)]
+    assert len(aimed) >= 20
+    assert sum(any(fault.kind is FaultKind.FILE_FULL for fault in case.plan) for case in aimed) >= 5
+
+
 def test_oracle_rejects_a_command_at_an_old_level() -> None:
     Levels().on_commands(1, 5, NEW, NEW)
     with pytest.raises(Violation, match="no command at an old level"):

@@ -141,7 +141,7 @@ def test_clients_have_their_own_clocks() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("point", [point for point in Point if point is not Point.SNAPSHOT_RECEIVED])
+@pytest.mark.parametrize("point", sorted({*Point} - {Point.SNAPSHOT_RECEIVED, Point.RAISE_ISSUED}))
 def test_every_crash_point_can_be_reached_with_a_job_store(point: Point) -> None:
     """Snapshots are taken every few entries. A received snapshot needs a member that lags."""
     case = expand(11, LONG_JOBS)

@@ -321,6 +321,19 @@ def test_leader_applies_an_inherited_raise_before_it_draws_the_founding(cluster:
     assert store.identity
 
 
+def test_leader_whose_raise_was_overwritten_raises_again_in_its_next_term(cluster: Any) -> None:
+    cluster.cut = {1}
+    serve_from(cluster, 8, 1)
+    cluster.advance(5_000)
+    cluster.cut = set()
+    cluster.advance(1_000)
+    assert levels(cluster) == [OLD] * 3
+    (leader,) = [each for each in cluster.replicas.values() if each.is_leader]
+    leader.transfer(1)
+    cluster.advance(500)
+    assert levels(cluster) == [8] * 3
+
+
 def test_raise_of_an_old_level_follows_a_failed_transfer(cluster: Any) -> None:
     cluster.cut = {3}
     cluster.replicas[1].transfer(3)

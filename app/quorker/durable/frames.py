@@ -37,6 +37,13 @@ def is_users(frame: FrameType) -> bool:
     return package_of(frame) not in _LIBRARIES
 
 
+def is_called_by_user() -> bool:
+    """Return whether the user's code has called the calling function. A test or a simulation may
+    have put wrappers of the simulator between them."""
+    callers = stack(sys._getframe(2))  # pyright: ignore[reportPrivateUsage]
+    return is_users(next(each for each in callers if package_of(each) != "quorker_sim"))
+
+
 def _is_branch_entry(frame: FrameType) -> bool:
     return frame.f_code.co_name == BRANCH_ENTRY and package_of(frame) == "quorker"
 

@@ -12,7 +12,6 @@ worker gives up any other thread.
 from __future__ import annotations
 
 import signal
-import sys
 import threading
 import time
 from collections.abc import Callable
@@ -33,7 +32,7 @@ from quorker.body_scope import (
     thread_origin,
 )
 from quorker.client.job_threads import note_threads_of_jobs, shares_objects
-from quorker.durable.frames import is_users, runs_users_code
+from quorker.durable.frames import is_called_by_user, runs_users_code
 from quorker_transport.assumptions import assumption
 
 T = TypeVar("T")
@@ -65,7 +64,7 @@ def follow_threads() -> None:
     def start_thread(thread: threading.Thread) -> None:
         # Do not follow threads that libraries start, as for pools and event loops: they serve the
         # whole program.
-        if (origin := _origin()) is None or not is_users(sys._getframe(1)):  # pyright: ignore[reportPrivateUsage]
+        if (origin := _origin()) is None or not is_called_by_user():
             return start(thread)
         run = thread.run
         ended = Future[None]()

@@ -9,9 +9,11 @@ from contextlib import ExitStack, contextmanager
 from importlib import import_module
 from importlib.machinery import ModuleSpec
 from types import ModuleType
-from typing import Any
+from typing import Any, Final
 
 from quorker_sim.world.immutable_types import set_attribute
+
+_ABSENT: Final = object()
 
 
 class Replacements:
@@ -40,11 +42,22 @@ class Replacements:
 
 
 def replace(undo: ExitStack, owner: object, name: str, value: object) -> None:
-    """Set an attribute of a module or a class until `undo` is closed."""
-    if name in vars(owner):
-        undo.callback(set_attribute, owner, name, vars(owner)[name])
-    else:
-        undo.callback(delattr, owner, name)
+    """Set an attribute of a module or a class until `undo` is closed.
+
+    If other code has wrapped the value by then, as a worker wraps `Thread.start` at its first use,
+    both stay. So the value must behave like the original outside a run.
+    """
+    before = vars(owner).get(name, _ABSENT)
+
+    def put_back() -> None:
+        if vars(owner).get(name) is not value:
+            return
+        if before is _ABSENT:
+            delattr(owner, name)
+        else:
+            set_attribute(owner, name, before)
+
+    undo.callback(put_back)
     set_attribute(owner, name, value)
 
 

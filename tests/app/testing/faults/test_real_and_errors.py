@@ -239,3 +239,34 @@ def test_typo_fails_the_test_although_the_task_catches_and_logs_it():
     with pytest.raises(AttributeError, match="chrage"):
         explore(act)
     explore(act, expected_errors=[AttributeError])
+
+
+def test_threads_of_durable_tasks_are_followed_in_and_after_the_first_crash_test(tmp_path):
+    """The worker and the guard both wrap `Thread.start`, so a new process tries both orders."""
+    program = """
+import threading
+from quorker import App, NO_RETRY
+from quorker.body_scope import thread_origin
+from quorker.testing import try_faults
+
+app, followed = App("threads"), []
+
+@app.task(durable=True, runs_in="thread", retry=NO_RETRY)
+def flow():
+    thread = threading.Thread(target=lambda: followed.append(thread_origin.get() is not None))
+    thread.start()
+    thread.join()
+
+def scenario(world):
+    flow.enqueue()
+    world.run()
+
+for _ in range(2):
+    try_faults(app, scenario, runs=1)
+with app.testing() as store:
+    flow.enqueue()
+    store.drain()
+assert len(followed) >= 3 and all(followed), followed
+"""
+    (tmp_path / "threads.py").write_text(program)
+    subprocess.run([sys.executable, tmp_path / "threads.py"], check=True, timeout=100)

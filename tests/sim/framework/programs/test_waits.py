@@ -114,7 +114,7 @@ WITHOUT_ROW = {
     "take a time that is no timeout of a program": """
         caller.Caller.call caller.Caller._call caller.Caller._on_timeout caller.Caller.repeat
         process.ProgramProcess.stop
-        tcp.Connection._delay_arrivals dates._from_seconds""",
+        tcp.Connection._delay_arrivals""",
     "wait without a timeout": "file_locks.apply threads._exit relay.Relay.cancel",
     "never wait": "locks._put signals._dump_traceback_later",
     "take whole seconds": "signals._alarm for_psycopg2._Calls._wait",

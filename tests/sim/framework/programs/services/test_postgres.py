@@ -93,7 +93,7 @@ def test_timeouts_strike_in_simulated_time():
     value_on_db(wait)
 
 
-def missing_after(function, *parts):
+def search_after(function, *parts):
     class Once(Workload):
         requests = 1
 
@@ -107,7 +107,11 @@ def missing_after(function, *parts):
     with catch_warnings(action="ignore", category=SimulationWarning):
         search = Simulation(Programs({"db": DB}), Once, *parts, faults=[]).search([0])
     assert search.failure is None
-    return " ".join(search.missing)
+    return search
+
+
+def missing_after(function, *parts):
+    return " ".join(search_after(function, *parts).missing)
 
 
 @pytest.mark.parametrize(
@@ -119,7 +123,7 @@ def missing_after(function, *parts):
         ("lock_timeout=5000", "lock_timeout=2000", ""),
     ],
 )
-def test_deadlock_that_a_timeout_could_end_first_is_not_tested(of_waiter, of_victim, words):
+def test_deadlock_that_a_timeout_could_end_first_gets_a_warning(of_waiter, of_victim, words):
     def collide():
         waiter, victim = (connect(options=f"-c {each}") for each in (of_waiter, of_victim))
         with waiter, victim, ThreadPoolExecutor() as pool:
@@ -129,8 +133,8 @@ def test_deadlock_that_a_timeout_could_end_first_is_not_tested(of_waiter, of_vic
             time.sleep(2)
             assert timed(victim.execute, WAIT) == ("DeadlockDetected", 0)
 
-    missing = missing_after(collide)
-    assert words in missing if words else not missing
+    warnings = " ".join(each for each in search_after(collide).warnings if "in PostgreSQL" in each)
+    assert words in warnings if words else not warnings
 
 
 @pytest.mark.parametrize(

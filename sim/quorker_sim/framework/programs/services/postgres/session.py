@@ -159,7 +159,7 @@ class SqlSession(Session):
             self._limits[timeout] = seconds or math.inf
 
     def doubt_deadlock(self, now: float) -> None:
-        """Report a gap if a timeout could strike before a real server finds the deadlock."""
+        """Warn if a timeout could strike before a real server finds the deadlock."""
         left = {self.timeout: self.expires_at - now}
         if not self.is_parked:  # This is the victim, whose wait has just begun.
             left = {
@@ -167,7 +167,7 @@ class SqlSession(Session):
                 timeouts.STATEMENT: self._limits[timeouts.STATEMENT] - (now - self._statement_at),
             }
         for timeout in (each for each in left if left[each] <= timeouts.DEADLOCK_SECONDS):
-            self.report_gap(timeouts.before_deadlock_words(timeout))
+            self.doubt(timeouts.before_deadlock_words(timeout))
 
     def plan_timeout(self, now: float) -> None:
         """Find the first timeout that can strike before the backend runs again."""

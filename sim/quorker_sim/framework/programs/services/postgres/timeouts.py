@@ -56,8 +56,7 @@ HANDLER: Final = re.compile(
 def before_deadlock_words(timeout: Timeout) -> str:
     return (
         f"is in a deadlock, which the simulation reports at once (40P01); a real server looks for it after "
-        f"a second, so the {timeout.name} may strike first ({timeout.code}): take locks in one order, or "
-        "leave the timeout more than a second"
+        f"a second, so the {timeout.name} may strike first ({timeout.code}): handle both errors"
     )
 
 

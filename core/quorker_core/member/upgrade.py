@@ -3,12 +3,11 @@
 All voters and learners must support the new level: others could not even read the entries that
 follow. Until the raise, each member can return to the previous version.
 
-The leader waits some minutes before the raise, so that operators can still do that. A new cluster
-has no previous version, and does not wait. Its first leader may stop before the raise, so the first
-command of the log tells later leaders that the cluster is new (decision 148).
+The leader waits some minutes before the raise, so that operators can still do that.
 
-All this concerns the levels above `ReplicaConfig.serves_from`. The replica raises a lower level to
-that one by itself, whatever operators hold and whoever is connected.
+All this concerns the levels above `Replica.level_to_serve`. The replica raises a lower level to
+that one by itself, whatever operators hold and whoever is connected. For a new cluster, which has
+no previous version, it is the highest level that all members met so far support (decision 148).
 """
 
 from __future__ import annotations
@@ -18,9 +17,8 @@ from typing import Final
 from quorker_core.jobs.capacity import LEVEL_KEY
 from quorker_core.jobs.commands.bounds import FIRST_LEVEL
 from quorker_core.jobs.commands.catalogue import SetRangeInHash
-from quorker_core.member.log_time import batch_in
 from quorker_core.member.reads import NEVER
-from quorker_core.member.replica import Replica, submit_own
+from quorker_core.member.replica import Replica
 from quorker_core.raft.messages import NodeId
 
 # Operators control upgrades through the hash `LEVEL_KEY`, which every version can write. The field
@@ -28,13 +26,8 @@ from quorker_core.raft.messages import NodeId
 # `finish` has a level that may be reached without the waiting time.
 HOLD: Final = "hold"
 FINISH: Final = "finish"
-# Leaders write this field. It has the highest level that all versions in a new cluster support.
-FOUNDED: Final = "founded"
 RAISE_AFTER_MS: Final = 5 * 60 * 1000  # time to notice that a version is bad, and to roll back
 CHECK_MS: Final = 1_000
-SOON_MS: Final = (
-    10  # replaces `CHECK_MS` while a cluster that may be new waits for its leader's first entries
-)
 
 
 def hold(reason: str) -> SetRangeInHash:
@@ -46,16 +39,6 @@ def finish(level: int) -> SetRangeInHash:
     """Return the command that raises the format level to `level` without the usual waiting time,
     once all members support that level."""
     return SetRangeInHash(LEVEL_KEY, ((FINISH, str(level)),))
-
-
-def _inherits_no_commands(replica: Replica) -> bool:
-    """Return whether earlier leaders wrote nothing but raises, and the empty entries with which
-    terms begin. Only an entry with commands sets the store's wall time."""
-    if replica.store.wt or replica.loading is not None:
-        return False
-    raft = replica.raft
-    entries = raft.log.entries(raft.first_index, raft.last_index + 1)
-    return not any(batch_in(entry) for entry in entries if entry.term < raft.term)
 
 
 class Upgrade:
@@ -73,33 +56,20 @@ class Upgrade:
         self._raise_after_ms = raise_after_ms
         self._ready_since_ms: int | None = None
         self._raised: tuple[int, int] = 0, 0  # (term, level) of the last raise that was proposed
-        self._lowest_seen = supports  # the level of the oldest version that this process has met
-        self._founds = False  # whether this member leads, and was elected before the first command
-        self._recorded_ms: int | None = None  # when this member last submitted a value for `FOUNDED`
+        replica.found_at(supports)
 
     def on_leader_changed(self) -> None:
         self.check_at_ms = 0
         self._ready_since_ms = None
-        self._founds = self._has_level_to_wait_for and _inherits_no_commands(self._replica)
-        if self._founds:
-            self._recorded_ms = None
-            self._record_founding()
 
     def on_connected(self, peer: NodeId, supports: int) -> None:
         self.others[peer] = supports
-        if supports < self._lowest_seen:
-            self._lowest_seen = supports
-            self._recorded_ms = None
+        if supports < self._replica.founding_level:
+            self._replica.found_at(supports)
         self.check_at_ms = 0
 
     def on_disconnected(self, peer: NodeId) -> None:
         self.others.pop(peer, None)
-
-    def on_applied(self) -> None:
-        """Schedule an immediate check while the store has no jobs, so that a new cluster's format
-        level is raised before its first job."""
-        if self.check_at_ms != NEVER and not self._replica.store.jobs:
-            self.check_at_ms = 0
 
     def check(self) -> None:
         """Raise the format level of the cluster if this member leads and the upgrade is due. Sets
@@ -110,14 +80,7 @@ class Upgrade:
             self.check_at_ms = NEVER
             return
         self.check_at_ms = now + CHECK_MS
-        if replica.is_at_old_level:
-            self.check_at_ms = now + SOON_MS  # `on_applied` is not called for a raise.
-            return
-        if replica.has_applied_own_term:
-            self._record_founding()
-        elif replica.store.level == self._serves_from:
-            self.check_at_ms = now + SOON_MS  # `on_applied` is not called for an empty entry.
-        if self.obstacle():
+        if replica.is_at_old_level or self.obstacle():
             self._ready_since_ms = None
             return
         if self._ready_since_ms is None:
@@ -127,17 +90,6 @@ class Upgrade:
         elif replica.raise_level(self._target):
             self._raised = replica.raft.term, self._target
 
-    def _record_founding(self) -> None:
-        """Bring the field `FOUNDED` up to date. The command gets no reply and may be refused, so it
-        is repeated until the store has the value."""
-        level = self._founded_for
-        now = self._replica.now_ms
-        if level < FIRST_LEVEL or level == self._level_in(FOUNDED):
-            return
-        if self._recorded_ms is None or now >= self._recorded_ms + CHECK_MS:
-            self._recorded_ms = now
-            submit_own(self._replica, SetRangeInHash(LEVEL_KEY, ((FOUNDED, str(level)),)))
-
     @property
     def _known(self) -> dict[NodeId, int]:
         """Return the highest format level that each member supports, or 0 for a disconnected
@@ -146,24 +98,12 @@ class Upgrade:
         return {**others, self._replica.node_id: self.supports}
 
     @property
-    def _serves_from(self) -> int:
-        return self._replica.config.serves_from
-
-    @property
     def _has_level_to_wait_for(self) -> bool:
-        return self.is_pending and self.supports > self._serves_from
+        return self.is_pending and self.supports > self._replica.config.serves_from
 
     @property
     def _target(self) -> int:
         return min(self._known.values())
-
-    @property
-    def _founded_for(self) -> int:
-        """Return the highest level that all versions in this new cluster have supported. Return -1
-        if the cluster is not known to be new, or has already risen above `serves_from`."""
-        if self._replica.store.level > self._serves_from:
-            return -1
-        return self._lowest_seen if self._founds else min(self._lowest_seen, self._level_in(FOUNDED))
 
     def _field(self, name: str) -> str:
         return self._replica.store.collections.hashes.field(LEVEL_KEY, name) or ""
@@ -182,8 +122,7 @@ class Upgrade:
     def waits_ms(self) -> int:
         """Return how long the leader will still wait before it raises the format level, if no
         obstacle appears."""
-        is_new = self._founded_for >= max(self._target, self._serves_from + 1)
-        if is_new or self._replica.is_at_old_level or self._level_in(FINISH) >= self._target:
+        if self._replica.is_at_old_level or self._level_in(FINISH) >= self._target:
             return 0
         since = self._replica.now_ms if self._ready_since_ms is None else self._ready_since_ms
         return max(0, since + self._raise_after_ms - self._replica.now_ms)

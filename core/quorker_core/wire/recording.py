@@ -136,6 +136,7 @@ class InputKind(IntEnum):
     ANNOUNCE_COMMIT = 23
     ALLOW_ROUNDS = 24
     POSTPONE_MAINTENANCE = 25
+    FOUND_AT = 26
 
 
 @dataclass(frozen=True, slots=True)

@@ -185,7 +185,7 @@ def with_upgrades(case: Case) -> Case:
     if draw.chance(300_000):
         steps.clear()
         if Stream(case.seed, "troubled first start").chance(500_000):
-            # These clusters may skip the wait for the newest level, as they will for the next one.
+            # These clusters begin at the newest level, whether or not they serve the previous one.
             case = with_jobs(case, serves_from=Stream(case.seed, "lowest level").between(NEWEST - 1, NEWEST))
             return with_crashes_at_first_start(_with_visitors(_with_clocks_wrong_for_good(case)))
     else:

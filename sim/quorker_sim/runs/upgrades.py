@@ -59,11 +59,9 @@ def wait_before_raise_ms(case: Case) -> int:
     """Return how long leaders wait before they raise the format level.
 
     A new cluster must not wait at all, and a short wait would hide that it does. So it gets the
-    wait of production, which outlasts the recovery phase. The exception is a disk that may be full
-    at the first election, because its leader cannot record that the cluster is new.
+    wait of production, which outlasts the recovery phase.
     """
-    fills_disks = any(fault.kind in (FaultKind.DISK_LOW, FaultKind.FILE_FULL) for fault in case.plan)
-    return RAISE_AFTER_MS if case.changes_versions or fills_disks else upgrade.RAISE_AFTER_MS
+    return RAISE_AFTER_MS if case.changes_versions else upgrade.RAISE_AFTER_MS
 
 
 class Builds:
@@ -235,7 +233,8 @@ class UpgradableNode(ReplicaNode):
         if entry.kind is LEVEL:
             self._judge_raise(entry)
         elif batch_in(entry):
-            self._levels.on_commands(self.id, entry.index, self.replica.store.level, self._serves_from)
+            lowest = self._serves_from if self.world.case.changes_versions else self.supports
+            self._levels.on_commands(self.id, entry.index, self.replica.store.level, lowest)
 
     def _judge_raise(self, entry: Entry) -> None:
         raft = self.replica.raft
@@ -246,6 +245,8 @@ class UpgradableNode(ReplicaNode):
             if change is not None:
                 members |= {step.node_id for step in change.changes if step.kind is not ChangeKind.REMOVE}
         connected = {peer: supports for peer, (_, supports) in self._connected.items()}
+        if self.replica.store.level == FIRST_LEVEL and not self.replica.store.wt:
+            members &= connected.keys()  # A new cluster waits for nobody.
         if level_in(entry) > self._serves_from:
             self._levels.on_raise(level_in(entry), members, {**connected, self.id: self.supports})
         elif self.replica.store.wt:

@@ -13,7 +13,7 @@ from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob, SetRangeIn
 from quorker_core.member.changes import rows_group
 from quorker_core.member.effects import LevelNeeded
 from quorker_core.member.log_time import batch_in, level_in
-from quorker_core.member.upgrade import FINISH, FOUNDED, RAISE_AFTER_MS, SOON_MS, Upgrade, finish, hold
+from quorker_core.member.upgrade import FINISH, RAISE_AFTER_MS, Upgrade, finish, hold
 from quorker_core.raft.confchange import ChangeKind, ChangeStep, ConfigChange
 from quorker_core.raft.effects import Persist, Send
 from quorker_core.raft.messages import LEVEL, AppendEntries, Entry, EntryKind
@@ -66,33 +66,18 @@ def upgraded(cluster: Any) -> Any:
     return cluster
 
 
-def test_new_cluster_reaches_the_newest_level_before_its_first_job(unstarted: Any) -> None:
-    found(unstarted, NEW, NEW, NEW)
-    assert levels(unstarted) == [NEW] * 3
-    assert unstarted.submit(1, EnqueueJobs((NewJob("t"),))).value
-
-
-@pytest.mark.parametrize("has_jobs", [False, True])
-def test_later_leader_of_a_new_cluster_does_not_wait(unstarted: Any, has_jobs: bool) -> None:
-    found(unstarted, NEW, NEW)
-    if has_jobs:
-        unstarted.submit(1, EnqueueJobs((NewJob("t"),)))
-    hand_over(unstarted, 2)
-    unstarted.advance(2 * RAISE_AFTER_MS, step=500)
-    assert levels(unstarted) == [OLD] * 3
-    start(unstarted, 3, NEW)
-    assert levels(unstarted) == [NEW] * 3
-
-
-def test_successor_raises_a_new_cluster_when_it_has_applied_its_first_entry(unstarted: Any) -> None:
-    found(unstarted, NEW, NEW)
-    unstarted.submit(1, EnqueueJobs((NewJob("t"),)))
-    unstarted.members[3].upgrade = Upgrade(unstarted.replicas[3], NEW)
-    for node in (1, 2):
-        unstarted.members[3].peer_connected(node, NEW)
-    hand_over(unstarted, 3)
-    unstarted.advance(SOON_MS)
-    assert levels(unstarted) == [NEW] * 3
+@pytest.mark.parametrize("is_full", [False, True])
+@pytest.mark.parametrize("serves_from", [OLD, NEW])
+def test_new_cluster_has_the_newest_level_before_its_first_command_although_a_member_is_missing(
+    unstarted: Any, serves_from: int, is_full: bool
+) -> None:
+    serve_from(unstarted, serves_from, 1, 2, 3)
+    unstarted.replicas[1].disk_space(low=is_full)
+    unstarted.cut = {3}
+    found(unstarted, NEWER, NEWER)
+    first, *others = written_in_term(unstarted.replicas[1])
+    assert (first, set(others)) == (NEWER, {"commands"})
+    assert levels(unstarted) == [NEWER, NEWER, OLD]
 
 
 def test_cluster_is_still_new_if_its_first_leader_wrote_no_command(unstarted: Any) -> None:
@@ -106,27 +91,9 @@ def test_cluster_is_still_new_if_its_first_leader_wrote_no_command(unstarted: An
     assert levels(unstarted) == [NEW] * 3
 
 
-def test_hold_keeps_a_new_cluster_at_its_level(unstarted: Any) -> None:
-    found(unstarted, NEW, NEW)
-    unstarted.submit(1, hold("not yet"))
-    hand_over(unstarted, 2)
-    start(unstarted, 3, NEW)
-    unstarted.advance(2 * RAISE_AFTER_MS, step=500)
-    assert levels(unstarted) == [OLD] * 3
-    unstarted.submit(1, hold(""))
-    assert levels(unstarted) == [NEW] * 3
-
-
-@pytest.mark.parametrize("old_member_is_late", [False, True])
 @pytest.mark.parametrize("old", [OLD, NEW])
-def test_new_cluster_that_had_an_older_member_waits_after_its_upgrade(
-    unstarted: Any, old: int, old_member_is_late: bool
-) -> None:
-    if old_member_is_late:
-        found(unstarted, NEWER, NEWER)
-        start(unstarted, 3, old)
-    else:
-        found(unstarted, NEWER, NEWER, old)
+def test_new_cluster_that_had_an_older_member_waits_after_its_upgrade(unstarted: Any, old: int) -> None:
+    found(unstarted, NEWER, NEWER, old)
     assert levels(unstarted) == [old] * 3
     for node in (3, 2, 1):  # Afterwards no process remembers the older member.
         start(unstarted, node, NEWER)
@@ -143,17 +110,6 @@ def test_new_cluster_waits_for_a_level_that_its_founders_lacked(unstarted: Any) 
     for node in (1, 2, 3):
         start(unstarted, node, NEWER)
     assert unstarted.members[1].upgrade.waits_ms() == RAISE_AFTER_MS
-
-
-def test_founder_with_a_full_disk_records_the_founding_when_it_has_space(unstarted: Any) -> None:
-    for replica in unstarted.replicas.values():
-        replica.disk_space(low=True)
-    found(unstarted, NEW, NEW)
-    hashes = unstarted.replicas[2].store.collections.hashes
-    assert hashes.field(LEVEL_KEY, FOUNDED) is None
-    unstarted.replicas[1].disk_space(low=False)
-    unstarted.advance(2_000)
-    assert hashes.field(LEVEL_KEY, FOUNDED) == str(NEW)
 
 
 def test_format_level_rises_some_minutes_after_the_last_member_supports_it(cluster: Any) -> None:
@@ -250,7 +206,6 @@ def test_request_to_finish_an_older_or_impossible_level_does_not_end_the_wait(
 
 
 def test_raise_that_a_transfer_prevents_is_made_when_the_transfer_is_given_up(upgraded: Any) -> None:
-    upgraded.submit(2, EnqueueJobs((NewJob("t"),)))  # A store without jobs is raised at once.
     upgraded.submit(2, finish(NEW))
     upgraded.cut = {3}
     upgraded.replicas[2].transfer(3)
@@ -353,22 +308,3 @@ def test_cluster_at_an_old_level_waits_for_the_level_above_the_oldest_served_one
     assert levels(cluster) == [NEW] * 3
     cluster.advance(4_000)
     assert levels(cluster) == [NEWER] * 3
-
-
-@pytest.mark.parametrize("founder_wrote_only_the_raise", [False, True])
-def test_new_cluster_serves_at_once_and_skips_the_wait_for_the_next_level(
-    unstarted: Any, founder_wrote_only_the_raise: bool
-) -> None:
-    serve_from(unstarted, NEW, 1, 2, 3)
-    if founder_wrote_only_the_raise:
-        unstarted.elect(1)
-        for node in (1, 2):
-            unstarted.members[node].upgrade = Upgrade(unstarted.replicas[node], NEWER)
-        unstarted.members[2].peer_connected(1, NEWER)
-    else:
-        found(unstarted, NEWER, NEWER)
-    assert levels(unstarted) == [NEW] * 3
-    hand_over(unstarted, 2)
-    start(unstarted, 3, NEWER)
-    unstarted.advance(SOON_MS)
-    assert levels(unstarted) == [NEWER] * 3

@@ -48,13 +48,13 @@ async def test_new_cluster_begins_at_the_newest_level(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-async def test_new_cluster_reaches_the_newest_level_although_its_members_restart_before(
+async def test_first_call_of_a_new_cluster_gets_the_newest_level_although_a_member_is_missing(
     tmp_path: Path,
 ) -> None:
-    async with local_cluster(tmp_path, start=False, serves_from=NEWEST - 1) as cluster:
+    async with local_cluster(tmp_path, start=False) as cluster:
         await cluster.start(1, 2)
-        await count_up(await cluster.wait_leader())
-        await cluster.restart(1, 2)
+        await count_up(cluster[1])
+        assert cluster[1].replica.store.level == NEWEST
         await cluster.start(3)
         await wait_level(cluster, NEWEST)
 
@@ -93,15 +93,15 @@ async def test_call_that_the_level_lacks_is_refused_with_the_level_that_it_needs
 async def test_worker_that_the_level_refuses_gets_jobs_after_the_raise(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    async with local_cluster(tmp_path, start=False, serves_from=OLD) as cluster:
-        await cluster.start(1, 2)
+    async with old_cluster(tmp_path, raise_after_ms=0) as cluster:
         await cluster.wait_leader()
         (job_id,) = await cluster[1].submit(EnqueueJobs((NewJob("t"),)))
+        await upgrade(cluster, 1, 2, supports=NEWEST)
         async with cluster[1].worker(["default"], 1, lambda *_: None, durable=[("t", 7)]) as worker:
             await trio.sleep(2.5 * RESUBSCRIBE_MS / 1000)
             assert not worker.takes_jobs
             assert caplog.text.count("gets no jobs until the level rises") == 1
-            await cluster.start(3)
+            await upgrade(cluster, 3, supports=NEWEST)
             with trio.fail_after(30):
                 (grant,) = await worker.receive()
             assert (grant.job_id, grant.steps is not None) == (job_id, True)
@@ -193,12 +193,10 @@ async def test_member_of_an_older_version_is_refused_with_the_version_that_it_ne
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.ERROR)
-    async with local_cluster(tmp_path, start=False, serves_from=OLD) as cluster:
+    async with local_cluster(tmp_path, start=False, supports=NEW) as cluster:
         cluster.configs[3] = replace(cluster.configs[3], supports=OLD)
         await cluster.start(1, 2)
         leader = await cluster.wait_leader()
-        leader.replica.raise_level(NEW)  # as if the third member had run the new version
-        leader.driver.wake()
         await wait_level(cluster, NEW)
         await cluster.start(3)
         failure = await cluster.wait_failed(3)

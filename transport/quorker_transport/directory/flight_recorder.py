@@ -166,7 +166,7 @@ _INPUTS: Final = (
     *("submit", "read", "observe_time", "tick", "persisted", "campaign", "transfer", "change_members"),
     *("snapshot_saved", "snapshot_failed", "snapshot_status", "peer_unreachable", "disk_latency"),
     *("disk_space", "raise_level", "need_level", "space_snapshots", "announce_commit", "allow_rounds"),
-    "postpone_maintenance",
+    *("postpone_maintenance", "found_at"),
 )
 """Methods of the replica, each named like its `InputKind`."""
 

@@ -63,7 +63,7 @@ DISHONEST: Final = ("honest refusal [C3]",)
 
 
 def _has_applied_something(replica: Replica) -> bool:
-    """Leave the first leader alone, which takes over nothing, and must write `FOUNDED` first."""
+    """Leave the first leader alone, which takes over nothing."""
     return (
         replica.store.applied_index > 0 or replica.raft.log.term_at(replica.store_index) == replica.raft.term
     )

@@ -116,8 +116,8 @@ def first_start(seed: int) -> Case:
     return with_crashes_at_first_start(replace(dying_members(seed), plan=(), spares=0))
 
 
-def first_start_with_two_raises(seed: int) -> Case:
-    """Return a case like `first_start` in which the newest level needs all members."""
+def first_start_with_two_levels(seed: int) -> Case:
+    """Return a case like `first_start` in which members also serve the previous level."""
     return with_jobs(first_start(seed), serves_from=NEWEST - 1)
 
 
@@ -203,9 +203,9 @@ UPGRADES: Final = (
     bug("new-clusters-count-from-one", "A new cluster repeats the job ids of the cluster that it replaces.",
         after(JobStore, "raise_level", _forget_offset),
         oracles=("tokens grow [C6]",), case=dying_members),
-    bug("only-the-first-leader-knows-a-new-cluster", "A new cluster whose first leader crashes waits as after an upgrade.",
-        instead(Upgrade, "_record_founding", always(None)),
-        oracles=("liveness",), case=first_start_with_two_raises, known="quorker 0.10.0"),
+    bug("new-clusters-begin-at-the-old-level", "The first commands of a new cluster get the rules of the previous level.",
+        instead(Replica, "found_at", always(None)),
+        oracles=("no command at an old level",), case=first_start_with_two_levels, known="quorker 0.10.0"),
     bug("commands-overtake-the-raise", "A new leader takes commands before it has raised an old level.",
         after(Replica, "_leave_old_level", _serve_during_the_raise),
         oracles=("no command at an old level",), case=old_log),

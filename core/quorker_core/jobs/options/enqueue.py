@@ -12,7 +12,7 @@ from quorker_core.jobs.batches.members import check_members, join_batch
 from quorker_core.jobs.capacity import check_capacity, evict_for
 from quorker_core.jobs.commands.basic import EnqueueFollowUps, EnqueueUnique
 from quorker_core.jobs.commands.new_job import NewJob
-from quorker_core.jobs.commands.outcome import Reply, done
+from quorker_core.jobs.commands.outcome import Reply, done, rejected
 from quorker_core.jobs.debounce import merging as debounce
 from quorker_core.jobs.kernel.enqueue import check_queue_capacity, create_all, enqueue_jobs, place, start_of
 from quorker_core.jobs.kernel.handlers import handles
@@ -20,7 +20,7 @@ from quorker_core.jobs.options.continuations import check_parents, create_contin
 from quorker_core.jobs.options.deadlines import set_deadlines
 from quorker_core.jobs.options.unique_keys import firm_holder, holder_for
 from quorker_core.jobs.tables import Tables
-from quorker_core.jobs.tenants.quotas import check_quotas
+from quorker_core.jobs.tenants.quotas import check_quotas, origins_of
 from quorker_core.packing import Decoded
 
 parent_of: Final[Callable[[NewJob], str]] = attrgetter("parent_id")
@@ -44,13 +44,33 @@ def admit(tables: Tables, jobs: tuple[NewJob, ...]) -> Reply | None:
 
 
 def check_targets(tables: Tables, jobs: tuple[NewJob, ...]) -> Reply | None:
-    """Return a refusal if a new queue would exceed the limit, a parent does not exist, or a tenant
-    would exceed its quota."""
+    """Return a refusal if a new queue would exceed the limit, a parent does not exist, a tenant
+    would exceed its quota, or a chain would be torn apart."""
     return (
         check_queue_capacity(tables, dict.fromkeys(spec.queue for spec in jobs))
         or check_parents(tables, jobs)
         or check_quotas(tables, jobs)
+        or check_chains(tables, jobs)
     )
+
+
+def check_chains(tables: Tables, jobs: tuple[NewJob, ...]) -> Reply | None:
+    """Return a refusal if a job that should wait for a new job of this command is a duplicate of
+    one that does not. That job could run before the new one."""
+    later = [(at, spec) for at, spec in enumerate(jobs) if spec.unique_key and spec.parent_id[:1] == "#"]
+    if not later or not tables.at_level.keeps_chains_whole:
+        return None
+    origins = [*origins_of(tables, jobs)]
+    parents = [origins[int(spec.parent_id[1:])] if spec.parent_id[:1] == "#" else None for spec in jobs]
+    for at, spec in later:
+        origin = origins[at]
+        if parents[at] is not None and (origin is None or parents[origin] != parents[at]):
+            return rejected(
+                "key_held",
+                f"a job of {spec.task} in a chain has the unique key of another job, which would not wait "
+                "for this chain: enqueue the chain when that job has ended, or give the call another key",
+            )
+    return None
 
 
 def make_jobs(tables: Tables, jobs: tuple[NewJob, ...]) -> tuple[str, ...]:
@@ -82,6 +102,7 @@ def make(tables: Tables, spec: NewJob, made: Sequence[str] = ()) -> str:
         if former and not (tables.at_level.separates_debounces and firm_holder(tables, former.key)):
             tables.unique_keys.remove(former)
         return _create(tables, [spec], made)[0]
+    tables.callers.on_duplicate(holder)
     if debounce.is_debounced(spec):
         debounce.merge(tables, tables.jobs[holder], spec, start_of(tables, spec))
     return holder

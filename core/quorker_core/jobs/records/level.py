@@ -58,6 +58,9 @@ class Level:
     # A quota counts a job that gets its unique key because an earlier job of the same command, a
     # continuation, is deleted at once.
     counts_freed_keys: bool = False
+    # A chain is refused if a job of it is a duplicate, although the job that it waits for is new.
+    keeps_chains_whole: bool = False
+    spares_shared_children: bool = False  # a child that another caller has enqueued too is not cancelled
 
     def add_limits(self, limits: StoreLimits) -> StoreLimits:
         """Return the limits with defaults for those that this level adds."""

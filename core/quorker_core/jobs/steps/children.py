@@ -64,8 +64,9 @@ def children_of(tables: Tables, job: Job) -> Iterator[Job]:
 
 def cancellable_children(tables: Tables, job: Job) -> Iterator[Job]:
     """Yield the children of a durable job that can be cancelled: they have not finished, committed
-    or begun to undo their steps."""
+    or begun to undo their steps, and no other caller needs them."""
     for child in children_of(tables, job):
         progress = tables.steps.of(child.id).progress
-        if child.state not in FINISHED and not progress.committed and not progress.closing:
+        is_settled = child.state in FINISHED or progress.committed or progress.closing
+        if not is_settled and not tables.callers.is_shared(child.id):
             yield child

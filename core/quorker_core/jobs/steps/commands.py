@@ -47,7 +47,7 @@ class StepRecord(NamedTuple):
       has all jobs and batches in the reply, and `children` has the jobs that it created.
     * "commit" is the point after which the job cannot be cancelled.
     * "all" waits for all `jobs`, and drops them from the list as they end.
-    * "cancel" cancels `jobs`, and then waits like "all".
+    * "cancel" drops shared children from `jobs`, cancels the rest, and then waits like "all".
 
     The time of a wait is `delay_ms` from now, or else the instant `due_wt`, or never if that is 0.
     `ran_ms` is the duration of a step's last try. The store fills the fields from `children` on.

@@ -72,22 +72,47 @@ def _to_create(state: ModelState, jobs: Sequence[c.NewJob]) -> list[c.NewJob]:
             if not (_stands_at_level_5(held[0], spec) if held else holder_for(state, spec)):
                 made.append(spec)
         return made
+    return [jobs[at] for at, creator in enumerate(_creators(state, jobs)) if creator == at]
+
+
+def chain_refusal(state: ModelState, jobs: Sequence[c.NewJob]) -> str | None:
+    """Return the refusal of a chain in which a new job is followed by a duplicate of a job that
+    does not wait for it."""
+    if state.level < 9:
+        return None
+    creators = _creators(state, jobs)
+
+    def new_parent(at: int | None) -> int | None:
+        parent = "" if at is None else jobs[at].parent_id
+        return creators[int(parent[1:])] if parent[:1] == "#" else None
+
+    if all(new_parent(at) in (None, new_parent(creator)) for at, creator in enumerate(creators)):
+        return None
+    state.note("chain with a duplicate refused")
+    return "key_held"
+
+
+def _creators(state: ModelState, jobs: Sequence[c.NewJob]) -> list[int | None]:
+    """Return for each call of a command the position of the call that creates its job, or None if
+    that job exists."""
+    made: dict[int, c.NewJob] = {}
+    creators: list[int | None] = []
     outcomes: list[str | None] = []  # the state of the job with which each call is answered
-    outcome_of: dict[c.NewJob, str] = {}
-    for spec in jobs:
-        in_line = [each for each in made if is_debounced(spec) and _line(spec) and _line(each) == _line(spec)]
-        twin = next((each for each in in_line[-1:] or made if _stands_for(each, spec)), None)
-        if twin:
-            outcomes.append(outcome_of[twin])
+    for position, spec in enumerate(jobs):
+        in_line = [at for at in made if is_debounced(spec) and _line(spec) and _line(made[at]) == _line(spec)]
+        twin = next((at for at in in_line[-1:] or made if _stands_for(made[at], spec)), None)
+        creators.append(twin)
+        if twin is not None:
+            outcomes.append(outcomes[twin])
         elif not in_line and (holder := holder_for(state, spec)):
             may_go = len(state.jobs) + len(jobs) > state.jobs_max and state.state_of(holder) in ENDED
             outcomes.append(None if may_go else state.state_of(holder))
         else:
             is_deleted = state.level >= 8 and _waits_in_vain(state, spec, outcomes)
-            made.append(spec._replace(unique_key="") if is_deleted and spec.unique_ms <= 0 else spec)
-            outcome_of[spec] = "Deleted" if is_deleted else "Awaiting"
-            outcomes.append(outcome_of[spec])
-    return made
+            made[position] = spec._replace(unique_key="") if is_deleted and spec.unique_ms <= 0 else spec
+            creators[-1] = position
+            outcomes.append("Deleted" if is_deleted else "Awaiting")
+    return creators
 
 
 def _waits_in_vain(state: ModelState, spec: c.NewJob, outcomes: Sequence[str | None]) -> bool:

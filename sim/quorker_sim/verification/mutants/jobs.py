@@ -498,6 +498,8 @@ BATCHES: Final = (
     bug("members-are-stood-for-by-others", "A member may share a key with a job outside of its batch.",
         instead(batches, "check_batch_keys", always(None)),
         oracles=(*MODEL, "one job per key"), budget=60, case=cases.in_batches),
+    bug("chains-are-torn-apart", "A later job of a chain merges into a job that does not wait for the chain.",
+        instead(enqueue_options, "check_chains", always(None)), oracles=MODEL, case=cases.crowded),
 )  # fmt: skip
 
 # ---------------------------------------------------------------------- when jobs start

@@ -283,6 +283,54 @@ def test_delete_cancels_the_children_in_chunks_and_a_restore_brings_them_back(le
     assert {*map(flow.state, children)} == {"Enqueued"}
 
 
+UNIQUE_CHILDREN = [
+    CHILD._replace(unique_key="key"),
+    CHILD._replace(unique_key="key", start=c.StartOptions(debounce=True)),
+]
+
+
+def end_with_children(flow, how, children):
+    """Delete the job, or cancel it and record the cancel of its children as a worker does."""
+    flow.do(how(flow.id))
+    if how is c.CancelJob:
+        flow.end("park")
+        assert flow.write("undo/enqueue#1", "cancel", jobs=children).state == "done"
+
+
+@pytest.mark.parametrize("child", UNIQUE_CHILDREN)
+@pytest.mark.parametrize("how", [c.CancelJob, c.DeleteJob])
+@pytest.mark.parametrize(
+    ("created_at", "level", "state"), [(8, 8, "Deleted"), (8, 9, "Enqueued"), (9, 9, "Enqueued")]
+)
+def test_child_that_another_caller_has_enqueued_too_is_spared(child, how, created_at, level, state):
+    flow = Flow(None, {"level": created_at})
+    shared, own = flow.spawn(child, CHILD)
+    flow.raise_level(level)
+    assert [*flow.enqueue(child)] == [shared]
+    end_with_children(flow, how, (shared, own))
+    assert (flow.state(shared), flow.state(own)) == (state, "Deleted")
+
+
+@pytest.mark.parametrize("child", UNIQUE_CHILDREN)
+@pytest.mark.parametrize("how", [c.CancelJob, c.DeleteJob])
+def test_child_that_only_its_parent_has_enqueued_again_is_cancelled(child, how):
+    flow = Flow()
+    children = flow.spawn(child, child)
+    assert flow.write("enqueue#2", "command", c.EnqueueJobs((child,))).jobs == children
+    end_with_children(flow, how, children)
+    assert flow.state(*children) == "Deleted"
+
+
+def test_child_of_two_durable_jobs_is_spared_with_the_jobs_that_it_waits_for():
+    flow = Flow()
+    flow.deploy(2, slots=2)
+    parent, children = flow.id, flow.spawn(CHILD, UNIQUE_CHILDREN[0]._replace(parent_id="#0"))
+    (flow.id,) = flow.enqueue(c.NewJob("flow"))
+    assert flow.spawn(UNIQUE_CHILDREN[0]) == ()
+    flow.do(c.DeleteJob(parent))
+    assert [*map(flow.state, children)] == ["Enqueued", "Awaiting"]
+
+
 def test_restored_job_sees_that_its_child_finished_while_it_was_deleted():
     flow = Flow()
     flow.write(steps.KEEPS_CHILDREN)

@@ -20,7 +20,7 @@ from quorker_core.jobs.steps.table import DurableJob
 from quorker_core.jobs.store import JobStore
 from quorker_core.packing import Decoded, unpackb
 from quorker_core.replay import UNDO
-from quorker_sim.cluster.oracles.general.calls import Accepted
+from quorker_sim.cluster.oracles.general.calls import Accepted, enqueued_by
 from quorker_sim.stories.words import format_record
 from quorker_sim.world.violation import Violation
 
@@ -78,6 +78,8 @@ class StepRecords:
         self._ledgers: dict[str, JobLedger] = {}
         self._named: list[str] = []  # the jobs that the commands of this entry name
         self._orphans: dict[str, list[str]] = {}  # the children of deleted jobs, until they are checked
+        self._parents: dict[str, str] = {}  # the durable job that created each child
+        self._shared: dict[str, int] = {}  # the entry in which a second caller enqueued a child
         self._tokens = {*store.leases}  # as they were before this entry
         self._level = store.level  # as it was before this entry
 
@@ -89,6 +91,9 @@ class StepRecords:
             self._on_accepted(command, value)
         for job_id in (*outcome.evicted, *(record.job_id for record in outcome.records)):
             self._ledgers[job_id] = JobLedger(job_id, is_complete=False)
+            self._parents.pop(job_id, None)
+        for job_id in outcome.finished:
+            self._check_spared(job_id)
         changed = [job_id for job_id, row in self.store.steps.items() if row is not self._ledger(job_id).seen]
         for job_id in dict.fromkeys([*self._named, *outcome.finished, *changed]):
             self._check(self._ledger(job_id))
@@ -107,8 +112,11 @@ class StepRecords:
 
     # ------------------------------------------------------------------ what the log acknowledges
 
-    def _on_accepted(self, command: c.Command, value: Decoded) -> None:
+    def _on_accepted(self, command: c.Command, value: Decoded, caller: str = "") -> None:
         self._named += _jobs_named_by(command)
+        for job_id in _jobs_enqueued_by(command, value) if self.store.level >= 9 else ():
+            if self._parents.get(job_id, caller) != caller:
+                self._shared.setdefault(job_id, self.store.applied_index)
         match command:
             case c.WriteStep(job_id, token, record, enclosed):
                 ledger = self._ledger(job_id)
@@ -120,7 +128,9 @@ class StepRecords:
                 if record.kind == "receive" and record.place not in ledger.records:
                     ledger.awaited += record.signals
                 if enclosed is not None and record.place not in ledger.records:
-                    self._on_accepted(enclosed, reply_in(step_from_wire(value[1])))
+                    stored = step_from_wire(value[1])
+                    self._parents |= dict.fromkeys(stored.children, job_id)
+                    self._on_accepted(enclosed, reply_in(stored), job_id)
             case c.SignalJob(job_id, name, content, unique) if value:
                 ledger = self._ledger(job_id)
                 if not unique or unique not in ledger.signal_keys:
@@ -374,10 +384,29 @@ class StepRecords:
             progress = self.store.steps.of(child.id).progress
             is_spared = progress.committed or child.spec.parent_id == job_id or self._was_moved(child.id)
             is_ending = child.state in _FINISHED or progress.closing
+            if not is_ending and self._is_needed_by_others(child.id):
+                self._note("shared child outlived its parent")
+                continue
             self._ledger(job_id).require(
                 is_ending or is_spared, UNDONE, f"is deleted, but leaves its child {child.id}"
             )
             self._ledger(child.id).was_deleted = True  # A restore of the parent brings it back.
+
+    def _is_needed_by_others(self, job_id: str) -> bool:
+        """Return whether a job is a shared child, or comes before one in a chain."""
+        jobs = [*filter(None, map(self.store.jobs.get, self._shared))]
+        while jobs and all(job.id != job_id for job in jobs):
+            jobs = [*filter(None, (self.store.jobs.get(job.spec.parent_id) for job in jobs))]
+        return bool(jobs)
+
+    def _check_spared(self, job_id: str) -> None:
+        """Check that a job has not ended with its parent after another caller had enqueued it."""
+        job = self.store.jobs.get(job_id)
+        index = self.store.applied_index
+        if job and job.current and self._shared.get(job_id, index) < index and job_id in self._parents:
+            ends_with_parent = job.current.reason.endswith(f" with job {self._parents[job_id]}")
+            problem = f"is {job.current.reason}, although another caller has enqueued it too"
+            self._ledger(job_id).require(not ends_with_parent, UNDONE, problem)
 
     def _was_moved(self, job_id: str) -> bool:
         """Return whether an operator or the storage API may have changed how a job has ended."""
@@ -387,6 +416,15 @@ class StepRecords:
 
 def _jobs_named_by(command: c.Command) -> tuple[str, ...]:
     return getattr(command, "job_ids", (getattr(command, "job_id", ""),))
+
+
+def _jobs_enqueued_by(command: c.Command, value: Decoded) -> list[str]:
+    """Return the new and the existing jobs with which the store has answered a command."""
+    if isinstance(command, c.TriggerRecurring):
+        return [value]
+    if isinstance(command, c.AdvanceRecurring):
+        return [job_id for _, _, job_id in value]
+    return [job_id for _, job_id in enqueued_by(command, value)] if value else []
 
 
 def split_at_restart(

@@ -15,6 +15,7 @@ from typing import Final, TypeVar, get_args
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.bounds import ALL_TENANTS, UNTIL_START
 from quorker_core.jobs.levels import NEWEST
+from quorker_core.jobs.records.lifecycle import ENDED
 from quorker_core.jobs.records.sessions import Lease
 from quorker_core.jobs.steps.commands import ENCLOSABLE, KEEPS_CHILDREN, StepKind, StepRecord, StepState
 from quorker_core.jobs.store import JobStore
@@ -198,6 +199,9 @@ class DrawnCommands(StateValues):
                 self._contests_keys and self.store.queues.tenants.at_quota.head and not draw.below(3)
             ):
                 return replace(command, jobs=self._contest_for_a_key())
+            case c.EnqueueJobs() if (children := self._unique_children()) and draw.below(2):
+                job = draw.choice(children)._replace(args=self.unique_bytes(), parent_id="", batch_id="")
+                return replace(command, jobs=(job,))
             case c.SetLimits():
                 return c.SetLimits(self.limits())
             case c.SetRecurring() if not self.is_rare():
@@ -239,6 +243,11 @@ class DrawnCommands(StateValues):
             unique_key=jobs[-1].unique_key,
             start=c.StartOptions(tenant=tenant),
         )
+
+    def _unique_children(self) -> list[c.NewJob]:
+        """Return the unfinished children of durable jobs that a second caller can enqueue too."""
+        jobs = (self.store.jobs[job_id] for job_id in sorted(self.store.callers))
+        return [job.spec for job in jobs if job.state not in ENDED]
 
     def _subscription(self, command: c.Subscribe) -> c.Subscribe:
         """Let most workers serve all queues, so that most jobs can run."""
@@ -297,6 +306,10 @@ class DrawnCommands(StateValues):
         if self.is_rare():
             record = command.record._replace(place=place)
         enclosed = self.record(draw.choice([*ENCLOSABLE.values()]) if draw.below(2) else c.EnqueueJobs)
+        if self.store.at_level.spares_shared_children and not draw.below(3):
+            key = f"child {self.number()}"
+            child = c.NewJob(DURABLE, self.unique_bytes(), unique_key=key, delay_ms=max(DURATIONS_MS))
+            enclosed = self._fitted(c.EnqueueJobs((child,)))
         is_enclosed = (record.kind == "command") != (self.is_rare() and self.is_rare())
         if isinstance(enclosed, c.SignalJob | c.CancelJob):
             enclosed = replace(enclosed, job_id=self.pick(children, self.any_job_id()).replace("#", "-"))

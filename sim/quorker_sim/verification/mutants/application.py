@@ -25,7 +25,6 @@ from quorker_core.jobs.tables import Tables
 from quorker_core.member import changes
 from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind
 from quorker_sim.cases.expansion import API, HISTORY, PRODUCT, STEPS, WORKFLOWS, expand_plain
-from quorker_sim.cases.store_moves import store_case
 from quorker_sim.cluster.oracles.general.steps import CANCELLED, RECEIVED, RECORDED, UNDONE, WOKEN
 from quorker_sim.verification.mutants.cases import store_alone
 from quorker_sim.verification.mutants.mutant import Original, always, around, before, bug, instead
@@ -59,10 +58,6 @@ def of_product(seed: int) -> Case:
 
 def with_bodies(seed: int) -> Case:
     return expand_plain(seed, STEPS)
-
-
-def of_steps_in_a_store(seed: int) -> Case:
-    return store_case(seed, 600, "steps")
 
 
 def of_api(seed: int) -> Case:
@@ -303,7 +298,7 @@ DURABLE_JOBS: Final = (
         oracles=(UNDONE,), budget=30, case=durable_clients),
     bug("shared-children-are-cancelled", "A child ends with its parent although another caller has enqueued it too.",
         instead("quorker_core.jobs.steps.callers.Callers", "on_duplicate", always(None)),
-        oracles=(UNDONE,), budget=30, case=of_steps_in_a_store),
+        oracles=(UNDONE,), budget=100, case=store_alone("steps")),
     bug("lost-steps-are-not-undone", "A step that lost its worker before its record is not undone.",
         around("quorker.durable.closing", "calls_to_undo", _only_if_recorded), oracles=(UNDONE,), budget=30,
         case=with_bodies),

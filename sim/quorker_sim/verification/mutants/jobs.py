@@ -499,7 +499,8 @@ BATCHES: Final = (
         instead(batches, "check_batch_keys", always(None)),
         oracles=(*MODEL, "one job per key"), budget=60, case=cases.in_batches),
     bug("chains-are-torn-apart", "A later job of a chain merges into a job that does not wait for the chain.",
-        instead(enqueue_options, "check_chains", always(None)), oracles=MODEL, case=cases.crowded),
+        instead(enqueue_options, "check_chains", always(None)),
+        oracles=MODEL, case=cases.store_alone("commands")),
 )  # fmt: skip
 
 # ---------------------------------------------------------------------- when jobs start

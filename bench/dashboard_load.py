@@ -19,7 +19,7 @@ import time
 import httpx2
 import psutil
 import trio
-from member_protocol import Member, running
+from member_protocol import DASHBOARD_TOKEN, Member, running
 from rounds import parser_of
 
 PATHS = (
@@ -39,6 +39,10 @@ def address_of(member: Member) -> str:
     """Return the address of the member's dashboard, which it prints first."""
     assert member.process.stdout is not None
     return member.process.stdout.readline().strip()
+
+
+def login(address: str) -> httpx2.Cookies:
+    return httpx2.get(address, params={"token": DASHBOARD_TOKEN}, timeout=60).cookies
 
 
 async def keep_open(browser: httpx2.AsyncClient, path: str, delay: float) -> None:
@@ -67,7 +71,7 @@ async def cost_of_pages(member: Member, address: str, pages: int, seconds: float
     after."""
     before = await cpu_share(member, seconds)
     limits = httpx2.Limits(max_connections=None, max_keepalive_connections=None)
-    browser = httpx2.AsyncClient(base_url=address, timeout=60, limits=limits)
+    browser = httpx2.AsyncClient(base_url=address, timeout=60, limits=limits, cookies=login(address))
     async with browser, trio.open_nursery() as nursery:
         for number in range(pages):
             delay = REFRESH_SECONDS * number / pages
@@ -82,7 +86,7 @@ async def cost_of_pages(member: Member, address: str, pages: int, seconds: float
 def page_ms(address: str, path: str, repeats: int = REPEATS) -> tuple[float, str]:
     """Return the median time to load a page, and its text."""
     found, text = list[float](), ""
-    with httpx2.Client(base_url=address, timeout=60) as browser:
+    with httpx2.Client(base_url=address, timeout=60, cookies=login(address)) as browser:
         for _ in range(repeats):
             start = time.perf_counter()
             answer = browser.get(path)

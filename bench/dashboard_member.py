@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any, cast
 
 import trio
-from member_protocol import commands
+from member_protocol import DASHBOARD_TOKEN, commands
 
 from quorker import App
 from quorker.client.gateway import LoopGateway
@@ -61,7 +61,7 @@ async def main(folder: str) -> None:
         tune_gc()  # tune the garbage collector as `quorker node` does
         gateway = cast("LoopGateway", app.gateway())
         tell = partial(print, flush=True)
-        at = Endpoint("127.0.0.1", 0), Access(), trio.Event()
+        at = Endpoint("127.0.0.1", 0), Access(DASHBOARD_TOKEN), trio.Event()
         nursery.start_soon(serve, gateway.clients, gateway.connection, *at, tell)
         async for command in commands():
             await perform(command, gateway, nursery)

@@ -14,6 +14,8 @@ import trio
 
 FOLDER = Path(__file__).parent
 
+DASHBOARD_TOKEN = "the token of the benchmark"
+
 
 class Member:
     """A member process. `ask` sends a command and returns the answer."""

@@ -94,7 +94,10 @@ def main() -> int:
 
     pythons = [str(python_of(LAST_RELEASE)), sys.executable]
     rounds: list[list[dict[str, float]]] = [[], []]
-    with tempfile.TemporaryDirectory() as folder, App("values").node(folder, workers=0) as member:
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        App("values").node(folder, listen="127.0.0.1:0", workers=0) as member,
+    ):
         for _ in range(ROUNDS):
             for python, found in zip(pythons, rounds, strict=True):
                 found.append(json.loads(subprocess.check_output([python, __file__, member.address])))

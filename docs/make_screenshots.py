@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any, Final
 from urllib.error import HTTPError
 from urllib.parse import quote
-from urllib.request import urlopen
+from urllib.request import HTTPCookieProcessor, build_opener, install_opener, urlopen
 
 from PIL import Image
 
@@ -86,13 +86,18 @@ def main() -> None:
     with subprocess.Popen(DEMO, stdout=subprocess.PIPE, text=True) as demo:
         assert demo.stdout is not None
         try:
-            address = next(line.split()[4] for line in demo.stdout if "the dashboard is at" in line)
+            words = next(line.split() for line in demo.stdout if "the dashboard is at" in line)
+            address = words[4]
+            login = f"token={Path(words[9]).read_text()}"
+            install_opener(build_opener(HTTPCookieProcessor()))
+            read(f"{address}/?{login}")
             print("a member is killed in a minute, so that there is something to see", flush=True)
             next(line for line in demo.stdout if "is killed" in line)
             until(lambda: not all_are_up(address), "the member is missed")
             until(lambda: all_are_up(address), "the member is back")
             for name, page in pages(address):
-                take(program, address + page, IMAGES / f"dashboard-{name}.png")
+                link = f"{address}{page}{'&' if '?' in page else '?'}{login}"
+                take(program, link, IMAGES / f"dashboard-{name}.png")
         finally:
             demo.terminate()
             demo.stdout.read()

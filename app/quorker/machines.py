@@ -38,7 +38,7 @@ from quorker_core.wire.handshake import Secret
 from quorker_transport.client.client import Client, open_client
 from quorker_transport.connection import Connection, Status
 from quorker_transport.machine import this_machine
-from quorker_transport.member.config import NodeConfig
+from quorker_transport.member.config import ANY_PORT, NodeConfig
 from quorker_transport.network.tls import TlsPaths
 
 __all__ = [
@@ -330,6 +330,7 @@ def open_member(
         node_id: The id of this member.
         members: The "host:port" of each member by id. Without it, this member is the whole cluster.
         listen: The address to listen on. The default is this member's address in `members`.
+            A sole member without an address opens no port, and is at `unix:/path/to/data`.
         cluster: The name of the cluster.
         **settings: Further fields of `NodeConfig`, such as `secret`, `tls` and `join`.
     """
@@ -344,7 +345,8 @@ def open_member(
             data_dir=Path(data_dir),
             node_id=node_id,
             members=addresses,
-            listen=listen or addresses.get(node_id, "127.0.0.1:0"),
+            listen=listen or addresses.get(node_id, ANY_PORT),
+            port_needs_peers=not listen and node_id not in addresses,
             cluster=cluster_name(machine, cluster),
             **settings,
         )

@@ -110,7 +110,7 @@ async def live(members: ShopMembers, listen: str) -> None:
         nursery.start_soon(sell, draw)
         nursery.start_soon(import_catalogues)
         nursery.start_soon(kill_leaders, members, connection)
-        serve = pages_at(listen, None, "--listen", "")
+        serve = pages_at(listen, None, "--listen")
         await serve(connection.clients, connection.connection, trio.Event(), announce)
 
 

@@ -41,7 +41,9 @@ def test_token_and_scenario_files_in_another_encoding_are_refused_with_the_cause
 def test_secret_in_another_encoding_matches_only_the_same_bytes(tmp_path):
     key = saved(tmp_path / "key", SECRET, "utf-16")
     app = App("shop")
-    with App("shop").node(tmp_path / "data", workers=0, secret=key, profile="fast") as member:
+    with App("shop").node(
+        tmp_path / "data", workers=0, listen="127.0.0.1:0", secret=key, profile="fast"
+    ) as member:
         with app.connect(member.address, secret=key):
             assert app.monitoring.jobs() is not None
         with (

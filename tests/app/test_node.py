@@ -48,7 +48,7 @@ async def test_node_runs_in_trio_code(tmp_path: Path) -> None:
 def test_node_opened_in_sync_code_keeps_its_jobs_across_a_restart(tmp_path: Path) -> None:
     app = make_app()
     with app.node(tmp_path, profile="fast", workers=0) as node:
-        assert node.address.startswith("127.0.0.1:")
+        assert node.address == f"unix:{tmp_path}"
         jobs = [double(app).enqueue(x) for x in range(5)]
         assert {job.state() for job in jobs} == {"Enqueued"}
     with app.node(tmp_path, profile="fast"):

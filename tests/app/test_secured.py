@@ -114,7 +114,7 @@ async def test_job_runs_over_tls(tmp_path: Path) -> None:
 )
 async def test_missing_or_wrong_secret_is_reported(tmp_path: Path, given: bytes | None, said: str) -> None:
     app = make_app()
-    async with app.node(tmp_path, secret=SECRET, profile="fast", workers=0) as node:
+    async with app.node(tmp_path, secret=SECRET, listen="127.0.0.1:0", profile="fast", workers=0) as node:
         with pytest.raises(ConfigurationError, match=said):
             async with make_app().connect(node.address, secret=given):
                 pass
@@ -136,7 +136,9 @@ async def test_wrong_tls_is_reported_at_once(tmp_path: Path) -> None:
 async def test_secret_is_text_or_bytes(tmp_path: Path) -> None:
     """The newline at the end of a file is not part of the secret."""
     client, text = make_app(), SECRET.decode()
-    async with make_app().node(tmp_path, secret=as_given(text), profile="fast", workers=1) as node:
+    async with make_app().node(
+        tmp_path, secret=as_given(text), listen="127.0.0.1:0", profile="fast", workers=1
+    ) as node:
         for secret in (text, SECRET + b"\n", SECRET):
             async with client.connect(node.address, secret=as_given(secret)):
                 assert await result_of_job(client) == 42
@@ -177,7 +179,7 @@ async def test_member_with_a_wrong_secret_stops_and_the_other_members_continue(t
 async def test_unix_socket_of_a_member_needs_no_secret(tmp_path: Path) -> None:
     """Only the owner of the directory can open it."""
     app, client = make_app(), make_app()
-    async with app.node(tmp_path, secret=SECRET, profile="fast", workers=1):
+    async with app.node(tmp_path, secret=SECRET, listen="127.0.0.1:0", profile="fast", workers=1):
         path = find_unix_socket(tmp_path)
         assert path == tmp_path / "quorker.sock"
         async with client.connect(f"unix:{path}"):

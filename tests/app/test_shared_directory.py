@@ -8,10 +8,12 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
+import psutil
 import pytest
 import trio
 
 from quorker import App
+from quorker.cli import main
 from quorker.client.gateway import QueryRequest
 from quorker.members.loopback_addresses import free_addresses
 from quorker_core.errors import ConfigurationError
@@ -149,3 +151,34 @@ async def test_directory_with_a_long_path_is_shared(tmp_path: Path) -> None:
     first, second = make_app(), make_app()
     async with first.node(deep, workers=1), second.node(deep, workers=0):
         assert await (await double(second).aenqueue(3)).aresult() == 6
+
+
+def open_ports() -> set[int]:
+    return {each.laddr.port for each in psutil.Process().net_connections("tcp") if each.status == "LISTEN"}
+
+
+async def test_sole_member_opens_no_port_even_after_a_takeover(tmp_path: Path) -> None:
+    before = open_ports()
+    async with closable(make_app(), tmp_path) as stop, make_app().node(tmp_path, profile="fast") as heir:
+        assert open_ports() <= before
+        stop.set()
+        await wait_until(lambda: heir.address == f"unix:{tmp_path}", "the heir is the member")
+        assert open_ports() <= before
+
+
+async def test_member_needs_a_port_to_get_peers_and_keeps_one_for_them(tmp_path: Path, capsys: Any) -> None:
+    async def add(address: str) -> int:
+        return await trio.to_thread.run_sync(main, ["member", "add", f"2={second}", "--address", address])
+
+    first, second = free_addresses(2)
+    options: dict[str, Any] = {"profile": "fast", "workers": 0}
+    async with make_app().node(tmp_path / "1", **options) as node:
+        assert await add(node.address) == 1
+        assert "node 1 has no TCP port" in capsys.readouterr().err
+    async with (
+        make_app().node(tmp_path / "1", listen=first, **options),
+        make_app().node(tmp_path / "2", node_id=2, listen=second, join=[first], **options),
+    ):
+        assert await add(first) == 0
+    async with make_app().node(tmp_path / "1", **options) as node:
+        assert node.address.startswith("127.0.0.1:")

@@ -61,7 +61,7 @@ class SlowNetwork:
 async def dashboard(directory):
     async with local_cluster(directory, 1) as cluster:
         app, member = App(cluster[1].cluster_id), await cluster.wait_leader()
-        network = SlowNetwork(asgi(app))
+        network = SlowNetwork(asgi(app, allow=lambda _: "administer"))
         options = {"base_url": "http://127.0.0.1", "headers": {"Sec-Fetch-Site": "same-origin"}}
         async with (
             app.connect(member.address),

@@ -18,7 +18,7 @@ from contextlib import chdir, redirect_stderr, redirect_stdout
 from importlib import import_module
 from pathlib import Path
 from queue import SimpleQueue
-from urllib.request import urlopen
+from urllib.request import HTTPCookieProcessor, build_opener
 
 from quorker import App
 from quorker.cli import main
@@ -242,8 +242,11 @@ def dashboard_serves_a_page():
     command = [sys.executable, "-m", "quorker", "dashboard", "--address", sys.argv[1], "--cluster", "tour"]
     with subprocess.Popen([*command, "--listen", "127.0.0.1:0"], stdout=subprocess.PIPE, text=True) as server:
         try:
-            (url,) = re.findall(r"http://\S+", server.stdout.readline())
-            with urlopen(f"{url}/cluster", timeout=60) as page:
+            url, file = re.search(
+                r"(http://\S+) with the token in (.+) \(", server.stdout.readline()
+            ).groups()
+            link = f"{url}/cluster?token={Path(file).read_text()}"
+            with build_opener(HTTPCookieProcessor()).open(link, timeout=60) as page:
                 assert "Survives no loss" in page.read().decode()
         finally:
             server.kill()

@@ -125,7 +125,7 @@ def replay_as_on_linux(windows):
 
 
 def take_tour(windows, data):
-    with tour.app.node(data, workers=1) as node:
+    with tour.app.node(data, listen="127.0.0.1:0", workers=1) as node:
         windows.run(shlex.join(["python", tour.__file__, node.address]))
 
 

@@ -15,6 +15,7 @@ import pytest
 import trio
 
 from quorker_jepsen_like.waiting import PROCESS_PATIENCE_SECONDS, poll
+from tests.support.dashboard_login import ACCESS
 
 
 class Chromium:
@@ -128,6 +129,8 @@ def open_chromium(tmp_path: Path) -> Callable[..., AbstractAsyncContextManager[C
             try:
                 page = Chromium(sending, receiving)
                 await page.open(width)
+                login = {"name": ACCESS.cookie_name, "value": ACCESS.new_login()}
+                await page.call("Network.setCookie", url="http://127.0.0.1/", **login)
                 yield page
             finally:
                 process.terminate()

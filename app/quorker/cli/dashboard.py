@@ -33,14 +33,15 @@ dashboard_program = client_program("dashboard")
 @dashboard_program.default
 async def dashboard(
     *,
-    listen: Annotated[str, option("host:port of the pages. Other machines need a token.")] = LISTEN,
+    listen: Annotated[str, option("host:port of the pages.")] = LISTEN,
     token_file: Annotated[Path | None, option("File with the token that browsers log in with.")] = None,
     path_prefix: Annotated[str, option("Serve the pages below this path, such as /quorker.")] = "",
     client: ClientOptions = ClientOptions(),
 ) -> None:
     """Show jobs, queues and members in a browser, and change them there.
 
-    Only browsers on this machine can open it, unless you give --token-file and --listen.
+    Without --token-file, each start makes a new token. On a terminal, the command prints a link
+    that logs you in. Otherwise it prints the path of a private file with the token.
 
     A login lasts 12 hours, and changing the token logs all users out. If a proxy sends
     `X-Forwarded-Proto: https`, the login cookie is `Secure`.
@@ -49,7 +50,7 @@ async def dashboard(
     daily bars of charts use UTC. Without a majority of the members, pages show what the connected
     member knows, and say that it may be out of date.
     """
-    serve = pages_at(listen, token_file, "--listen", "--token-file", path_prefix)
+    serve = pages_at(listen, token_file, "--listen", path_prefix)
     raise_file_limit()
 
     def announce(address: str) -> None:
@@ -70,9 +71,7 @@ async def dashboard(
         nursery.cancel_scope.cancel()
 
 
-def pages_at(
-    listen: str, token_file: Path | None, listen_option: str, token_option: str, path_prefix: str = ""
-) -> ServePages:
+def pages_at(listen: str, token_file: Path | None, listen_option: str, path_prefix: str = "") -> ServePages:
     """Check the options, and return the function that serves the dashboard.
 
     Raises `InvalidInput` or `ConfigurationError`.
@@ -80,12 +79,11 @@ def pages_at(
     with needing_extra():
         from quorker.dashboard.guard import Access, read_token
         from quorker.dashboard.proxies import checked_prefix
-        from quorker.dashboard.serving import check_listen, serve
+        from quorker.dashboard.serving import serve
 
         endpoint = parse_endpoint(listen, what=listen_option, listening=True)
-        access = Access("" if token_file is None else read_token(token_file))
+        access = None if token_file is None else Access(read_token(token_file))
         prefix = checked_prefix(path_prefix, "the path prefix of the dashboard")
-        check_listen(endpoint, access, listen_option, token_option)
 
         async def serve_there(
             client: OpensClients, connection: Connection, stop: trio.Event, on_started: Callable[[str], None]

@@ -77,7 +77,7 @@ async def show_dashboard(listen: str, members: Sequence[str], report: Callable[[
     listen = listen if is_free(parse_endpoint(listen, listening=True).port) else "127.0.0.1:0"
     client = ClientOptions(address=tuple(members))
     try:
-        serve = pages_at(listen, None, "--listen", "--token-file")
+        serve = pages_at(listen, None, "--listen")
         async with client.connect(writes=True) as connection:
             await serve(client, connection, trio.Event(), lambda at: report(f"dev: the dashboard is at {at}"))
     except* QuorkerError as errors:

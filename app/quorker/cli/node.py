@@ -125,7 +125,7 @@ class NodeOptions:
     http: HttpOption = None
     dashboard: Annotated[
         str | None,
-        option("host:port of the dashboard. Other machines need a token. Needs quorker[dashboard]."),
+        option("host:port of the dashboard. Needs quorker[dashboard]."),
     ] = None
     dashboard_path_prefix: Annotated[
         str, option("Serve the dashboard below this path, such as /quorker.")
@@ -264,7 +264,7 @@ def dashboard_of(options: NodeOptions) -> ServePages | None:
         return None
     token_file = options.dashboard_token_file
     prefix = options.dashboard_path_prefix
-    return pages_at(options.dashboard, token_file, "--dashboard", "--dashboard-token-file", prefix)
+    return pages_at(options.dashboard, token_file, "--dashboard", prefix)
 
 
 async def _serve_pages(

@@ -24,9 +24,10 @@ if TYPE_CHECKING:
 def dashboard(
     app: App, *, allow: SyncAllow | None = None, connection: ConnectionContext | None = None
 ) -> list[URLPattern]:
-    """Return the URL patterns of the dashboard: `path("quorker/", include(dashboard(app)))`.
+    """Return the URL patterns of the dashboard:
+    `path("quorker/", include(dashboard(app, allow=allow)))`.
 
-    Raises `ConfigurationError` without the extra `dashboard`.
+    Raises `ConfigurationError` without `allow`, or without the extra `dashboard`.
 
     Args:
         app: The App whose cluster the dashboard shows.
@@ -45,7 +46,6 @@ def dashboard(
             opener.open()
         incoming = SyncRequest(
             method=request.method or "",
-            protocol=_protocol_of(request),
             scheme=request.scheme or "",
             path=request.path,
             below=below,
@@ -63,13 +63,6 @@ def dashboard(
 
     view = csrf_exempt(show)  # The dashboard has its own check against requests from other sites.
     return [path("", view), path("<path:below>", view)]
-
-
-def _protocol_of(request: HttpRequest) -> str:
-    """Return the protocol of the request, such as "HTTP/1.1". Under ASGI it is not in `META`."""
-    if isinstance(request, ASGIRequest):
-        return f"HTTP/{request.scope.get('http_version', '1.1')}"
-    return str(request.META.get("SERVER_PROTOCOL", "HTTP/1.1"))
 
 
 def _user_of(request: HttpRequest) -> str:

@@ -26,19 +26,18 @@ if TYPE_CHECKING:  # Importing this package must work without the extra `dashboa
 
 
 def asgi(app: App, *, allow: Allow | None = None) -> ASGIApp:
-    """Return the dashboard as an ASGI app: `web.mount("/quorker", asgi(app))`. It uses the
-    connection that `app` has open, and takes the prefix of its paths from `root_path`. The audit
-    log records the user from `AuthenticationMiddleware`, unless `allow` names one.
+    """Return the dashboard as an ASGI app: `web.mount("/quorker", asgi(app, allow=allow))`. It uses
+    the connection that `app` has open, and takes the prefix of its paths from `root_path`. The
+    audit log records the user from `AuthenticationMiddleware`, unless `allow` names one.
 
-    Raises `ConfigurationError` without the extra `dashboard`.
+    Raises `ConfigurationError` without `allow`, or without the extra `dashboard`.
 
     Args:
         app: The App whose cluster the dashboard shows.
         allow: A sync or async function that gets Starlette's request and returns a role or None.
             The roles are "read", "act" (which may also change jobs and queues) and "administer"
             (which may also change the members and the limits of the store). A pair, such as
-            `("act", "ada")`, names the user for the audit. Without `allow`, only browsers on this
-            machine may use the dashboard.
+            `("act", "ada")`, names the user for the audit.
     """
     with needing_extra():
         from quorker.dashboard.mounted import MountedDashboard

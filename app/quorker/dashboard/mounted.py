@@ -9,12 +9,12 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from functools import partial
 from inspect import isawaitable
-from typing import Final, Literal, TypeAlias, TypeVar
+from typing import Literal, TypeAlias, TypeVar
 
 from quorker.application import App
 from quorker.client.gateway import LoopGateway, RunThere, wait_for
 from quorker.errors import NotConnected
-from quorker_core.errors import InvalidInput
+from quorker_core.errors import ConfigurationError, InvalidInput
 from quorker_core.optional import installed_by
 
 with installed_by("quorker[dashboard]"):
@@ -25,7 +25,7 @@ with installed_by("quorker[dashboard]"):
     from starlette.types import ASGIApp, Receive, Scope, Send
     from starlette.websockets import WebSocketClose
 
-    from quorker.dashboard.guard import ROLE, ROLES, USER, Access, refuse_unless_local, refused
+    from quorker.dashboard.guard import ROLE, ROLES, USER, refused
     from quorker.dashboard.proxies import is_below
     from quorker.dashboard.site import make_site
 
@@ -36,18 +36,13 @@ Allowed: TypeAlias = Role | tuple[Role, str] | None
 request."""
 Allow: TypeAlias = Callable[[Request], Allowed | Awaitable[Allowed]]
 
-ALLOW_REMEDY: Final = (
-    "To use the dashboard through a proxy or from another machine, pass an `allow` function where "
-    "the web app mounts it."
-)
-
 
 class MountedDashboard:
     """The ASGI app that `quorker.dashboard.asgi` returns."""
 
     def __init__(self, app: App, allow: Allow | None) -> None:
         self._sites = Sites(app)
-        self._allow = allow
+        self._allow = required(allow)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] != "http":
@@ -63,8 +58,6 @@ class MountedDashboard:
             await answer(scope, receive, send)
 
     async def _refusal(self, scope: Scope) -> Response | None:
-        if self._allow is None:
-            return refuse_strangers(scope)
         allowed = self._allow(Request(scope))
         if isawaitable(allowed):
             allowed = await allowed
@@ -100,7 +93,7 @@ class Sites:
             raise NotConnected("the dashboard needs a node or client that this process has opened")
         site = self._site
         if site is None or site[0] is not gateway:
-            self._site = site = gateway, make_site(gateway.clients, gateway.connection, Access())
+            self._site = site = gateway, make_site(gateway.clients, gateway.connection, None)
         return site
 
 
@@ -129,10 +122,15 @@ def admit(scope: Scope, allowed: Allowed, user: str) -> Response | None:
     return None
 
 
-def refuse_strangers(scope: Scope) -> Response | None:
-    """Return a 403 response for a request that was not made on this machine, and None for a local
-    request. This rule applies to a dashboard without `allow`."""
-    return refuse_unless_local(Request(scope), ALLOW_REMEDY)
+def required(allow: T | None) -> T:
+    """Return the `allow` function of a mount. Raises `ConfigurationError` if there is none."""
+    if allow is None:
+        raise ConfigurationError(
+            "a mounted dashboard needs `allow`, because it shows and changes all jobs: pass a function that "
+            'gets the request, and returns "read", "act" or "administer" for your staff and None for '
+            "everybody else. Or run `quorker dashboard`, which has its own login"
+        )
+    return allow
 
 
 def _user_in(scope: Scope) -> str:

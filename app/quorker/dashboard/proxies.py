@@ -1,43 +1,17 @@
-"""Deals with reverse proxies: their path prefix, their TLS, and how they are recognized.
-
-A dashboard without a token or an `allow` function serves only local requests. The address of the
-client does not settle the question, because a reverse proxy on this machine connects from a
-loopback address on behalf of anybody. So this module also looks for the traces that proxies leave:
-a forwarding header such as `X-Real-IP` or `CF-Connecting-IP`, HTTP/1.0, or a `Host` header that is
-neither `localhost` nor a loopback address. A proxy that leaves no trace cannot be detected.
-"""
+"""Deals with reverse proxies: their path prefix and their TLS."""
 
 from __future__ import annotations
 
 import re
 from typing import Final
-from urllib.parse import quote, urlsplit
+from urllib.parse import quote
 
 from starlette.requests import Request
 from starlette.responses import PlainTextResponse
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from quorker_core.errors import InvalidInput
-from quorker_transport.network.endpoint import Endpoint
 
-PROXY_HEADERS: Final = frozenset(
-    {
-        "cdn-loop",
-        "cf-connecting-ip",
-        "client-ip",
-        "fastly-client-ip",
-        "fly-client-ip",
-        "forwarded",
-        "forwarded-for",
-        "true-client-ip",
-        "via",
-        "x-client-ip",
-        "x-cluster-client-ip",
-        "x-real-ip",
-        "x-scheme",
-    }
-)
-PROXY_HEADER_PREFIXES: Final = ("x-forwarded", "x-original-", "x-envoy-")
 PATH_PREFIX: Final = re.compile(r"(/[\w~-][\w.~-]*)*", re.ASCII)
 
 
@@ -104,29 +78,3 @@ def route_path(scope: Scope) -> str:
 def root_of(request: Request) -> str:
     """Return the prefix of all links, quoted for a URL. It is "" if there is no prefix."""
     return quote(request.scope.get("root_path", "").rstrip("/"))
-
-
-def why_not_local(request: Request) -> str:
-    """Return the reason to believe that the request was not made on this machine, or "" if the
-    request is local."""
-    for name in map(str.lower, request.headers):
-        if name in PROXY_HEADERS or name.startswith(PROXY_HEADER_PREFIXES):
-            return f"it has the header {name!r}, which proxies add"
-    # nginx forwards requests as HTTP/1.0 by default, and may add no header that reveals it.
-    if request.scope.get("http_version") == "1.0":
-        return "it uses HTTP/1.0, as proxies do"
-    if request.client is None or not Endpoint(request.client.host, 0).is_loopback:
-        return "it does not come from a loopback address"
-    host = request.headers.get("host", "")
-    if not is_this_machine(host):  # This check prevents DNS rebinding attacks.
-        return f"it is addressed to {host!r}, which is not a name of this machine"
-    return ""
-
-
-def is_this_machine(host: str) -> bool:
-    """Return whether a `Host` header names a loopback address."""
-    try:
-        name = urlsplit(f"//{host}").hostname
-    except ValueError:
-        return False
-    return name is not None and Endpoint(name, 0).is_loopback

@@ -15,7 +15,7 @@ from starlette.staticfiles import StaticFiles
 from quorker.client.gateway import OpensClients
 from quorker.dashboard.api.endpoints import make_api
 from quorker.dashboard.forms import read_form
-from quorker.dashboard.guard import LOGIN_SECONDS, Access, Guard
+from quorker.dashboard.guard import Access, Guard
 from quorker.dashboard.pages import (
     backups,
     batches,
@@ -57,13 +57,14 @@ ROUTES: Final = (
 TITLES: Final = {400: "Invalid request", 404: "Not found", 409: "Refused", 503: "Temporarily unavailable"}
 
 
-def make_site(clients: OpensClients, connection: Connection, access: Access) -> Starlette:
-    """Return the dashboard for a connection. `clients` opens connections to particular members."""
+def make_site(clients: OpensClients, connection: Connection, access: Access | None) -> Starlette:
+    """Return the dashboard for a connection. `clients` opens connections to particular members.
+    Without `access`, it serves only requests that have a role from an `allow` function."""
     sources = Sources(clients, connection)
     site = Starlette(
         routes=[
             *ROUTES,
-            *(_login_routes(access) if access.token else []),
+            *(_login_routes(access) if access else []),
             Mount("/api/v1", make_api(sources)),
             Mount("/static", StaticFiles(packages=[("quorker.dashboard", "static")])),
         ],
@@ -71,7 +72,7 @@ def make_site(clients: OpensClients, connection: Connection, access: Access) -> 
         exception_handlers={QuorkerError: _error_page, HTTPException: _error_page},
     )
     site.state.sources = sources
-    site.state.has_login = bool(access.token)
+    site.state.has_login = access is not None
     return site
 
 
@@ -82,17 +83,7 @@ def _login_routes(access: Access) -> list[Route]:
     async def log_in(request: SiteRequest) -> Response:
         if not access.is_token((await read_form(request)).get("token", "")):
             return await bare_page(request, "login.html", 403, error="This is not the token.")
-        response = redirect(request, "/")
-        response.set_cookie(
-            access.cookie_name,
-            access.new_login(),
-            LOGIN_SECONDS,
-            path=root_of(request) or "/",
-            httponly=True,
-            samesite="strict",
-            secure=request.scope["scheme"] == "https",
-        )
-        return response
+        return access.log_in(request, redirect(request, "/"))
 
     async def log_out(request: SiteRequest) -> Response:
         response = redirect(request, "/login")

@@ -17,7 +17,7 @@ import trio
 
 from quorker.application import App
 from quorker.client.gateway import LoopGateway, RunThere
-from quorker.dashboard.mounted import Allowed, Sites, admit, refuse_strangers, unavailable
+from quorker.dashboard.mounted import Allowed, Sites, admit, required, unavailable
 from quorker.errors import NotConnected
 from quorker_core.optional import installed_by
 
@@ -38,7 +38,6 @@ class SyncRequest:
     trail, if it is known."""
 
     method: str
-    protocol: str
     scheme: str
     path: str
     below: str
@@ -54,7 +53,7 @@ class SyncRequest:
         return {
             "type": "http",
             "asgi": {"version": "3.0", "spec_version": "2.4"},
-            "http_version": self.protocol.removeprefix("HTTP/"),
+            "http_version": "1.1",
             "method": self.method,
             "scheme": self.scheme,
             "path": self.path,
@@ -105,15 +104,12 @@ class SyncDashboard:
 
     def __init__(self, app: App, allow: SyncAllow | None) -> None:
         self._sites = Sites(app)
-        self._allow = allow
+        self._allow = required(allow)
 
     def answer(self, request: object, incoming: SyncRequest) -> tuple[int, dict[str, str], SyncBody | bytes]:
         """Return the status, headers and body of the response. `request` is passed to `allow`."""
         scope = incoming.scope()
-        if self._allow is None:
-            refusal = refuse_strangers(scope)
-        else:
-            refusal = admit(scope, self._allow(request), incoming.user)
+        refusal = admit(scope, self._allow(request), incoming.user)
         if refusal is None:
             try:
                 gateway, site = self._sites.current()

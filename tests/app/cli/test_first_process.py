@@ -76,7 +76,7 @@ def test_node_reaps_orphans_when_it_is_process_1(directory):
 @pytest.mark.linux
 def test_worker_reaps_orphans_when_it_is_process_1(directory):
     with (
-        app.node(directory / "data", workers=0) as member,
+        app.node(directory / "data", listen="127.0.0.1:0", workers=0) as member,
         contained(directory, "worker", "contained:app", "--address", member.address),
     ):
         leave_orphan.enqueue().result(timeout=60)

@@ -68,7 +68,7 @@ def start_worker(app, tmp_path):
         signal.signal(signal.SIGHUP, before)
         return started[-1]
 
-    with app.node(tmp_path / "data", workers=0) as node:
+    with app.node(tmp_path / "data", listen="127.0.0.1:0", workers=0) as node:
         yield start
         for process in started:
             process.kill()

@@ -27,7 +27,7 @@ def send(number): ...
 
 @pytest.fixture(scope="module")
 def address(tmp_path_factory):
-    with App("crossing").node(tmp_path_factory.mktemp("member"), workers=0) as node:
+    with App("crossing").node(tmp_path_factory.mktemp("member"), listen="127.0.0.1:0", workers=0) as node:
         yield node.address
 
 

@@ -18,6 +18,7 @@ from quorker.dashboard import asgi
 from quorker.dashboard.guard import Access
 from quorker.dashboard.serving import serve
 from quorker_transport.network.endpoint import Endpoint
+from tests.support.dashboard_login import ACCESS
 
 Open = Callable[..., AbstractAsyncContextManager[httpx2.AsyncClient]]
 
@@ -92,11 +93,13 @@ async def dashboard_of(
 
     client = ClientOptions(address=members)
     async with client.connect(writes=True) as connection, trio.open_nursery() as nursery:
-        endpoint, access = Endpoint("127.0.0.1", 0), Access(token)
+        endpoint, access = Endpoint("127.0.0.1", 0), Access(token) if token else ACCESS
         nursery.start_soon(serve, client, connection, endpoint, access, stop, on_started, prefix)
         await started.wait()
         # This is plain HTTP, and loading the system's certificates takes longer than most tests.
         async with httpx2.AsyncClient(base_url=addresses[0], timeout=30, verify=False) as browser:
+            if not token:
+                browser.headers["Cookie"] = f"{access.cookie_name}={access.new_login()}"
             yield browser
         stop.set()
 
@@ -130,7 +133,7 @@ def open_embedded(shop: App, tmp_path: Path):
 
     @asynccontextmanager
     async def opening(workers: int = 0, root: str = ""):
-        transport = httpx2.ASGITransport(asgi(shop), root_path=root)
+        transport = httpx2.ASGITransport(asgi(shop, allow=lambda _: "administer"), root_path=root)
         headers = {"Sec-Fetch-Site": "same-origin"}
         async with (
             shop.node(tmp_path / "data", profile="fast", workers=workers) as node,

@@ -3,20 +3,22 @@
 from __future__ import annotations
 
 import os
+import pty
 import re
 import resource
 import signal
+import stat
 import subprocess
-import urllib.request
+from pathlib import Path
 
 import httpx2
 import pytest
 import trio
 
-from quorker.cli import main
 from quorker.members.loopback_addresses import free_addresses
 from quorker_jepsen_like.commands import COMMAND
 from quorker_jepsen_like.waiting import poll
+from tests.support.dashboard_login import login_link, read_page
 from tests.support.local_cluster import local_cluster
 
 
@@ -28,9 +30,12 @@ def run_dashboard(*options):
 
 def use_dashboard(member, listen):
     with run_dashboard("--address", member, "--listen", listen) as process:
-        assert process.stdout.readline() == f"the dashboard is at http://{listen} (Ctrl-C stops)\n"
-        with urllib.request.urlopen(f"http://{listen}/cluster", timeout=60) as answer:
-            assert "Survives no loss" in answer.read().decode()
+        printed = process.stdout.readline()
+        file = Path(printed.split()[-3])
+        assert printed == f"the dashboard is at http://{listen} with the token in {file} (Ctrl-C stops)\n"
+        assert stat.S_IMODE(file.stat().st_mode) == 0o600
+        assert httpx2.get(f"http://{listen}/api/v1/jobs", trust_env=False).status_code == 401
+        assert "Survives no loss" in read_page(printed, "/cluster").text
         with run_dashboard("--address", member, "--listen", listen) as second:
             assert f"cannot listen on {listen}: another process listens there" in second.stderr.read()
         assert second.returncode == 2
@@ -38,6 +43,7 @@ def use_dashboard(member, listen):
         assert process.stdout.read() == "the dashboard stops on SIGTERM\n"
         assert process.stderr.read() == ""
     assert process.returncode == 0
+    assert not file.exists()
 
 
 @pytest.mark.slow
@@ -53,11 +59,11 @@ async def test_command_serves_until_a_signal(shop, tmp_path):
 async def test_command_may_start_before_the_cluster(shop, tmp_path):
     listen, member = free_addresses(2)
     with run_dashboard("--address", member, "--listen", listen) as process:
-        assert await trio.to_thread.run_sync(process.stdout.readline)
+        printed = await trio.to_thread.run_sync(process.stdout.readline)
         assert "waiting for the cluster" in await trio.to_thread.run_sync(process.stderr.readline)
         async with shop.node(tmp_path, listen=member, profile="fast", workers=0):
-            page = await trio.to_thread.run_sync(urllib.request.urlopen, f"http://{listen}/cluster")
-            assert "Survives no loss" in page.read().decode()
+            page = await trio.to_thread.run_sync(read_page, printed, "/cluster")
+            assert "Survives no loss" in page.text
         process.terminate()
 
 
@@ -91,7 +97,7 @@ async def test_command_that_starts_after_a_lost_majority_shows_the_remedy(tmp_pa
         remedy = f"quorker doctor --address {survivor.address}"
         with run_dashboard("--address", survivor.address, "--listen", listen) as process:
             try:
-                assert await trio.to_thread.run_sync(process.stdout.readline)
+                await browser.get(login_link(await trio.to_thread.run_sync(process.stdout.readline)))
                 await poll(is_reported, "the finding")
                 assert remedy in (await browser.get("/")).raise_for_status().text
             finally:
@@ -121,9 +127,9 @@ def run_node(data, *options):
 def test_member_serves_the_dashboard(tmp_path):
     (tmp_path / "token").write_text("a token of the shop")
     with run_node(tmp_path / "n1", "--dashboard", "127.0.0.1:0") as process:
-        (address,) = re.findall(r"no slots, dashboard (http://\S+) \(Ctrl-C", process.stdout.readline())
-        with urllib.request.urlopen(f"{address}/cluster", timeout=60) as answer:
-            assert "Survives no loss" in answer.read().decode()
+        printed = process.stdout.readline()
+        (address,) = re.findall(r"no slots, dashboard (http://\S+) with the token in", printed)
+        assert "Survives no loss" in read_page(printed, "/cluster").text
         token = ("--dashboard-token-file", tmp_path / "token")
         taken = address.removeprefix("http://")
         with run_node(tmp_path / "n2", "--dashboard", taken, *token) as second:
@@ -134,10 +140,20 @@ def test_member_serves_the_dashboard(tmp_path):
     assert process.returncode == 0
 
 
-def test_member_refuses_to_serve_a_public_dashboard_without_a_token(tmp_path, capsys):
-    assert main(["node", "--cluster", "shop", "--data", str(tmp_path), "--dashboard", "0.0.0.0:0"]) == 2
-    assert "--dashboard 0.0.0.0:0 lets other machines change your jobs" in capsys.readouterr().err
-    assert not list(tmp_path.iterdir())
+@pytest.mark.slow
+def test_command_prints_a_link_on_a_terminal_and_saves_no_token(tmp_path):
+    (member,) = free_addresses(1)
+    ours, theirs = pty.openpty()
+    command = [*COMMAND, "dashboard", "--address", member, "--listen", "127.0.0.1:0"]
+    environment = {**os.environ, "TMPDIR": str(tmp_path)}
+    with open(ours) as terminal, subprocess.Popen(command, stdout=theirs, env=environment) as process:
+        os.close(theirs)
+        try:
+            link = terminal.readline().split()[4]
+            assert httpx2.get(link, trust_env=False).headers["location"] == "/"
+            assert not list(tmp_path.iterdir())
+        finally:
+            process.kill()
 
 
 @pytest.mark.slow
@@ -147,11 +163,10 @@ def test_dashboard_of_quorker_dev_stays_up_while_members_restart(tmp_path):
     command = [*COMMAND, "dev", "edited:app", "--port", "0", "--fresh"]
     with subprocess.Popen(command, cwd=tmp_path, stdout=subprocess.PIPE, text=True) as process:
         told = re.compile("dev: the dashboard is at (http://127.0.0.1:.+)\n")
-        address = next(found[1] for line in process.stdout if (found := told.fullmatch(line)))
+        printed = next(found[1] for line in process.stdout if (found := told.fullmatch(line)))
         tasks.write_text("from quorker import App\napp = App('shop')  # changed\n")
         assert any("node 1 is up" in line for line in process.stdout)
-        with urllib.request.urlopen(f"{address}/cluster", timeout=60) as answer:
-            assert "Survives no loss" in answer.read().decode()
+        assert "Survives no loss" in read_page(printed, "/cluster").text
         process.send_signal(signal.SIGINT)
         assert [*process.stdout][-1] == "dev: all members have stopped\n"
     assert process.returncode == 0

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import json
 import re
 import subprocess
 import sys
-import urllib.request
 from pathlib import Path
 
 import pytest
+
+from tests.support.dashboard_login import read_page
 
 DEMO = Path(__file__).resolve().parents[3] / "examples/dashboard_demo/demo.py"
 COMMAND = (sys.executable, DEMO, "--listen", "127.0.0.1:0")
@@ -19,12 +19,10 @@ COMMAND = (sys.executable, DEMO, "--listen", "127.0.0.1:0")
 def test_demo_has_a_day_of_history_tenants_and_durable_jobs():
     with subprocess.Popen(COMMAND, stdout=subprocess.PIPE, text=True) as demo:
         try:
-            matches = (re.search(r"the dashboard is at (http://\S+)", line) for line in demo.stdout)
-            address = next(found[1] for found in matches if found)
-            with urllib.request.urlopen(address, timeout=60) as answer:
-                page = answer.read().decode()
+            printed = next(line for line in demo.stdout if "the dashboard is at" in line)
+            page = read_page(printed, "/").text
             tenants, history, durable = (
-                json.load(urllib.request.urlopen(f"{address}/api/v1/{path}", timeout=60))
+                read_page(printed, f"/api/v1/{path}").json()
                 for path in ("tenants", "store/history", "jobs?q=task:fulfil_order")
             )
         finally:

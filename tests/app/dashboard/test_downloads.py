@@ -2,7 +2,7 @@
 error. The reader is `urllib`, whose loop over lines overlooks a missing last chunk."""
 
 import random
-from urllib.request import ProxyHandler, build_opener
+from urllib.request import ProxyHandler, Request, build_opener
 
 import pytest
 from trio.to_thread import run_sync
@@ -21,7 +21,7 @@ JOBS = 300  # They fill more than one page, and more than the buffers of the soc
 async def begin(shop, browser, path, data=None):
     names = [random.Random(number).randbytes(3000).hex() for number in range(JOBS)]
     await shop.aenqueue_many([shop.tasks["welcome"].call(1, name) for name in names])
-    url = str(browser.base_url.join(f"/api/v1{path}"))
+    url = Request(str(browser.base_url.join(f"/api/v1{path}")), headers={"Cookie": browser.headers["Cookie"]})
     return await run_sync(build_opener(ProxyHandler({})).open, url, data, 60)
 
 

@@ -6,10 +6,7 @@ import time
 
 import pytest
 
-from quorker.cli import main
-from quorker.dashboard.guard import COOKIE, Access, read_token
-from quorker.dashboard.proxies import is_this_machine
-from quorker.members.loopback_addresses import free_addresses
+from quorker.dashboard.guard import Access, read_token
 from quorker_core.errors import ConfigurationError
 
 TOKEN = "a token of the shop"
@@ -33,11 +30,8 @@ async def test_pages_load_no_resources_from_other_sites(open_dashboard, see):
 
 
 @pytest.mark.trio
-async def test_unknown_host_headers_and_cross_site_posts_are_refused(open_dashboard):
+async def test_cross_site_posts_are_refused(open_dashboard):
     async with open_dashboard() as browser:
-        rebound = await browser.get("/", headers={"Host": "shop.example:7790"})
-        assert rebound.status_code == 403
-        assert "'shop.example:7790'" in rebound.text
         for headers in (
             {},
             {"Origin": "http://shop.example"},
@@ -54,9 +48,10 @@ async def test_unknown_host_headers_and_cross_site_posts_are_refused(open_dashbo
 
 @pytest.mark.trio
 async def test_login_of_another_dashboard_on_this_machine_is_ignored(open_dashboard):
-    async with open_dashboard() as browser:
-        answer = await browser.get("/", headers={"Cookie": f"{COOKIE}=1.x"})
-        assert "Log out" not in answer.text
+    other = Access("the token of another shop")
+    async with open_dashboard(TOKEN) as browser:
+        answer = await browser.get("/", headers={"Cookie": f"{other.cookie_name}={other.new_login()}"})
+        assert answer.headers["location"] == "/login"
 
 
 @pytest.mark.slow
@@ -92,22 +87,6 @@ def test_login_expires_and_is_valid_only_with_the_token_that_it_was_created_with
     assert not access.is_login(login)
 
 
-@pytest.mark.parametrize(
-    ("host", "is_here"),
-    [
-        ("localhost:7790", True),
-        ("127.0.0.1", True),
-        ("[::1]:7790", True),
-        ("localhost.example", False),
-        ("127.0.0.1.example", False),
-        ("", False),
-        ("[::1", False),
-    ],
-)
-def test_only_loopback_hosts_count_as_this_machine(host, is_here):
-    assert is_this_machine(host) is is_here
-
-
 def test_short_or_missing_token_is_refused(tmp_path):
     file = tmp_path / "token"
     with pytest.raises(ConfigurationError, match="cannot read the token file"):
@@ -117,10 +96,15 @@ def test_short_or_missing_token_is_refused(tmp_path):
         read_token(file)
 
 
-def test_dashboard_refuses_to_listen_on_a_public_address_without_a_token(capsys):
-    (nobody,) = free_addresses(1)  # an unused address, so that even a broken check reaches no cluster
-    assert main(["dashboard", "--listen", "0.0.0.0:0", "--address", nobody]) == 2
-    assert "--token-file" in capsys.readouterr().err
+@pytest.mark.trio
+async def test_link_with_the_token_logs_in_and_leaves_no_token_in_the_address(open_dashboard):
+    async with open_dashboard(TOKEN) as browser:
+        for wrong in ("", "a guess"):
+            assert (await browser.get("/", params={"token": wrong})).headers["location"] == "/login"
+        assert (await browser.get("/api/v1/jobs", params={"token": TOKEN})).status_code == 401
+        answer = await browser.get("/jobs", params={"q": "x", "token": TOKEN})
+        assert answer.headers["location"] == "/jobs?q=x"
+        assert (await browser.get("/jobs")).status_code == 200
 
 
 def test_dashboards_on_one_host_do_not_share_a_cookie():

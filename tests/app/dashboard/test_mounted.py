@@ -14,8 +14,9 @@ from starlette.authentication import AuthCredentials, AuthenticationBackend, Sim
 from starlette.middleware.authentication import AuthenticationMiddleware
 from starlette.testclient import TestClient
 
+from quorker.contrib import django_dashboard, flask
 from quorker.dashboard import asgi
-from quorker_core.errors import InvalidInput
+from quorker_core.errors import ConfigurationError, InvalidInput
 
 pytestmark = pytest.mark.slow
 
@@ -32,10 +33,10 @@ def browse(web, backend="asyncio", host="127.0.0.1:8000", client=HERE):
 def mount(shop, tmp_path):
     """A web app with the dashboard at /jobs-of-shop, and with a cluster of one while it runs."""
 
-    def mounting(**options):
+    def mounting(allow=lambda _: "administer"):
         opening = shop.node(tmp_path / "data", listen="127.0.0.1:0", profile="fast", workers=0)
         web = Starlette(lifespan=shop.lifespan(opening))
-        web.mount("/jobs-of-shop", asgi(shop, **options))
+        web.mount("/jobs-of-shop", asgi(shop, allow=allow))
         return web
 
     return mounting
@@ -101,17 +102,18 @@ def test_only_administrators_change_the_members(mount, see):
         assert audit.count("adaRemove member 1 (refused)") == 2
 
 
-@pytest.mark.parametrize(
-    ("client", "headers"),
-    [
-        (("192.0.2.7", 50000), {}),
-        (HERE, {"Host": "shop.example"}),
-        (HERE, {"X-Forwarded-For": "192.0.2.7"}),
-    ],
-)
-def test_without_the_allow_option_requests_that_are_not_local_are_refused(mount, client, headers):
-    with browse(mount(), client=client) as browser:
-        assert browser.get("/jobs-of-shop/", headers=headers).status_code == 403
+@pytest.mark.parametrize("mounting", [asgi, flask.dashboard, django_dashboard.dashboard])
+def test_dashboard_cannot_be_mounted_without_an_allow_function(shop, mounting):
+    with pytest.raises(ConfigurationError, match=r"a mounted dashboard needs `allow`.*pass a function"):
+        mounting(shop)
+
+
+def test_member_without_a_port_gives_its_backup(shop, tmp_path):
+    web = Starlette(lifespan=shop.lifespan(shop.node(tmp_path, profile="fast", workers=0)))
+    web.mount("/q", asgi(shop, allow=lambda _: "administer"))
+    with browse(web) as browser:
+        browser.portal.call(shop.tasks["welcome"].aenqueue, 42, "Ada Lovelace")
+        assert b"Ada Lovelace" in browser.post("/q/cluster/backup", headers=OWN).content
 
 
 def test_error_lists_the_valid_roles_if_the_allow_function_returns_another_value(mount):
@@ -121,7 +123,7 @@ def test_error_lists_the_valid_roles_if_the_allow_function_returns_another_value
 
 
 def test_dashboard_says_when_its_app_is_not_connected(shop):
-    answer = browse(asgi(shop)).get("/")
+    answer = browse(asgi(shop, allow=lambda _: "administer")).get("/")
     assert answer.status_code == 503
     assert "app 'shop' is not connected" in answer.text
 

@@ -140,7 +140,7 @@ def test_pages_and_api_work_when_mounted_in_flask_or_django(browser, see):
 
 def test_head_request_ends_although_the_response_body_is_never_read(shop, tmp_path):
     web, bodies = Flask(__name__), []
-    web.register_blueprint(dashboard(shop), url_prefix="/quorker")
+    web.register_blueprint(dashboard(shop, allow=lambda _: "read"), url_prefix="/quorker")
     web.after_request(lambda response: bodies.append(response.response) or response)
     with shop.node(tmp_path, profile="fast", workers=0):
         assert web.test_client().head("/quorker/queues", buffered=True).status_code == 200

@@ -36,7 +36,7 @@ async def test_mounted_dashboard_asks_the_leader_with_the_secret_of_its_app(tmp_
     async with local_cluster(tmp_path, cluster="shop", secret=secret) as cluster:
         leader, (follower, _) = await cluster.wait_followers()
         client = shop.connect(follower.address, cluster="shop", secret=secret)
-        web = httpx2.ASGITransport(asgi(shop))
+        web = httpx2.ASGITransport(asgi(shop, allow=lambda _: "administer"))
         async with client, httpx2.AsyncClient(transport=web, base_url="http://127.0.0.1") as browser:
             shown = see((await browser.get("/cluster")).text).text
             assert f"as member {leader.node_id} sees it" in shown

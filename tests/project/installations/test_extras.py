@@ -11,6 +11,7 @@ import pytest
 
 from quorker_sim import run
 from quorker_sim.stories.diagram import page_of
+from tests.support.dashboard_login import ANNOUNCEMENT, logged_in
 from tests.support.dask_cluster import ONLY_LOOPBACK, DaskCluster
 from tests.support.installations import EXTRAS, ROOT, build_small_site
 
@@ -112,12 +113,15 @@ def use_metrics(shell):
 
 
 def browser_at(address):
-    return httpx2.Client(base_url=address, headers={"Origin": address}, timeout=120, trust_env=False)
+    return httpx2.Client(base_url=address, timeout=120, trust_env=False)
 
 
 def use_dashboard(shell):
     command = f"{NODE} --dashboard 127.0.0.1:0 --record recording"
-    with shell.start(command) as wait_for, browser_at(wait_for(r"http://[\d.:]+")) as browser:
+    with (
+        shell.start(command) as wait_for,
+        httpx2.Client(**logged_in(wait_for(rf"{ANNOUNCEMENT} "))) as browser,
+    ):
         links = set(re.findall(r'href="(/[^"]*)"', browser.get("/").text))
         assert "/timeline" in links
         for link in {*links, "/api/v1/jobs"}:
@@ -126,7 +130,7 @@ def use_dashboard(shell):
         for file in (simulated, (shell.folder / "recording").read_bytes()):
             answer = browser.post("/timeline", files={"recording": ("run", file)})
             assert answer.status_code == 200, answer.text
-    shell.python("from tasks import app; from quorker.dashboard import asgi; asgi(app)")
+    shell.python("from tasks import app; from quorker.dashboard import asgi; asgi(app, allow=print)")
 
 
 OTEL = """
@@ -310,7 +314,7 @@ from celery import Celery
 from celery.contrib.testing.worker import start_worker
 from quorker import App
 
-with App("quorker").node(workers=0) as node:
+with App("quorker").node(listen="127.0.0.1:0", workers=0) as node:
     url = f"quorker://{node.address}"
     celery = Celery("shop", broker=url, backend=url)
 
@@ -332,7 +336,7 @@ import dramatiq
 from quorker import App
 from quorker.contrib.dramatiq import QuorkerBroker
 
-with App("quorker").node(workers=0) as node:
+with App("quorker").node(listen="127.0.0.1:0", workers=0) as node:
     broker = QuorkerBroker(f"quorker://{node.address}")
     show = dramatiq.actor(lambda number: print("result:", number), actor_name="show", broker=broker)
     show.send(42)

@@ -13,6 +13,7 @@ import httpx2
 import nbformat
 import pytest
 
+from tests.support.dashboard_login import ANNOUNCEMENT, read_page
 from tests.support.dask_cluster import wait_for as wait_until
 from tests.support.installations import (
     FILE,
@@ -104,9 +105,9 @@ def use_demo(shell, command):
 
 def use_dashboard_demo(shell, command):
     with shell.start(f"{command} --listen 127.0.0.1:0") as wait_for:
-        address = wait_for(r"(?<=the dashboard is at )http://\S+")
-        assert "members up" in get(address).text
-        get(f"{address}/timeline")
+        printed = wait_for(rf"{ANNOUNCEMENT} ")
+        assert "members up" in read_page(printed, "/").text
+        read_page(printed, "/timeline")
 
 
 def use_demo_celery(shell, command):

@@ -26,6 +26,7 @@ from quorker_core.wire.handshake import Secret
 from quorker_transport.network.credential_files import open_secrets
 from quorker_transport.network.tls import TlsPaths
 
+ANY_PORT: Final = "127.0.0.1:0"
 LOW_BYTES: Final = 128 << 20
 RECORD_BYTES_MIN: Final = 1 << 20
 SNAPSHOT_MIB: Final = (4, 256)
@@ -41,6 +42,8 @@ class NodeConfig:
     `members`: the "host:port" of each node id, to begin a new cluster. If it is empty, this node is
     the only member. An existing cluster uses it only to find members whose addresses the log lacks.
     `listen`: "host:port"; port 0 picks a free one.
+    `port_needs_peers`: open `listen` only if the node knows other members. Otherwise only the unix
+    socket serves it, which other users of the machine cannot reach.
     `join`: "host:port" of any members. The node starts empty and waits until an operator adds it.
     `moved`: the new "host:port" of node ids, which override stored addresses until their update.
     `secret`: the shared secret, or the path of a file that is read again when it changes.
@@ -67,7 +70,8 @@ class NodeConfig:
 
     data_dir: Path
     node_id: int = 1
-    listen: str = "127.0.0.1:0"
+    listen: str = ANY_PORT
+    port_needs_peers: bool = False
     members: Mapping[int, str] = field(default_factory=dict[int, str])
     cluster: str = "default"
     name: str = ""

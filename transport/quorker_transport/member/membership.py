@@ -324,6 +324,12 @@ class Membership:
     def _check_reach(self, address: str) -> None:
         """Refuse to mix loopback addresses with others, as such members could not reach each
         other."""
+        if self.bound is None:
+            raise Rejected(
+                "only_loopback",
+                f"node {self._own} has no TCP port, so no other member can reach it: restart it with a "
+                "host:port in `listen` or --listen",
+            )
         is_local = parse_endpoint(address).is_loopback
         for node in self.members:
             found = self.address_of(node)

@@ -44,12 +44,13 @@ async def test_javascript_enqueues_and_awaits_a_job(open_dashboard, tmp_path):
 
 @pytest.mark.skipif(shutil.which("curl") is None, reason="needs curl")
 @pytest.mark.trio
-async def test_documented_curl_commands_enqueue_a_job_and_list_jobs_and_queues(open_dashboard):
-    async with open_dashboard() as browser:
+async def test_documented_curl_commands_enqueue_a_job_and_list_jobs_and_queues(open_dashboard, tmp_path):
+    (tmp_path / "dashboard.token").write_text(token := "a token of the shop")
+    async with open_dashboard(token) as browser:
         script = (
             code("sh").replace(ADDRESS, str(browser.base_url).rstrip("/")).replace("\ncurl", "\necho; curl")
         )
-        _, *answers = (await output("sh", "-ec", script)).splitlines()
+        _, *answers = (await output("sh", "-ec", f"cd {tmp_path}; {script}")).splitlines()
         new, page, queues = map(json.loads, answers)
         assert new["id"]
         assert "jobs" in page

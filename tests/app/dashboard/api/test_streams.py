@@ -21,7 +21,8 @@ async def body(program, last_id, query):
     """The chunks of the stream, until the caller closes it."""
     address = program.base_url
     connection = h11.Connection(h11.CLIENT)
-    headers = {"Host": address.netloc, **({"Last-Event-ID": last_id} if last_id else {})}
+    headers = {"Host": address.netloc, "Cookie": program.headers["Cookie"]}
+    headers |= {"Last-Event-ID": last_id} if last_id else {}
     asked = h11.Request(method="GET", target=f"{EVENTS}?{query}", headers=list(headers.items()))
     async with await trio.open_tcp_stream(address.host, address.port) as stream:
         await stream.send_all(connection.send(asked) + connection.send(h11.EndOfMessage()))

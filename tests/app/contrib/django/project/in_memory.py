@@ -332,7 +332,9 @@ def test_command_uses_the_addresses_cluster_and_secret_of_the_settings(tmp_path,
     secret.touch(0o600)
     secret.write_text("0123456789abcdef" * 4)
     member = App("store")
-    with member.node(tmp_path / "data", cluster="eu", secret=secret, workers=0, profile="fast") as node:
+    with member.node(
+        tmp_path / "data", cluster="eu", listen="127.0.0.1:0", secret=secret, workers=0, profile="fast"
+    ) as node:
 
         def connect(secret):
             return lambda app: app.connect(*free_addresses(1), node.address, cluster="eu", secret=secret)

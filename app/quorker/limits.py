@@ -6,7 +6,7 @@ from __future__ import annotations
 import inspect
 import re
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from copy import copy, deepcopy
 from dataclasses import dataclass
 from functools import lru_cache, partial
@@ -17,6 +17,7 @@ from quorker.values.aliases import Annotation, Args, Kwargs
 from quorker.values.checks import Duration, checked_option, milliseconds
 from quorker.values.hints import fields_of, is_record, positional, with_fields
 from quorker.values.objects import secret_class
+from quorker.values.reasons import without_values
 from quorker_core.durations import SECOND_NS, UNIT_NS, UNIT_PATTERN
 from quorker_core.errors import InvalidInput
 from quorker_core.frozen import record
@@ -199,7 +200,7 @@ class StartPlan:
         """Return the start conditions for a valid call. Raises `InvalidInput` for a wrong key."""
         assert self.key is not None
         text = f"{self.group}/{self.key.key_of(args, kwargs)}"
-        return self.start._replace(key=checked_option(f"limit key of {self.group}", text, bounds.KEY))
+        return self.start._replace(key=checked_key(f"limit key of {self.group}", text))
 
 
 def _one_of(task: str, what: str, limit: Limit | Ordered | None, rate: Rate | None) -> UserValue:
@@ -291,6 +292,14 @@ _BRACES: Final = re.compile(
 _UNFIT: Final = re.compile(r"\.__|:.*\d{4}")
 
 
+def checked_key(what: str, key: str) -> str:
+    """Return a key that was made of arguments. The error omits it, as it may have a hidden one."""
+    try:
+        return bounds.KEY(key)
+    except bounds.BadCommand as error:
+        raise InvalidInput(f"the {what} has {len(key)} characters: {error.reason}") from None
+
+
 class KeyMaker:
     """Builds a unique key or limit key from the arguments of each call. `what` names the key in
     errors. Raises `InvalidInput` for a format string with an unknown argument."""
@@ -315,6 +324,15 @@ class KeyMaker:
             )
         self._names = self._checked_names(self.key)
 
+    def avoids(self, hidden: Collection[str]) -> bool:
+        """Return whether the key is certainly made without these arguments. A function gets all
+        arguments, and the caller may have put any value into a text without fields."""
+        if callable(self.key) or not self._names:
+            return False
+        parameters = self.signature.parameters
+        named = {name for name, each in parameters.items() if each.kind is not each.VAR_KEYWORD}
+        return self._names <= named - {*hidden}
+
     def key_of(self, args: Args, kwargs: Kwargs) -> str:
         """Return the key of a valid call. Raises `InvalidInput` if it cannot be made of the
         arguments."""
@@ -327,13 +345,14 @@ class KeyMaker:
             omitted = (self._names & self._defaults.keys()) - {*self._positional[: len(args)]}
             keywords = {name: self._defaults[name] for name in omitted} | dict(kwargs)
             made = self.key(*map(self._for_key, args), **self._for_key(keywords))
-        except Exception as error:
+        except Exception as error:  # noqa: BLE001  # A key function may raise anything.
+            why = without_values(str(error), [args, kwargs])
             raise InvalidInput(
-                f"the {self.what} of this call cannot be made: {type(error).__name__}: {error}"
-            ) from error
+                f"the {self.what} of this call cannot be made: {type(error).__name__}: {why}"
+            ) from None
         if isinstance(made, bool) or not isinstance(made, (str, int)):
             raise InvalidInput(
-                f"the {self.what} of this call is {made!r}: its function must return a string or an int"
+                f"the {self.what} of this call is a {type(made).__name__}: its function must return a string or an int"
             )
         return str(made)
 

@@ -15,7 +15,6 @@ import pytest
 import trio
 
 from quorker_jepsen_like.waiting import PROCESS_PATIENCE_SECONDS, poll
-from tests.support.dashboard_login import ACCESS
 
 
 class Chromium:
@@ -95,6 +94,8 @@ class Chromium:
 @pytest.fixture
 def open_chromium(tmp_path: Path) -> Callable[..., AbstractAsyncContextManager[Chromium]]:
     """`async with open_chromium(width=390) as page:`; skips the test without Chromium."""
+    from tests.support.dashboard_login import ACCESS  # It loads the dashboard, which few tests need.
+
     # On Ubuntu 24.04, only Chrome may start its sandbox.
     program = shutil.which("google-chrome") or shutil.which("chromium")
     if program is None:

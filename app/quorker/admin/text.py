@@ -13,7 +13,7 @@ from quorker.admin.rows import JobView, WorkerRow, json_fields
 from quorker.records import instant, result_value
 from quorker.recurring import zone_of
 from quorker.values.checks import shortened
-from quorker.values.hidden import shown_values
+from quorker.values.hidden import shown_keys, shown_values
 from quorker.values.printable import with_joiners
 from quorker_core.jobs.queries.rows import CallRow, LockRow, ProgressRow, RecurringRow, ReplyRow, RetryRow
 from quorker_core.jobs.schedules.commands import RECURRING_HEADER, SLOT_HEADER
@@ -129,12 +129,12 @@ def detail_fields(job: JobView) -> dict[str, str]:
         "progress": _progress_text(job.progress),
         "after": f"{parent.id} ({parent.state or 'gone'})" if parent else "",
         "recurring": _recurring_text(job.headers),
-        "limit": job.limit_key + (", waiting for it" if job.waits_for_limit else ""),
+        "limit": shown_keys(job).get("limit_key", "") + (", waiting for it" if job.waits_for_limit else ""),
         "tenant": job.tenant,
         "order": job.ordered and (f"behind job {job.behind}" if job.behind else f"{job.ordered} on failure"),
         "expires": instant_text(job.start_by_wt, " UTC"),
         "batch": job.batch or "",
-        "unique": job.unique_key,
+        "unique": shown_keys(job).get("unique_key", ""),
         "tags": ", ".join(job.tags),
         "kept": (job.expires_wt and f"until {instant_text(job.expires_wt)} UTC") or "",
     }

@@ -31,6 +31,7 @@ from quorker.tasks import RegisteredTask
 from quorker_core.errors import InvalidInput, QuorkerError
 from quorker_core.jobs.commands.catalogue import NewJob
 from quorker_core.jobs.commands.new_job import DEFAULT_QUEUE, RetryPolicy
+from quorker_core.jobs.queries.hidden_keys import hidden_words, shown_unique_key
 from quorker_transport.clock import wall_ms
 from quorker_transport.connection import Connection
 
@@ -105,7 +106,8 @@ async def enqueue(
         if is_debounced:
             print_note(f"no job was created: job {job_id} is postponed, and has the new arguments")
         elif existed[0]:
-            print_note(f"no job was created: job {job_id} holds the unique key {new.unique_key!r}")
+            key = shown_unique_key(new.unique_key, hidden_words(new.headers))
+            print_note(f"no job was created: job {job_id} holds the unique key {key!r}")
         if is_debounced or not existed[0]:
             what = f"{'Debounce' if is_debounced else 'Enqueue'}: job {job_id} of {task}"
             await run(connection, audit.write(client.actor, what, f"/jobs/{job_id}"))

@@ -14,6 +14,7 @@ from quorker.cli.options import ClientOptions, command_group
 from quorker.cli.output import Columns, print_note, print_one, print_result
 from quorker.cli.resources import add_list_command, read, read_back, write
 from quorker.cli.values import option
+from quorker.values.hidden import shown_key
 from quorker_core.jobs.queries.rows import HeldKeyRow
 
 TenantName: TypeAlias = Annotated[str, option("Name of the tenant, or '*' for the defaults of all tenants.")]
@@ -107,7 +108,7 @@ def _next_start(row: LimitView) -> str:
 
 
 LIMIT_COLUMNS: Final[Columns[LimitView]] = {
-    "KEY": lambda row: row.key,
+    "KEY": shown_key,
     "RUNNING": lambda row: row.holders,
     "WAITING": lambda row: row.waiting,
     "NEXT START": _next_start,
@@ -120,7 +121,7 @@ RULE_COLUMNS: Final[Columns[RuleView]] = {
     "PAUSED": lambda row: "yes" if row.paused else "no",
 }
 HELD_COLUMNS: Final[Columns[HeldKeyRow]] = {
-    "KEY": lambda row: row.key,
+    "KEY": shown_key,
     "HELD BY": lambda row: row.job_id,
     "WAITING": lambda row: row.waiting,
 }

@@ -8,6 +8,7 @@ The header has these kinds of words:
 * `token` hides a keyword argument, and `1` hides a positional argument.
 * `*2` hides the positional arguments from position 2 on, which a parameter such as `*args` takes.
 * `**to,note` hides all keyword arguments but the listed ones, for a parameter such as `**kwargs`.
+* `+unique` and `+limit` say that a key has no hidden argument (see `queries.hidden_keys`).
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from quorker.values.hints import positional
 from quorker.values.payload import call_values
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands.new_job import HIDDEN_HEADER
+from quorker_core.jobs.queries.hidden_keys import MASK, hides_limit_key, shown_limit_key, shown_unique_key
 from quorker_core.jobs.queries.rows import Fields
 from quorker_core.packing import UserValue
 
@@ -32,7 +34,7 @@ class _Shown(str):
     __repr__ = str.__str__
 
 
-SHOWN: Final = _Shown("<hidden>")
+SHOWN: Final = _Shown(MASK)
 
 
 def header_words(names: Sequence[str], signature: inspect.Signature) -> tuple[str, ...]:
@@ -94,3 +96,19 @@ def shown_values(row: Fields) -> tuple[list[UserValue] | None, dict[str, UserVal
     """Return a job's arguments from its row in a query result, with hidden values replaced."""
     args, kwargs = call_values(row)
     return (args, kwargs) if args is None or kwargs is None else without_hidden(args, kwargs, hidden_in(row))
+
+
+def shown_keys(row: Fields) -> dict[str, str]:
+    """Return those of the fields `unique_key` and `limit_key` that a row has, as they are shown."""
+    words = hidden_in(row)
+    limit_key = row.get("limit_key") or ""
+    shown = {
+        "unique_key": shown_unique_key(row.get("unique_key") or "", words),
+        "limit_key": shown_limit_key(limit_key, hides_limit_key(limit_key, words)),
+    }
+    return {name: key for name, key in shown.items() if row.get(name)}
+
+
+def shown_key(row: Fields) -> str:
+    """Return the key of a `LimitRow` or a `HeldKeyRow`, as it is shown."""
+    return shown_limit_key(row["key"], row.get("is_hidden", False))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from quorker_core.jobs.queries.hidden_keys import shown_limit_key
 from quorker_core.jobs.queries.rows import Fields
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tenants import queries
@@ -31,7 +32,7 @@ def _tenant_over_quota(row: Fields) -> Finding:
 
 
 def _key_held(row: Fields) -> Finding:
-    key = row["key"]
+    key = shown_limit_key(row["key"], row["is_hidden"])
     job_id = row["job_id"]
     summary = (
         f"{row['state'].lower()} job {job_id} holds the ordered key {key!r}, with {row['waiting']:,} waiting"
@@ -40,7 +41,8 @@ def _key_held(row: Fields) -> Finding:
         f"fix the cause and run `quorker job requeue {job_id}`, or skip the job with "
         f"`quorker job delete {job_id}`, which also deletes the jobs that wait for its success"
     )
-    return kinds.KEY_HELD.found(summary, key, remedy=remedy)
+    subject = f"{key} {job_id}" if row["is_hidden"] else key  # Each finding needs its own subject.
+    return kinds.KEY_HELD.found(summary, subject, remedy=remedy)
 
 
 def _limit_paused(row: Fields) -> Finding:

@@ -3,15 +3,26 @@
 from __future__ import annotations
 
 import json
+import stat
+import traceback
+from dataclasses import dataclass
+from enum import Enum
+from ipaddress import IPv4Address
 
 import pytest
+import trio
+from pydantic import BaseModel, field_validator
 
-from quorker import App, Retry
+from quorker import NO_RETRY, App, Limit, Ordered, Rate, Retry
 from quorker.admin.enqueueing import JobRequest, new_job
 from quorker.cli import main
+from quorker.errors import BadPayload
+from quorker.values import folders
+from quorker.values.conversion import to_type
 from quorker.values.hidden import SHOWN, shown_values
-from quorker_core.errors import InvalidInput
-from quorker_jepsen_like.waiting import until
+from quorker_core.errors import InvalidInput, Rejected
+from quorker_jepsen_like.waiting import poll, until
+from tests.app.dashboard.conftest import dashboard_of
 
 SECRET = "s3cret-token"
 
@@ -105,3 +116,114 @@ def test_hiding_args_or_kwargs_hides_every_value_that_they_collect(app, hide, ar
     assert shown(app.task(name="hides", hide=hide)(call).call(1, 2, 3, **given).job) == (args, kwargs)
     request = JobRequest(task="shows", args=[1, 2, 3], kwargs=given, options={"hide": hide})
     assert shown(new_job(request, app.task(name="shows")(call))) == (args, kwargs)
+
+
+class Login(BaseModel):
+    user: str
+    password: str
+    server: IPv4Address
+
+    @field_validator("password")
+    @classmethod
+    def is_long(cls, password):
+        raise ValueError(f"{password} is too short")
+
+
+@dataclass
+class Pin:
+    digits: str
+
+    def __post_init__(self):
+        raise ValueError(f"{self.digits!r} has no digits")
+
+
+@pytest.mark.parametrize(
+    ("wanted", "data", "reason"),
+    [
+        (Login, {"user": "x" * 200, "password": SECRET}, "password: .* is too short; server: Field required"),
+        (list[Login], [{"user": [SECRET]}], "user: Input should be a valid string"),
+        (Pin, {"digits": SECRET}, "has no digits"),
+        (Pin, SECRET, "Expected `object`, got `str`"),
+        (Enum("Plan", {"FREE": "free"}), SECRET, "Invalid enum value"),
+        (IPv4Address, SECRET, "Expected 4 octets"),
+    ],
+)
+def test_error_of_a_conversion_has_the_reason_but_no_value(wanted, data, reason):
+    with pytest.raises(BadPayload, match=reason) as raised:
+        to_type(data, wanted, "login")
+    assert SECRET not in "".join(traceback.format_exception(raised.value))
+
+
+@pytest.mark.parametrize("key", ["{token}" + "x" * 2000, int, lambda token: [token]])
+def test_error_about_a_key_has_no_value(key):
+    app = App("shop")
+
+    @app.task(hide=["token"], unique=key)
+    async def charge(token):
+        pass
+
+    with pytest.raises(InvalidInput, match="unique key") as raised:
+        charge.new_job(SECRET)
+    assert SECRET not in "".join(traceback.format_exception(raised.value))
+
+
+@pytest.mark.slow
+@pytest.mark.trio
+async def test_no_command_page_or_log_shows_a_key_with_a_hidden_argument(tmp_path, capsys, caplog):
+    app = App("shop")
+    hide = {"hide": ["token"], "retry": NO_RETRY}
+
+    @app.task(name="full", **hide, concurrency=Limit(1, key="{token}"), unique="{token}:{n}")
+    async def full(token, n):
+        await trio.sleep_forever()
+
+    @app.task(name="idle", **hide, rate=Rate(1, "1h", key=lambda token: token))
+    async def idle(token):
+        pass
+
+    @app.task(name="held", **hide, ordered=Ordered("{token}", on_failure="hold"))
+    async def held(token):
+        raise ValueError
+
+    @app.task(name="plain", **hide, rate=Rate(1, "1h", key="{user}"), unique="of-{user}")
+    async def plain(token, user):
+        pass
+
+    async def is_held():
+        return await app.limits.aheld() or None
+
+    async with app.node(tmp_path, profile="fast", shutdown_timeout=0) as node:
+        calls = [full.call(SECRET, 1), full.call(SECRET, 2), held.call(SECRET), held.call(SECRET)]
+        jobs = await app.aenqueue_many([*calls, idle.call(SECRET), plain.call(SECRET, "ada")])
+        for job in jobs[-2:]:
+            await job.aresult(timeout=20)
+        await poll(is_held, "the held key")
+        ids = [job.id for job in jobs]
+        commands = ["limit ls", "limit held", "job ls", "status", f"job show {' '.join(ids)}"]
+        for words in (f"{command} {form}" for command in commands for form in ("", "-o json")):
+            await trio.to_thread.run_sync(main, [*words.split(), "--address", node.address])
+        shown = "".join(capsys.readouterr())
+        paths = ["", "limits", "jobs", *(f"jobs/{each}{page}" for each in ids[1:4] for page in ("", "/edit"))]
+        api = ["limits", "limits/held", "health", "jobs", "jobs.csv", "jobs.jsonl", f"jobs/{ids[1]}"]
+        async with dashboard_of(node.address) as browser:
+            for path in [*paths, *(f"api/v1/{each}" for each in api)]:
+                shown += (await browser.get(f"/{path}")).raise_for_status().text
+        with pytest.raises(Rejected, match="unique key <hidden> of") as refused:
+            async with app.batch("more"):
+                await full.aenqueue(SECRET, 2)
+        assert (await app.monitoring.ajob(ids[1])).unique_key == f"{SECRET}:2"
+    assert not [line for line in f"{shown}{caplog.text}{refused.value}".splitlines() if SECRET in line]
+    for text in ("full/<hidden>", "idle/<hidden>", "held/<hidden>", "plain/ada", "of-ada"):
+        assert text in shown
+
+
+@pytest.mark.slow
+def test_recording_and_a_new_folder_for_large_values_are_private(tmp_path):
+    (tmp_path / "old").mkdir()
+    (tmp_path / "old").chmod(0o755)
+    for name in ("old", "new"):
+        folders.write(str(tmp_path / name), "a/b", b"")
+    with App("shop").node(tmp_path / "data", record=tmp_path / "recording", workers=0):
+        pass
+    modes = [stat.S_IMODE((tmp_path / name).stat().st_mode) for name in ("old", "new", "recording")]
+    assert modes == [0o755, 0o700, 0o600]

@@ -6,6 +6,7 @@ the member continues.
 
 from __future__ import annotations
 
+import os
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -110,7 +111,7 @@ def _create(path: Path) -> tuple[Path, BinaryIO | None]:
     for number in range(1, RECORDINGS_MAX):
         free = path if number == 1 else path.with_name(f"{path.name}.{number}")
         try:
-            return free, free.open("xb", buffering=1 << 16)
+            return free, open(free, "xb", buffering=1 << 16, opener=_private)
         except FileExistsError:
             continue
         except OSError as error:
@@ -118,6 +119,11 @@ def _create(path: Path) -> tuple[Path, BinaryIO | None]:
                 f"recording {free} cannot be written: {error.strerror}: name another file"
             ) from None
     raise ConfigurationError(f"there are {RECORDINGS_MAX} recordings named {path}: move some of them away")
+
+
+def _private(path: str, flags: int) -> int:
+    """Create the file for this user only, because it contains all arguments."""
+    return os.open(path, flags, 0o600)
 
 
 class RecordedReplica(Replica):

@@ -294,6 +294,12 @@ class Membership:
                 await driver.wait(Wait(self._raft.last_index))
         if replica.is_changing_members:
             raise Rejected("change_under_way", "another membership change is under way: try again later")
+        if asked.action is Action.ADD and self.bound is None:
+            raise Rejected(
+                "only_loopback",
+                f"node {self._own} has no TCP port, so no other member can reach it: restart it with a "
+                "host:port in `listen` or --listen",
+            )
         made = plan(self._view(), asked)
         if asked.action is Action.ADD:
             self._check_reach(asked.address)
@@ -324,12 +330,6 @@ class Membership:
     def _check_reach(self, address: str) -> None:
         """Refuse to mix loopback addresses with others, as such members could not reach each
         other."""
-        if self.bound is None:
-            raise Rejected(
-                "only_loopback",
-                f"node {self._own} has no TCP port, so no other member can reach it: restart it with a "
-                "host:port in `listen` or --listen",
-            )
         is_local = parse_endpoint(address).is_loopback
         for node in self.members:
             found = self.address_of(node)

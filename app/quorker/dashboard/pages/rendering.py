@@ -22,6 +22,7 @@ from quorker.dashboard.routing import SiteRequest
 from quorker.records import Page
 from quorker.recurring import managing_app
 from quorker.values.checks import shortened
+from quorker.values.hidden import shown_key, shown_keys
 from quorker.values.printable import printable, with_joiners
 from quorker_core.jobs.records.lifecycle import STATES
 from quorker_core.member.store_health import LATE_MS
@@ -86,6 +87,7 @@ FILTERS: Final[dict[str, Callable[..., str]]] = {
     "row_call": texts.row_call,
     "sentence": _sentence,
     "shortened": shortened,
+    "shown_key": shown_key,
     "until": _until,
 }
 GLOBALS: Final[dict[str, Any]] = {
@@ -101,6 +103,7 @@ GLOBALS: Final[dict[str, Any]] = {
         texts.queue_shares,
         texts.skipped_slots,
         texts.skipping_text,
+        shown_keys,
     )
 } | {"states": STATES, "q": "", "result": "", "stale": ""}
 TEMPLATES.filters.update(FILTERS)

@@ -19,6 +19,7 @@ from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import Key, TaskName, Token
 from quorker_core.jobs.locks.table import LockState
 from quorker_core.jobs.queries.form import PAGE_ROWS_MAX, AnyQueue, Count, Start, page_end, query
+from quorker_core.jobs.queries.hidden_keys import MASK, group_of, hidden_words, hides_limit_key
 from quorker_core.jobs.queries.jobs import enqueued_jobs, scheduled_count, wall_time_at
 from quorker_core.jobs.queries.rows import (
     AnnouncementRow,
@@ -260,16 +261,35 @@ def _lock_fields(tables: Tables, of: LockState) -> LockRow:
 def limits(tables: Tables, start: Start = 0, count: Count = 20) -> list[LimitRow]:
     """Return a page of limit keys, sorted by name."""
     page = tables.queues.limiters.page(start, page_end(start, count))
-    return [_limit_fields(tables, each) for each in page]
+    running = _running_by_key(tables)
+    return [_limit_fields(tables, each, running) for each in page]
 
 
 def limit(tables: Tables, key: Key) -> LimitRow | None:
     """Return one limit key; None when it is not in use."""
     found = tables.queues.limiters.by_key.get(key)
-    return _limit_fields(tables, found) if found else None
+    return _limit_fields(tables, found, _running_by_key(tables)) if found else None
 
 
-def _limit_fields(tables: Tables, of: Limiter) -> LimitRow:
+def _running_by_key(tables: Tables) -> dict[str, str]:
+    return {lease.limit_key: lease.job_id for lease in tables.leases.values()}
+
+
+def _is_hidden(tables: Tables, of: Limiter, running: dict[str, str]) -> bool:
+    """Return whether a job of the key hides it. A key that is only kept for its rate has no job, so
+    a job of the task that names its group decides. Without any job, the key is hidden."""
+    waiting = (entry.id for queue in of.queues.values() for entry in queue.entries.values())
+    job_id = next(waiting, None) or running.get(of.key) or _newest_job(tables, group_of(of.key))
+    job = tables.jobs.get(job_id)
+    return hides_limit_key(of.key, hidden_words(job.spec.headers) if job else [MASK])
+
+
+def _newest_job(tables: Tables, task: str) -> str:
+    listing = tables.index.tasks.get(task)
+    return listing.page(0, 1, True)[0] if listing else ""
+
+
+def _limit_fields(tables: Tables, of: Limiter, running: dict[str, str]) -> LimitRow:
     first = tables.ordered_keys.first(of.key)
     next_lt = of.due_lt if of.closed else 0
     return LimitRow(
@@ -280,6 +300,7 @@ def _limit_fields(tables: Tables, of: Limiter) -> LimitRow:
         waiting=of.waiting,
         next_lt=next_lt,
         next_wt=wall_time_at(tables, next_lt),
+        is_hidden=_is_hidden(tables, of, running),
     )
 
 

@@ -503,7 +503,7 @@ class TicketRow(ReplyRow):
 class LimitRow(ReplyRow):
     """A limit key with its running (`holders`) and `waiting` jobs. `next_lt` and `next_wt` say when
     its rate allows the next start, and are 0 if that is now. `held_by` is the failed job that
-    blocks an ordered key."""
+    blocks an ordered key. If `is_hidden`, the key may contain a hidden argument."""
 
     key: str
     holders: int
@@ -512,6 +512,7 @@ class LimitRow(ReplyRow):
     next_wt: int
     paused: bool = False
     held_by: str = ""
+    is_hidden: bool = False
 
 
 class LimitRuleRow(ReplyRow):
@@ -569,13 +570,15 @@ class TenantRow(ReplyRow):
 
 
 class HeldKeyRow(ReplyRow):
-    """An ordered key whose first job has failed or is quarantined."""
+    """An ordered key whose first job has failed or is quarantined. `is_hidden` is as in
+    `LimitRow`."""
 
     key: str
     job_id: str
     state: str
     since_wt: int
     waiting: int
+    is_hidden: bool = False
 
 
 class BorrowerRow(ReplyRow):

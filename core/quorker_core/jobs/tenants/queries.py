@@ -11,6 +11,7 @@ from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import Flag, Key, Name, Token
 from quorker_core.jobs.commands.new_job import StartOptions
 from quorker_core.jobs.queries.form import AnyJobId, Count, Start, page_end, query
+from quorker_core.jobs.queries.hidden_keys import hidden_words, hides_limit_key
 from quorker_core.jobs.queries.jobs import fetched_entry, summary
 from quorker_core.jobs.queries.rows import (
     BorrowerRow,
@@ -101,6 +102,7 @@ def _held_key(tables: Tables, key: str, job_id: str) -> HeldKeyRow:
         state=failure.name,
         since_wt=failure.at_wt,
         waiting=waiting,
+        is_hidden=hides_limit_key(key, hidden_words(tables.jobs[job_id].spec.headers)),
     )
 
 

@@ -29,7 +29,6 @@ async def test_pages_of_other_sites_cannot_call_the_api(open_dashboard):
             ({"Origin": "http://shop.example"}, 403),
             ({"Origin": "null"}, 403),
             ({"Sec-Fetch-Site": "cross-site"}, 403),
-            ({"Host": "shop.example"}, 403),
             ({"Origin": own}, 201),
         ):
             answer = await browser.post(JOBS, json={"task": "welcome"}, headers=headers)

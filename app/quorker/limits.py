@@ -297,7 +297,7 @@ def checked_key(what: str, key: str) -> str:
     try:
         return bounds.KEY(key)
     except bounds.BadCommand as error:
-        raise InvalidInput(f"the {what} has {len(key)} characters: {error.reason}") from None
+        raise InvalidInput(f"the {what} has {len(key)} characters: it {error.reason.removeprefix('key: ')}") from None
 
 
 class KeyMaker:

@@ -167,7 +167,7 @@ def test_unusable_limit_key_is_refused_when_enqueueing(app: App) -> None:
         greet.call({})
     with pytest.raises(InvalidInput, match=r"its function must return a string or an int"):
         greet.using(concurrency=Limit(1, key=nothing)).call({"name": "ada"})
-    with pytest.raises(InvalidInput, match=r"limit key of greet='greet/x+'"):
+    with pytest.raises(InvalidInput, match=r"limit key of greet has 606 characters: .* 1 to 512"):
         greet.call({"name": "x" * 600})
     with pytest.raises(BadPayload, match="cannot be called like this"):
         greet.new_job()  # type: ignore[call-arg]  # pyright: ignore[reportCallIssue]  # wrong on purpose

@@ -148,5 +148,5 @@ def test_too_long_key_is_refused(app: App) -> None:
     @app.task(unique="{x}")
     def t(x: str) -> None: ...
 
-    with pytest.raises(InvalidInput, match=r"unique='y+… .* …y+'"):
+    with pytest.raises(InvalidInput, match=r"unique key has 1000 characters: .* 1 to 512"):
         t.enqueue("y" * 1000)

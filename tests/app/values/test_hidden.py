@@ -209,8 +209,8 @@ async def test_no_command_page_or_log_shows_a_key_with_a_hidden_argument(tmp_pat
             for path in [*paths, *(f"api/v1/{each}" for each in api)]:
                 shown += (await browser.get(f"/{path}")).raise_for_status().text
         with pytest.raises(Rejected, match="unique key <hidden> of") as refused:
-            async with app.batch("more"):
-                await full.aenqueue(SECRET, 2)
+            async with app.batch("more") as batch:
+                await full.using(batch=batch).aenqueue(SECRET, 2)
         assert (await app.monitoring.ajob(ids[1])).unique_key == f"{SECRET}:2"
     assert not [line for line in f"{shown}{caplog.text}{refused.value}".splitlines() if SECRET in line]
     for text in ("full/<hidden>", "idle/<hidden>", "held/<hidden>", "plain/ada", "of-ada"):

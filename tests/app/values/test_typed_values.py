@@ -173,8 +173,8 @@ def test_tuples_of_primitive_values_are_restored_without_msgspec(monkeypatch: py
 @pytest.mark.parametrize(
     ("value", "wanted", "said"),
     [
-        (SINCE, date, r"args\[0\] is no date: .*'2027-01-02T03:04:05Z'"),
-        ("green", Size, r"args\[0\] is no Size: Invalid enum value 'green'"),
+        (SINCE, date, r"args\[0\] is no date: Invalid RFC3339 encoded date$"),
+        ("green", Size, r"args\[0\] is no Size: Invalid enum value <value>"),
         ({"number": "x"}, Customer, r"args\[0\] is no Customer: Expected `int`, got `str` - at `\$\.number`"),
         (Point("x"), Point, r"args\[0\] is no Point: Expected `int`, got `str`"),  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]  # wrong on purpose
     ],

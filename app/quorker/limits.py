@@ -297,7 +297,9 @@ def checked_key(what: str, key: str) -> str:
     try:
         return bounds.KEY(key)
     except bounds.BadCommand as error:
-        raise InvalidInput(f"the {what} has {len(key)} characters: it {error.reason.removeprefix('key: ')}") from None
+        raise InvalidInput(
+            f"the {what} has {len(key)} characters: it {error.reason.removeprefix('key: ')}"
+        ) from None
 
 
 class KeyMaker:

@@ -55,4 +55,4 @@ def _parts_of(value: UserValue) -> list[UserValue]:
         return [*value.values()]
     if issubclass(kind, list | tuple | set | frozenset):
         return [*value]
-    return [value.get_secret_value()] if hasattr(kind, "get_secret_value") else []
+    return [value.get_secret_value()] if hasattr(value.__class__, "get_secret_value") else []

@@ -77,6 +77,7 @@ def members(tmp_path: Path) -> Members:
                     node_id=node_id,
                     listen=addresses[node_id],
                     members=addresses,
+                    rejoin_if_empty=False,  # The members open one by one.
                     profile="fast",
                     workers=0,
                 )

@@ -533,7 +533,7 @@ async def test_wait_for_a_change_does_not_poll(tmp_path):
 async def test_timeout_covers_the_wait_for_a_place_among_the_commands(tmp_path):
     members = dict(enumerate(free_addresses(3), 1))
     async with (
-        open_member(KeyValue, tmp_path, members=members, **SMALL) as member,
+        open_member(KeyValue, tmp_path, members=members, rejoin_if_empty=False, **SMALL) as member,
         trio.open_nursery() as tasks,
     ):
         for _ in range(48):

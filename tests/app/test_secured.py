@@ -80,6 +80,7 @@ async def three_members(
                 members=addresses,
                 secret=secret,
                 tls=None if tls is None else tls[node],
+                rejoin_if_empty=False,  # The members open one by one.
                 profile="fast",
                 workers=2 if node == 3 else 0,
             )

@@ -176,7 +176,10 @@ class LocalCluster:
         return self.nodes[0].replica.store_index
 
 
-QUICK: Final = NodeConfig(data_dir=Path(), profile="fast", segment_bytes=1 << 20, reserve_bytes=0)
+# Tests start the members of a new cluster one by one, or only some of them.
+QUICK: Final = NodeConfig(
+    data_dir=Path(), profile="fast", segment_bytes=1 << 20, reserve_bytes=0, rejoin_if_empty=False
+)
 
 
 def cluster_configs(

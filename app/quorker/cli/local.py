@@ -24,7 +24,7 @@ from quorker.values.failure import sole_member
 from quorker_core.disk.storage_open import describe_storage
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput, QuorkerError
 from quorker_core.optional import installed_by
-from quorker_transport.directory.disk import LOCK, lock_directory
+from quorker_transport.directory.disk import LOCK, hide_from_git, lock_directory
 from quorker_transport.directory.errors import errors_naming
 from quorker_transport.network.endpoint import parse_endpoint
 from quorker_transport.syncs import make_directories
@@ -94,6 +94,7 @@ def _directory(options: DevOptions) -> Generator[Path]:
         return
     directory = Path(f".quorker/dev-{options.nodes}")
     make_directories(str(directory.absolute()))
+    hide_from_git(directory)
     yield directory
 
 

@@ -52,6 +52,7 @@ from quorker.telemetry.task_logging import app_may_configure_logging
 from quorker_core.errors import ConfigurationError
 from quorker_core.member.state_machine import StateMachine
 from quorker_core.timing import Profile
+from quorker_transport.member.empty_directory import on_first_wait
 from quorker_transport.memory_pauses import tune_gc
 
 
@@ -107,8 +108,12 @@ class NodeOptions:
         bool, option("For one start on a wiped or restored directory: no vote until it has caught up.")
     ] = False
     rejoin_if_empty: Annotated[
-        bool, option("On an empty directory, ask the others, and rejoin if the cluster exists. Can stay set.")
-    ] = False
+        bool | None,
+        option(
+            "On an empty directory, ask the others, and rejoin if the cluster exists. A new cluster waits for "
+            "all its members. Default: on if --members names others."
+        ),
+    ] = None
     workers: Annotated[
         str | None,
         option(
@@ -186,6 +191,7 @@ def node(app: str | None = None, *, options: NodeOptions = NodeOptions()) -> Non
     start them again.
     """
     serving.prepare_process(options.log_level, options.log_format)
+    on_first_wait.set(serving.notify_ready)  # An operator starts one machine after the other.
     if app is not None:
         with app_may_configure_logging():
             target = import_attribute(app)
@@ -203,7 +209,7 @@ def node(app: str | None = None, *, options: NodeOptions = NodeOptions()) -> Non
 
 async def _run_member(app: App, options: NodeOptions, opened: list[OpenConnection]) -> None:
     member = app.node(
-        options.data_dir,
+        options.data_dir.absolute() if options.data else options.data_dir,  # --data may be anywhere.
         **options.member_arguments(),
         cluster=options.cluster,
         workers=read_workers(options.workers),
@@ -220,7 +226,7 @@ async def _run_member(app: App, options: NodeOptions, opened: list[OpenConnectio
     pages = dashboard_of(options)
     stopping = serving.until_stopped(f"node {options.node_id}", at_eof=options.stop_at_eof)
     async with stopping as stop, trio.open_nursery() as starting:
-        if options.rejoin_if_empty or options.rejoin:
+        if options.rejoin_if_empty or options.rejoin or options.members:
             starting.start_soon(_stop_waiting, stop, opened, starting.cancel_scope)
         await _serve_member(app, options, member, pages, stop, opened)
 

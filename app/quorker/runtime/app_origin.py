@@ -10,10 +10,11 @@ from __future__ import annotations
 import os
 import sys
 import weakref
+from collections.abc import Mapping
 from contextlib import suppress
 from inspect import currentframe
 from types import FrameType
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from quorker.runtime.frameworks import django_settings_module
 from quorker.runtime.importing import MAIN, MAIN_IN_CHILD
@@ -28,6 +29,24 @@ class AppIdentity(NamedTuple):
     name: str
     file: str
     number: int
+
+
+class ModulePlace(NamedTuple):
+    """Says where a module is. `file` is "" for code without one, as in `python -c`."""
+
+    name: str
+    file: str
+    package: str
+
+    @classmethod
+    def of(cls, names: Mapping[str, Any]) -> ModulePlace:
+        """Return the place of the module that has these global names."""
+        file = names.get("__file__")
+        return cls(
+            names.get("__name__", ""),
+            os.path.abspath(file) if file and file != "<stdin>" else "",
+            getattr(names.get("__spec__"), "parent", ""),
+        )
 
 
 _apps: Final[weakref.WeakKeyDictionary[TracedApp, None]] = weakref.WeakKeyDictionary()
@@ -46,6 +65,7 @@ class TracedApp:
         file = "" if code is None else os.path.realpath(code.co_filename)
         namesakes = [app for app in all_apps() if app._made_by is code and app.identity.name == name]
         self.identity: AppIdentity = AppIdentity(name, file, len(namesakes))
+        self.made_in = _calling_module()
         self.setup_modules: list[str] = []
         self.note_setup_module()
         self.is_made_after_django = _has_django_loaded_before(self.setup_modules)
@@ -128,6 +148,15 @@ def _is_top_level(frame: FrameType) -> bool:
     named "<module>", but does not count because it cannot be imported."""
     module = sys.modules.get(frame.f_globals.get("__name__", ""))
     return frame.f_code.co_name == "<module>" and getattr(module, "__dict__", None) is frame.f_globals
+
+
+def _calling_module() -> ModulePlace:
+    """Return the module whose code is calling `App(...)`. With a factory, that is the factory's
+    module, whichever script or server has called it."""
+    frame = currentframe()
+    while frame is not None and frame.f_globals.get("__name__") in (__name__, "quorker.application"):
+        frame = frame.f_back
+    return ModulePlace.of({} if frame is None else frame.f_globals)
 
 
 def _has_django_loaded_before(modules: list[str]) -> bool:

@@ -204,7 +204,7 @@ async def replace_disk(operator: Operator) -> None:
     await operator.follow("quorker doctor", says="3, all answer")
     await cluster.kill(3)
     shutil.rmtree(cluster.data_path(3))
-    await cluster.start(3, "--rejoin-if-empty")
+    await cluster.start(3)
     await operator.check_data(3)
 
 

@@ -95,7 +95,7 @@ def member_options(cluster: ProcessCluster, number: int, data: Path, address: st
     own = address or cluster.addresses[number]
     members = [f"{each}={own if each == number else at}" for each, at in cluster.addresses.items()]
     options = ["--id", str(number), "--data", str(data), "--listen", own, "--members", ",".join(members)]
-    return [*options, "--profile", "fast"]
+    return [*options, "--profile", "fast", "--no-rejoin-if-empty"]
 
 
 @pytest.fixture

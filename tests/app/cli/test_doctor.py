@@ -162,7 +162,7 @@ def members(tmp_path):
     """Return the reports of two of three members, with different clocks and settings."""
     addresses = free_addresses(3)
     named = ",".join(f"{node}={address}" for node, address in enumerate(addresses, 1))
-    begin = ["node", "--cluster", "shop", "--members", named]
+    begin = ["node", "--cluster", "shop", "--members", named, "--no-rejoin-if-empty"]
     running = []
     for node, run, profile in ((1, COMMAND, "default"), (2, (sys.executable, "-c", AHEAD), "fast")):
         own = ["--id", str(node), "--listen", addresses[node - 1], "--data", str(tmp_path / f"n{node}")]

@@ -55,7 +55,13 @@ async def test_member_without_a_majority_is_live_but_not_ready(tmp_path: Path) -
     own, *others, http_address = free_addresses(4)
     members = dict(enumerate((own, *others), 1))
     node = App("shop").node(
-        tmp_path, listen=own, members=members, profile="fast", workers=0, http=http_address
+        tmp_path,
+        listen=own,
+        members=members,
+        rejoin_if_empty=False,
+        profile="fast",
+        workers=0,
+        http=http_address,
     )
     async with node:
         assert await ask(http_address, "/livez") == (200, "ok\n")

@@ -121,7 +121,12 @@ async def test_only_the_leader_exports_the_numbers_of_stored_jobs(tmp_path: Path
         for node, address in members.items():
             options: dict[str, Any] = {"node_id": node, "listen": address, "members": members}
             opening = (app if node == 3 else shop()).node(
-                tmp_path / str(node), profile="fast", workers=1, http=http[node - 1], **options
+                tmp_path / str(node),
+                profile="fast",
+                workers=1,
+                http=http[node - 1],
+                rejoin_if_empty=False,
+                **options,
             )
             await stack.enter_async_context(opening)
         await run_all(app)

@@ -43,7 +43,13 @@ class Runs:
 async def third(directory: Path, addresses: dict[int, str], app: App) -> AsyncGenerator[OpenConnection]:
     """Member 3, which has all workers."""
     connection = app.node(
-        directory / "3", node_id=3, listen=addresses[3], members=addresses, profile="fast", workers=2
+        directory / "3",
+        node_id=3,
+        listen=addresses[3],
+        members=addresses,
+        rejoin_if_empty=False,
+        profile="fast",
+        workers=2,
     )
     async with connection as attached:
         yield attached

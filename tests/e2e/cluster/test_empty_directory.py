@@ -11,6 +11,7 @@ from quorker_core.errors import ConfigurationError
 from quorker_core.member.changes import Action, MemberChange
 from quorker_core.raft import election
 from quorker_jepsen_like.waiting import wait_until
+from quorker_transport.member.config import NodeConfig
 from quorker_transport.member.start import open_node
 from tests.support.calls import enqueue
 from tests.support.local_cluster import local_cluster
@@ -84,11 +85,14 @@ async def test_two_empty_members_wait_for_the_third_and_found_a_cluster_only_if_
     tmp_path, caplog
 ):
     async with local_cluster(tmp_path) as cluster, trio.open_nursery() as nursery:
-        await lose_disks(cluster, 1, 2, 3)
+        await lose_disks(cluster, 1, 2, 3, rejoin_if_empty=NodeConfig(data_dir=tmp_path).rejoin_if_empty)
         nursery.start_soon(cluster.start, 1, 2)
         for number in (1, 2):
             waits = f"node {number} has no data, and waits to learn whether its cluster exists"
-            await wait_logged(caplog, f"{waits}: no answer from {cluster.configs[1].members[3]}\n")
+            await wait_logged(
+                caplog,
+                f"{waits}: no answer from node 3 at {cluster.configs[1].members[3]}. A new cluster begins",
+            )
         assert not list(tmp_path.glob("*/IDENT"))
         await cluster.start(3)
         await wait_until(lambda: len(cluster.nodes) == 3, "all have started")

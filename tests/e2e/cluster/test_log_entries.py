@@ -55,7 +55,13 @@ async def serve(
     task_status: trio.TaskStatus[OpenConnection],
 ) -> None:
     door = app.node(
-        data, node_id=node_id, listen=addresses[node_id], members=addresses, profile="fast", workers=8
+        data,
+        node_id=node_id,
+        listen=addresses[node_id],
+        members=addresses,
+        rejoin_if_empty=False,
+        profile="fast",
+        workers=8,
     )
     async with door as attached:
         task_status.started(attached)

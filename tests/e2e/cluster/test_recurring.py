@@ -72,7 +72,13 @@ async def serve(
     app: App, data: Path, node_id: int, addresses: Mapping[int, str], task_status: trio.TaskStatus[None]
 ) -> None:
     door = app.node(
-        data, node_id=node_id, listen=addresses[node_id], members=addresses, profile="fast", workers=2
+        data,
+        node_id=node_id,
+        listen=addresses[node_id],
+        members=addresses,
+        rejoin_if_empty=False,
+        profile="fast",
+        workers=2,
     )
     async with door:
         task_status.started()

@@ -45,10 +45,17 @@ def three_members(directory, before=""):
     listed = ",".join(f"{node}={address}" for node, address in members.items())
     words = f"node tasks:app --id 3 --data 3 --listen {members[3]} --members {listed} --workers {SLOTS}"
     first, second = (
-        own.node(directory / str(node), node_id=node, listen=members[node], members=members, workers=0)
+        own.node(
+            directory / str(node),
+            node_id=node,
+            listen=members[node],
+            members=members,
+            workers=0,
+            rejoin_if_empty=False,
+        )
         for node, own in ((1, app), (2, App("shop")))
     )
-    command = [sys.executable, "-c", before + COMMAND_SCRIPT, *words.split()]
+    command = [sys.executable, "-c", before + COMMAND_SCRIPT, *words.split(), "--no-rejoin-if-empty"]
     with subprocess.Popen(command, cwd=directory) as third:
         try:
             with first as connection, second:

@@ -54,7 +54,8 @@ class NodeConfig:
     `record`: write the core's inputs to this file, up to `record_bytes_max`, for a replay.
     `rejoin`: the directory was wiped or restored: do not vote until the others have brought this
     node up to date.
-    `rejoin_if_empty`: with an empty directory, ask the others whether to rejoin.
+    `rejoin_if_empty`: with an empty directory, ask the others whether to rejoin. The default is to
+    ask if `members` names others.
     `shared`: processes with equal settings may use and take over this member (`shared_member`).
     `reserve_bytes`: disk space kept for cleaning up a full disk, 0 for none.
     `low_bytes`: with less free disk space, a leader takes no new work.
@@ -85,7 +86,7 @@ class NodeConfig:
     join: Sequence[str] = ()
     moved: Mapping[int, str] = field(default_factory=dict[int, str])
     rejoin: bool = False
-    rejoin_if_empty: bool = False
+    rejoin_if_empty: bool | None = None
     unix_socket: bool = True
     shared: bool = False
     default_timeout: float = CALL_SECONDS
@@ -103,6 +104,11 @@ class NodeConfig:
     history_database: Database | None = None
     machine: type[StateMachine] | None = None
     observe: Callable[[], AbstractAsyncContextManager[Callable[[Any], object]]] | None = None
+
+    @property
+    def asks_if_empty(self) -> bool:
+        """Return whether this member asks the others before it uses an empty directory."""
+        return len(self.members) > 1 if self.rejoin_if_empty is None else self.rejoin_if_empty
 
     @property
     def others_help(self) -> bool:

@@ -20,7 +20,7 @@ from quorker_core.disk.recovery import WAL_DIRECTORY
 from quorker_core.disk.snapshot_files import SNAPSHOT_DIRECTORY
 from quorker_core.disk.state_slots import SLOT_NAMES
 from quorker_core.errors import CorruptionError, InvalidInput
-from quorker_transport.directory.disk import DIRECTORY_MODE, LOCK
+from quorker_transport.directory.disk import DIRECTORY_MODE, LOCK, hide_from_git
 from quorker_transport.file_locks import lock_file
 from quorker_transport.history.sqlite import FILE
 from quorker_transport.network.address_book import PEERS
@@ -71,6 +71,7 @@ def restoring(directory: Path, *, is_piped: bool = False) -> Generator[Path]:
                 (aside / name).rename(directory / name)
             sync_directory(str(directory))
         aside.rmdir()
+        hide_from_git(directory)
 
 
 def _clean_up(directory: Path, *, is_new: bool, keeps_mark: bool) -> None:

@@ -153,7 +153,7 @@ def failure_of_hosts_is_told():
 
 
 def first_jobs_run():
-    with app.node("data", workers=1):
+    with app.node(Path("data").absolute(), workers=1):
         assert double.enqueue(4).result(timeout=20) == 8
         assert triple.enqueue(4).result(timeout=20) == 12
     with app.node("data", workers=0):

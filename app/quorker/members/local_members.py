@@ -220,7 +220,7 @@ class LocalMembers:
         return [
             *(self._app, "--id", str(node), "--data", str(self.data_path(node))),
             *("--listen", self.addresses[node], "--members", members, "--profile", "fast"),
-            # The directories are side by side, so none is missing alone, and members can start one by one.
+            # The directories share one folder, so members can safely start one by one.
             *("--no-rejoin-if-empty", "--log-level", self._log_level, *self._options),
         ]
 

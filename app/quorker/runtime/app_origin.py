@@ -65,7 +65,7 @@ class TracedApp:
         file = "" if code is None else os.path.realpath(code.co_filename)
         namesakes = [app for app in all_apps() if app._made_by is code and app.identity.name == name]
         self.identity: AppIdentity = AppIdentity(name, file, len(namesakes))
-        self.made_in = _calling_module()
+        self.made_in = _module_that_makes(self)
         self.setup_modules: list[str] = []
         self.note_setup_module()
         self.is_made_after_django = _has_django_loaded_before(self.setup_modules)
@@ -150,11 +150,12 @@ def _is_top_level(frame: FrameType) -> bool:
     return frame.f_code.co_name == "<module>" and getattr(module, "__dict__", None) is frame.f_globals
 
 
-def _calling_module() -> ModulePlace:
+def _module_that_makes(app: TracedApp) -> ModulePlace:
     """Return the module whose code is calling `App(...)`. With a factory, that is the factory's
     module, whichever script or server has called it."""
+    own = {each.__module__ for each in type(app).__mro__ if each.__module__.startswith("quorker.")}
     frame = currentframe()
-    while frame is not None and frame.f_globals.get("__name__") in (__name__, "quorker.application"):
+    while frame is not None and frame.f_globals.get("__name__") in own:
         frame = frame.f_back
     return ModulePlace.of({} if frame is None else frame.f_globals)
 

@@ -211,7 +211,7 @@ def test_restore_that_ends_while_it_clears_an_earlier_one_is_repeated(tmp_path, 
             pass
     with restoring(tmp_path) as aside:
         (aside / "IDENT").touch()
-    assert os.listdir(tmp_path) == ["IDENT"]
+    assert {*os.listdir(tmp_path)} == {".gitignore", "IDENT"}
 
 
 def test_directory_that_waits_for_the_restored_jobs_is_not_backed_up(file, tmp_path, capsys):

@@ -13,7 +13,13 @@ from quorker_core.errors import ConfigurationError
 pytestmark = pytest.mark.slow
 
 COMMANDS = {"node": ["node"], "worker": ["worker", "tasks:app"], "client": ["status"]}
-CHOICES = {"profile": '"fast"', "log_level": '"debug"', "log_format": '"json"', "output": '"json"'}
+CHOICES = {
+    "rejoin_if_empty": "false",
+    "profile": '"fast"',
+    "log_level": '"debug"',
+    "log_format": '"json"',
+    "output": '"json"',
+}
 
 
 @pytest.fixture

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
+import os
 import signal
+import socket
 import subprocess
 from collections.abc import Generator
 from pathlib import Path
@@ -136,6 +139,25 @@ def test_end_of_standard_input_stops_the_member(node: RunningNode) -> None:
     node.process.stdin.close()
     assert node.line() == "node 1 stops because its standard input has closed (--stop-at-eof)"
     assert node.process.wait(60) == EXIT_OK
+
+
+def test_new_member_names_the_missing_ones_and_lets_systemd_continue(tmp_path: Path) -> None:
+    addresses = free_addresses(3)
+    members = ",".join(f"{number}={address}" for number, address in enumerate(addresses, 1))
+    command = [*COMMAND, "node", "--cluster", "shop", "--listen", addresses[0], "--members", members]
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd, contextlib.chdir(tmp_path):
+        systemd.bind("notify")
+        systemd.settimeout(60)
+        env = os.environ | {"NOTIFY_SOCKET": "notify"}
+        with subprocess.Popen(command, env=env, stderr=subprocess.PIPE, text=True) as waiting:
+            try:
+                assert systemd.recv(100) == b"READY=1"
+                waiting.terminate()
+                _, log = waiting.communicate(timeout=60)
+            finally:
+                waiting.kill()
+    assert f"no answer from node 2 at {addresses[1]}, node 3 at {addresses[2]}. A new cluster" in log
+    assert (waiting.returncode, os.listdir(tmp_path / ".quorker/n1")) == (EXIT_OK, ["LOCK"])
 
 
 def test_signal_ends_the_wait_of_a_member_that_cannot_rejoin_yet(tmp_path: Path) -> None:

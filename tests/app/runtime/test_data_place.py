@@ -7,8 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from quorker import App, ConfigurationError
+from quorker import App
 from quorker.cli import main
+from quorker.errors import ConfigurationError
 from quorker.runtime.app_origin import ModulePlace
 from quorker.runtime.data_place import refuse_stray_cluster
 

@@ -234,7 +234,7 @@ def test_worker_process_skips_a_module_that_is_not_on_sys_path_and_still_runs_ta
         "main.py": """
             from quorker.runtime.importing import ModuleLocation, import_located
             jobs = import_located(ModuleLocation("jobs", "plugins/jobs.py"))
-            with jobs.app.node("data", workers=1):
+            with jobs.app.node(__file__ + ".data", workers=1):
                 print(jobs.add.enqueue(1, 2).result(60))
         """,
     }

@@ -33,7 +33,7 @@ def cluster(shop):
     (address,) = free_addresses(1)
     command = [*COMMAND, "worker", "real_shop:app", "--address", address, "--workers", "1", "--stop-at-eof"]
     environment = os.environ | {"PYTHONPATH": str(HERE)}
-    with shop.app.node("data", listen=address, workers=0):
+    with shop.app.node(Path.cwd() / "data", listen=address, workers=0):
         workers = [subprocess.Popen(command, stdin=subprocess.PIPE, env=environment) for _ in range(2)]
         yield
         for worker in workers:

@@ -28,7 +28,7 @@ SECONDS = 60
 SQLITE = {"ENGINE": "django.db.backends.sqlite3", "NAME": "shop.db"}
 POOLED = {"ENGINE": "django.db.backends.postgresql", "NAME": "postgres", "USER": "shop"}
 POOLED["OPTIONS"] = {"pool": {"min_size": 1, "timeout": 5}}
-openers = [lambda app: app.node(Path("data"), profile="fast")]
+openers = [lambda app: app.node(Path("data").absolute(), profile="fast")]
 options = {"app": "__main__:app", "open": lambda app: openers.pop()(app)}
 settings.configure(
     ROOT_URLCONF=__name__,

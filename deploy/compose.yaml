@@ -39,4 +39,4 @@ volumes:
 
 secrets:
   quorker:
-    file: quorker.secret  # members and workers of the image run as user 10001, who must be able to read it
+    file: quorker.secret  # members and workers of the image run in the group 10001, which must be able to read it

@@ -104,6 +104,36 @@ def test_pods_have_restricted_security_settings_and_empty_members_rejoin(overlay
     assert "replicas" not in workloads["worker"]
 
 
+@pytest.mark.parametrize("overlay", OVERLAYS, ids=name)
+def test_removing_an_overlay_deletes_no_volume(overlay):
+    kinds = {each["kind"] for each in yaml.safe_load_all(rendered(overlay))}
+    assert not kinds & {"PersistentVolumeClaim", "Namespace"}
+
+
+@pytest.mark.parametrize("page", ["docker", "kubernetes", "systemd"])
+@pytest.mark.parametrize("is_damaged", [False, True])
+def test_documented_restore_changes_nothing_until_its_backup_has_passed(page, is_damaged, tmp_path):
+    """Shell functions stand in for the programs, and print their calls."""
+    blocks = re.findall(r"```sh\n(.*?)```", (ROOT / f"docs/operate/{page}.md").read_text(), re.DOTALL)
+    (recipe,) = (each for each in blocks if " restore " in each)
+    body = f'echo "$*"; case "$*" in *"backup show"*) return {int(is_damaged)};; esac'
+    programs = ("docker", "kubectl", "quorker", "systemctl", "mv", "chown")
+    script = "".join(f"{each}() {{ {body}; }}\n" for each in programs) + recipe
+    (tmp_path / "shop.backup").touch()
+    ran = subprocess.run(["sh", "-c", script], cwd=tmp_path, capture_output=True, text=True, check=False)
+    first, *later = ran.stdout.splitlines()
+    assert "backup show" in first
+    assert (bool(later), ran.stderr) == (not is_damaged, "")
+
+
+@pytest.mark.parametrize("page", ["backup", "docker", "kubernetes", "security", "systemd"])
+def test_documented_commands_create_secrets_and_backups_as_private_files(page):
+    lines = (ROOT / f"docs/operate/{page}.md").read_text().splitlines()
+    creating = [line for line in lines if re.search(r" > \S*(secret|key|backup|part)\b", line)]
+    assert creating
+    assert [line for line in creating if "umask 077" not in line] == []
+
+
 def test_documented_kustomization_deploys_another_app(tmp_path):
     page = (ROOT / "docs/operate/kubernetes.md").read_text()
     text = re.search(r"```yaml\n(resources:.*?)```", page, re.DOTALL).group(1)
@@ -123,8 +153,9 @@ def test_documented_kustomization_deploys_another_app(tmp_path):
 
 
 def test_plain_manifests_are_valid_without_kubectl():
-    base = DEPLOY / "kubernetes/base"
-    code, said = verdict_of("kubernetes-validate", "--strict", base / "members.yaml", base / "workers.yaml")
+    names = "base/members.yaml", "base/workers.yaml", "backups/volume.yaml"
+    files = [DEPLOY / "kubernetes" / each for each in names]
+    code, said = verdict_of("kubernetes-validate", "--strict", *files)
     assert code == 0, said
 
 

@@ -29,7 +29,7 @@ def commands_of_the_timer():
 
 
 def commands_of_the_cron_job():
-    _, cron_job = yaml.safe_load_all((DEPLOY / "kubernetes/backups/backups.yaml").read_text())
+    cron_job = yaml.safe_load((DEPLOY / "kubernetes/backups/backups.yaml").read_text())
     (container,) = cron_job["spec"]["jobTemplate"]["spec"]["template"]["spec"]["containers"]
     return [container["command"]]
 

@@ -45,7 +45,7 @@ class Project:
         """Start the member with new data from this file."""
         settings = self.containers["member"].settings
         shutil.rmtree(settings.mounts["/data"] / "member")
-        command = "quorker", "restore", "/shop.backup", "/data/member"
+        command = "sh", "-c", "quorker restore - /data/member < /shop.backup"
         files = settings.read_only_mounts | {"/shop.backup": backup}
         once = replace(settings, command=command, read_only_mounts=files)
         container = Container("restore", once, self.network, self.folder / "restore.log")
@@ -80,7 +80,10 @@ def project(tmp_path):
     tmp_path.chmod(0o755)
     for folder in ("deploy", "examples/shop"):
         shutil.copytree(ROOT / folder, tmp_path / folder)
-        (tmp_path / folder / "quorker.secret").write_text("only for this test")
+        secret = tmp_path / folder / "quorker.secret"
+        secret.write_text("only for this test")
+        os.chown(secret, -1, 10001)
+        secret.chmod(0o640)
     network = Network(tmp_path)
     project = Project(tmp_path, {name: image(name) for name in ("quorker", "shop")}, network)
     yield project
@@ -100,7 +103,6 @@ def test_member_is_restored_from_a_backup(project):
     member = project.containers["member"]
     member.execute("quorker", "backup", "/data/shop.backup")
     backup = (member.settings.mounts["/data"] / "shop.backup").rename(project.folder / "shop.backup")
-    backup.chmod(0o644)
     member.stop()
     project.restore(backup)
     find = "quorker", "job", "ls", "--state", "succeeded", "--task", "ship"

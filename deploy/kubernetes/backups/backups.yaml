@@ -1,13 +1,4 @@
 # Takes and verifies a backup every night, and only then deletes those that are over 14 days old.
-apiVersion: v1
-kind: PersistentVolumeClaim
-metadata:
-  name: quorker-backups
-  labels: {app.kubernetes.io/name: quorker-backup}  # a restore deletes the claims of the members by label
-spec:
-  accessModes: [ReadWriteOnce]
-  resources: {requests: {storage: 50Gi}}
----
 apiVersion: batch/v1
 kind: CronJob
 metadata:

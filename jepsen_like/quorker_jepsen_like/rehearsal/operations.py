@@ -285,7 +285,7 @@ async def renew_old_backup(operator: Operator) -> None:
 
 @procedure("operate/backup.md#compress-or-upload-a-backup-through-a-pipe")
 async def back_up_through_pipe(operator: Operator) -> None:
-    await operator.follow("quorker backup -", says=BACKED_UP)
+    await operator.follow("(umask", says=BACKED_UP)
     await operator.follow("gunzip", says=r"history +[\d,]{4,} finished jobs")
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import atexit
 import ctypes
+import decimal
 import gc
 import locale
 import logging
@@ -55,6 +56,7 @@ def postpone(visit: Visit, days: int) -> Visit:
     return replace(visit, at=visit.at + timedelta(days=days))
 
 
+decimal.getcontext()  # All later copies of the context share this object.
 tenant: ContextVar[str] = ContextVar("tenant", default="nobody")
 
 
@@ -70,6 +72,8 @@ def surroundings() -> list[Any]:
         locale.setlocale(locale.LC_ALL),
         repr(signal.getsignal(signal.SIGUSR1)),
         len(warnings.filters),
+        decimal.getcontext().prec,
+        decimal.getcontext().traps[decimal.Inexact],
     ]
 
 
@@ -81,6 +85,8 @@ def change_surroundings(directory: str) -> list[Any]:
     locale.setlocale(locale.LC_ALL, "C")
     signal.signal(signal.SIGUSR1, lambda *_: None)
     warnings.simplefilter("ignore")
+    decimal.getcontext().prec = 2
+    decimal.getcontext().traps[decimal.Inexact] = True
     return surroundings()
 
 

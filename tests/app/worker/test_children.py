@@ -110,6 +110,15 @@ async def test_process_settings_that_a_job_changed_are_restored_before_the_next_
         assert await result(pool, call("surroundings")) == before
 
 
+async def test_precision_that_an_import_in_a_job_sets_is_kept(tmp_path: Path) -> None:
+    (tmp_path / "money.py").write_text("import decimal\ndecimal.setcontext(decimal.Context(prec=50))")
+    code = "def work():\n import money, decimal\n decimal.getcontext().prec -= 1\n return decimal.getcontext().prec"
+    (module := tmp_path / "rounding.py").write_text(f"import sys\nsys.path.append({str(tmp_path)!r})\n{code}")
+    work = call("work")._replace(module_name=module.stem, module_file=str(module))
+    async with open_child_pool(1) as pool:
+        assert [await result(pool, work) for _ in range(3)] == [49, 49, 49]
+
+
 @pytest.mark.parametrize("how", ["session", "connection", "atomic", "autocommit"])
 async def test_transaction_that_a_job_leaves_open_is_rolled_back(how: str) -> None:
     def there(qualname: str, *args: object) -> ChildCall:

@@ -45,7 +45,7 @@ class Producer:
 
     def __init__(self, engine: sa.Engine, folder: Path) -> None:
         self._engine = engine
-        self._outbox = Outbox(App("producer"), engine, metadata)
+        self._outbox = Outbox(App(app.name), engine, metadata)
         self._started = folder / "started"
         metadata.create_all(engine)
 

@@ -8,6 +8,9 @@ an option means.
 Each job of a row gets a random unique key, which the store holds for a fixed time, also after the
 job has ended. A row can therefore be sent any number of times, and becomes a job only once. A job
 has only one unique key, so its own key is accepted only if it is held at least as long.
+
+Several Apps can share a table. A row names its App, and other Apps leave it alone, because their
+clusters could not run it. Rows of version 1 name no App, so every relay takes them.
 """
 
 from __future__ import annotations
@@ -34,7 +37,7 @@ from quorker_core.jobs.commands.new_job import NewJob, new_jobs_from_wire, new_j
 from quorker_core.wire.records import pack, unpack
 from quorker_transport.clock import wall_ms
 
-ROW_VERSION: Final = 1
+ROW_VERSION: Final = 2
 """Raise this if a relay of the last release could not read a row, as after a new field of `NewJob`.
 A relay leaves rows of a higher version in the table, and must go on reading all lower versions."""
 TABLE_NAME: Final = "quorker_outbox"
@@ -54,6 +57,7 @@ class NewRow(NamedTuple):
     row_key: str
     version: int
     added_ms: int
+    app: str
     task: str
     tenant: str
     jobs: bytes
@@ -90,7 +94,12 @@ class OutboxTable(Protocol):
     """
 
     def read(self, count: int, except_tenants: Collection[str]) -> list[Row]:
-        """Return the first rows by id that are not set aside, up to `ROW_VERSION`."""
+        """Return the first rows by id that are not set aside, up to `ROW_VERSION`. Rows that name
+        another App are left out."""
+        ...
+
+    def other_apps(self, before_ms: int) -> list[str]:
+        """Return the other Apps that have rows from before this time which are not set aside."""
         ...
 
     def delete(self, rows: Sequence[Row]) -> None: ...
@@ -108,6 +117,7 @@ class BaseOutbox(ABC):
         if not hasattr(app, "outboxes"):
             raise InvalidInput(f"the first argument of Outbox is {app!r}: give the quorker.App")
         self.name = name
+        self.app_name = app.name
         self.poll_seconds = read_waiting_time(poll, "Outbox(poll)")
         # A test relays only the tables to which it has added a row. The key says where a table is.
         self.tables_of_test: dict[Hashable, OpenTable] = {}
@@ -153,7 +163,8 @@ class BaseOutbox(ABC):
         jobs = [self._with_key(job, f"{KEY_PREFIX}{key}:{number}") for number, job in enumerate(given)]
         require_whole_chain(jobs)
         tenant = next((job.start.tenant for job in jobs if job.start and job.start.tenant), "")
-        return NewRow(key, ROW_VERSION, wall_ms(), jobs[0].task, tenant, pack(new_jobs_to_wire(jobs)))
+        packed = pack(new_jobs_to_wire(jobs))
+        return NewRow(key, ROW_VERSION, wall_ms(), self.app_name, jobs[0].task, tenant, packed)
 
     def _with_key(self, job: NewJob, key: str) -> NewJob:
         """Return the job in a form that is safe to send twice, or raise if it has no such form."""

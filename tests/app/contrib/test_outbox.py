@@ -277,7 +277,7 @@ def test_remedies_for_a_unique_key_work(app, add, note, quorker, ran):
 def test_stored_format_of_version_1_is_read(outbox, sql):
     """A new field needs a new `ROW_VERSION`, or older relays would set rows aside."""
     records = NewJob, RetryPolicy, RetentionByEnd, StartOptions
-    assert (ROW_VERSION, [len(each._fields) for each in records]) == (1, [17, 6, 3, 11])
+    assert (ROW_VERSION, [len(each._fields) for each in records]) == (2, [17, 6, 3, 11])
     stored = (
         "91dc0011a46e6f7465c40492910780a46d61696c0102960691070809a664656c657465c30304a16b05ad303030303030"
         "30303030303031a3616e799192a168a17691a174930a0b0cad303030303030303030303030329ba16c0d0e0f101112a1"
@@ -406,6 +406,33 @@ def test_bad_rows_are_set_aside_and_stop_no_other(add, note, quorker, ran, sql, 
     assert caplog.text.count("is set aside") == 2
     with outbox.open_table() as table:
         assert table.summary() == (None, 2, ROW_VERSION)
+
+
+def test_relay_takes_the_rows_of_its_app_and_those_without_one(add, note, quorker, ran, sql):
+    add(*(note.call(number) for number in range(PAGE_ROWS + 2)))
+    sql(f"update quorker_outbox set app = 'billing' where id <= {PAGE_ROWS}")
+    sql(f"update quorker_outbox set app = null, version = 1 where id = {PAGE_ROWS + 1}")
+    quorker.drain()
+    assert ran == [PAGE_ROWS, PAGE_ROWS + 1]
+    assert sql("select app from quorker_outbox") == ["billing"] * PAGE_ROWS
+
+
+def test_rows_that_another_app_does_not_relay_are_reported(app, add, note, outbox, quorker, sql, caplog):
+    add(*(note.call(number) for number in range(5)))
+    assert sql("select distinct app from quorker_outbox") == [app.name]
+    sql("update quorker_outbox set added_ms = added_ms - 61000 where id > 1")
+    for row, change in enumerate(["'busy'", "'renamed'", "'damaged', problem = 'any'", "null"], 1):
+        sql(f"update quorker_outbox set app = {change} where id = {row}")
+    thread = relay.RelayThread(outbox, app.gateway())
+    with outbox.open_table() as table:
+        thread._update_health(table)
+    assert re.findall(r"no worker of the App '(\w+)'.*column `app`", caplog.text) == ["renamed"]
+    assert thread.health.oldest_seconds > 60
+
+
+@pytest.mark.parametrize("dialect", ["mysql", "mariadb"])
+def test_jobs_of_a_row_can_exceed_64_kib_on_mysql(outbox, dialect):
+    assert outbox.table.c.jobs.type.compile(sa.make_url(f"{dialect}://").get_dialect()()) == "LONGBLOB"
 
 
 def test_row_that_was_set_aside_is_sent_when_its_problem_is_cleared(add, note, quorker, ran, sql):

@@ -45,7 +45,7 @@ class Outbox(BaseOutbox):
     `add` writes its row, but nothing runs the row outside of `app.testing()`.
 
     Args:
-        app: The App whose workers relay the rows.
+        app: The App whose workers relay the rows. A row has its name, and other Apps leave the row.
         database: The alias of the database in the setting DATABASES. A row follows the transaction
             of this database only, so migrate this database too. Routers do not choose the database
             of a row, but their `allow_migrate` must allow the app `quorker_outbox` there.
@@ -137,7 +137,7 @@ class Outbox(BaseOutbox):
             )
         from quorker.contrib.django.outbox.table import Table
 
-        return Table(self.name)
+        return Table(self.name, self.app_name)
 
 
 def _pool_supplies_login(settings: dict[str, Any]) -> bool:

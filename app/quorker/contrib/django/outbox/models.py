@@ -14,6 +14,7 @@ class OutboxRow(models.Model):
     row_key: models.CharField[str, str] = models.CharField(max_length=32)
     version: models.IntegerField[int, int] = models.IntegerField()
     added_ms: models.BigIntegerField[int, int] = models.BigIntegerField()
+    app: models.TextField[str | None, str | None] = models.TextField(null=True)
     task: models.TextField[str, str] = models.TextField()
     tenant: models.TextField[str, str] = models.TextField()
     jobs: models.BinaryField[bytes, bytes] = models.BinaryField()

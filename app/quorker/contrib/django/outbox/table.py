@@ -12,9 +12,10 @@ from quorker.outbox import ROW_VERSION, TABLE_NAME, NewRow, Row, Summary
 
 
 class Table:
-    """Implements `OutboxTable` for the database with this alias."""
+    """Implements `OutboxTable` for the database with this alias, and the App with this name."""
 
-    def __init__(self, database: str) -> None:
+    def __init__(self, database: str, app: str) -> None:
+        self._app = app
         self._database = database
         self._rows = OutboxRow.objects.using(database)
 
@@ -23,7 +24,12 @@ class Table:
 
     def read(self, count: int, except_tenants: Collection[str]) -> list[Row]:
         rows = self._rows.filter(problem=None, version__lte=ROW_VERSION).exclude(tenant__in=[*except_tenants])
+        rows = rows.filter(Q(app=self._app) | Q(app=None))
         return [Row(*values) for values in rows.order_by("id").values_list(*Row._fields)[:count]]
+
+    def other_apps(self, before_ms: int) -> list[str]:
+        rows = self._rows.filter(problem=None, added_ms__lt=before_ms, app__isnull=False)
+        return [*rows.exclude(app=self._app).values_list("app", flat=True).distinct()]
 
     def delete(self, rows: Sequence[Row]) -> None:
         """Delete with plain SQL, because `QuerySet.delete` holds its locks until a second statement

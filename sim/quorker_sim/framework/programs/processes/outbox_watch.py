@@ -24,6 +24,7 @@ from quorker_sim.framework.programs.standard_library import Replacements
 class _Table(NamedTuple):
     computer: str  # has the SQLite file, or runs PostgreSQL
     outbox: str
+    app: str  # A relay reads only the rows of its own App.
 
 
 class OutboxWatch:
@@ -85,8 +86,8 @@ class OutboxWatch:
         or a proxy, the table counts as that of the first server."""
         vendor, host = _database_of(outbox)
         if vendor != "postgresql" or not self._servers:
-            return _Table(here().name, outbox.name)
-        return _Table(host if host in self._servers else self._servers[0], outbox.name)
+            return _Table(here().name, outbox.name, outbox.app_name)
+        return _Table(host if host in self._servers else self._servers[0], outbox.name, outbox.app_name)
 
 
 def _database_of(outbox: Any) -> tuple[str, str]:

@@ -69,13 +69,22 @@ class OutboxTests(TestCase):
     def test_rows_that_cannot_go_now_stop_no_other(self):
         app.tenants.set("a", waiting_max=1)
         outbox.add(pack, "newer")
-        OutboxRow.objects.update(version=2, added_ms=7)
+        OutboxRow.objects.update(version=3, added_ms=7)
         outbox.add(pack.using(after="0000000000ZZZ"), "orphan")
         for item in ("a1", "a2", "b1"):
             outbox.add(pack.using(tenant=item[0]), item)
         assert [job.args[0] for job in self.quorker.jobs()] == ["a1", "b1"]
         with outbox.open_table() as table:
-            assert table.summary() == (7, 1, 2)
+            assert table.summary() == (7, 1, 3)
+
+    def test_row_of_another_app_is_left_and_named(self):
+        for owner in ("billing", None, app.name):
+            outbox.add(pack, owner)
+            assert OutboxRow.objects.filter(app=app.name).update(app=owner, added_ms=7) == 1
+        with outbox.open_table() as table:
+            assert (table.other_apps(7), table.other_apps(8)) == ([], ["billing"])
+        self.quorker.drain()
+        assert (ran, OutboxRow.objects.get().app) == ([None, app.name], "billing")
 
     def test_transaction_of_only_another_database_gives_a_warning(self):
         with self.assertLogs("quorker", "WARNING") as logged, transaction.atomic("orders"):
@@ -95,6 +104,7 @@ class OutboxTests(TestCase):
     def test_migration_matches_the_model(self):
         assert type(django.apps.apps.get_app_config("quorker_outbox")) is OutboxConfig
         assert import_module("quorker.contrib.django.outbox.migrations.0001_initial").Migration.initial
+        assert not import_module("quorker.contrib.django.outbox.migrations.0002_row_app").Migration.initial
         call_command("makemigrations", "--check", "--dry-run")
 
     @override_settings(INSTALLED_APPS=["quorker.contrib.django"])

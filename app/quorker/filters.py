@@ -72,7 +72,8 @@ class Filter:
         """This hook runs before a job is enqueued, in the process that enqueues it."""
 
     def enqueued(self, call: Enqueued) -> Awaitable[None] | None:
-        """This hook runs after a job was enqueued, or could not be."""
+        """This hook runs after a job was enqueued, or could not be. Inside Django's `atomic`, it
+        runs at the commit, and not at all after a rollback."""
 
     def performing(self, attempt: Performing) -> Awaitable[None] | None:
         """This hook runs in the worker before an attempt."""

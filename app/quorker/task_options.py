@@ -74,6 +74,11 @@ class LimitOptions(JobOptions, total=False):
     time zone. The time counts from when the job could first start, after its delay or its parent
     job. With a datetime, the job is deleted even if it is still delayed. Retries, and jobs that you
     requeued or rescheduled by hand, never expire."""
+    enqueue_on_commit: bool | None
+    """Inside Django's `atomic`, enqueue the job when the transaction commits. Default: True. With
+    False, the job has its id at once, but can start before the commit, and runs even after a
+    rollback. Jobs that are enqueued together all wait if one of them does, and a batch always
+    waits."""
 
 
 class RegisteringOptions(TypedDict, total=False):

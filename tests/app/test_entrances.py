@@ -31,7 +31,7 @@ OWN = {
     "unique_for": 60, "unique_while": "queued", "tenant": "own", "concurrency": 2, "mutex": True, "rate": "1/s",
     "ordered": "own", "debounce": 60, "expires": 60, "delay": 60, "at": datetime(2030, 1, 1, tzinfo=UTC),
     "after": JOB_ID, "on": "any", "batch": JOB_ID, "tags": ["own"], "headers": {"own": "1"}, "hide": ["user"],
-    "enqueue_timeout": 60,
+    "enqueue_timeout": 60, "enqueue_on_commit": False,
 }  # fmt: skip
 """The value that the task has before an entrance overrides it."""
 BESIDE = {name: {"unique": "key"} for name in ("unique_for", "unique_while", "debounce")}
@@ -49,8 +49,13 @@ def task_with(name, *, has_own):
     return App("shop").task(**declared)(mail).using(**own)
 
 
+def how_sent(task):
+    """Return the options that are not part of the job, or None if they have their defaults."""
+    return task.options.enqueue_seconds if task.options.enqueue_on_commit else "at once"
+
+
 def job_of(task):
-    return task.new_job(7), task.options.enqueue_seconds
+    return task.new_job(7), how_sent(task)
 
 
 def at_task(task, given):
@@ -102,7 +107,7 @@ def at_outbox(task, given):
     engine.dispose()
     if job.unique_key.startswith(KEY_PREFIX):
         job = job._replace(unique_key="", unique_ms=used.options.unique_ms)
-    return job, used.options.enqueue_seconds
+    return job, how_sent(used)
 
 
 ENTRANCES = {
@@ -129,6 +134,8 @@ def outcome(entrance, name, value, caplog):
     if caplog.records:
         return "warned"
     unset = job_of(task_with(name, has_own=False))
+    if name == "enqueue_on_commit" and value == 0:  # Its only other value is that of the task.
+        return "LOST" if made == unset else "followed"
     if value is None:
         return "LOST" if made != unset else "unset" if entrance == "task" else "removed"
     if value == TEMPLATE:

@@ -6,15 +6,21 @@ Only `is_connected` is for users. The other methods are for the modules of quork
 from __future__ import annotations
 
 import sys
+import threading
 from abc import abstractmethod
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 
 from quorker.body_scope import current_body, origin_of_thread, thread_origin
 from quorker.client.gateway import Gateway, LoopGateway, inherited_gateways
 from quorker.errors import NotConnected
 from quorker.runtime.app_origin import AppIdentity, all_apps
-from quorker.runtime.frameworks import connect_from_settings, connect_in_app_context, is_django_project
+from quorker.runtime.frameworks import (
+    connect_from_settings,
+    connect_in_app_context,
+    is_django_project,
+    is_django_test,
+)
 from quorker_transport.forks import call_in_forked_child
 
 
@@ -27,6 +33,7 @@ class AppConnections:
     def __init__(self) -> None:
         self._gateways: list[Gateway] = []
         self._left_behind = False  # True in a forked process whose connections stayed in the parent
+        self._close_for_tests: Callable[[], None] | None = None
 
     @property
     @abstractmethod
@@ -47,7 +54,8 @@ class AppConnections:
 
     def gateway(self) -> Gateway:
         """Return the connection that was opened last. If there is none, open the connection of
-        Django's settings or of the current Flask app. Raises `NotConnected`.
+        Django's settings or of the current Flask app. Raises `NotConnected`. A Django test gets a
+        store in memory in place of the connection of the settings.
 
         In the body of a durable task, the returned gateway saves each call in a step record.
         """
@@ -56,8 +64,15 @@ class AppConnections:
             return recording
         if thread_origin.get() is not None and (origin := origin_of_thread()) is not None:
             origin.body.on_unrecorded_call(is_repeated=origin.is_repeated)
+        if self._close_for_tests is not None and is_django_test():
+            closing = threading.Thread(target=self._close_for_tests)  # This thread may run an event loop.
+            closing.start()
+            closing.join()
+            self._close_for_tests = None
         if not self._gateways and self._inherited_gateway() is None:
-            connect_from_settings(self)
+            in_memory: Gateway | None = connect_from_settings(self)
+            if in_memory is not None:
+                return in_memory
             connect_in_app_context(self)
         if self._gateways:
             return self._gateways[-1]
@@ -122,6 +137,12 @@ def has_failed_connection(app: AppConnections) -> bool:
         gateway = app._gateways[-1]  # pyright: ignore[reportPrivateUsage]  # A method would be public in `App`.
         return isinstance(gateway, LoopGateway) and gateway.is_down
     return False
+
+
+def close_before_tests(app: AppConnections, close: Callable[[], None]) -> None:
+    """Call `close` before a Django test uses the App. A project can open the connection of its
+    settings before the test runner starts, for example in `AppConfig.ready`."""
+    app._close_for_tests = close  # pyright: ignore[reportPrivateUsage]  # A method would be public in `App`.
 
 
 def _leave_gateways_in_child() -> None:

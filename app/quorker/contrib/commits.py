@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from typing import Any, cast
 
@@ -18,10 +19,10 @@ def capture(task: RegisteredTask | Call[Any], args: Args, kwargs: Kwargs) -> Cal
     `task` may also be a call or a chain of calls. Invalid input raises at once, while the database
     transaction can still roll back."""
     if isinstance(task, Task):
-        return partial(task.enqueue_job, task.new_job(*args, **kwargs))
+        return partial(task.using(enqueue_on_commit=False).enqueue_job, task.new_job(*args, **kwargs))
     call = as_call(task, args, kwargs)
     require_whole_chain(jobs_of([call], call.host).jobs)
-    return call.enqueue
+    return replace(call, on_commit=False).enqueue
 
 
 def as_call(task: RegisteredTask | Call[Any], args: Args, kwargs: Kwargs) -> Call[Any]:

@@ -6,12 +6,14 @@ framework, so other programs do not pay for it.
 
 from __future__ import annotations
 
+import os
 import sys
 from collections.abc import Mapping
 from importlib import import_module
 from typing import Any, Final
 
 from quorker.values.aliases import Kwargs
+from quorker_transport.machine import REAL, this_machine
 
 _BACKEND_MODULE: Final = "quorker.contrib.django.backend"
 _TASK_MODULES: Final = ("django.tasks.base", "django_tasks.base")
@@ -33,13 +35,25 @@ def is_django_ready() -> bool:
     return registry is not None and registry.ready
 
 
-def connect_from_settings(app: object) -> None:
-    """Open the connection of the App, if the setting TASKS says how to open it."""
+def is_django_test() -> bool:
+    """Return whether Django's test runner or pytest runs this code, outside of a simulation.
+
+    `mail.outbox` would be no proof, because any site can have the mail backend that creates it.
+    """
+    state = getattr(sys.modules.get("django.test.utils"), "_TestState", None)
+    is_in_pytest = "pytest" in sys.modules and "PYTEST_CURRENT_TEST" in os.environ
+    return (hasattr(state, "saved_data") or is_in_pytest) and this_machine() is REAL
+
+
+def connect_from_settings(app: object) -> Any:
+    """Open the connection of the App, if the setting TASKS says how to open it. In a test, return a
+    gateway to a store in memory instead. Otherwise return None."""
     if not is_django_project():
-        return
+        return None
     backends: Mapping[str, Kwargs] = getattr(sys.modules["django.conf"].settings, "TASKS", {})
     if any("open" in backend.get("OPTIONS", {}) for backend in backends.values()):
-        import_module(_BACKEND_MODULE).open_connection_of(app)
+        return import_module(_BACKEND_MODULE).open_connection_of(app)
+    return None
 
 
 def is_django_task(target: object) -> bool:

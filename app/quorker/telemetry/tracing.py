@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import weakref
 from collections.abc import Generator
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
@@ -71,6 +72,8 @@ class Tracing(Filter):
             span.end()
         else:
             self._enqueuing[headers["traceparent"]] = span
+            # `enqueued` does not run if the job's database transaction rolls back.
+            weakref.finalize(call, self._enqueuing.pop, headers["traceparent"], None)
 
     def enqueued(self, call: Enqueued) -> None:
         span = self._enqueuing.pop(call.headers.get("traceparent", ""), None)

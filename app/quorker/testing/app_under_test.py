@@ -86,12 +86,17 @@ class AppUnderTest:
         for outbox in self._app.outboxes:
             outbox.tables_of_test.clear()
         self._was_under_test, self._app.is_under_test = self._app.is_under_test, True
-        connection = self._memory.connect("testing")
-        self._gateway = MemoryGateway(self._memory, connection, self, self._served_queues)
-        self._app.add_gateway(self._gateway)
+        gateway = self._connect()
+        self._app.add_gateway(gateway)
         self._app.on_declared = self._declare_at_once
-        declare(self._app, connection, self._declared)
+        declare(self._app, gateway.connection, self._declared)
         return self
+
+    def _connect(self) -> MemoryGateway:
+        self._gateway = MemoryGateway(
+            self._memory, self._memory.connect("testing"), self, self._served_queues
+        )
+        return self._gateway
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         assert self._gateway is not None
@@ -228,6 +233,11 @@ class AppUnderTest:
         """
         self._relay()
         return job_rows(self._memory, self._open_gateway().connection, state, task, queue, tag)
+
+
+def standby_gateway(app: AppHost) -> MemoryGateway:
+    """Return the gateway to an empty store, without making it a connection of the app."""
+    return AppUnderTest(app, MemoryStore(), None)._connect()  # pyright: ignore[reportPrivateUsage]  # This module owns the class.
 
 
 def job_rows(

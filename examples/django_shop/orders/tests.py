@@ -15,16 +15,14 @@ class OrderTests(TestCase):
         self.quorker = self.enterContext(app.testing())
 
     def test_order_is_shipped_and_gets_a_receipt(self):
-        with self.captureOnCommitCallbacks(execute=True):
-            placed = self.client.post("/orders", {"email": "ann@example.com", "book": "Emma"})
+        placed = self.client.post("/orders", {"email": "ann@example.com", "book": "Emma"})
         self.quorker.drain()
         order = self.client.get(f"/orders/{placed.json()['order']}").json()
         assert order == {"book": "Emma", "is_shipped": True, "has_receipt": True}
         assert [message.to for message in mail.outbox] == [["ann@example.com"]]
 
     def test_invalid_order_gets_no_job(self):
-        with self.captureOnCommitCallbacks(execute=True):
-            assert self.client.post("/orders", {"email": "ann", "book": "Emma"}).status_code == 400
+        assert self.client.post("/orders", {"email": "ann", "book": "Emma"}).status_code == 400
         assert self.quorker.jobs() == []
 
     def test_order_without_a_job_is_found(self):

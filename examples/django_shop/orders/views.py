@@ -10,7 +10,6 @@ from django.views.decorators.http import require_GET, require_POST
 from orders.models import Order
 from orders.tasks import ship
 from quorker import NotApplied, Unknown
-from quorker.contrib.django import enqueue_on_commit
 
 OrderForm = modelform_factory(Order, fields=["email", "book"])
 
@@ -23,7 +22,7 @@ def place_order(request):
     try:
         with transaction.atomic():
             order = form.save()
-            enqueue_on_commit(ship, order.id)
+            ship.enqueue(order.id)  # The job is enqueued when the block commits.
     except (NotApplied, Unknown):
         # The cluster is unreachable. The order is stored, and `ship_forgotten_orders` will find it.
         return JsonResponse({"order": order.id}, status=202)

@@ -21,19 +21,19 @@ def book(request):
 
 @transaction.atomic
 def book_and_enqueue(request):
-    """Bug: the job can run before the commit, and then finds no booking."""
+    """Bug: the job does not wait for the commit, so it can run first and find no booking."""
     booking, is_new = reserve(request)
     if is_new:
-        confirm.enqueue(booking.room)
+        confirm.using(enqueue_on_commit=False).enqueue(booking.room)
     return JsonResponse({"booked": is_new})
 
 
 @transaction.atomic
 def book_on_commit(request):
-    """Bug: a fault just after the commit loses the job."""
+    """Bug: `enqueue` waits for the commit, and a fault just after the commit loses the job."""
     booking, is_new = reserve(request)
     if is_new:
-        transaction.on_commit(lambda: confirm.enqueue(booking.room))
+        confirm.enqueue(booking.room)
     return JsonResponse({"booked": is_new})
 
 

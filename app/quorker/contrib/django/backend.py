@@ -8,17 +8,20 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from copy import deepcopy
-from functools import cache, cached_property
+from functools import cached_property, partial
 from typing import Any, Final, ParamSpec, TypeVar, cast
 
 from django.core.checks import CheckMessage, Error
 
 from quorker.application import App
+from quorker.client.app_connections import close_before_tests
+from quorker.client.deferring import adefer, atransactions_to_await, defer, transactions_to_await
+from quorker.client.gateway import Gateway
 from quorker.client.operations import run_async, run_operation_sync
 from quorker.connection_context import ConnectionContext
 from quorker.contrib.django.registering import register
 from quorker.contrib.django.results import (
+    UncommittedResult,
     change,
     new_result,
     read_details,
@@ -36,17 +39,15 @@ from quorker.contrib.django.tasks_api import (
     task_backends,
     task_enqueued,
 )
-from quorker.contrib.django.transactions import after_open_transactions, databases_in_transaction
 from quorker.contrib.per_process_connection import PerProcessConnection
+from quorker.jobs import AnyHandle, enqueueing
 from quorker.options import read_options
 from quorker.retry import NO_RETRY, Retry
+from quorker.runtime.frameworks import is_django_test
 from quorker.runtime.importing import import_attribute
 from quorker.tasks import RegisteredTask
 from quorker.tasks import Task as AppTask
 from quorker_core.errors import ConfigurationError, InvalidInput
-from quorker_transport.loggers import get_logger
-
-logger = get_logger("quorker.django")
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -69,7 +70,8 @@ class QuorkerBackend(BaseTaskBackend):
     `open` is a function that gets the App and returns `app.connect(...)` or `app.node(...)`, such
     as `lambda app: app.connect("10.0.0.1:7701")`. Each process opens the connection once, when it
     first needs the cluster, under WSGI and ASGI as in management commands. Without `open`, open a
-    connection yourself in each process.
+    connection yourself in each process. Under `manage.py test` and pytest, `open` is not used, and
+    each test gets a store in memory unless it opens a connection itself.
 
     A member, or a client with `workers`, also starts in the background after the first request of
     each server process, if INSTALLED_APPS has `quorker.contrib.django`. If the start fails, the
@@ -82,10 +84,10 @@ class QuorkerBackend(BaseTaskBackend):
     `timeout` limits each attempt. Without `retry`, tasks are not retried, as with Django's own
     backends. `Retry()` and an explicit `None` give ten retries.
 
-    With `enqueue_on_commit`, `enqueue` inside a transaction stores the job after the commit, and
-    the `id` of its result is empty until then. This is for packages such as Wagtail, whose calls
-    you cannot change. It does not affect `aenqueue` or the tasks of `@app.task`. If you omit the
-    option, `enqueue` does not wait, and logs a warning inside a transaction.
+    Inside `atomic`, `enqueue` stores the job when the transaction commits. Until then, the `id`,
+    `return_value` and `refresh` of its result raise `InvalidInput`. `"enqueue_on_commit": False`
+    makes Django's tasks enqueue at once, even if the transaction then rolls back. `task_options`
+    overrides it, and it does not affect the tasks of `@app.task`.
 
     A `TaskResult` has the same fields as with Django's own backends, also in `context.task_result`
     and in signals. Its `args` and `return_value` are JSON data. The function itself gets `bytes` as
@@ -146,8 +148,11 @@ class QuorkerBackend(BaseTaskBackend):
     def open_connection(self, *, even_as_client: bool = True) -> None:
         """Open the connection of this process, unless the App is connected or `open` is not set.
         Without `even_as_client`, open only a member or a worker."""
+        if is_django_test():
+            return
         if (opener := opener_of(self)) and (even_as_client or not opener.only_connects):
             opener.open()
+            close_before_tests(self.app, opener.close)
 
     async def _aopen_connection(self) -> None:
         if not self.app.is_connected:
@@ -170,18 +175,19 @@ class QuorkerBackend(BaseTaskBackend):
 
     def _defaults(self) -> dict[str, Any]:
         retry = self.options.get("retry", NO_RETRY)
-        return {"retry": Retry() if retry is None else retry, "timeout": self.options.get("timeout")}
+        return {
+            "retry": Retry() if retry is None else retry,
+            "timeout": self.options.get("timeout"),
+            "enqueue_on_commit": self.options.get("enqueue_on_commit", True),
+        }
 
-    def capture(
-        self, task: Task[P, R], args: Sequence[Any], kwargs: Mapping[str, Any]
-    ) -> tuple[TaskResult[P, R], Callable[[], object]]:
-        """Return a result without an id, and a function that enqueues the call with the current
-        arguments and sets the id. Raises at once what `enqueue` would raise for the arguments."""
-        self.app_task(task).new_job(*args, **kwargs)
+    def capture(self, task: AnyTask, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Callable[[], object]:
+        """Return a function that enqueues the call with the current arguments. Raises at once what
+        `enqueue` would raise for the arguments."""
         result = self._prepare(task, args, kwargs)
-        args = deepcopy(args)
-        kwargs = deepcopy(kwargs)
-        return result, lambda: self._store(result, args, kwargs)
+        at_once = self.app_task(task).using(enqueue_on_commit=False)
+        job = at_once.new_job(*args, **kwargs)
+        return lambda: self._enqueued(result, at_once.enqueue_job(job))
 
     def enqueue(self, task: Task[P, R], args: Any, kwargs: Any) -> TaskResult[P, R]:
         """Enqueue a job. Raises what `Task.enqueue` of quorker raises.
@@ -191,25 +197,30 @@ class QuorkerBackend(BaseTaskBackend):
             args: The positional arguments of the job.
             kwargs: The keyword arguments of the job.
         """
-        waits = self.options.get("enqueue_on_commit")
-        is_in_transaction = bool(databases_in_transaction())
-        if is_in_transaction and waits:
-            result, store = self.capture(task, args, kwargs)
-            after_open_transactions(store)
-            return result
-        if is_in_transaction and waits is None:
-            _warn_of_transaction(task.module_path, self.alias)
-        return self._store(self._prepare(task, args, kwargs), args, kwargs)
-
-    def _store(self, result: TaskResult[P, R], args: Any, kwargs: Any) -> TaskResult[P, R]:
+        result = self._prepare(task, args, kwargs)
         self.open_connection()
-        return self._enqueued(result, self.app_task(result.task).enqueue(*args, **kwargs).id)
+        registered = self.app_task(task)
+        if not (registered.options.enqueue_on_commit and (databases := transactions_to_await())):
+            return self._enqueued(result, registered.enqueue(*args, **kwargs))
+        operation = enqueueing(registered.call(*args, **kwargs), self.app)
+        defer(databases, self.app, f"{task.name}.aenqueue(...)", operation, self._await_commit(result))
+        return result
 
     async def aenqueue(self, task: Task[P, R], args: Any, kwargs: Any) -> TaskResult[P, R]:
         """Enqueue a job from async code, like `enqueue`."""
         result = self._prepare(task, args, kwargs)
         await self._aopen_connection()
-        return self._enqueued(result, (await self.app_task(task).aenqueue(*args, **kwargs)).id)
+        registered = self.app_task(task)
+        if not (registered.options.enqueue_on_commit and (databases := await atransactions_to_await())):
+            return self._enqueued(result, await registered.aenqueue(*args, **kwargs))
+        operation = enqueueing(registered.call(*args, **kwargs), self.app)
+        await adefer(databases, self.app, operation, self._await_commit(result))
+        return result
+
+    def _await_commit(self, result: AnyResult) -> Callable[[AnyHandle], object]:
+        """Make the result refuse to be used until the returned function has got its job."""
+        change(result, __class__=UncommittedResult)
+        return partial(self._enqueued, result)
 
     def _prepare(self, task: Task[P, R], args: Any, kwargs: Any) -> TaskResult[P, R]:
         """Create the result before the job is stored, because Django refuses arguments that are
@@ -222,8 +233,8 @@ class QuorkerBackend(BaseTaskBackend):
             self.app_task(task).new_job(*args, **kwargs)
             raise
 
-    def _enqueued(self, result: TaskResult[P, R], job_id: str) -> TaskResult[P, R]:
-        change(result, id=job_id)
+    def _enqueued(self, result: TaskResult[P, R], job: AnyHandle) -> TaskResult[P, R]:
+        change(result, __class__=TaskResult, id=job.id)
         task_enqueued.send(type(self), task_result=result)
         return result
 
@@ -237,17 +248,6 @@ class QuorkerBackend(BaseTaskBackend):
         """Read a result from async code, like `get_result`."""
         await self._aopen_connection()
         return result_of(await run_async(self.app, read_details(result_id)), self.alias)
-
-
-@cache  # The cache makes this warn only once for each task.
-def _warn_of_transaction(path: str, alias: str) -> None:
-    logger.warning(
-        "%s was enqueued inside a database transaction, so its job can start before the data is committed. "
-        "In the OPTIONS of the task backend %r, set 'enqueue_on_commit' to True to wait for the commit, "
-        "or to False to keep enqueuing at once",
-        path,
-        alias,
-    )
 
 
 def _mistake_in(options: Mapping[str, Any]) -> str:
@@ -277,11 +277,17 @@ def configured_backends() -> Iterator[QuorkerBackend]:
     return (backend for backend in task_backends.all() if isinstance(backend, QuorkerBackend))
 
 
-def open_connection_of(app: App) -> None:
-    """Open the connection that the settings describe for this App, if they describe one."""
+def open_connection_of(app: App) -> Gateway | None:
+    """Open the connection that the settings describe for this App, if they describe one. In a test,
+    return the store that takes its place."""
     for backend in configured_backends():
-        if backend.app is app:
+        if backend.app is app and backend.options.get("open"):
+            if is_django_test():
+                from quorker.testing.django_tests import gateway_of_test  # Only tests need this import.
+
+                return gateway_of_test(app)
             backend.open_connection()
+    return None
 
 
 def register_with(app: App, task: AnyTask) -> RegisteredTask:

@@ -23,6 +23,7 @@ from django.core.signals import request_finished
 
 from quorker.contrib.django.backend import configured_backends, opener_of
 from quorker.runtime.django_connections import close_django_connections
+from quorker.runtime.frameworks import is_django_test
 from quorker.runtime.unsupported import green_threads_problem
 from quorker_transport.loggers import get_logger
 from quorker_transport.machine import REAL, this_machine
@@ -42,7 +43,7 @@ def _on_request_finished(sender: object, **_: object) -> None:
     """`sender` is the handler's class, or None for a response of Django's test client."""
     if this_machine() is not REAL:  # A simulation connects the App and runs the workers itself.
         return
-    if os.getpid() in _starters or sender is None or _is_in_test() or _is_in_import():
+    if os.getpid() in _starters or sender is None or is_django_test() or _is_in_import():
         return
     thread = threading.Thread(target=_start, name="quorker-start", daemon=True)
     if _starters.setdefault(os.getpid(), thread) is thread:
@@ -57,14 +58,6 @@ def _is_in_import() -> bool:
         frame.f_code.co_name == "<module>" and frame.f_globals.get("__name__") != "__main__"
         for frame, _ in traceback.walk_stack(inspect.currentframe())
     )
-
-
-def _is_in_test() -> bool:
-    """Tests also reach the real handlers, through a live server or an HTTP library. Django's test
-    runner and pytest-django create `mail.outbox`."""
-    if "django.test" in sys.modules and hasattr(sys.modules.get("django.core.mail"), "outbox"):
-        return True
-    return "pytest" in sys.modules and "PYTEST_CURRENT_TEST" in os.environ
 
 
 def _start() -> None:

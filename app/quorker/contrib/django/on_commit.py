@@ -7,14 +7,14 @@ from copy import deepcopy
 from functools import partial
 from typing import Any, ParamSpec, TypeVar, cast, overload
 
-from django.db import connections, transaction
+from django.db import DEFAULT_DB_ALIAS, connections, transaction
 
 from quorker.client.gateway import refuse_blocking
 from quorker.contrib.commits import capture
 from quorker.contrib.django.backend import QuorkerBackend
 from quorker.contrib.django.tasks_api import AnyTask, Task
-from quorker.contrib.django.transactions import after_open_transactions
 from quorker.jobs import Call
+from quorker.runtime.django_transactions import after_commits, databases_in_transaction
 from quorker.tasks import RegisteredTask
 from quorker.tasks import Task as AppTask
 from quorker.values.aliases import Args, Kwargs
@@ -33,12 +33,15 @@ def enqueue_on_commit(task: Task[P, R] | AppTask[P, R] | Call[R], *args: P.args,
     rolls back. Outside of a transaction, enqueue it at once. `task` is a Django task or a task of
     an App. It can also be a call or a chain, without further arguments.
 
+    `enqueue` does the same by default. This function also waits for a task with
+    `enqueue_on_commit=False` or with another backend, and all hooks of filters run at the commit.
+
     If several databases have an open transaction, the job waits until all of them have committed.
     The job gets the values that the arguments have now. Raises `BadPayload` for wrong arguments at
     once. If the cluster is unreachable, the end of the `atomic` block raises `NotApplied` or
-    `Unknown`; your data is stored then, and Django skips the remaining commit callbacks.
+    `Unknown`; your data is stored then.
     """
-    after_open_transactions(_capture(task, args, kwargs))
+    _after(databases_in_transaction(), DEFAULT_DB_ALIAS, _capture(task, args, kwargs))
 
 
 @overload
@@ -57,7 +60,17 @@ def enqueue_on_commit_of(
     """
     if database not in connections:
         raise InvalidInput(f"there is no database {database!r}: DATABASES has {', '.join(connections)}")
-    transaction.on_commit(_capture(task, args, kwargs), using=database)
+    waits = database in databases_in_transaction()
+    _after([database] if waits else [], database, _capture(task, args, kwargs))
+
+
+def _after(open_databases: list[str], database: str, enqueue: Callable[[], object]) -> None:
+    if open_databases:
+        after_commits(open_databases, enqueue)
+    elif connections[database].in_atomic_block:  # This is the transaction of a `TestCase`.
+        enqueue()
+    else:  # Django calls it at once, or raises if the program manages its transactions by hand.
+        transaction.on_commit(enqueue, using=database)
 
 
 def _capture(task: AnyTask | RegisteredTask | Call[Any], args: Args, kwargs: Kwargs) -> Callable[[], object]:
@@ -69,5 +82,5 @@ def _capture(task: AnyTask | RegisteredTask | Call[Any], args: Args, kwargs: Kwa
     if isinstance(task, AppTask | Call):
         return capture(task, args, kwargs)
     if isinstance(backend := task.get_backend(), QuorkerBackend):
-        return backend.capture(task, args, kwargs)[1]
+        return backend.capture(task, args, kwargs)
     return partial(task.enqueue, *deepcopy(args), **deepcopy(kwargs))

@@ -50,6 +50,7 @@ class DjangoTaskOptions(TypedDict, total=False):
     ordered: Ordered | ArgumentKey | None
     debounce: Debounce | Duration | None
     expires: Duration | datetime | None
+    enqueue_on_commit: bool | None
     hide: Sequence[str]
     filters: Sequence[Filter]
 
@@ -59,9 +60,9 @@ def task_options(**options: Unpack[DjangoTaskOptions]) -> Callable[[Function], F
     `@task_options(retry=Retry(max=5), unique="receipt:{order_id}")`.
 
     It takes `timeout`, `retry`, `retention`, `unique`, `unique_for`, `unique_while`,
-    `concurrency`, `mutex`, `rate`, `tenant`, `ordered`, `debounce`, `expires`, `hide` and
-    `filters`. They override the options of the backend. Other backends, such as those for Django's
-    tests, do not use them.
+    `concurrency`, `mutex`, `rate`, `tenant`, `ordered`, `debounce`, `expires`,
+    `enqueue_on_commit`, `hide` and `filters`. They override the options of the backend. Other
+    backends, such as those for Django's tests, do not use them.
 
     Raises `TypeError` for an unknown option and `InvalidInput` for a wrong value.
     """

@@ -184,7 +184,7 @@ from quorker.contrib.django.outbox import Outbox
 from quorker.contrib.django_app import app
 
 outbox, invoice = Outbox(app), Path("/data/invoice")
-first_request._is_in_test = lambda: False  # as under `quorker sim replay`
+first_request.is_django_test = lambda: False  # as under `quorker sim replay`
 
 
 @app.task

@@ -15,10 +15,10 @@ from quorker.contrib.commits import as_call
 from quorker.contrib.django.backend import register_with
 from quorker.contrib.django.results import new_result
 from quorker.contrib.django.tasks_api import Task
-from quorker.contrib.django.transactions import databases_in_transaction
 from quorker.jobs import Call
 from quorker.outbox import POLL_SECONDS, REMEMBER_SECONDS, BaseOutbox
 from quorker.runtime.django_connections import without_pool
+from quorker.runtime.django_transactions import databases_in_transaction
 from quorker.tasks import Task as AppTask
 from quorker.values.checks import Duration
 from quorker.values.differences import warn_once

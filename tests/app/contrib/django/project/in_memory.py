@@ -5,8 +5,9 @@
 import asyncio
 import gc
 import os
+import sys
 import threading
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from datetime import timedelta
 
 import django
@@ -14,20 +15,39 @@ import pytest
 
 django.setup()
 
-from asgiref.sync import sync_to_async
+from asgiref.sync import async_to_sync, sync_to_async
 from django.apps import apps
-from django.core import checks
+from django.core import checks, mail
 from django.core.management import CommandError, call_command
 from django.db import connections, transaction
 from django.test import TestCase, override_settings
+from django.test.utils import setup_test_environment, teardown_test_environment
 from store.jobs import app
 from store.tasks import app_echo, async_echo, call_api, echo, price, report, send_receipt, task
 
-from quorker import NO_RETRY, App, BadPayload, BlockingCall, InvalidInput, NotConnected, Retry, TaskGroup
-from quorker.contrib.django import as_app_task, enqueue_on_commit, enqueue_on_commit_of, task_options
+from quorker import (
+    NO_RETRY,
+    App,
+    BadPayload,
+    BlockingCall,
+    Filter,
+    InvalidInput,
+    JobNotFound,
+    NotConnected,
+    Retry,
+    TaskGroup,
+    current_job,
+)
+from quorker.contrib.django import as_app_task, backend, enqueue_on_commit, enqueue_on_commit_of, task_options
 from quorker.contrib.django.apps import QuorkerConfig
 from quorker.contrib.django.management.commands.quorker import Command
-from quorker.contrib.django.tasks_api import InvalidTask, InvalidTaskBackend, task_backends, task_finished
+from quorker.contrib.django.tasks_api import (
+    InvalidTask,
+    InvalidTaskBackend,
+    task_backends,
+    task_enqueued,
+    task_finished,
+)
 from quorker.contrib.per_process_connection import PerProcessConnection
 from quorker.members.loopback_addresses import free_addresses
 from quorker_core.errors import ConfigurationError
@@ -236,7 +256,13 @@ def test_system_check_reports_wrong_options(options, said):
 # ---------------------------------------- the connection
 
 
-def test_missing_or_invalid_backend_option_named_open_is_explained():
+@pytest.fixture
+def outside_of_tests(monkeypatch):
+    """Hide pytest, so that the connection of the settings is used."""
+    monkeypatch.delitem(sys.modules, "pytest")
+
+
+def test_missing_or_invalid_backend_option_named_open_is_explained(outside_of_tests):
     with backend_with(app="store.jobs:app"), pytest.raises(NotConnected, match='the option "open"'):
         app_echo.enqueue(1)
     with (
@@ -274,7 +300,7 @@ async def take_lock():
         return held.fence
 
 
-def test_process_opens_one_shared_connection_whichever_call_comes_first(tmp_path):
+def test_process_opens_one_shared_connection_whichever_call_comes_first(tmp_path, outside_of_tests):
     first_uses = [
         lambda: in_threads(*[echo.enqueue, app_echo.enqueue] * 4),
         lambda: app_echo.enqueue(1),
@@ -298,6 +324,41 @@ def test_process_opens_one_shared_connection_whichever_call_comes_first(tmp_path
             for connection in opened:
                 connection.close()
         assert len(member.monitoring.jobs()) == 8 + 4 + 3 * len(first_uses)
+
+
+@pytest.mark.parametrize("number", [1, 2])
+def test_each_test_gets_an_empty_store_in_place_of_the_connection(number):
+    def refuse(_):
+        raise AssertionError("the test has opened the real connection")
+
+    with backend_with(app="store.jobs:app", open=refuse):
+        echo.enqueue(number)
+        asyncio.run(echo.aenqueue(number))
+        assert app_echo.enqueue(number).result() == number
+        assert (len(app.monitoring.jobs()), app.is_connected) == (3, False)
+
+
+def test_test_reaches_the_cluster_only_if_it_connects(tmp_path, outside_of_tests):
+    member = App("store")
+    with (
+        member.node(tmp_path, workers=0, profile="fast") as node,
+        backend_with(app="store.jobs:app", open=lambda app: app.connect(node.address)),
+    ):
+        backend._connections.clear()
+        mail.get_connection("django.core.mail.backends.locmem.EmailBackend")  # creates mail.outbox
+        echo.enqueue("before the tests")
+        setup_test_environment()
+        try:
+            for _ in range(2):
+                mail.outbox = []  # as Django does before each test
+                echo.enqueue("of a test")
+                assert len(app.monitoring.jobs()) == 1
+            with app.connect(node.address):
+                echo.enqueue("on purpose")
+        finally:
+            teardown_test_environment()
+            backend._connections.clear()
+        assert len(member.monitoring.jobs()) == 2
 
 
 def query_and_lose_the_connection():
@@ -420,33 +481,25 @@ def test_wrong_uses_of_on_commit_are_explained(quorker):
         asyncio.run(in_async_view())
 
 
-@pytest.fixture
-def waits_for_commits():
-    with backend_with(app="store.jobs:app", enqueue_on_commit=True):
-        yield
-
-
 @task
 def index(rows):
     return rows
 
 
-def test_on_commit_option_makes_a_plain_enqueue_wait_for_all_commits(quorker, waits_for_commits):
+def test_plain_enqueue_waits_for_all_commits(quorker):
     """Packages such as Wagtail enqueue from `post_save`, inside the transaction of their view."""
     rows = [1]
     with transaction.atomic("orders"):
         with transaction.atomic():
             result = index.enqueue(rows)
             rows.append(2)
-        assert (result.id, quorker.jobs()) == ("", [])
+        assert quorker.jobs() == []
     quorker.drain()
     result.refresh()
     assert result.return_value == [1]
 
 
-def test_on_commit_option_drops_the_jobs_of_a_rollback_and_refuses_bad_calls_early(
-    quorker, waits_for_commits
-):
+def test_rollback_drops_the_jobs_and_bad_calls_are_refused_early(quorker):
     with transaction.atomic():
         with suppress(KeyError), transaction.atomic():
             index.enqueue(1)
@@ -458,23 +511,197 @@ def test_on_commit_option_drops_the_jobs_of_a_rollback_and_refuses_bad_calls_ear
     assert arguments(quorker) == [2, 3]
 
 
-def test_named_database_takes_precedence_over_the_on_commit_option(quorker, waits_for_commits):
+def test_named_database_takes_precedence_over_other_transactions(quorker):
     with transaction.atomic():
         with transaction.atomic("orders"):
             enqueue_on_commit_of("orders", index, 1)
         assert arguments(quorker) == [1]
 
 
-@pytest.mark.parametrize(("options", "warnings"), [({"enqueue_on_commit": False}, 0), ({}, 1)])
-def test_enqueue_in_a_transaction_warns_once_unless_the_on_commit_option_is_set(
-    quorker, caplog, options, warnings
-):
-    with backend_with(app="store.jobs:app", **options):
-        index.enqueue(0)
-        assert not caplog.records
+def in_batch(value):
+    with app.batch("one") as batch:
+        return app_echo.using(batch=batch).enqueue(value)
+
+
+async def in_async_batch(value):
+    async with app.batch("one") as batch:
+        return await app_echo.using(batch=batch).aenqueue(value)
+
+
+WAYS = {
+    "django": lambda value, _: echo.enqueue(value),
+    "app": lambda value, _: app_echo.enqueue(value),
+    "call": lambda value, _: app_echo.call(value).enqueue(),
+    "many": lambda value, _: app.enqueue_many([app_echo.call(value)])[0],
+    "then": lambda value, first: first.then(app_echo.call(value)),
+    "batch": lambda value, _: in_batch(value),
+    "async django": lambda value, _: async_to_sync(echo.aenqueue)(value),
+    "async app": lambda value, _: async_to_sync(app_echo.aenqueue)(value),
+    "async call": lambda value, _: async_to_sync(app_echo.call(value).aenqueue)(),
+    "async many": lambda value, _: async_to_sync(app.aenqueue_many)([app_echo.call(value)])[0],
+    "async then": lambda value, first: async_to_sync(first.athen)(app_echo.call(value)),
+    "async batch": lambda value, _: async_to_sync(in_async_batch)(value),
+}
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_every_way_to_enqueue_follows_the_transaction(quorker, way):
+    first = app_echo.enqueue("first")
+    with suppress(KeyError), transaction.atomic():
+        lost = WAYS[way]("rolled back", first)
+        raise KeyError
+    with transaction.atomic():
+        job = WAYS[way]("committed", first)
+        assert (arguments(quorker), job == lost, "waits for a commit" in repr(job)) == (
+            ["first"],
+            False,
+            True,
+        )
+        with pytest.raises(InvalidInput, match="only if and when its database transaction commits"):
+            _ = job.id
+    assert (arguments(quorker), job.id) == (["first", "committed"], quorker.jobs()[1].id)
+    with pytest.raises(InvalidInput, match="does not exist yet"):
+        _ = lost.id
+
+
+def test_nothing_of_a_job_can_be_used_before_the_commit(quorker):
+    with transaction.atomic():
+        job, result = app_echo.using(unique="key").enqueue(1), echo.enqueue(2)
+        (same,) = app.enqueue_many([app_echo.using(unique="key").call(1)])
+        with app.batch("one", then=app_echo.call("last")) as batch:
+            member = batch.add(app_echo.call(3))
+        callback, by_handle = batch.callbacks[0], {job: "found"}
+        uses = [job.result, job.cancel, member.state, callback.state, batch.counts, result.refresh]
+        uses += [lambda: job.existed, lambda: result.return_value, lambda: app.results([job])]
+        uses += [lambda: job.then(app_echo.call(4)), lambda: app_echo.using(after=job)]
+        uses += [lambda: app_echo.using(batch=batch).enqueue(5), lambda: app_echo.using(after=batch)]
+        for use in uses:
+            with pytest.raises(InvalidInput, match=r"transaction\.on_commit"):
+                use()
+        assert app.enqueue_many([]) == []
+    assert (job.existed, same.existed, by_handle[same]) == (False, True, "found")
+    assert (job.result(), batch.results(), callback.result()) == (1, [3], "last")
+
+
+def test_large_batch_is_deferred_as_a_whole(quorker):
+    for commits in (False, True):
         with transaction.atomic():
-            assert index.enqueue(1).id != index.enqueue(2).id
-    assert caplog.text.count("index was enqueued inside a database transaction") == warnings
+            with app.batch("large") as batch:
+                for number in range(1001):
+                    batch.add(app_echo.call(number))
+            transaction.set_rollback(not commits)
+    assert (len(batch.members()), len(quorker.jobs(task="app_echo"))) == (1001, 1001)
+
+
+orphan = app_echo.using(after="0000000000ZZZ")
+
+
+def test_failed_enqueue_is_raised_after_the_other_jobs_and_callbacks(quorker, caplog):
+    @transaction.atomic
+    def view():
+        orphan.enqueue(1)
+        transaction.on_commit(lambda: called.append(arguments(quorker)))
+        enqueue_on_commit(orphan, 2)
+        echo.enqueue(3)
+        transaction.on_commit(lambda: called.append(arguments(quorker)))
+
+    called = []
+    with pytest.raises(JobNotFound, match="transaction has committed"):
+        view()
+    assert (called, caplog.text.count("a further job or callback")) == ([[], [3]], 1)
+
+
+def test_callback_that_fails_drops_no_job(quorker):
+    with pytest.raises(ZeroDivisionError), transaction.atomic():
+        _ = transaction.on_commit(lambda: 1 / 0), app_echo.enqueue(1)
+    assert arguments(quorker) == [1]
+
+
+def test_filters_see_the_state_of_the_call_and_can_refuse_it_before_the_commit():
+    class Stamp(Filter):
+        def enqueuing(self, call):
+            call.change(tenant=tenants.pop())
+
+        def enqueued(self, call):
+            ids.append(call.job_id)
+
+    tenants, ids, other = ["acme"], [], App("other")
+    stamped = other.task(filters=[Stamp()])(plain_function)
+    with other.testing():
+        with transaction.atomic():
+            job = stamped.enqueue(1)
+            with pytest.raises(IndexError):
+                stamped.enqueue(2)
+            assert ids == [""]
+        assert (ids, other.monitoring.job(job.id).summary.tenant) == (["", job.id], "acme")
+
+
+def test_signal_is_sent_at_the_commit(quorker):
+    def receive(task_result, **_):
+        ids.append(task_result.id)
+
+    ids = []
+    task_enqueued.connect(receive)
+    with transaction.atomic():
+        result = echo.enqueue(1)
+        assert ids == []
+    assert ids == [result.id]
+
+
+def test_durable_body_enqueues_at_once_and_its_step_at_the_commit():
+    other = App("other", runs_in="thread")
+    child = other.task(plain_function)
+
+    @other.step
+    def in_step():
+        with suppress(KeyError), transaction.atomic():
+            child.enqueue("rolled back")
+            raise KeyError
+        child.enqueue("of the step")
+
+    @other.task(durable=True)
+    def parent():
+        with transaction.atomic():
+            job_id = child.enqueue("of the body").id
+            in_step()
+        current_job.sleep(5)
+        return job_id
+
+    with other.testing() as quorker:
+        job = parent.enqueue()
+        quorker.run(minutes=1)
+        children = quorker.jobs(task="plain_function")
+        assert [each.args for each in children] == [("of the body",), ("of the step",)]
+        assert job.result() == children[0].id
+
+
+@task
+@task_options(enqueue_on_commit=False)
+def audit(value):
+    return value
+
+
+def test_user_can_ask_to_enqueue_at_once(quorker):
+    at_once = app_echo.using(enqueue_on_commit=False)
+    with transaction.atomic():
+        assert audit.enqueue(1).id
+        assert at_once.enqueue(2).id
+        assert app.enqueue_many([at_once.call(3).then(at_once.call(4))])[0].id
+        with backend_with(app="store.jobs:app", enqueue_on_commit=False):
+            assert index.enqueue(5).id
+        app_echo.call("waits").then(at_once.call("waits too")).enqueue()
+        enqueue_on_commit(at_once, "waits")
+        transaction.set_rollback(True)
+    assert arguments(quorker) == [1, 2, 3, 4, 5]
+
+
+def test_database_without_autocommit_is_refused(quorker, monkeypatch):
+    connection = connections["orders"]
+    connection.close()
+    monkeypatch.setitem(connection.settings_dict, "AUTOCOMMIT", False)
+    with transaction.atomic("orders"), pytest.raises(ConfigurationError, match="if AUTOCOMMIT is False"):
+        app_echo.enqueue(1)
+    connection.close()
 
 
 def test_enqueue_on_commit_option_must_be_a_boolean():
@@ -500,6 +727,44 @@ class TestInsideDjangosTestCase(TestCase):
             with self.captureOnCommitCallbacks(execute=True), transaction.atomic():
                 enqueue_on_commit(echo, 1)
             assert arguments(quorker) == [1]
+
+    def test_end_of_the_outermost_block_counts_as_the_commit(self):
+        for savepoint in (True, False):
+            with app.testing() as quorker, ExitStack() as commit_callbacks:
+                commit_callbacks.enter_context(self.captureOnCommitCallbacks(execute=True))
+                with transaction.atomic(savepoint=savepoint):
+                    transaction.on_commit(lambda: app_echo.enqueue("callback"))
+                    with transaction.atomic():
+                        result = echo.enqueue(1)
+                    with suppress(KeyError), transaction.atomic():
+                        echo.enqueue("rolled back")
+                        raise KeyError
+                    enqueue_on_commit(app_echo, 2)
+                    assert quorker.jobs() == []
+                enqueue_on_commit(app_echo, 3)
+                assert (arguments(quorker), result.id) == ([1, 2, 3], quorker.jobs()[0].id)
+                commit_callbacks.close()
+                assert arguments(quorker) == [1, 2, 3, "callback"]
+
+    def test_block_that_fails_enqueues_nothing(self):
+        with app.testing() as quorker, self.captureOnCommitCallbacks(execute=True):
+            for savepoint in (True, False):
+                with suppress(KeyError), transaction.atomic(savepoint=savepoint):
+                    echo.enqueue("rolled back")
+                    raise KeyError
+                assert transaction.get_rollback() is not savepoint
+            transaction.set_rollback(False)
+            with transaction.atomic(savepoint=False):
+                echo.enqueue(1)
+            assert arguments(quorker) == [1]
+
+    def test_failed_enqueue_is_raised_at_the_end_of_the_block(self):
+        with app.testing() as quorker:
+            with pytest.raises(JobNotFound), transaction.atomic():
+                _ = orphan.enqueue(1), app_echo.enqueue(2)
+            with transaction.atomic():
+                app_echo.enqueue(3)
+            assert arguments(quorker) == [2, 3]
 
 
 # ---------------------------------------- chains and task groups

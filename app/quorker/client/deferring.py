@@ -1,0 +1,121 @@
+"""Defers an enqueue until Django's open database transactions have committed.
+
+The operation begins at once, and is paused before its first request. So the checks and the
+`enqueuing` hooks of filters see the caller's state, and their errors can still roll the transaction
+back. The commit resumes the operation, and a rollback abandons it.
+
+The body of a durable task is never deferred, because its enqueue is stored together with its step
+record (guarantee W2).
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Sequence
+from contextvars import copy_context
+from functools import partial
+from typing import TypeVar
+
+from quorker.body_scope import current_body
+from quorker.client.gateway import async_library
+from quorker.client.operations import (
+    Operation,
+    OperationHost,
+    OperationRequest,
+    run_async,
+    run_operation_sync,
+    run_sync,
+)
+from quorker.filters import CallHooks
+from quorker.runtime.django_transactions import (
+    after_commits,
+    databases_in_transaction,
+    is_called_by_sync_code,
+)
+from quorker_core.errors import InvalidInput
+
+T = TypeVar("T")
+
+
+def transactions_to_await() -> Sequence[str]:
+    """Return the databases for whose commits an enqueue of sync code must wait."""
+    return databases_in_transaction() if "django.db" in sys.modules and current_body.get() is None else ()
+
+
+async def atransactions_to_await() -> Sequence[str]:
+    """Like `transactions_to_await`, for async code."""
+    if "django.db" not in sys.modules or current_body.get() is not None:
+        return ()
+    if not is_called_by_sync_code() or async_library() != "asyncio":
+        return ()
+    try:
+        found: list[str] = await sys.modules["asgiref.sync"].sync_to_async(databases_in_transaction)()
+    except RuntimeError:  # This code has outlived the call of `async_to_sync`.
+        return ()
+    return found
+
+
+def defer(
+    databases: Sequence[str],
+    host: OperationHost,
+    instead: str,
+    operation: Operation[T],
+    done: Callable[[T], object],
+) -> None:
+    """Finish the operation when the databases have committed, and give its value to `done`."""
+    rest = run_sync(host, instead, _until_first_request(operation))
+    context = copy_context()
+    after_commits(databases, lambda: done(context.run(lambda: run_operation_sync(rest, host.gateway()))))
+
+
+async def adefer(
+    databases: Sequence[str], host: OperationHost, operation: Operation[T], done: Callable[[T], object]
+) -> None:
+    """Like `defer`, for async code. The rest runs on an event loop too, as async hooks need."""
+    rest = await run_async(host, _until_first_request(operation))
+    asgiref = sys.modules["asgiref.sync"]
+
+    async def finish() -> T:
+        return await run_async(host, rest)
+
+    await asgiref.sync_to_async(after_commits)(databases, lambda: done(asgiref.async_to_sync(finish)()))
+
+
+def not_committed(what: str) -> InvalidInput:
+    """Return the error for using the id or the result of a deferred enqueue too early."""
+    return InvalidInput(
+        f"{what} does not exist yet: it is enqueued only if and when its database transaction commits. Use it "
+        f"after the atomic block or in transaction.on_commit(...), and write a chain as "
+        f"first.call(...).then(second).enqueue(). A task with enqueue_on_commit=False is enqueued at once, even if "
+        f"the transaction then rolls back"
+    )
+
+
+def _until_first_request(operation: Operation[T]) -> Operation[Operation[T]]:
+    """Run the first hooks of an operation that makes a request, and return the rest of it."""
+    request = next(operation)
+    while isinstance(request, CallHooks):
+        request = (yield from _passed_on(operation, request))()
+    return _resumed(operation, request)
+
+
+def _resumed(operation: Operation[T], request: OperationRequest) -> Operation[T]:
+    while True:
+        step = yield from _passed_on(operation, request)
+        try:
+            request = step()
+        except StopIteration as end:
+            value: T = end.value
+            return value
+
+
+def _passed_on(
+    operation: Operation[T], request: OperationRequest
+) -> Operation[Callable[[], OperationRequest]]:
+    """Yield a request, and return a function that gives its answer or error to the operation."""
+    try:
+        return partial(operation.send, (yield request))
+    except GeneratorExit:
+        raise
+    except BaseException as error:  # noqa: BLE001  # raised again inside the operation
+        return partial(operation.throw, error)

@@ -491,7 +491,7 @@ async def test_worker_relays_while_its_slots_are_busy_and_after_an_outage(
     monkeypatch.setattr(relay, "PAUSE_SECONDS", 0.01)
     monkeypatch.setattr(relay, "SUMMARY_SECONDS", 0)
     add(note.call("newer"), note.call("bad"))
-    sql("update quorker_outbox set version = 2, added_ms = added_ms - 60000 where id = 1")
+    sql("update quorker_outbox set version = 3, added_ms = added_ms - 60000 where id = 1")
     sql("update quorker_outbox set problem = 'bad', added_ms = 1 where id = 2")
     sql("alter table quorker_outbox rename to away")
     async with serve(app, workers=1, grace=0) as connection:
@@ -510,7 +510,7 @@ async def test_worker_relays_while_its_slots_are_busy_and_after_an_outage(
         < found["quorker_outbox_last_check_timestamp_seconds"] / 2
     )
     assert found["quorker_outbox_set_aside_rows"] == 1
-    assert "some have version 2" in caplog.text
+    assert "some have version 3" in caplog.text
 
 
 @pytest.mark.trio

@@ -104,12 +104,17 @@ def _commit(connection: Any, run_callbacks: Callable[[], object]) -> None:
 def _watch(connection: Any) -> None:
     depth = _own_blocks(connection)
     if depth == len(connection.atomic_blocks):
-        run_callbacks = partial(type(connection).run_and_clear_commit_hooks, connection)
+        run_callbacks = partial(_unwrapped(connection).run_and_clear_commit_hooks, connection)
         connection.run_and_clear_commit_hooks = partial(_commit, connection, run_callbacks)
         return
     connection.savepoint_ids[-depth] = _Outermost(connection.savepoint_ids[-depth] or _NO_SAVEPOINT)
     connection.savepoint_commit = partial(_release_in_test, connection)
     connection.savepoint_rollback = partial(_roll_back_in_test, connection)
+
+
+def _unwrapped(connection: object) -> Any:
+    """Return the class, which has Django's own methods."""
+    return type(connection)
 
 
 def _own_blocks(connection: Any) -> int:
@@ -130,14 +135,14 @@ class _Outermost(str):
 
 def _release_in_test(connection: Any, savepoint: str) -> None:
     if savepoint != _NO_SAVEPOINT:
-        type(connection).savepoint_commit(connection, savepoint)
+        _unwrapped(connection).savepoint_commit(connection, savepoint)
     if isinstance(savepoint, _Outermost):
         _commit(connection, lambda: None)  # Other callbacks wait for `captureOnCommitCallbacks`.
 
 
 def _roll_back_in_test(connection: Any, savepoint: str) -> None:
     if savepoint != _NO_SAVEPOINT:
-        type(connection).savepoint_rollback(connection, savepoint)
+        _unwrapped(connection).savepoint_rollback(connection, savepoint)
         return
     connection.needs_rollback = True
     connection.run_on_commit = [each for each in connection.run_on_commit if savepoint not in each[0]]

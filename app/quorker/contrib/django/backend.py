@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from functools import cached_property, partial
+from functools import cached_property
 from typing import Any, Final, ParamSpec, TypeVar, cast
 
 from django.core.checks import CheckMessage, Error
@@ -220,7 +220,7 @@ class QuorkerBackend(BaseTaskBackend):
     def _await_commit(self, result: AnyResult) -> Callable[[AnyHandle], object]:
         """Make the result refuse to be used until the returned function has got its job."""
         change(result, __class__=UncommittedResult)
-        return partial(self._enqueued, result)
+        return lambda job: self._enqueued(result, job)
 
     def _prepare(self, task: Task[P, R], args: Any, kwargs: Any) -> TaskResult[P, R]:
         """Create the result before the job is stored, because Django refuses arguments that are

@@ -113,14 +113,16 @@ class UncommittedResult(TaskResult):  # type: ignore[type-arg]  # It is not gene
     """A result has this class while its job waits for the commit of a database transaction."""
 
     __slots__ = ()
-    __eq__ = object.__eq__
+
+    def __eq__(self, other: object) -> bool:
+        return self is other
 
     def __repr__(self) -> str:
         return "TaskResult(<waits for a commit>)"
 
     def __getattribute__(self, name: str) -> Any:
         if name in ("id", "return_value"):
-            raise not_committed(f"the job of {self.task.module_path}")
+            raise not_committed("the job of this result")
         return super().__getattribute__(name)
 
 

@@ -8,6 +8,7 @@ import os
 import sys
 import threading
 from contextlib import ExitStack, suppress
+from contextvars import copy_context
 from datetime import timedelta
 
 import django
@@ -22,6 +23,7 @@ from django.core.management import CommandError, call_command
 from django.db import connections, transaction
 from django.test import TestCase, override_settings
 from django.test.utils import setup_test_environment, teardown_test_environment
+from opentelemetry.sdk.trace import TracerProvider
 from store.jobs import app
 from store.tasks import app_echo, async_echo, call_api, echo, price, report, send_receipt, task
 
@@ -50,6 +52,7 @@ from quorker.contrib.django.tasks_api import (
 )
 from quorker.contrib.per_process_connection import PerProcessConnection
 from quorker.members.loopback_addresses import free_addresses
+from quorker.telemetry.tracing import Tracing
 from quorker_core.errors import ConfigurationError
 
 both_kinds = pytest.mark.parametrize("either", [echo, app_echo], ids=["django", "app"])
@@ -634,6 +637,41 @@ def test_filters_see_the_state_of_the_call_and_can_refuse_it_before_the_commit()
                 stamped.enqueue(2)
             assert ids == [""]
         assert (ids, other.monitoring.job(job.id).summary.tenant) == (["", job.id], "acme")
+
+
+def test_rollback_leaves_no_span_behind():
+    other, tracing = App("other"), Tracing(TracerProvider())
+    traced = other.task(filters=[tracing])(plain_function)
+    with other.testing(), transaction.atomic():
+        traced.enqueue(1)
+        assert len(tracing._enqueuing) == 1
+        transaction.set_rollback(True)
+    gc.collect()
+    assert not tracing._enqueuing
+
+
+def test_async_hook_of_a_deferred_aenqueue_runs_at_the_commit():
+    class Note(Filter):
+        async def enqueued(self, call):
+            ids.append(call.job_id)
+
+    ids, other = [], App("other")
+    noted = other.task(filters=[Note()])(plain_function)
+    with other.testing(), transaction.atomic():
+        job = async_to_sync(noted.aenqueue)(1)
+    assert ids == [job.id]
+
+
+def test_async_code_that_outlives_its_sync_caller_enqueues_at_once(quorker):
+    async def get_context():
+        return copy_context()
+
+    async def under_server():
+        loop = asyncio.get_running_loop()
+        context = await sync_to_async(async_to_sync(get_context))()
+        return await loop.create_task(app_echo.aenqueue(1), context=context)
+
+    assert asyncio.run(under_server()).id
 
 
 def test_signal_is_sent_at_the_commit(quorker):

@@ -35,7 +35,7 @@ from quorker_core.errors import ConfigurationError, InvalidInput, QuorkerError
 from quorker_core.frozen import record
 from quorker_core.jobs.commands.bounds import RESULT_BYTES_MAX
 from quorker_core.jobs.commands.catalogue import JobGrant, NewJob
-from quorker_core.jobs.commands.new_job import HIDDEN_HEADER
+from quorker_core.jobs.commands.new_job import HIDDEN_HEADER, UNIQUE_HEADER
 from quorker_core.jobs.queries.hidden_keys import SHOWS_UNIQUE
 from quorker_core.packing import UserValue
 from quorker_transport.loggers import get_logger
@@ -166,7 +166,12 @@ class Enqueuing:
             found["batch_id"] = batch.id  # This raises if the batch is still collecting jobs.
         kept = tuple([pair for pair in self.job.headers if is_own_header(pair[0])])
         if "retry_headers" in found:
-            kept = found.pop("retry_headers") + tuple([pair for pair in kept if pair[0] == HIDDEN_HEADER])
+            others = [pair for pair in kept if pair[0] in (HIDDEN_HEADER, UNIQUE_HEADER)]
+            kept = (*found.pop("retry_headers"), *others)
+        if found.get("unique_key") and UNIQUE_HEADER not in dict(kept):
+            kept += ((UNIQUE_HEADER, self.task),)
+        elif found.get("unique_key") == "":
+            kept = tuple([pair for pair in kept if pair != (UNIQUE_HEADER, self.task)])
         if "unique_key" in found:  # The new key may contain a hidden argument.
             kept = tuple([(name, text.replace(f" {SHOWS_UNIQUE}", "")) for name, text in kept])
         own = found.pop("headers", tuple(self.headers.items()))

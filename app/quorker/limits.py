@@ -264,7 +264,7 @@ def debounced(job: NewJob, debounce: Debounce) -> NewJob:
     if not job.unique_key:
         raise InvalidInput(
             f"task {job.task} has debounce= without a unique key, which says which calls are merged: "
-            f'add a key such as unique="{job.task}:{{argument}}"'
+            f'add a key such as unique="{{argument}}"'
         )
     if job.delay_ms or job.at_wt is not None or job.parent_id:
         raise InvalidInput(
@@ -304,15 +304,17 @@ def checked_key(what: str, key: str) -> str:
 
 class KeyMaker:
     """Builds a unique key or limit key from the arguments of each call. `what` names the key in
-    errors. Raises `InvalidInput` for a format string with an unknown argument."""
+    errors. With a `salt`, secrets become digests. Raises `InvalidInput` for a format string with an
+    unknown argument."""
 
-    def __init__(self, what: str, task: str, key: ArgumentKey, signature: inspect.Signature) -> None:
+    def __init__(
+        self, what: str, task: str, key: ArgumentKey, signature: inspect.Signature, salt: str = ""
+    ) -> None:
         self.what = what
         self.task = task
         self.key = key
         self.signature = signature
-        # Equal unique keys drop a job, whereas equal limit keys only make it wait.
-        self._for_key = partial(in_fixed_order, salt=task) if what == "unique key" else in_fixed_order
+        self._for_key = partial(in_fixed_order, salt=salt) if salt else in_fixed_order
         parameters = signature.parameters.values()
         self._positional = [each.name for each in positional(signature)]
         self._defaults = {each.name: each.default for each in parameters if each.default is not each.empty}

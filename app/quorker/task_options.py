@@ -36,11 +36,14 @@ class JobOptions(TypedDict, total=False):
     """How long the job is kept after it succeeded or was deleted. Default: a day. A dict sets a
     time for each final state: `{"Succeeded": 3600, "Failed": 30 * 86400}`."""
     unique: ArgumentKey | None
-    """A key that only one unfinished job can have. Enqueueing another job with the same key returns
-    the existing job. The key can be a format string such as `"sync:{user_id}"`, or a function that
-    gets all arguments and returns the key. A format string can also name a part of an argument, as
-    in `"{order[id]}"`. Values that print differently, such as `1` and `1.0`, give different
-    keys."""
+    """A key that only one unfinished job of the same task and tenant can have. Enqueueing another
+    job with the same key returns the existing job. The key can be a format string such as
+    `"sync:{user_id}"`, or a function that gets all arguments and returns the key. A format string
+    can also name a part of an argument, as in `"{order[id]}"`. Values that print differently, such
+    as `1` and `1.0`, give different keys."""
+    unique_group: str | None
+    """Tasks that name the same group share their `unique` keys, so `enqueue` may return the job of
+    another task. Tenants never share keys. Default: the name of the task."""
     tenant: ArgumentKey | None
     """The customer for whom the job runs. Tenants take turns. A task can derive the tenant from
     its arguments, as in `"{customer}"`. Default: the tenant of the running job that enqueues

@@ -31,7 +31,7 @@ OWN = {
     "unique_for": 60, "unique_while": "queued", "tenant": "own", "concurrency": 2, "mutex": True, "rate": "1/s",
     "ordered": "own", "debounce": 60, "expires": 60, "delay": 60, "at": datetime(2030, 1, 1, tzinfo=UTC),
     "after": JOB_ID, "on": "any", "batch": JOB_ID, "tags": ["own"], "headers": {"own": "1"}, "hide": ["user"],
-    "enqueue_timeout": 60, "enqueue_on_commit": False,
+    "enqueue_timeout": 60, "enqueue_on_commit": False, "unique_group": "own",
 }  # fmt: skip
 """The value that the task has before an entrance overrides it."""
 BESIDE = {name: {"unique": "key"} for name in ("unique_for", "unique_while", "debounce")}

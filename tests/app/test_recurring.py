@@ -78,7 +78,7 @@ def test_recurring_decorator_registers_a_function_as_a_task_with_a_schedule(app:
     assert (command.every_ms, command.misfire, command.grace_ms) == (0, "once", 60_000)
     assert (command.job.task, command.job.queue, command.job.timeout_ms) == ("nightly", "reports", 9000)
     assert (command.job.tags, command.job.unique_key) == (("night",), "nightly")
-    assert command.job.headers == (("quorker-managed", "test"),)
+    assert command.job.headers == (("quorker-unique-group", "nightly"), ("quorker-managed", "test"))
 
 
 def test_one_task_can_have_several_schedules(app: App) -> None:

@@ -5,11 +5,16 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from pydantic import BaseModel, SecretStr
 
-from quorker import App
+from quorker import App, Enqueuing, Retry, current_job
 from quorker.testing import AppUnderTest
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands import bounds
+
+
+class Login(BaseModel):
+    token: SecretStr
 
 
 def key_of(task: Any, *args: Any, **kwargs: Any) -> str:
@@ -150,3 +155,80 @@ def test_too_long_key_is_refused(app: App) -> None:
 
     with pytest.raises(InvalidInput, match=r"unique key has 1000 characters: .* 1 to 512"):
         t.enqueue("y" * 1000)
+
+
+def test_key_belongs_to_its_task_and_tenant(app: App, quorker: AppUnderTest) -> None:
+    @app.task(unique="{user}")
+    def welcome(user: int) -> str:
+        return "welcome"
+
+    @app.task(unique="{user}")
+    def invoice(user: int) -> str:
+        return f"invoice of {current_job.tenant} with {current_job.headers}"
+
+    calls = [welcome.call(7), *[invoice.using(tenant=name).call(7) for name in ("acme", "bakery")]]
+    jobs = [call.enqueue() for call in calls]
+    assert app.enqueue_many(calls) == jobs
+    quorker.drain()
+    assert [job.result() for job in jobs] == [
+        "welcome",
+        "invoice of acme with {}",
+        "invoice of bakery with {}",
+    ]
+
+
+def test_group_shares_a_key_even_if_it_has_a_secret(app: App, quorker: AppUnderTest) -> None:
+    @app.task(unique="{login.token}", unique_group="sync")
+    def pull(login: Login) -> None: ...
+
+    @app.task(unique="{login.token}")
+    def push(login: Login) -> None: ...
+
+    login = Login(token=SecretStr("a"))
+    first = pull.enqueue(login)
+    assert push.using(unique_group="sync").enqueue(login) == first
+    assert first not in (push.enqueue(login), pull.using(tenant="acme").enqueue(login))
+
+
+def test_find_job_asks_for_more_only_if_the_key_is_ambiguous(app: App, quorker: AppUnderTest) -> None:
+    @app.task(unique="{number}", name="render")
+    def render(number: int) -> None: ...
+
+    acme = render.using(tenant="acme").enqueue(1)
+    assert (app.find_job(unique="1"), app.find_job(unique="1", tenant="bakery")) == (acme, None)
+    bakery = render.using(tenant="bakery").enqueue(1)
+    with pytest.raises(InvalidInput, match=r"several jobs hold.*tenant='bakery'"):
+        app.find_job(unique="1")
+    assert app.find_job(unique="1", task="render", tenant="bakery") == bakery
+
+
+def test_key_keeps_its_scope_in_a_filter(app: App) -> None:
+    @app.task
+    def mail() -> None: ...
+
+    for task in (mail, mail.using(unique="old"), mail.using(unique_group="letters")):
+        call = Enqueuing(task.new_job(), task)
+        call.change(unique="new")
+        call.change(retry=Retry(max=1))
+        assert call.job == task.using(unique="new", retry=Retry(max=1)).new_job()
+
+
+def test_bodies_batches_and_schedules_scope_their_keys(app: App, quorker: AppUnderTest) -> None:
+    @app.task(unique="key")
+    def leaf() -> None: ...
+
+    @app.task(unique="key", durable=True)
+    def flow() -> str:
+        return leaf.enqueue().id
+
+    @app.task(unique="key")
+    def other() -> None: ...
+
+    parent = flow.using(tenant="acme").enqueue()
+    waiting = leaf.using(delay="1h").enqueue()
+    with app.batch("import") as batch:
+        other.using(batch=batch).enqueue()
+    app.schedules.set("tick", leaf.using(tenant="bakery").call(), every="1h")
+    assert app.schedules.trigger("tick") != waiting
+    quorker.drain()
+    assert parent.result() not in (parent.id, waiting.id)

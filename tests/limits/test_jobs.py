@@ -11,7 +11,7 @@ from quorker.values import failure, payload
 from quorker.values.folders import LARGE_BYTES_MAX
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands import bounds, job_log
-from quorker_core.jobs.commands.new_job import HIDDEN_HEADER
+from quorker_core.jobs.commands.new_job import HIDDEN_HEADER, UNIQUE_HEADER
 from quorker_core.jobs.records.limits import STATES_MAX
 from quorker_core.jobs.schedules import commands as schedules
 from quorker_core.jobs.steps.commands import STEP_BYTES_MAX, STEP_RECORDS_MAX, UNREAD_SIGNALS_MAX
@@ -185,8 +185,8 @@ def test_weight_of_a_tenant(app, echo, quorker):
 
 # With these options, quorker adds as many headers of its own as it can.
 RETRY = Retry(delays=lambda number: 1, on=[OSError], not_on=[FileNotFoundError])
-DEMANDING = {"retry": RETRY, "hide": ["value"], "durable": True}
-JOB_HEADERS_MAX = bounds.HEADERS_MAX - len((*RETRY.headers(), HIDDEN_HEADER))
+DEMANDING = {"retry": RETRY, "hide": ["value"], "durable": True, "unique": "{value}"}
+JOB_HEADERS_MAX = bounds.HEADERS_MAX - len((*RETRY.headers(), HIDDEN_HEADER, UNIQUE_HEADER))
 RECURRING_HEADERS_MAX = JOB_HEADERS_MAX - len((*schedules.OWN_HEADERS, recurring.MANAGED))
 
 

@@ -52,7 +52,9 @@ class EnqueueOptions:
     ] = None
     job_timeout: Annotated[DurationOption, option("Stop each attempt after this time.")] = None
     retries: Annotated[int | None, option("Retries after the first attempt; 0 for none.")] = None
-    unique: Annotated[str | None, option("Key that only one unfinished job may have.")] = None
+    unique: Annotated[
+        str | None, option("Key that only one unfinished job of the task and tenant may have.")
+    ] = None
     debounce: Annotated[
         DurationOption, option("Replace the waiting job of the unique key, and run it after this time.")
     ] = None

@@ -467,6 +467,15 @@ def test_rows_wait_for_a_full_store(app, add, note, quorker, ran, sql):
     assert ran == [*range(8)]
 
 
+def test_refused_row_is_kept_although_another_tenant_holds_its_key(app, add, note, quorker, ran, sql):
+    set_limits(app, max_jobs=1)
+    add(*(note.using(unique="key", unique_for="1d", tenant=name).call(name) for name in "aba"))
+    app.tenants.set("a", waiting_max=5)
+    app.tenants.set("b", waiting_max=5)
+    quorker.run("1m")
+    assert (ran, sql("select id from quorker_outbox")) == (["a", "b"], [])
+
+
 def test_tenant_over_its_quota_keeps_its_order_and_delays_no_other(app, add, note, quorker, monkeypatch):
     monkeypatch.setattr(relay, "PAGE_ROWS", 3)
     app.tenants.set("a", waiting_max=1)

@@ -41,6 +41,7 @@ class DjangoTaskOptions(TypedDict, total=False):
     retry: Retry | None
     retention: Retention | None
     unique: ArgumentKey | None
+    unique_group: str | None
     unique_for: Duration | None
     unique_while: UniqueWhile | None
     concurrency: Limit | int | None
@@ -59,8 +60,8 @@ def task_options(**options: Unpack[DjangoTaskOptions]) -> Callable[[Function], F
     """Give a Django task the options of `@app.task`. Put it below `@task`:
     `@task_options(retry=Retry(max=5), unique="receipt:{order_id}")`.
 
-    It takes `timeout`, `retry`, `retention`, `unique`, `unique_for`, `unique_while`,
-    `concurrency`, `mutex`, `rate`, `tenant`, `ordered`, `debounce`, `expires`,
+    It takes `timeout`, `retry`, `retention`, `unique`, `unique_group`, `unique_for`,
+    `unique_while`, `concurrency`, `mutex`, `rate`, `tenant`, `ordered`, `debounce`, `expires`,
     `enqueue_on_commit`, `hide` and `filters`. They override the options of the backend. Other
     backends, such as those for Django's tests, do not use them.
 

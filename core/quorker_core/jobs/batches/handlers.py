@@ -17,7 +17,8 @@ from quorker_core.jobs.kernel.handlers import handles
 from quorker_core.jobs.operators.control import cancel_all
 from quorker_core.jobs.options.continuations import delete_waiting
 from quorker_core.jobs.options.enqueue import check_targets, make_jobs, parent_of
-from quorker_core.jobs.options.unique_keys import is_taken
+from quorker_core.jobs.options.key_scopes import KeyMap, key_name
+from quorker_core.jobs.options.unique_keys import holders_of
 from quorker_core.jobs.records.ordered import OrderedIds
 from quorker_core.jobs.tables import Tables
 
@@ -70,19 +71,24 @@ def check_batch_keys(
 ) -> Reply | None:
     """Return a refusal if an existing job holds the unique key of a job in a new batch. The batch's
     jobs (`members`) may share a key, but each callback needs its own."""
-    taken = dict.fromkeys(spec.unique_key for spec in members if spec.unique_key)
-    for key in taken:
-        if is_taken(tables, key):
+    level = tables.at_level
+    taken = KeyMap[None]()
+    for spec in members:
+        key = spec.unique_key
+        if not key:
+            continue
+        if holders_of(tables, spec):
             return rejected("key_held", f"the unique key {key} of a member of a batch stands for another job")
+        taken.put(key_name(level, spec), None)
     for spec in callbacks:
         key = spec.unique_key
         if not key:
             continue
-        if key in taken or is_taken(tables, key):
+        if taken.met_by(level, spec) or holders_of(tables, spec):
             return rejected(
                 "key_held", f"the unique key {key} of a callback of a batch stands for another job"
             )
-        taken[key] = None
+        taken.put(key_name(level, spec), None)
     return None
 
 

@@ -42,6 +42,8 @@ PLACEHOLDER_TASK: Final = "quorker.result"
 BATCH_REFERENCE: Final = "batch#"
 HIDDEN_HEADER: Final = "quorker-hidden"
 """This header names the arguments of a job that are hidden when the job is displayed."""
+UNIQUE_HEADER: Final = "quorker-unique-group"
+"""This header names the group to which the job's unique key belongs, usually the job's task."""
 TENANT_HEADER: Final = "quorker-tenant"
 """The store adds this header to the `JobGrant` of a job with a tenant."""
 
@@ -140,7 +142,8 @@ class NewJob(NamedTuple):
 
     While another job holds `unique_key`, no job is created and the holder's id is returned. The key
     is held for `unique_ms` of log time. With 0 it is held until the job ends, and with
-    `bounds.UNTIL_START` until the job starts or ends.
+    `bounds.UNTIL_START` until the job starts or ends. `UNIQUE_HEADER` limits the key to a group and
+    the job's tenant.
 
     With `parent_id`, the job waits for that parent to end in the way that `on` names. `#k` means
     the k-th job (from 0) of the same command, and `batch#ID` means a batch. `batch_id` names the

@@ -18,7 +18,8 @@ from quorker_core.jobs.kernel.enqueue import check_queue_capacity, create_all, e
 from quorker_core.jobs.kernel.handlers import handles
 from quorker_core.jobs.options.continuations import check_parents, create_continuation
 from quorker_core.jobs.options.deadlines import set_deadlines
-from quorker_core.jobs.options.unique_keys import firm_holder, holder_for
+from quorker_core.jobs.options.key_scopes import key_name
+from quorker_core.jobs.options.unique_keys import clear_key, holder_for
 from quorker_core.jobs.tables import Tables
 from quorker_core.jobs.tenants.quotas import check_quotas, origins_of
 from quorker_core.packing import Decoded
@@ -98,9 +99,7 @@ def make(tables: Tables, spec: NewJob, made: Sequence[str] = ()) -> str:
     """
     holder = holder_for(tables, spec) if spec.unique_key else None
     if holder is None:
-        former = tables.unique_keys.get(spec.unique_key)
-        if former and not (tables.at_level.separates_debounces and firm_holder(tables, former.key)):
-            tables.unique_keys.remove(former)
+        clear_key(tables, spec)
         return _create(tables, [spec], made)[0]
     tables.callers.on_duplicate(holder)
     if debounce.is_debounced(spec):
@@ -113,10 +112,8 @@ def _create(tables: Tables, specs: Sequence[NewJob], made: Sequence[str]) -> lis
     parent must be the only one in `specs`."""
     spec = specs[0]
     ids = tables.new_job_ids(len(specs))
-    if spec.unique_key and spec.unique_key not in tables.unique_keys:
-        tables.unique_keys.add(
-            spec.unique_key, ids[0], tables.lt + spec.unique_ms if spec.unique_ms > 0 else 0
-        )
+    if spec.unique_key and (name := key_name(tables.at_level, spec)) not in tables.unique_keys:
+        tables.unique_keys.add(name, ids[0], tables.lt + spec.unique_ms if spec.unique_ms > 0 else 0)
     if spec.batch_id:
         join_batch(tables, spec.batch_id, len(specs))
     if spec.parent_id:

@@ -11,16 +11,19 @@ from quorker_core.jobs.commands.job_log import CHARS_MAX, LINES_MAX, JobProgress
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_core.jobs.kernel.job_table import Jobs
 from quorker_core.jobs.listings import Listings
+from quorker_core.jobs.options.key_scopes import KeyMap, KeyName, ScopedKey, name_of, parts_of
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import AWAITING, DELETED, POSTPONED, TAKEABLE, WAITING
-from quorker_core.jobs.records.ordered import Timers
+from quorker_core.jobs.records.ordered import OrderedRows, Timers
 from quorker_core.jobs.records.table import FrozenRows, Row, RowReaders, Table, Weights, require, segments
 
 UNIQUE_KEY_ROW: Final = 7
 UNRESOLVED_ROW: Final = 9
 START_BY_ROW: Final = 22
 JOURNAL_ROW: Final = 23
+SCOPED_KEY_ROW: Final = 29
 START_BY_BYTES: Final = 250
+SCOPE_BYTES: Final = 200  # what a scoped key needs more than a global one
 
 
 class UniqueKey(NamedTuple):
@@ -32,41 +35,66 @@ class UniqueKey(NamedTuple):
     expires_lt: int
 
 
-class UniqueKeys(dict[str, UniqueKey], Table):
+class UniqueKeys(KeyMap[UniqueKey], Table):
     """Maps each unique key that is in use to the job that holds it."""
 
     def __init__(self) -> None:
-        self.expiry = Timers()
+        super().__init__()
+        self.expiry: OrderedRows[tuple[int, str, str, str]] = OrderedRows()
+        self._scoped_by_job: dict[str, ScopedKey] = {}
 
-    def add(self, key: str, job_id: str, expires_lt: int) -> None:
-        self[key] = UniqueKey(key, job_id, expires_lt)
-        self._bytes += self.weights.unique_key + len(key)
-        self.expiry.move(key, 0, expires_lt)
+    def add(self, name: KeyName, job_id: str, expires_lt: int) -> None:
+        self.put(name, UniqueKey(parts_of(name)[0], job_id, expires_lt))
+        self._bytes += self._size_of(name)
+        if expires_lt:
+            self.expiry.add((expires_lt, *parts_of(name)))
+        if isinstance(name, ScopedKey):
+            self._scoped_by_job[job_id] = name
 
-    def remove(self, unique: UniqueKey) -> None:
-        del self[unique.key]
-        self._bytes -= self.weights.unique_key + len(unique.key)
-        self.expiry.move(unique.key, unique.expires_lt, 0)
+    def remove(self, name: KeyName) -> None:
+        unique = self.drop(name)
+        self._bytes -= self._size_of(name)
+        if unique.expires_lt:
+            self.expiry.remove((unique.expires_lt, *parts_of(name)))
+        if isinstance(name, ScopedKey):
+            del self._scoped_by_job[unique.job_id]
+
+    def held_by(self, job: Job) -> KeyName | None:
+        """Return the key that a job holds, or None. The job's header does not say which: the level
+        may have risen since the job took the key, and a debounced call replaces the headers."""
+        name = self._scoped_by_job.get(job.id, job.spec.unique_key)
+        return name if name in self and self[name].job_id == job.id else None
+
+    def _size_of(self, name: KeyName) -> int:
+        if isinstance(name, ScopedKey):
+            return self.weights.unique_key + SCOPE_BYTES + sum(map(len, name))
+        return self.weights.unique_key + len(name)
 
     def use_weights(self, weights: Weights) -> None:
         self._bytes += len(self) * (weights.unique_key - self.weights.unique_key)
         self.weights = weights
 
     def next_expiry(self) -> int | None:
-        return self.expiry.earliest()
+        return self.expiry.head[0] if self.expiry.head else None
 
     def expire_due(self, lt: int, limit: int) -> int:
-        due = self.expiry.due(lt, limit)
-        for key in due:
-            self.remove(self[key])
+        due = [name_of(*row[1:]) for row in self.expiry.page(0, limit) if row[0] <= lt]
+        for name in due:
+            self.remove(name)
         return len(due)
 
     def freeze(self) -> FrozenRows:
-        keys = list(self.values())
-        return lambda: ((UNIQUE_KEY_ROW, *unique) for unique in keys)
+        keys = self.copy()
+        return lambda: (
+            (SCOPED_KEY_ROW, *name, *unique[1:]) if isinstance(name, ScopedKey) else (UNIQUE_KEY_ROW, *unique)
+            for name, unique in keys.items()
+        )
 
     def readers(self) -> RowReaders:
-        return {UNIQUE_KEY_ROW: self.add}
+        return {UNIQUE_KEY_ROW: self.add, SCOPED_KEY_ROW: self._read_scoped}
+
+    def _read_scoped(self, text: str, tenant: str, group: str, job_id: str, expires_lt: int) -> None:
+        self.add(ScopedKey(text, tenant, group), job_id, expires_lt)
 
 
 class JobLogTable(dict[str, Journal], Table):

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from functools import partial
-from itertools import islice
+from itertools import chain, islice
 from typing import Annotated, Final
 
 from quorker_core.jobs.commands import bounds
@@ -16,7 +16,17 @@ from quorker_core.jobs.commands.bounds import Key, Name, QueueNames, StateName, 
 from quorker_core.jobs.commands.job_log import EMPTY
 from quorker_core.jobs.commands.new_job import HIDDEN_HEADER
 from quorker_core.jobs.commands.wire_form import Wire, to_wire
-from quorker_core.jobs.queries.form import AnyJobId, AnyQueue, Count, PageChoice, Start, page_end, query
+from quorker_core.jobs.options.key_scopes import KeyName, ScopedKey, tenant_of
+from quorker_core.jobs.queries.form import (
+    AnyJobId,
+    AnyQueue,
+    Count,
+    PageChoice,
+    QueryError,
+    Start,
+    page_end,
+    query,
+)
 from quorker_core.jobs.queries.rows import (
     JobDetailRow,
     JobEntry,
@@ -405,10 +415,42 @@ def has_waiting(tables: Tables, queues: QueueNames) -> bool:
     return any(queue is not None and queue.has_next and not queue.paused for queue in found)
 
 
-def unique_key_holder(tables: Tables, key: Key) -> str | None:
-    """Return the id of the job that holds an idempotency key."""
-    unique = tables.unique_keys.get(key)
-    return unique.job_id if unique else None
+def unique_key_holder(
+    tables: Tables,
+    key: Key,
+    task: Annotated[str | None, bounds.maybe(bounds.TASK)] = None,
+    tenant: Annotated[str | None, bounds.maybe(bounds.TENANT)] = None,
+) -> str | None:
+    """Return the id of the job that holds a unique key. `task` is the job's task or the key's
+    group, and the tenant "" means none. Raises `QueryError` if holders differ in task or tenant."""
+    keys = tables.unique_keys
+    found: dict[tuple[str, str], str] = {}
+    names: Iterable[KeyName] = chain(keys.scopes_of(key, tenant), [key] if key in keys else [])
+    for name in names:
+        if 0 < keys[name].expires_lt <= tables.lt:
+            continue
+        job_id = keys[name].job_id
+        holder = tables.jobs.get(job_id)
+        if isinstance(name, ScopedKey):
+            group, own_tenant = name.group, name.tenant
+        elif holder is not None:
+            group, own_tenant = holder.spec.task, tenant_of(holder.spec)
+        else:  # The job of a global key is gone, so nothing says whose key it is.
+            return next(iter(found.values()), job_id)
+        own_task = group if holder is None else holder.spec.task
+        if task in (None, group, own_task) and tenant in (None, own_tenant):
+            found.setdefault((own_task, own_tenant), job_id)
+        if len(found) > 1:
+            raise QueryError(_ambiguity(*found))
+    return next(iter(found.values()), None)
+
+
+def _ambiguity(one: tuple[str, str], other: tuple[str, str]) -> str:
+    at, what = (0, "task") if one[0] != other[0] else (1, "tenant")
+    return (
+        f"several jobs hold this unique key, such as those of the {what}s {one[at]!r} and {other[at]!r}: "
+        f"say which one you mean, as in find_job(unique=..., {what}={other[at]!r})"
+    )
 
 
 QUERIES: Final = {

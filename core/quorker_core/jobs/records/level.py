@@ -61,6 +61,7 @@ class Level:
     # A chain is refused if a job of it is a duplicate, although the job that it waits for is new.
     keeps_chains_whole: bool = False
     spares_shared_children: bool = False  # a child that another caller has enqueued too is not cancelled
+    scopes_keys: bool = False  # the unique key of a job with `UNIQUE_HEADER` has a group and a tenant
 
     def add_limits(self, limits: StoreLimits) -> StoreLimits:
         """Return the limits with defaults for those that this level adds."""

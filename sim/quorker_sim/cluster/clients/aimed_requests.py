@@ -69,7 +69,7 @@ class AimedRequests(DrawnRequests):
 
 def _is_nearly_due(store: JobStore, job: Job) -> bool:
     """Return whether the job will soon be evicted, time out, lose its key, be due or expire."""
-    unique = store.unique_keys.get(job.spec.unique_key)
+    unique = store.unique_keys.get(store.unique_keys.held_by(job) or "")
     lease = store.leases.get(job.token)
     ends_lt = job.expires_lt, lease.deadline_lt if lease else 0, unique.expires_lt if unique else 0
     left_ms = [lt - store.lt for lt in ends_lt if lt]

@@ -10,10 +10,12 @@ from quorker_sim.cluster.model.state import BATCH, ENDED, PENDING, ModelBatch, M
 
 def key_refusal(state: ModelState, members: Sequence[NewJob], callbacks: Sequence[NewJob]) -> str | None:
     """Return a refusal if another job holds the unique key of a new batch's member or callback."""
-    keys = list({job.unique_key for job in members if job.unique_key})
-    keys += [job.unique_key for job in callbacks if job.unique_key]
-    held = [key for key in keys if state.key_holder(key)]
-    return "key_held" if held or len(set(keys)) < len(keys) else None
+    jobs = [*members, *callbacks]
+    is_held = any(state.key_holders(job) for job in jobs if job.unique_key)
+    is_shared = any(
+        state.share_key(jobs[at], other) for at in range(len(members), len(jobs)) for other in jobs[:at]
+    )
+    return "key_held" if is_held or is_shared else None
 
 
 def parent_refusal(state: ModelState, jobs: Sequence[NewJob]) -> str | None:
@@ -44,11 +46,11 @@ def joining_refusal(state: ModelState, jobs: Sequence[NewJob]) -> str | None:
 
 def _joining_key_refusal(state: ModelState, members: Sequence[NewJob]) -> str | None:
     """Return a refusal if a job outside the batch holds the unique key of a joining job."""
-    owners: dict[str, str] = {}
-    for job in [job for job in members if job.unique_key]:
-        holder = state.jobs.get(state.key_holder(job.unique_key))
-        owner = owners.setdefault(job.unique_key, job.batch_id if holder is None else holder.spec.batch_id)
-        if owner != job.batch_id:
+    keyed = [job for job in members if job.unique_key]
+    for job in keyed:
+        rivals = [state.jobs[holder].spec for holder in state.key_holders(job) if holder in state.jobs]
+        rivals += [other for other in keyed if state.share_key(job, other)]
+        if any(rival.batch_id != job.batch_id for rival in rivals):
             return "key_held"
     return None
 

@@ -91,7 +91,7 @@ def _restore_refusal(state: ModelState, job: ModelJob, former: str) -> str:
     parent = state.state_of(job.parent)
     if former == "Awaiting" and parent in {None, "Succeeded", "Deleted"} - {*RELEASES[job.spec.on]}:
         return "parent_deleted" if parent == "Deleted" else "not_restorable"
-    return "key_held" if _needs_key(job) and state.key_holder(job.spec.unique_key) else ""
+    return "key_held" if _needs_key(job) and state.key_holders(job.spec) else ""
 
 
 def _needs_key(job: ModelJob) -> bool:
@@ -112,7 +112,7 @@ def _return_to(state: ModelState, job: ModelJob, former: str) -> None:
     if former == "Awaiting":
         decide(state, job, state.state_of(job.parent) or "")
     if former not in FAILURES and _needs_key(job):
-        state.unique[job.spec.unique_key] = (job.id, 0)
+        state.unique[state.key_name(job.spec)] = (job.id, 0)
 
 
 def _requeue(state: ModelState, command: c.RequeueJob) -> Reply:

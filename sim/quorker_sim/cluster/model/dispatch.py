@@ -241,7 +241,7 @@ def give_slots(state: ModelState, session: ModelSession) -> None:
 
 
 def grant_job(state: ModelState, session: ModelSession, job: ModelJob) -> None:
-    has_key = job.spec.unique_ms < 0 and state.unique.get(job.spec.unique_key) == (job.id, 0)
+    has_key = job.spec.unique_ms < 0 and state.key_of(job) is not None
     job.gave_up = (job.start_by, has_key)
     enter(state, job, "Processing")
     job.deliveries += 1

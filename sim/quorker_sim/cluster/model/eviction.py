@@ -160,7 +160,6 @@ def drop(state: ModelState, job_id: str) -> int:
     """Remove a job, and return how many queue entries it had."""
     job = state.jobs.pop(job_id)
     state.touched[job_id] = None
-    if state.unique.get(job.spec.unique_key) == (job_id, 0):
-        del state.unique[job.spec.unique_key]
+    state.free_key(job)
     record_evicted_member(state, job)
     return remove_from_queues(state, job_id)

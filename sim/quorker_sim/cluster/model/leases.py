@@ -140,7 +140,7 @@ def postpone(state: ModelState, job: ModelJob, delay_ms: int) -> None:
     schedule_in(state, job, delay_ms)
     job.start_by, had_key = job.gave_up
     if had_key:
-        state.unique.setdefault(job.spec.unique_key, (job.id, 0))
+        state.retake_key(job)
 
 
 def retry_delay(policy: RetryPolicy, job: ModelJob) -> int:

@@ -47,10 +47,10 @@ def set_state(state: ModelState, job: ModelJob, state_name: str, *, due: int = 0
     add_transition(state, job, state_name)
     state.touched[job.id] = None
     if was in ENDED and job.spec.unique_key and not job.spec.unique_ms:
-        state.unique.setdefault(job.spec.unique_key, (job.id, 0))
+        state.retake_key(job)
     has_started = state_name == "Processing" and job.spec.unique_ms < 0
-    if (state_name in ENDED or has_started) and state.unique.get(job.spec.unique_key) == (job.id, 0):
-        del state.unique[job.spec.unique_key]
+    if state_name in ENDED or has_started:
+        state.free_key(job)
     if state_name in ENDED and state.children(job.id):
         state.leave_unresolved(job.id)
     update_batch(state, job, was)

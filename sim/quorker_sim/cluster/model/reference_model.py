@@ -24,6 +24,7 @@ from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import CommandBatch, decode_group
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.jobs.commands.outcome import ApplyResult
+from quorker_core.jobs.options.key_scopes import parts_of
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.store import JobStore
 from quorker_core.packing import Decoded
@@ -403,7 +404,7 @@ class ReferenceModel(ModelCommands):
                 found = lock_words(actual, state.lt)
                 right = lock_words(modelled, state.lt)
                 raise self.wrong(f"has the lock on {name} {found}", f"have it {right}", lock=name)
-        keys = {key: unique.job_id for key, unique in store.unique_keys.items()}
+        keys = {parts_of(name): unique.job_id for name, unique in store.unique_keys.items()}
         self._agree(
             "holders of unique keys", keys, {key: job_id for key, (job_id, _) in state.unique.items()}
         )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
+from functools import partial
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.outcome import Reply
@@ -100,7 +101,16 @@ def _creators(state: ModelState, jobs: Sequence[c.NewJob]) -> list[int | None]:
     outcomes: list[str | None] = []  # the state of the job with which each call is answered
     for position, spec in enumerate(jobs):
         in_line = [at for at in made if is_debounced(spec) and _line(spec) and _line(made[at]) == _line(spec)]
-        twin = next((at for at in in_line[-1:] or made if _stands_for(made[at], spec)), None)
+        twins = {
+            state.key_name(made[at]): at for at in in_line[-1:] or made if _stands_for(state, made[at], spec)
+        }
+        held = (
+            []
+            if is_debounced(spec)
+            else [name for name in state.keys_met(spec) if is_firm(state, state.key_holder(name))]
+        )
+        closest = min([*twins, *held], key=partial(state.remoteness, spec), default=None)
+        twin = twins.get(closest) if closest else None
         creators.append(twin)
         if twin is not None:
             outcomes.append(outcomes[twin])
@@ -131,13 +141,13 @@ def _line(spec: c.NewJob) -> str:
     return spec.start.key if spec.start and spec.start.ordered else ""
 
 
-def _stands_for(held: c.NewJob, spec: c.NewJob) -> bool:
+def _stands_for(state: ModelState, held: c.NewJob, spec: c.NewJob) -> bool:
     """Return whether the new job `spec` is a duplicate of `held`, which has not started. This rule
     applies from format level 6 on."""
     if not spec.unique_key or held.unique_key != spec.unique_key:
         return False
     if not is_debounced(held) or not is_debounced(spec) or not held.start or not spec.start:
-        return is_debounced(held) == is_debounced(spec)
+        return is_debounced(held) == is_debounced(spec) and state.share_key(held, spec)
     is_alike = _kind(held) == _kind(spec) and held.start.ordered == spec.start.ordered
     return is_alike and not held.parent_id and not spec.parent_id
 
@@ -149,9 +159,14 @@ def is_debounced(spec: c.NewJob) -> bool:
 def holder_for(state: ModelState, spec: c.NewJob) -> str:
     """Return the id of the existing job of which this new job is a duplicate, or an empty
     string."""
+    if not spec.unique_key:
+        return ""
+    holders = [each for each in state.key_holders(spec) if state.level < 6 or is_firm(state, each)]
+    holder = holders[0] if holders else ""
     if not is_debounced(spec):
-        return firm_holder(state, spec.unique_key) if state.level >= 6 else state.key_holder(spec.unique_key)
-    holder = _last_of_its_kind(state, spec) if state.level >= 6 else state.key_holder(spec.unique_key)
+        return holder
+    if state.level >= 6:
+        holder = _last_of_its_kind(state, spec)
     job = state.jobs.get(holder)
     if job is None or job.deliveries or job.parent or spec.parent_id or _kind(job.spec) != _kind(spec):
         return ""
@@ -159,19 +174,17 @@ def holder_for(state: ModelState, spec: c.NewJob) -> str:
     return holder if job.state in ("Enqueued", "Scheduled") and not is_fetched else ""
 
 
-def firm_holder(state: ModelState, key: str) -> str:
-    """Return the id of the job that holds this unique key, unless a new job could take the key from
-    it. Otherwise return an empty string."""
-    holder = state.key_holder(key)
+def is_firm(state: ModelState, holder: str) -> bool:
+    """Return whether a key has a holder from which no new job can take it."""
     is_soft = state.level < 6 or (holder in state.jobs and is_debounced(state.jobs[holder].spec))
-    return "" if is_soft else holder
+    return bool(holder) and not is_soft
 
 
 def _last_of_its_kind(state: ModelState, spec: c.NewJob) -> str:
     """Return the id of the newest waiting job into which a debounced call can be merged, or "". A
     call is not merged if it would then overtake a job of its ordered key [F3]."""
     waiting = [job for job in state.jobs.values() if job.state in ("Enqueued", "Scheduled")]
-    alike = [job for job in waiting if not job.deliveries and _stands_for(job.spec, spec)]
+    alike = [job for job in waiting if not job.deliveries and _stands_for(state, job.spec, spec)]
     newest = max(alike, key=lambda job: job.created, default=None)
     if newest is None:
         return ""
@@ -188,7 +201,7 @@ def debounce(state: ModelState, job: ModelJob, spec: c.NewJob) -> None:
     """Give a waiting job newer arguments, and delay it again within its longest wait."""
     options = spec.start or c.StartOptions()
     delay = spec.delay_ms if spec.at_wt is None else spec.at_wt - state.wt
-    job.spec = job.spec._replace(args=spec.args)
+    job.spec = job.spec._replace(args=spec.args, headers=spec.headers)
     state.note("debounced call merged")
     if options.debounce_max_ms:
         delay = min(delay, job.created_wt + options.debounce_max_ms - state.wt)

@@ -55,7 +55,7 @@ def check_nothing_is_overdue(model: ReferenceModel) -> None:
         *((job.due_wt and state.lt + job.due_wt - state.wt, "job", job.id) for job in state.jobs.values()),
         *((session.expires, "session", session.id) for session in state.sessions.values()),
         *((lock.expires, "the lock on", name) for name, lock in state.locks.items()),
-        *((expires, "the unique key", key) for key, (_, expires) in state.unique.items()),
+        *((expires, "the unique key", key[0]) for key, (_, expires) in state.unique.items()),
         *((expires, f"the {kind} key", key) for (kind, key), expires in model.collections.expiries.items()),
     ]
     if overdue := [(kind, name) for end_lt, kind, name in ends if end_lt and end_lt <= state.lt]:
@@ -104,7 +104,7 @@ def _check_nothing_expires(model: ReferenceModel) -> None:
         *(("session", session_id) for session_id in state.sessions),
         *(("the fetch with token", token) for token in state.fetched),
         *(("the lock on", name) for name, lock in state.locks.items() if lock.expires),
-        *(("the unique key", key) for key, (_, expires) in state.unique.items() if expires),
+        *(("the unique key", key[0]) for key, (_, expires) in state.unique.items() if expires),
         *((f"the {kind} key", key) for kind, key in model.collections.expiries),
     ]
     if left:

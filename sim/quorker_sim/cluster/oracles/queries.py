@@ -19,6 +19,7 @@ from zlib import crc32
 from quorker_core.jobs.batches.table import JobBatch
 from quorker_core.jobs.commands.new_job import PLACEHOLDER_TASK, StartOptions
 from quorker_core.jobs.commands.wire_form import to_wire
+from quorker_core.jobs.options.key_scopes import parts_of
 from quorker_core.jobs.records.jobs import Job, could_start_wt
 from quorker_core.jobs.store import JobStore
 from quorker_core.packing import Decoded
@@ -182,6 +183,24 @@ class Survey:
         left_ms = lt - self._store.lt
         return {"expires_in_ms": left_ms if lt else None, "expires_wt": self._store.wt + left_ms if lt else 0}
 
+    def _unique_keys(self) -> None:
+        """Check that a key leads to its holder, and is ambiguous only if it has several."""
+        store = self._store
+        self._expect("unique_key_holder", None, key=MISSING)
+        for name in self._some(store.unique_keys):
+            text, _, group = parts_of(name)
+            held = [each for each in store.unique_keys.values() if each.key == text]
+            ids = [each.job_id for each in held if not 0 < each.expires_lt <= store.lt]
+            job = store.jobs.get(store.unique_keys[name].job_id)
+            if len(ids) < 2:
+                self._expect("unique_key_holder", ids[0] if ids else None, key=text)
+            elif job and job.id in ids and all(each in store.jobs for each in ids):
+                tenant = _rules(job).tenant
+                if sum(_rules(store.jobs[each]).tenant == tenant for each in ids) == 1:
+                    self._expect(
+                        "unique_key_holder", job.id, key=text, task=group or job.spec.task, tenant=tenant
+                    )
+
     def _name_of(self, session: int) -> str:
         return self._store.sessions[session].name if session in self._store.sessions else ""
 
@@ -228,9 +247,7 @@ class Survey:
         self._expect(
             "job_results", [None, having(job, "id state result", reason=reason)], job_ids=[MISSING, job.id]
         )
-        for key in (*self._some(store.unique_keys), MISSING):
-            holder = store.unique_keys.get(key)
-            self._expect("unique_key_holder", holder and holder.job_id, key=key)
+        self._unique_keys()
         can_lend = bool(job.token and store.level >= 6 and (_rules(job).tenant or _rules(job).key))
         # The query says that the job waits for itself. The answer must name no borrower, because a
         # running job never borrows a share of a limit.

@@ -14,6 +14,7 @@ from typing import Final, TypeVar, get_args
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.bounds import ALL_TENANTS, UNTIL_START
+from quorker_core.jobs.commands.new_job import UNIQUE_HEADER
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.records.lifecycle import ENDED
 from quorker_core.jobs.records.sessions import Lease
@@ -74,6 +75,8 @@ class DrawnCommands(StateValues):
         }
         self._resembles_ppm = self.draw.choice((0, 300_000, 700_000))
         self._contests_keys = Stream(seed, "contests").chance(500_000)
+        self._scopes = Stream(seed, "scopes")
+        self._scoped_ppm = self._scopes.choice((0, 500_000, 800_000, 1_000_000))
         self._earlier: list[c.NewJob] = []
         self.is_crowded = self.draw.chance(350_000)  # Workers have one slot, so jobs wait for their turn.
         self._failures = 0  # how often the current command was drawn in vain
@@ -178,10 +181,19 @@ class DrawnCommands(StateValues):
                 job = self._resembling(job, draw.choice(self._earlier[-KINDS_OF_JOBS:]))
             else:
                 self._earlier.append(job)
+        if job.unique_key and self.store.level >= 8:
+            job = self._with_scope(job)
         if self._previous and draw.chance(100_000):
             job = job._replace(parent_id="#0")
         self._previous = job._replace(args=self.unique_bytes())
         return self._previous
+
+    def _with_scope(self, job: c.NewJob) -> c.NewJob:
+        """Let a unique key belong to the job's task or to a group, or leave it global."""
+        headers = [pair for pair in job.headers if pair[0] != UNIQUE_HEADER]
+        if self._scopes.chance(self._scoped_ppm):
+            headers.append((UNIQUE_HEADER, self._scopes.choice((job.task, job.task, "shared"))))
+        return job._replace(headers=tuple(headers))
 
     def _resembling(self, job: c.NewJob, earlier: c.NewJob) -> c.NewJob:
         """Give a job nearly all fields of an earlier one. Ids and instants would be outdated."""

@@ -20,6 +20,7 @@ from quorker.errors import (
     JobPending,
     RecurringNotFound,
 )
+from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands.new_job import RetryPolicy
 from quorker_core.jobs.operators.audit import AUDIT_KEY, ROUTINE_AUDIT_KEY
 from quorker_core.jobs.queries.form import PAGE_ROWS_MAX
@@ -222,7 +223,10 @@ def _published(use: Use) -> None:
 
 
 def _holder(use: Use) -> object:
-    job_id = use.query("unique_key_holder", key=use["unique"])
+    try:
+        job_id = use.query("unique_key_holder", key=use["unique"], task=use["task"], tenant=use["tenant"])
+    except InvalidInput:  # Several tenants hold the key.
+        return _raises(InvalidInput)
     return job_id and Having({"id": job_id})
 
 

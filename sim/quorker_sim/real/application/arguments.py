@@ -224,6 +224,8 @@ POOLS: Final[Mapping[str, Callable[[Arguments], Any]]] = {
         a.draw.choice((UTC, ZoneInfo("Asia/Tokyo")))
     ),
     "unique": lambda a: f"{a.draw.choice(PLAIN_TASKS)}:{a.draw.choice(KEYS)}",
+    "App.find_job.task": _among(*PLAIN_TASKS),
+    "App.find_job.tenant": _among("", "acme", *KEYS),
     "JobHandle.signal.name": _among("unheard"),  # `Actions.workflow` sends those that bodies receive.
     "value": _among(7, "text", [1, None]),
     "JobHandle.published.name": _among(STAGE, "unpublished"),

@@ -96,6 +96,7 @@ OPTIONS: Final[Mapping[str, Callable[[Stream], Any]]] = {
     "retention": lambda draw: draw.choice((BRIEF_SECONDS, {"Succeeded": BRIEF_SECONDS}, 7200)),
     "unique": lambda _: "job:{key}",
     "tenant": lambda draw: draw.choice(("{key}", "{key}", "acme")),
+    "unique_group": lambda _: "shared",
     "unique_for": _seconds,
     "unique_while": lambda draw: draw.choice(("queued", "incomplete")),
     "concurrency": lambda _: Limit(2, "{key}", "pool"),
@@ -117,7 +118,7 @@ EXCLUSIVE: Final = (
     ("unique_for", "unique_while", "debounce"),
     ("concurrency", "mutex", "ordered"),
 )
-NEED_A_KEY: Final = ("unique_for", "unique_while", "debounce")
+NEED_A_KEY: Final = ("unique_group", "unique_for", "unique_while", "debounce")
 SHARED: Final = ("unique", *NEED_A_KEY)
 """With these options, one job may stand for several calls."""
 DURATIONS: Final = ("timeout", "retention", "unique_for", "debounce", "expires", "delay", "enqueue_timeout")

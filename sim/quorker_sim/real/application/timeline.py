@@ -168,7 +168,7 @@ class JobTimeline:
         require(job_id in self.jobs, LOST, problem, job=job_id)
         call = self._intents.calls[name]
         found = self.call_of(self.jobs[job_id])
-        is_shared = "unique" in call.options and (call.task, call.key) == (found.task, found.key)
+        is_shared = "unique" in call.options and _key_of(call) == _key_of(found)
         problem = f"the call {name} returns {job_id}, which belongs to the call {found.name}"
         require(found is call or is_shared, LOST, problem, job=job_id)
         self.acknowledged[name] = job_id, self.index
@@ -474,6 +474,13 @@ def _may_be_deleted(job: Job, call: TaskCall) -> bool:
 
 
 # ---------------------------------------------------------------------- options of a call
+
+
+def _key_of(call: TaskCall) -> tuple[object, ...]:
+    """Return what calls must share to be answered with one job. A debounced call is merged
+    whatever its group is."""
+    group = None if "debounce" in call.options else call.options.get("unique_group")
+    return call.task, call.key, call.tenant, group
 
 
 def _further_pairs(call: TaskCall, spec: NewJob) -> Iterator[tuple[str, object, object]]:

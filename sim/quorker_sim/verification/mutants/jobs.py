@@ -24,7 +24,7 @@ from quorker_core.jobs.kernel.session_table import Leases
 from quorker_core.jobs.kernel.state import Kernel
 from quorker_core.jobs.kernel.store import KernelStore
 from quorker_core.jobs.operators import control
-from quorker_core.jobs.options import deadlines, unique_keys
+from quorker_core.jobs.options import deadlines, key_scopes, unique_keys
 from quorker_core.jobs.options import enqueue as enqueue_options
 from quorker_core.jobs.options import tables as option_tables
 from quorker_core.jobs.options.continuations import make_available
@@ -185,6 +185,13 @@ STORE: Final = (
         budget=100, case=cases.busy),
     bug("unique-keys-are-not-looked-up", "A unique key is not looked up: each request makes a new job.",
         instead(enqueue_options, "holder_for", always(None)), oracles=("one job per key",), budget=100, case=cases.busy),
+    bug("tenants-share-unique-keys", "A unique key returns the job of another tenant.",
+        instead(key_scopes, "tenant_of", always("")), oracles=("one job per key", *MODEL), budget=100,
+        case=cases.store_alone("tenants")),
+    bug("global-keys-miss-scoped-keys", "A key of an older client does not see the same key of a newer client.",
+        around(key_scopes.KeyMap, "met_by", lambda met_by, keys, level, spec:
+            [name for name in met_by(keys, level, spec) if name in (spec.unique_key, key_scopes.key_name(level, spec))]),
+        oracles=("one job per key", *MODEL), budget=100, case=cases.store_alone("batches")),
     bug("started-jobs-keep-their-key", "A unique key of waiting jobs is kept while its job runs.",
         around(unique_keys, "release_key", lambda release, tables, job:
             job.state in ENDED and release(tables, job)),

@@ -276,7 +276,7 @@ COMBINATIONS: Final = (
         oracles=(SAME_ANSWERS,), case=store_alone("operators")),
     bug("signal-keys-never-expire", "The unique key of a signal stays forever.",
         around(UniqueKeys, "add", lambda add, keys, key, job_id, expires_lt:
-            add(keys, key, job_id, 0 if key.startswith("quorker:signal:") else expires_lt)),
+            add(keys, key, job_id, 0 if str(key).startswith("quorker:signal:") else expires_lt)),
         oracles=(DRAINED,), budget=12, case=store_alone("steps")),
 )  # fmt: skip
 

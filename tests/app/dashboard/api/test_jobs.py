@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from datetime import datetime
+from functools import partial
 
 import pytest
 
@@ -59,6 +60,18 @@ async def test_repeated_idempotency_key_returns_the_first_job_even_if_finished(o
         status, code, message = await refused(browser, "POST", "/jobs", **other)
         assert (status, code) == (409, "key_taken")
         assert first in message
+
+
+@pytest.mark.trio
+async def test_unique_key_belongs_to_a_tenant_but_an_idempotency_key_is_global(open_dashboard):
+    async with open_dashboard(workers=0) as browser:
+        send = partial(enqueued, browser, args=[1], unchecked=True)
+        ids = [await send(unique="k:0", tenant=name) for name in ("acme", "bakery", "acme")]
+        assert ids[0] == ids[2] != ids[1]
+        assert await send(key="order", tenant="acme") == await send(key="order", tenant="bakery")
+        jobs = [{"task": "welcome", "args": [number]} for number in range(2)]
+        bulk = {"json": {"jobs": jobs, "unchecked": True}, "headers": {"Idempotency-Key": "k"}}
+        assert (await refused(browser, "POST", "/jobs/bulk", **bulk))[:2] == (409, "key_taken")
 
 
 @pytest.mark.trio

@@ -34,7 +34,9 @@ def questions(store):
         }
         for name, query in QUERIES.items():
             needed = {each for each, argument in query.arguments.items() if argument.default is REQUIRED}
-            if needed <= known.keys():
+            if name == "unique_key_holder":  # The key alone may be ambiguous.
+                yield name, {"key": known["key"], "task": job.spec.task, "tenant": rules.tenant}
+            elif needed <= known.keys():
                 yield name, {each: known[each] for each in needed}
 
 

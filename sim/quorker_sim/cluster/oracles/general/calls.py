@@ -19,6 +19,7 @@ from typing import Final, TypeAlias
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import decode_command, decode_entry, decode_group
+from quorker_core.jobs.commands.new_job import UNIQUE_HEADER
 from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.kernel.store import awaits_reply
 from quorker_core.jobs.records.jobs import number_of
@@ -55,6 +56,7 @@ class CalledJob:
     may_be_deleted: bool
     is_owed: bool = True  # This is true if the job has not started a run since its newest call.
     ended_index: int = 0
+    scope: tuple[str, str] | None = None  # the group and the tenant of its unique key
 
 
 def enqueued_by(command: c.Command, value: Decoded) -> list[tuple[c.NewJob, str]]:
@@ -198,12 +200,18 @@ class Calls:
             self._on_accepted(command, decode_command(record.value)[1])
             self._allow_deletion(*record.children)
 
+    def _scope_of(self, spec: c.NewJob) -> tuple[str, str] | None:
+        """Return the group and the tenant of a unique key, or None if the key is global."""
+        group = dict(spec.headers).get(UNIQUE_HEADER) if self._store.level >= 9 else None
+        return (group, (spec.start or _NO_RULES).tenant) if group else None
+
     def _on_call(self, spec: c.NewJob, job_id: str) -> None:
         rules = spec.start or _NO_RULES
         job = self.jobs.get(job_id)
         may_be_deleted = bool(spec.parent_id or spec.batch_id or rules.within_ms or rules.by_wt)
         if job is None and number_of(job_id) >= self._first_token and job_id not in self._of_slots:
             self.jobs[job_id] = CalledJob(spec, self._store.applied_index, spec.args, may_be_deleted)
+            self.jobs[job_id].scope = self._scope_of(spec)
             # A job that waits for a parent joins the order of its key only when the parent releases
             # it.
             if rules.ordered and not spec.parent_id:
@@ -213,6 +221,13 @@ class Calls:
                 raise Violation(
                     ACCOUNTED,
                     f"the store answers an enqueue with the existing job {job_id}, but the two share no unique key",
+                    job=job_id,
+                )
+            scope = self._scope_of(spec)
+            if not rules.debounce and scope and job.scope and scope != job.scope:
+                raise Violation(
+                    ACCOUNTED,
+                    f"the store answers an enqueue with job {job_id}, whose unique key belongs to another task or tenant",
                     job=job_id,
                 )
             if rules.debounce:

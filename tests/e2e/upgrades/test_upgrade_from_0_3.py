@@ -12,7 +12,7 @@ import pytest
 import trio
 
 from quorker import Rejected
-from quorker_core.jobs.levels import NEWEST
+from quorker_core.jobs.levels import OLDEST_SERVED
 from quorker_jepsen_like.processes import running
 from quorker_jepsen_like.waiting import PROCESS_PATIENCE_SECONDS, poll, wait_until
 from tests.e2e.upgrades.releases import MixedCluster, python_of
@@ -78,7 +78,7 @@ async def test_upgrade_steps_of_the_changelog_lose_no_job(tmp_path):
         acknowledged = await cluster.run_step("enqueue")
         await cluster.replace_together()
         async with app.connect(*cluster.addresses.values(), timeout=PROCESS_PATIENCE_SECONDS) as client:
-            await cluster.wait_level(NEWEST)
+            await cluster.wait_level(OLDEST_SERVED)
             results = [await app.job(job_id).aresult(PROCESS_PATIENCE_SECONDS) for job_id in acknowledged]
             assert results == list(range(len(acknowledged))) != []
             tenant = await client.connection.query("tenant", {"name": "acme"})

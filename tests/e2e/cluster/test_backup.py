@@ -14,7 +14,7 @@ from quorker.cli.options import ClientOptions
 from quorker_core.disk.identity import Identity
 from quorker_core.disk.storage import StorageSettings
 from quorker_core.errors import IdentityMismatch, InvalidInput, NotApplied, Rejected
-from quorker_core.jobs.levels import LEVELS, NEWEST
+from quorker_core.jobs.levels import NEWEST, OLDEST_SERVED
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.log_time import batch_in, founding_in, level_in
 from quorker_core.member.upgrade import finish
@@ -203,7 +203,7 @@ async def test_restore_needs_an_empty_directory(tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("level", [min(LEVELS), max(LEVELS)], ids=["as stored", "upgraded"])
+@pytest.mark.parametrize("level", [OLDEST_SERVED, NEWEST], ids=["served", "newest"])
 @pytest.mark.parametrize(("shape", "count"), [("one", 1), ("three", 3)])
 async def test_clusters_of_0_1_0_are_backed_up_and_restored(shape, count, level, tmp_path):
     file = tmp_path / "backup"

@@ -48,9 +48,9 @@ class Shops:
         path = self._directory / file
         return Counter(path.read_text().splitlines() if path.exists() else ())
 
-    def count_rows(self):
+    def execute(self, statement):
         with closing(sqlite3.connect(self._directory / "shop.db", timeout=60)) as database:
-            return database.execute("SELECT count(*) FROM quorker_outbox").fetchone()[0]
+            return database.execute(statement).fetchall()
 
     async def wait_progress(self):
         goal = self.lines("rounds") + Counter([*self.processes] * ROUNDS_IN_EACH_STEP)
@@ -82,6 +82,7 @@ async def test_keys_failed_chains_and_outbox_rows_each_run_once_across_the_raise
                 await cluster.replace(node)
                 await cluster.wait_leader()
                 await shops.wait_progress()
+            shops.execute("ALTER TABLE quorker_outbox ADD COLUMN app TEXT")  # the upgrade step
             async with shops.running("new", None):
                 await cluster.wait_level(8)
                 await quorker(None, "upgrade", "finish", "--address", addresses[0])
@@ -92,7 +93,9 @@ async def test_keys_failed_chains_and_outbox_rows_each_run_once_across_the_raise
                 await cluster.start(leader)
                 await shops.wait_progress()
                 await shops.stop_enqueueing()
-                await wait_until(lambda: not shops.count_rows(), "the outbox is empty")
+                await wait_until(
+                    lambda: not shops.execute("SELECT id FROM quorker_outbox"), "the outbox is empty"
+                )
                 jobs = await settled_jobs(client, "Succeeded", "Failed", "Awaiting")
                 failed = [job_id for job_id, job in jobs.items() if job.state == "Failed"]
                 assert len(failed) == shops.lines("rounds").total()

@@ -83,6 +83,16 @@ class RunningBody(Protocol):
     async def restart(self, args: Args, kwargs: Kwargs) -> NoReturn: ...
 
 
+def refuse_new_call(error: Exception) -> None:
+    """Raise an error for a call that an earlier release accepted. A replay may repeat such a call,
+    so there it passes. If a body makes it anew, the job is quarantined, which undoes nothing."""
+    body = current_body.get()
+    if body is None:
+        raise error
+    if body.is_live:
+        body.misuse(str(error))
+
+
 def tell_body(packed: bytes, passed: object) -> bytes:
     """Tell the running body, if any, which values it has encoded, and return `packed`."""
     if (body := current_body.get()) is not None:

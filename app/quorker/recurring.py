@@ -163,9 +163,9 @@ def definition(recurring_id: str, job: NewJob, timing: RecurringTiming) -> SetRe
         decode(encode(command))
     except BadCommand as error:
         raise InvalidInput(f"recurring job {recurring_id!r}: {error.reason}") from None
-    # Likely mistakes in a valid cron expression are only logged.
+    # The store accepts such an expression, because stored schedules may have one.
     for mistake in cron_calendar.mistakes(timing.cron):
-        logger.warning("recurring job %s: %s", recurring_id, mistake)
+        raise InvalidInput(f"recurring job {recurring_id!r}: {mistake}")
     return command
 
 

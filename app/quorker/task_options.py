@@ -89,9 +89,8 @@ class RegisteringOptions(TypedDict, total=False):
 
     name: str | None
     """The task's name in the cluster. Default: the function's name. A second function with the
-    same name raises `ConfigurationError`. If it also has the same module and Python name, it
-    replaces the first one with a warning, unless the module was reloaded. So let a factory of
-    tasks choose their names: `name=f"export_{region}"`."""
+    same name raises `ConfigurationError`. Only a reloaded module or a notebook may define a task
+    again. So let a factory of tasks choose their names: `name=f"export_{region}"`."""
     runs_in: RunsIn | None
     """An `async def` runs on "asyncio" or "trio"; the default is asyncio, unless your own trio code
     opens the worker. A sync function runs in a worker "process", or in a "thread" of the worker,

@@ -186,8 +186,8 @@ def test_annotations_flags_and_schema_have_the_options_of_the_table():
     no_options_of_jobs = {
         "task": {"name", "runs_in", "filters", "durable", "version", "children", "deadline"},
         "schedule": {"name", "runs_in", "every", "tz", "start_date", "end_date", "misfire", "grace"},
-        "cli": {"kw", "app", "unchecked", "wait", "debounce_at_most"},
-        "http": {"debounce_at_most"},
+        "cli": {"kw", "app", "unchecked", "wait", "debounce_at_most", "limit_key"},
+        "http": {"debounce_at_most", "limit_key"},
     }
     for entrance, names in found.items():
         declared = {SPELLING.get(entrance, {}).get(name, name) for name in options_at(entrance)}

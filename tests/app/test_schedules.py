@@ -104,14 +104,11 @@ def test_zone_without_a_name_is_refused():
         ("0 22-2/6 * * *", "hour"),
     ],
 )
-def test_cron_step_beyond_its_range_is_stored_with_a_warning(app, quorker, report, caplog, cron, field):
-    app.recurring(cron)(report)
-    app.schedules.set("r", report.call(), cron=cron)
-    assert [message.split(":")[0] for message in caplog.messages] == [
-        "recurring job report",
-        "recurring job r",
-    ]
-    assert all(f"field {field!r}" in message and "every=" in message for message in caplog.messages)
+def test_cron_step_beyond_its_range_is_refused(app, quorker, report, cron, field):
+    with pytest.raises(InvalidInput, match=f"recurring job 'report': .*field {field!r}.*every="):
+        app.recurring(cron)(report)
+    with pytest.raises(InvalidInput, match=f"recurring job 'r': .*field {field!r}.*every="):
+        app.schedules.set("r", report.call(), cron=cron)
 
 
 @pytest.mark.parametrize(

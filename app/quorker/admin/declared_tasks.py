@@ -6,14 +6,15 @@ started last wins. With it, a search can name a positional argument, and a job t
 name gets the queue, retries and limits of its task.
 
 A description is data, never code. An option whose key only the app's code can compute is left out
-and listed in `unknown`. Default values of parameters are published only if a key needs them.
+and listed in `unknown`, so that a request must give that key. Default values of parameters are
+published only if a key needs them.
 """
 
 from __future__ import annotations
 
 import json
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass, field, replace
 from functools import partial
 from inspect import Parameter, Signature
 from string import Formatter
@@ -46,13 +47,15 @@ _RECORDS: Final[Mapping[str, Callable[..., object]]] = {
 class DeclaredTask:
     """Holds the description of a task that its workers have published. `unknown` names the options
     that cannot be applied without the app's code. `order` has the settings of the option `ordered`
-    without the key, so `order` is set even if computing the key needs the app's code."""
+    without the key, so `order` is set even if computing the key needs the app's code. `keyless` has
+    the same for the limits and the debounce, by their fields in `JobSettings`."""
 
     name: str
     signature: Signature
     options: JobSettings
     unknown: tuple[str, ...] = ()
     order: Ordered | None = None
+    keyless: Mapping[str, Json] = field(default_factory=dict[str, Json])
 
     def mismatch(self, args: Sequence[object], kwargs: Mapping[str, object]) -> str:
         """Return why the task cannot be called with these arguments, or "" if it can."""
@@ -76,9 +79,9 @@ class DeclaredTask:
             Parameter(own.get(kind, name), kind)
             for kind, name in ((Parameter.VAR_POSITIONAL, "_args"), (Parameter.VAR_KEYWORD, "_kwargs"))
         ]
-        options, unknown = _without_keys(self.options, is_computable=lambda key: False)
-        return DeclaredTask(
-            self.name, Signature([*named, *rest]), options, self.unknown + unknown, self.order
+        options, unknown = _without_keys(self.options, lambda key: not callable(key) and not _has_fields(key))
+        return replace(
+            self, signature=Signature([*named, *rest]), options=options, unknown=self.unknown + unknown
         )
 
 
@@ -135,7 +138,10 @@ def _describe(task: RegisteredTask) -> str:
         name: _to_json(value) for name, value in options._asdict().items() if value != getattr(defaults, name)
     }
     order = {"order": _to_json(replace(task.options.ordered, key=None))} if task.options.ordered else {}
-    return json.dumps({"parameters": parameters, "options": own, "unknown": unknown, **order})
+    keyless = {name: _to_json(value) for name, value in keyless_options(task.options).items()}
+    return json.dumps(
+        {"parameters": parameters, "options": own, "unknown": unknown, "keyless": keyless, **order}
+    )
 
 
 def _parse(name: str, found: Mapping[str, Json]) -> DeclaredTask:
@@ -153,7 +159,10 @@ def _parse(name: str, found: Mapping[str, Json]) -> DeclaredTask:
     newer = [option for option in found["options"] if option not in options]
     unknown = (*found["unknown"], *newer)
     order = _from_json(found.get("order"))
-    return DeclaredTask(name, Signature(parameters), JobSettings(**options), unknown, order)
+    settings = JobSettings(**options)
+    keyless = {option: _from_json(value) for option, value in found.get("keyless", {}).items()}
+    keyless |= keyless_options(settings)  # Earlier releases publish no `keyless`.
+    return DeclaredTask(name, Signature(parameters), settings, unknown, order, keyless)
 
 
 def _to_json(value: object) -> object:
@@ -190,6 +199,13 @@ def _keys(options: JobSettings) -> dict[str, ArgumentKey]:
     return {name: key for name, key in keys.items() if key}
 
 
+def keyless_options(options: JobSettings) -> dict[str, Json]:
+    """Return the limits and the debounce of a task without their keys."""
+    limits = {"concurrency": options.concurrency, "rate": options.rate}
+    found: dict[str, Json] = {name: replace(each, key=None) for name, each in limits.items() if each}
+    return found | ({"debouncing": options.debouncing} if options.debouncing else {})
+
+
 def _without_keys(
     options: JobSettings, is_computable: Callable[[ArgumentKey], bool]
 ) -> tuple[JobSettings, tuple[str, ...]]:
@@ -198,6 +214,10 @@ def _without_keys(
     dropped: dict[str, Json] = {name: None for name, key in _keys(options).items() if not is_computable(key)}
     remaining = options._replace(**dropped, is_key_removed=options.is_key_removed or "unique_of" in dropped)
     return remaining, tuple([_OPTION_NAMES.get(name, name) for name in dropped])
+
+
+def _has_fields(template: str) -> bool:
+    return any(name is not None for _, name, _, _ in Formatter().parse(template))
 
 
 def _names_in(key: ArgumentKey) -> list[str]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Annotated, Final
 
@@ -10,8 +10,8 @@ import trio
 from cyclopts import Parameter
 
 from quorker.admin import reads
-from quorker.admin.declared_tasks import DeclaredTask, find_task
-from quorker.admin.enqueueing import JobRequest, is_known, missing_options, new_job, surprises
+from quorker.admin.declared_tasks import find_task
+from quorker.admin.enqueueing import JobRequest, is_known, new_job, surprises
 from quorker.admin.parsing import suggestion
 from quorker.admin.reads import run
 from quorker.admin.text import instant_text
@@ -63,6 +63,9 @@ class EnqueueOptions:
     )
     tenant: Annotated[str | None, option("Customer for whom the job runs. Tenants take turns.")] = None
     ordered: Annotated[str | None, option("Key whose jobs run one at a time, first in, first out.")] = None
+    limit_key: Annotated[str | None, option("Key under which the task's concurrency and rate count it.")] = (
+        None
+    )
     after: Annotated[str | None, option("Run after this job has succeeded.")] = None
     tags: Annotated[tuple[str, ...], option("Tag to find it by. Repeatable.", "--tag")] = ()
     hide: Annotated[
@@ -86,20 +89,23 @@ async def enqueue(
     the task's annotations.
 
     The command needs your code, in --app or QUORKER_APP, only if no worker has ever had the task,
-    or if a key comes from a function. Put `--` before arguments that begin with a minus.
+    or if a key comes from a function and you do not give it. Put `--` before arguments that begin
+    with a minus.
     """
     if job.wait is not None:
         waiting_time(job.wait, "--wait")
     local = None if job.app is None else _task_of(job.app, task)
     request = job_request(task, *read_call(args, job.kw, local.function if local else None), job)
-    new = new_job(request, local)
+    # Check the request before connecting. A limit key needs the description of the task.
+    unkeyed = replace(request, options={**request.options, "limit_key": None})
+    new = new_job(request if local else unkeyed, local)
     async with client.connect(writes=True) as connection:
         is_checked = job.app is not None or (not job.unchecked and await run(connection, is_known(new.task)))
         declared = None if local else await run(connection, find_task(task))
-        if declared:
+        if not local:
             new = new_job(request, declared)
-            if why := declared.mismatch(request.args, request.kwargs):
-                print_note(f"the job will wait for a worker with other code, because {why}")
+        if declared and (why := declared.mismatch(request.args, request.kwargs)):
+            print_note(f"the job will wait for a worker with other code, because {why}")
         for warning in surprises(request, local or declared):
             print_note(warning)
         existed: list[bool | None] = []
@@ -114,7 +120,8 @@ async def enqueue(
             what = f"{'Debounce' if is_debounced else 'Enqueue'}: job {job_id} of {task}"
             await run(connection, audit.write(client.actor, what, f"/jobs/{job_id}"))
         due = await read_back(f"job {job_id} is stored", lambda: _due(connection, job_id, new.queue))
-        _note_unknown_options(request, declared, job)
+        if not local and not declared:
+            _note_default_options(task, job)
         if job.wait is not None:
             await _print_result(connection, job_id, client, job.wait)
             return
@@ -126,7 +133,7 @@ async def enqueue(
 
 
 def job_request(task: str, args: list[object], kwargs: dict[str, object], job: EnqueueOptions) -> JobRequest:
-    names = [*({*options_at("cli")} - {"retry", "timeout"}), "retries", "debounce_at_most"]
+    names = [*({*options_at("cli")} - {"retry", "timeout"}), "retries", "debounce_at_most", "limit_key"]
     given = {name: getattr(job, name) for name in sorted(names)} | {"timeout": job.job_timeout}
     options = {name: value for name, value in given.items() if value not in (None, ())}
     return JobRequest(task=task, args=args, kwargs=kwargs, options=options)
@@ -139,22 +146,16 @@ def _task_of(app: str, name: str) -> RegisteredTask:
     return tasks[name]
 
 
-def _note_unknown_options(request: JobRequest, task: DeclaredTask | None, job: EnqueueOptions) -> None:
-    """Print a note about the options of the task that the job may lack because the app's code was
-    not loaded."""
+def _note_default_options(task: str, job: EnqueueOptions) -> None:
+    """Print a note about the options that the job may lack, because its task is unknown here."""
     chosen = {
         f"queue {DEFAULT_QUEUE}": job.queue,
         "no timeout": job.job_timeout,
         f"{RetryPolicy().attempts} retries": job.retries,
     }
-    left = (
-        [f"no `{each}`" for each in missing_options(request, task)]
-        if task
-        else [text for text, given in chosen.items() if given is None]
-    )
-    if job.app is None and left:
+    if left := [text for text, given in chosen.items() if given is None]:
         print_note(
-            f"the job has {', '.join(left)}: use --app MODULE:app (or QUORKER_APP) to apply the options of {request.task}"
+            f"the job has {', '.join(left)}: use --app MODULE:app (or QUORKER_APP) to apply the options of {task}"
         )
 
 

@@ -1,33 +1,33 @@
-"""Warns if a function takes the name of a task, or the id of a recurring job, from another one.
+"""Refuses a function that takes the name of a task, or the id of a recurring job, from another one.
 
 Functions with different Python names are refused elsewhere. A function with the same module and
 name as the previous one replaces it, because that is what a reload does. But two other cases look
-alike, and make jobs run the wrong code: a factory that is called twice, and a file that defines one
-name twice.
+alike, and would make jobs run the wrong code: a factory that is called twice, and a file that
+defines one name twice.
 
-A reload is told apart by the top-level code that is running: each run of a module has a new code
-object.
+A reload is told apart by the top-level code that is running: each run of a module or of a
+notebook's cell has a new code object, or new global variables.
 """
 
 from __future__ import annotations
 
 import inspect
+from collections.abc import Mapping
 from contextlib import suppress
 from types import CodeType, FunctionType
 from typing import NamedTuple
 
-from quorker.runtime.app_origin import top_level_frame
 from quorker.runtime.importing import whereabouts
 from quorker.values.aliases import UserFunction
-from quorker.values.differences import warn_once
+from quorker_core.errors import ConfigurationError
 
 
 class _Claim(NamedTuple):
-    """A function, with the name and the code of the module that has registered it."""
+    """A function, with the code and the global variables of the module that has registered it."""
 
     function: UserFunction
-    module: str = ""
     run: CodeType | None = None
+    variables: Mapping[str, object] = {}
 
 
 class NameClaims:
@@ -40,15 +40,23 @@ class NameClaims:
         self._claims: dict[str, _Claim] = {}
 
     def note(self, name: str, function: UserFunction) -> None:
-        frame = top_level_frame()
-        new = _Claim(function, frame.f_globals["__name__"], frame.f_code) if frame else _Claim(function)
+        """Give the name to the function. Raises `ConfigurationError` if another one has it."""
+        new = _claim_of(function)
         old = self._claims.get(name)
-        self._claims[name] = new
         if old is not None and (how := _difference(old, new)):
-            warn_once(
-                f"two {self._kind} are called {name!r}, and the second replaces the first: "
-                f"{whereabouts(function)} {how}; give each its own {self._remedy}"
+            raise ConfigurationError(
+                f"two {self._kind} are called {name!r}: {whereabouts(function)} {how}; give each its own "
+                f"{self._remedy}"
             )
+        self._claims[name] = new
+
+
+def _claim_of(function: UserFunction) -> _Claim:
+    """Code that `exec` runs counts as a module, because some notebooks run their cells so."""
+    frame = inspect.currentframe()
+    while frame is not None and frame.f_code.co_name != "<module>":
+        frame = frame.f_back
+    return _Claim(function, frame.f_code, frame.f_globals) if frame else _Claim(function)
 
 
 def _difference(old: _Claim, new: _Claim) -> str:
@@ -64,9 +72,10 @@ def _difference(old: _Claim, new: _Claim) -> str:
 
 
 def _is_module_run_again(old: _Claim, new: _Claim) -> bool:
-    if old.run is None or new.run is None or old.run is new.run:
+    if old.run is None or new.run is None or (old.run is new.run and old.variables is new.variables):
         return False
-    return old.module == new.module or old.run.co_filename == new.run.co_filename
+    has_same_name = old.variables.get("__name__") == new.variables.get("__name__")
+    return has_same_name or old.run.co_filename == new.run.co_filename
 
 
 def _has_other_values(one: UserFunction, other: UserFunction, outer: tuple[UserFunction, ...] = ()) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from datetime import timedelta
 
 import pytest
@@ -51,20 +52,56 @@ async def test_job_enqueued_by_name_equals_the_job_enqueued_in_code(app, memory,
 
 
 @pytest.mark.parametrize("key", [lambda customer, cents: customer, "{customer.id}", "{customer:%Y}"])
-async def test_enqueue_by_name_omits_options_whose_keys_need_the_code_of_the_task(app, memory, key):
+async def test_enqueue_by_name_must_give_or_waive_each_key_that_needs_the_code(app, memory, key):
     _, connection = await published(
         app, memory, queue="payments", unique=key, concurrency=Limit(1, key=key), rate="1/s"
     )
-    job = await by_name(connection, "ann", 5)
+    for given, field in (({}, "unique"), ({"unique": "a"}, "limit_key"), ({"limit_key": None}, "unique")):
+        with pytest.raises(InvalidInput, match=f'would lack the option .* send "{field}"'):
+            await by_name(connection, "ann", 5, **given)
+    job = await by_name(connection, "ann", 5, unique=None, limit_key=None)
     assert (job.queue, job.unique_key, job.start) == ("payments", "", None)
     assert (await run(connection, find_task("charge"))).unknown == ("unique", "concurrency", "rate")
+
+
+def of_customer(customer, cents):
+    return customer
+
+
+@pytest.mark.parametrize(
+    ("options", "field"),
+    [
+        ({"unique": of_customer, "unique_for": 60}, "unique"),
+        ({"unique": of_customer, "debounce": 5}, "unique"),
+        ({"tenant": of_customer}, "tenant"),
+        ({"ordered": of_customer, "rate": "1/s"}, "ordered"),
+        ({"concurrency": Limit(2, key=of_customer, group="bank"), "rate": "1/s"}, "limit_key"),
+    ],
+)
+async def test_key_of_a_request_gives_the_job_that_the_code_would_enqueue(app, memory, options, field):
+    task, connection = await published(app, memory, **options)
+    with pytest.raises(InvalidInput, match=f'send "{field}"'):
+        await by_name(connection, "{ann}", 5)
+    assert await by_name(connection, "{ann}", 5, **{field: "{ann}"}) == task.new_job("{ann}", 5)
+
+
+async def test_limit_that_an_earlier_release_has_not_published_is_never_dropped_silently(app, memory):
+    _, connection = await published(app, memory, concurrency=Limit(2, key=of_customer))
+    stored = json.loads((await connection.query("hash_value", {"key": KEY, "field": "charge"})).value)
+    del stored["keyless"]
+    await connection.submit(SetRangeInHash(KEY, (("charge", json.dumps(stored)),)))
+    with pytest.raises(InvalidInput, match="first start a worker of this version"):
+        await by_name(connection, "ann", 5, limit_key="ann")
+    assert (await by_name(connection, "ann", 5, limit_key=None)).start is None
 
 
 async def test_job_is_enqueued_by_name_even_if_its_arguments_do_not_fit_the_known_signature(app, memory):
     _, connection = await published(app, memory, queue="payments", unique="{cents}", hide=["customer"])
     with pytest.raises(InvalidInput, match=r"missing a required argument: 'cents'"):
         await run(connection, check_arguments("charge", ["ann"], {}))
-    job = await by_name(connection, "ann")
+    with pytest.raises(InvalidInput, match=r"would lack the option unique .* 'cents'"):
+        await by_name(connection, "ann")
+    job = await by_name(connection, "ann", unique="5")
     assert (job.queue, dict(job.headers)[HIDDEN_HEADER]) == ("payments", "customer 0")
 
 

@@ -1,10 +1,10 @@
-"""What `enqueue` tells about unique keys, and the warnings about mistakes with them."""
+"""What `enqueue` tells about unique keys, and about mistakes with them."""
 
 from __future__ import annotations
 
 import pytest
 
-from quorker.client.enqueueing import warn_about_missing_key
+from quorker import InvalidInput
 
 
 @pytest.fixture
@@ -63,15 +63,14 @@ def test_finished_job_is_kept_for_as_long_as_it_holds_its_unique_key(app, quorke
     assert (again.existed, again.result()) == (True, "sent")
 
 
-def test_unique_for_without_a_unique_key_causes_one_warning(app, quorker, caplog):
-    warn_about_missing_key.cache_clear()
-
+def test_unique_for_without_a_unique_key_is_refused(app, quorker, caplog):
     @app.task(unique_for=60)
     async def digest(): ...
 
     digest.using(unique="digest").enqueue()
     digest.using(unique=None).enqueue()
     assert caplog.messages == []
-    assert digest.enqueue() != digest.enqueue()
-    (warning,) = caplog.messages
-    assert "task digest has unique_for= or unique_while=, but a job was enqueued without a key" in warning
+    with pytest.raises(
+        InvalidInput, match="task digest has unique_for= or unique_while=, but the job has no key"
+    ):
+        digest.enqueue()

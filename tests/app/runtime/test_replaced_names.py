@@ -1,11 +1,11 @@
-"""A function that replaces another under one name causes a warning, but a reload does not."""
+"""A function that would replace another under one name is refused, but a reload is not."""
 
 import importlib
 import sys
 
 import pytest
 
-from quorker.values import differences
+from quorker.errors import ConfigurationError
 
 SHARED = """
 from functools import wraps
@@ -53,7 +53,6 @@ EXPORT = "@app.task\nasync def export(): ...\n"
 def write(tmp_path, monkeypatch):
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setattr(sys, "dont_write_bytecode", True)
-    differences._log_once.cache_clear()
     (tmp_path / "names_shared.py").write_text(SHARED)
     yield lambda code: (tmp_path / "names_tasks.py").write_text(f"from names_shared import *\n{code}")
     for name in ("names_shared", "names_tasks"):
@@ -63,7 +62,7 @@ def write(tmp_path, monkeypatch):
 @pytest.mark.parametrize(
     ("code", "said"),
     [
-        ("exporter('eu'); exporter('us')", "two tasks are called 'export', and the second replaces"),
+        ("exporter('eu'); exporter('us')", "two tasks are called 'export': .* give each its own name"),
         ("exporter('eu', group.task); exporter('us', group.task)", "made twice with different values"),
         ("with_helpers('eu'); with_helpers('us')", "made twice with different values"),
         ("exporter(Unequal()); exporter(Unequal())", "made twice with different values"),
@@ -76,11 +75,31 @@ def write(tmp_path, monkeypatch):
         ),
     ],
 )
-def test_replaced_function_causes_one_warning(write, caplog, code, said):
+def test_second_function_of_one_name_is_refused(write, code, said):
     write(code)
-    importlib.import_module("names_tasks")
-    (message,) = caplog.messages
-    assert said in message
+    with pytest.raises(ConfigurationError, match=said):
+        importlib.import_module("names_tasks")
+
+
+def test_refused_function_leaves_the_first_in_place(write):
+    write("")
+    module = importlib.import_module("names_tasks")
+    module.exporter("eu")
+    first = module.app.tasks["export"]
+    for _ in range(2):
+        with pytest.raises(ConfigurationError):
+            module.exporter("us")
+    assert module.app.tasks["export"] is first
+
+
+def test_cell_of_a_notebook_may_run_again(write):
+    write("")
+    variables = dict(vars(importlib.import_module("names_tasks")))
+    for cell in ("exporter('eu')", "exporter('us')", EXPORT.replace("export", "other")) * 2:
+        exec(cell, variables)  # noqa: S102
+    script = compile("exporter(object())", "script.py", "exec")  # Streamlit compiles a script once.
+    for _ in range(2):
+        exec(script, dict(variables))  # noqa: S102
 
 
 @pytest.mark.parametrize(
@@ -95,7 +114,7 @@ def test_replaced_function_causes_one_warning(write, caplog, code, said):
         "app.task(plain); app.task(plain)",
     ],
 )
-def test_reload_and_second_import_cause_no_warning(write, caplog, code):
+def test_reload_and_second_import_are_accepted(write, caplog, code):
     write(code)
     module = importlib.import_module("names_tasks")
     write(f"\n\n{code}")

@@ -18,7 +18,6 @@ from quorker.admin.enqueueing import (
     IDEMPOTENCY_SECONDS,
     JobRequest,
     key_of_item,
-    missing_options,
     naming_job,
     prepare_jobs,
     submit_prepared,
@@ -61,8 +60,9 @@ member allows a connection to have open."""
 
 
 async def enqueue(request: SiteRequest) -> Response:
-    fields = await read_object(request, schemas.NEW_JOB, "a job")
-    job = _job_request(fields, request.headers.get("idempotency-key"))
+    body = await read_json(request)
+    fields = fields_of(body, schemas.NEW_JOB, "a job")
+    job = _job_request(body, request.headers.get("idempotency-key"))
     prepared = await request.run(prepare_jobs([job], _remedy(fields)))
     (job_id,), notes = await _submit(request, [job], prepared)
     return json_response(
@@ -79,8 +79,8 @@ async def enqueue_many(request: SiteRequest) -> object:
     jobs: list[JobRequest] = []
     for index, item in enumerate(items):
         with naming_job(index):
-            job = fields_of(item, schemas.JOB_CALL, "a job", "the item")
-            jobs.append(_job_request(job, key and key_of_item(key, index)))
+            fields_of(item, schemas.JOB_CALL, "a job", "the item")
+            jobs.append(_job_request(item, key and key_of_item(key, index)))
     prepared = await request.sources.run_in_thread(prepare_jobs(jobs, _remedy(fields)))
     ids, notes = await _submit(request, jobs, prepared)
     return responses.EnqueuedManyResponse(ids=ids, **notes)
@@ -97,23 +97,18 @@ async def _submit(
     """Enqueue the jobs. Return their ids, and the field `warnings` if an option was not applied."""
     is_idempotent = "idempotency-key" in request.headers
     tasks = {name: await request.run(find_task(name)) for name in {job.task for job in jobs}}
-    warnings = {
-        f"the option {option} of {each.task} was not applied, because {why}"
-        for each in asked
-        if (task := tasks[each.task])
-        for option, why in missing_options(each, task).items()
-        if not (option == "debounce" and is_idempotent)  # An idempotent request is never debounced.
-    }
-    warnings.update(*(surprises(each, tasks[each.task]) for each in asked))
+    warnings = {warning for each in asked for warning in surprises(each, tasks[each.task])}
     ids = await request.run(submit_prepared(request.actor, jobs, is_idempotent))
     return ids, {"warnings": sorted(warnings)} if warnings else {}
 
 
-def _job_request(fields: Mapping[str, Json], key: str | None) -> JobRequest:
-    options = {name: value for name, value in fields.items() if name in schemas.JOB_OPTIONS}
-    if key is not None and options.keys() & {"unique", "debounce"}:
+def _job_request(body: Mapping[str, Json], key: str | None) -> JobRequest:
+    """Options that are null are kept, because a request can do without a key in that way."""
+    options = {name: value for name, value in body.items() if name in schemas.JOB_OPTIONS}
+    fields = {name: value for name, value in body.items() if value is not None}
+    if key is not None and fields.keys() & {"unique", "debounce"}:
         raise InvalidInput("Idempotency-Key becomes the unique key: send it without unique and debounce")
-    if "at" in options:
+    if "at" in fields:
         options["at"] = _instant(options["at"])
     return JobRequest(
         task=fields.get("task", ""),

@@ -221,14 +221,18 @@ async def test_jobs_get_the_options_of_their_task(shop, open_embedded):
             job = (await browser.get(created.headers["location"])).json()
             assert (job["queue"], job["retry"]["attempts"], list(created.json())) == (queue, 0, ["id"])
         created = await browser.post("/api/v1/jobs", json={"task": "charge", "args": [1]})
-        assert "the option unique of charge was not applied" in created.json()["warnings"][0]
+        assert created.status_code == 400
+        assert "would lack the option unique of charge" in created.text
+        created = await browser.post("/api/v1/jobs", json={"task": "charge", "args": [1], "unique": None})
+        assert list(created.json()) == ["id"]
+        created = await browser.post(
+            "/api/v1/jobs", json={"task": "charge", "args": [1]}, headers={"Idempotency-Key": "once"}
+        )
+        assert list(created.json()) == ["id"]
         created = await browser.post("/api/v1/jobs", json={"task": "charge", "args": [1], "unique": "own"})
         assert "warnings" not in created.json()
-        created = await browser.post("/api/v1/jobs", json={"task": "charge", "args": [1, 2]})
-        assert (
-            "tenant of charge was not applied, because charge(order_id) cannot"
-            in created.json()["warnings"][0]
-        )
+        created = await browser.post("/api/v1/jobs", json={"task": "charge", "args": [1, 2], "unique": "a"})
+        assert "option tenant of charge, whose key is unknown here, because charge(order_id)" in created.text
 
 
 @pytest.mark.trio

@@ -52,7 +52,10 @@ async def test_recurring_job_is_shown_in_words(recurring_shop, open_dashboard, s
 
 
 @pytest.mark.trio
-async def test_page_shows_start_and_end_dates_and_warns_of_an_oversized_cron_step(shop, open_dashboard, see):
+async def test_page_shows_start_and_end_dates_and_warns_of_an_oversized_cron_step(
+    shop, open_dashboard, see, monkeypatch
+):
+    monkeypatch.setattr("quorker_core.jobs.schedules.cron.mistakes", lambda cron: [])  # 0.11.0 stored it.
     async with open_dashboard(workers=0) as browser:
         call = shop.tasks["welcome"].call(7)
         await shop.schedules.aset(

@@ -29,7 +29,7 @@ from quorker.values.aliases import UserFunction
 from quorker.values.checks import Duration, mapping_of, milliseconds
 from quorker.values.differences import warn_once
 from quorker.values.failure import MESSAGE_CHARS_MAX, Failure, note_remedy_for_loop
-from quorker.values.payload import decode_call, decode_result, encode_result
+from quorker.values.payload import decode_call, encode_result, stored_result
 from quorker.values.typed_values import typed_arguments
 from quorker_core.errors import ConfigurationError, InvalidInput, QuorkerError
 from quorker_core.frozen import record
@@ -238,7 +238,7 @@ class Performed:
     @property
     def result(self) -> UserValue:
         """Return the task's result, or None if it failed."""
-        return None if self.packed is None else decode_result(self.packed)
+        return None if self.packed is None else stored_result(self.packed)
 
 
 @record
@@ -249,7 +249,7 @@ class Succeed:
 
     @property
     def result(self) -> UserValue:
-        return decode_result(self.packed)
+        return stored_result(self.packed)
 
 
 @record

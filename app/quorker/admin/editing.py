@@ -23,7 +23,13 @@ from quorker.client.operations import Operation
 from quorker.errors import BadPayload
 from quorker.values.hidden import SHOWN, hidden_in, shown_values, without_hidden
 from quorker.values.marks import Marked, has_extras, marks_in, storable, with_mark
-from quorker.values.payload import PAYLOAD_BYTES_MAX, encode_call, readable_call
+from quorker.values.payload import (
+    PAYLOAD_BYTES_MAX,
+    encode_call,
+    has_strict_keys,
+    readable_call,
+    with_strict_keys,
+)
 from quorker.values.references import reference_in
 from quorker.values.tables import with_table
 from quorker_core.errors import InvalidInput, Rejected
@@ -227,6 +233,8 @@ def edit_job(
     except BadPayload:
         brief = [storable(with_table(each, moves_all=True)) for each in call]
         packed = encode_call(*brief, bytes_max=PAYLOAD_BYTES_MAX)
+    if has_strict_keys(job.args):
+        packed = with_strict_keys(packed, PAYLOAD_BYTES_MAX)
     yield from check_arguments(job.task, *call)
     try:
         yield from submit_audited(actor, EditJob(job_id, packed), f"Edit: job {job_id}", f"/jobs/{job_id}")

@@ -17,7 +17,7 @@ from quorker.values.aliases import Annotation
 from quorker.values.checks import checked_option
 from quorker.values.failure import Failure
 from quorker.values.marks import without_extras
-from quorker.values.payload import PAYLOAD_BYTES_MAX, decode_result
+from quorker.values.payload import PAYLOAD_BYTES_MAX, decode_result, stored_result
 from quorker.values.typed_values import checked_value, packed_value
 from quorker_core.errors import InvalidInput
 from quorker_core.frozen import record
@@ -61,7 +61,7 @@ class StepInfo:
 
 
 def step_info(step: StepRecord) -> Operation[StepInfo]:
-    value = decode_result((yield from load(step.value))) if has_value(step) else None
+    value = stored_result((yield from load(step.value))) if has_value(step) else None
     return StepInfo(
         place=step.place,
         kind=step.kind,

@@ -318,7 +318,7 @@ class Body:
         try:
             return await self._run.value(place, packed, lambda: read(end.task, decode_result(packed)))
         except BadPayload as error:
-            self._run.wrong_result(place, error)
+            self.branch.lacks_result(place, error)
 
     async def batch_counts(self, batch_id: str, timeout: float) -> Fields:
         record = await TimedWaits(self.branch, timeout).wait(

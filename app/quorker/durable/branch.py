@@ -15,6 +15,7 @@ from quorker.durable.matching import Compared
 from quorker.durable.run import BodyRun
 from quorker.durable.threads import interrupt_body
 from quorker.runtime.late_imports import asyncio, in_trio_run, trio
+from quorker.values.failure import NEEDS_RESULT
 from quorker_core.jobs.commands.catalogue import Command, StepRecord
 from quorker_core.replay import keyed_place, stem_for
 from quorker_transport.side_work import side_thread
@@ -205,6 +206,13 @@ class Branch:
             self.suspend()
         self.is_suspended = True
         self.run.quarantine(f"{line or self.line()}: {problem}")
+
+    def lacks_result(self, place: str, error: Exception) -> NoReturn:
+        """Quarantine the job for a result that cannot be read. No run has got past a result that
+        would arrive changed, so a job that is being undone only ends its replay there."""
+        if NEEDS_RESULT not in vars(error):
+            self.run.wrong_result(place, error)
+        self.misuse(f"{error!s:.700}. Then repeat that work, and requeue this job from this step", place)
 
     def suspend(self) -> NoReturn:
         self._stop_owner_soon()

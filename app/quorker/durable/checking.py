@@ -26,8 +26,8 @@ from quorker.tasks import AppHost, RegisteredTask
 from quorker.values.failure import describe, one_line
 from quorker.values.folders import load
 from quorker.values.marking import in_durable_job
-from quorker.values.payload import decode_call, decode_result
-from quorker.values.typed_values import typed_arguments
+from quorker.values.payload import decode_result
+from quorker.values.typed_values import whole_arguments
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands.bounds import BadCommand
 from quorker_core.jobs.commands.catalogue import (
@@ -198,7 +198,7 @@ def check_job(app: AppHost, job: SavedJob) -> JobCheck:
 
 
 def _arguments(task: RegisteredTask, job: SavedJob) -> tuple[Sequence[object], Mapping[str, object]]:
-    args, kwargs = typed_arguments(task.function, *decode_call(load(job.grant.args)))
+    args, kwargs = whole_arguments(task.function, load(job.grant.args))
     task.signature.bind(*args, **kwargs)
     return args, kwargs
 

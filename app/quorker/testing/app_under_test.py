@@ -20,7 +20,7 @@ from quorker.testing.memory_gateway import MemoryGateway
 from quorker.values.checks import Duration, JobState, checked_states, milliseconds
 from quorker.values.failure import sole_member
 from quorker.values.folders import load
-from quorker.values.payload import decode_call, decode_result
+from quorker.values.payload import decode_call, stored_result
 from quorker_core.errors import ConfigurationError, InvalidInput
 from quorker_core.frozen import record
 from quorker_core.jobs.queries.rows import Fields, JobDetailRow
@@ -326,7 +326,7 @@ def _job_row(reply: Fields) -> JobRow:
         error_type=str(failure.get("error_type", "")),
         message=str(failure.get("message", "")),
         trace=str(failure.get("trace", "")),
-        result=decode_result(load(job.result or b"")) if job.state == SUCCEEDED else None,
+        result=stored_result(load(job.result or b"")) if job.state == SUCCEEDED else None,
         headers=own_headers(tuple(job.headers.items())),
         tags=tuple(job.tags),
         created=instant(job.created_wt) or datetime.fromtimestamp(0, UTC),

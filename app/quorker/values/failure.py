@@ -23,6 +23,9 @@ therefore raise again. This name is set as an attribute of the exception, and is
 `Failure.error_types`."""
 UNFIT: Final = "quorker_unfit"
 """Marks an error in the same way if a task was not called, because it cannot take the arguments."""
+NEEDS_RESULT: Final = "quorker_needs_result"
+"""Marks an error in the same way if a result was asked for that would have arrived changed. Neither
+a retry nor an undo helps then, so the job is quarantined."""
 _NO_ASYNCIO: Final = (
     "no running event loop",
     "There is no current event loop",
@@ -133,7 +136,7 @@ def describe(error: BaseException) -> Failure:
     """Return the `Failure` for an exception. An exception group with a single member, as trio's
     nurseries raise, is described as that member."""
     error = sole_member(error)
-    marks = [mark for mark in (RECORDED, UNFIT) if mark in error.__dict__]
+    marks = [mark for mark in (RECORDED, UNFIT, NEEDS_RESULT) if mark in error.__dict__]
     return Failure((*type_names(type(error)), *marks), _message_of(error), _trace_of(error))
 
 

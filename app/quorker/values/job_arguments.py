@@ -17,7 +17,7 @@ from quorker.errors import BadPayload
 from quorker.values.aliases import Args, Kwargs, UserFunction
 from quorker.values.failure import UNFIT
 from quorker.values.payload import decode_call
-from quorker.values.typed_values import typed_arguments
+from quorker.values.typed_values import whole_arguments
 from quorker_core.signatures import signature_of
 
 _SHAPES_MAX: Final = 4096
@@ -28,7 +28,7 @@ def job_arguments(function: UserFunction, packed: bytes) -> tuple[Args, Kwargs]:
     args, kwargs = decode_call(packed)  # If this fails, other code could not read them either.
     require_parameters(function, len(args), *kwargs)
     try:
-        return typed_arguments(function, args, kwargs)
+        return whole_arguments(function, packed, (args, kwargs))
     except (TypeError, BadPayload) as error:
         setattr(error, UNFIT, True)
         raise

@@ -7,9 +7,8 @@ nothing. Earlier releases ignore the table, and read the same plain data as with
 
 The order in which `_mapped` visits the data is part of the stored format.
 
-A list of bare datetimes is not compressed. If the details still do not fit, `enqueue` raises
-`BadPayload` for arguments with unset fields. Results, signals, and values that lose only zones or
-class names are stored with a warning.
+A list of bare datetimes is not compressed. If the details still do not fit, the value is stored
+without them, unless that would change it.
 """
 
 from __future__ import annotations

@@ -26,13 +26,13 @@ def deploy(app, calls, code, version=1):
     names = {name: app.step(work, name=name) for name in ("reserve", "charge", "pay")}
     names |= {"typed_charge": app.step(typed, name="charge"), "current_job": current_job}
 
-    @app.task(durable=True, version=version)
     def order():
         exec(code, names)  # noqa: S102  # runs the lines that the test has set
         current_job.receive("go")
         return names["pay"](9)
 
-    return order
+    # Only a new run of a module's code may replace a task.
+    return eval("register(order)", {"register": app.task(durable=True, version=version), "order": order})
 
 
 @pytest.mark.parametrize(

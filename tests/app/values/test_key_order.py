@@ -2,7 +2,6 @@
 
 from collections import OrderedDict
 from dataclasses import dataclass
-from typing import Any
 
 import pytest
 from hypothesis import given
@@ -22,8 +21,8 @@ class Search(BaseModel):
     ids: set[int]
 
 
-def task_with(**options):
-    async def search(what: Search | set[int] | Any, page: int = 1): ...
+def task_with(wanted, **options):
+    async def search(what: wanted, page: int = 1): ...
 
     return App("shop").task(**options)(search)
 
@@ -44,7 +43,7 @@ EQUAL = [
 def test_equal_arguments_in_any_order_give_equal_unique_and_limit_keys(one, other, key):
     printed = repr(other)
     assert repr(one) != printed
-    task = task_with(unique=key, concurrency=Limit(1, key))
+    task = task_with(type(one), unique=key, concurrency=Limit(1, key))
     jobs = [task.new_job(one), task.new_job(other, 1), task.new_job(page=1, what=other)]
     assert len({(job.unique_key, job.start.key) for job in jobs}) == 1
     assert repr(other) == printed
@@ -62,4 +61,5 @@ def test_unique_key_ignores_the_order_of_keyword_arguments_and_of_dict_keys_of_m
     "value", [7, "a", [2, 1], (1,), {"a": 1, "b": [2]}, {2: 0, 10: 0}, {1, 2}, set(), OrderedDict(b=1, a=2)]
 )
 def test_unique_keys_have_the_same_text_as_in_earlier_releases(value):
-    assert task_with(unique="search:{what}").new_job(value).unique_key == f"search:{value}"
+    wanted = dict if isinstance(value, dict) else type(value)
+    assert task_with(wanted, unique="search:{what}").new_job(value).unique_key == f"search:{value}"

@@ -1,17 +1,17 @@
-"""Each kind of value arrives as it was sent, is refused by the call, or gives a warning."""
+"""Each kind of value arrives as it was sent, or is refused."""
 
 import pytest
 
 from quorker import App, BadPayload, ResultNotStored
-from quorker.values.payload import decode_call, decode_result
+from quorker.values.payload import decode_result, stored_result
 from quorker.values.typed_values import (
     checked_value,
     packed_result,
     packed_value,
-    typed_arguments,
     typed_result,
+    whole_arguments,
 )
-from tests.support.value_kinds import CONVERTED, EQUAL, NOON, REFUSED, WARNED, Report, portrait
+from tests.support.value_kinds import CONVERTED, EQUAL, NOON, REFUSED, WARNED, Color, Report, portrait
 
 
 def annotated(**annotations):
@@ -24,7 +24,7 @@ def annotated(**annotations):
 def as_argument(value, wanted):
     function = annotated(value=wanted)
     job = App("shop").task(runs_in="thread")(function).new_job(value)
-    return typed_arguments(function, *decode_call(job.args))[0][0]
+    return whole_arguments(function, job.args)[0][0]
 
 
 def as_result(value, wanted):
@@ -73,11 +73,30 @@ def test_result_that_the_call_would_refuse_never_changes_without_a_word(name, ca
     assert caplog.text or portrait(arrived) == portrait(REFUSED[name][0])
 
 
-@pytest.mark.parametrize("name", WARNED)
+HARMLESS = {
+    "tuple without an annotation": [1, 2],
+    "tuple inside a Sequence of anything": [[1]],
+    "IntEnum without an annotation": [9],
+    "first enum of a union with equal values": Color.RED,
+    "text that does not fit a NewType": "ann",
+}
+
+
+@pytest.mark.parametrize("name", HARMLESS)
 @pytest.mark.parametrize("send", [as_argument, as_result])
-def test_value_that_may_change_is_accepted_with_a_warning(name, send, caplog):
-    send(*WARNED[name])
-    assert "arrive" in caplog.text
+def test_tuple_may_become_a_list_and_an_enum_its_equal_value(name, send):
+    assert portrait(send(*WARNED[name])) == portrait(HARMLESS[name])
+
+
+@pytest.mark.parametrize("name", sorted(WARNED.keys() - HARMLESS))
+def test_value_that_would_change_is_refused(name):
+    value, wanted = WARNED[name]
+    with pytest.raises(BadPayload, match="arrive"):
+        as_argument(value, wanted)
+    packed = packed_result(annotated(**{"return": wanted}), value, 2**16)
+    with pytest.raises(ResultNotStored, match="would arrive changed"):
+        decode_result(packed)
+    assert stored_result(packed) is not None
 
 
 @pytest.mark.parametrize("name", CONVERTED)
@@ -87,17 +106,15 @@ def test_plain_data_becomes_the_annotated_type(name, caplog):
     assert not caplog.text
 
 
-def test_warning_names_the_task_and_the_place_once_and_shows_no_value(caplog):
-    for secret in ("hunter2", "hunter3"):
-        as_argument({secret: [(secret,)]}, dict)
-    (record,) = caplog.records
-    assert "task: args[0][...][...] is a tuple, and arrives as list: annotate" in record.message
-    assert "hunter" not in record.message
+def test_refusal_names_the_task_and_the_place_and_shows_no_value():
+    with pytest.raises(BadPayload, match=r"task: args\[0\]\[...\]\[...\] is a bytearray") as raised:
+        as_argument({"hunter2": [bytearray(b"hunter3")]}, dict)
+    assert "hunter" not in str(raised.value)
 
 
-def test_sender_of_a_signal_warns_only_of_changes_that_no_annotation_could_prevent(caplog):
+def test_signal_is_refused_only_for_changes_that_no_annotation_could_prevent(caplog):
     value = {"at": NOON.replace(tzinfo=None), "plan": "free"}
     assert as_signal(value, Report) == value
     assert not caplog.text
-    as_signal([WARNED["object in a field without a type"][0]], list)
-    assert "the value[...].item is a Charge, and arrives as dict" in caplog.text
+    with pytest.raises(BadPayload, match=r"the value\[...\].item is a Charge, and arrives as dict"):
+        as_signal([WARNED["object in a field without a type"][0]], list)

@@ -317,7 +317,7 @@ def test_value_near_the_size_limit_is_stored_without_its_classes(caplog):
     size = len(msgspec.msgpack.encode(orders))
     packed = packed_result(returning(list[Receipt]), orders, size)
     assert typed_result(returning(list[Receipt]), decode_result(packed)) == orders
-    assert "too large to store the classes" in caplog.text
+    assert "too close to the size limit" in caplog.text
 
 
 def test_objects_of_one_class_in_a_list_share_a_mark():

@@ -54,7 +54,9 @@ def test_long_signal_keeps_unset_fields_and_zones(count, caplog):
 def test_arguments_whose_unset_fields_do_not_fit_are_refused():
     sent = ["a", patches(100)]
     size = len(msgpack.packb(msgpack.unpackb(packed_arguments(update, sent, {}, 2**16))))
-    with pytest.raises(BadPayload, match=r"args\[1\] is too close to the size limit .* App\(large_values"):
+    with pytest.raises(
+        BadPayload, match=r"would change, because it is too close to the size limit .* App\(large_values"
+    ):
         packed_arguments(update, sent, {}, size)
 
 
@@ -78,10 +80,10 @@ def test_damaged_table_is_a_bad_payload():
         decode_call(packed.replace(b"\x78\x9c", b"\x78\x00", 1))
 
 
-def test_unset_fields_that_are_lost_in_a_subclass_of_dict_give_a_warning(caplog):
+def test_unset_fields_that_are_lost_in_a_subclass_of_dict_are_refused():
     kind = create_model("Patches", by_name=(OrderedDict[str, Patch], ...))
-    as_argument(kind(by_name={"a": Patch(id=1)}), kind)
-    assert "arrives with other unset fields" in caplog.text
+    with pytest.raises(BadPayload, match="arrives with other unset fields"):
+        as_argument(kind(by_name={"a": Patch(id=1)}), kind)
 
 
 def test_classes_of_one_name_in_a_union_are_not_confused():

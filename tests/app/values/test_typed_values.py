@@ -137,7 +137,8 @@ def test_pydantic_urls_survive_and_secrets_are_not_stored_masked() -> None:
 def test_ambiguous_unions_take_the_first_type_that_fits() -> None:
     """Text stays text if the union has it, as the original type is not stored."""
     assert carried("ann", UUID | str) == "ann"
-    assert carried(LINE.article, UUID | str) == str(LINE.article)
+    with pytest.raises(BadPayload, match="is a UUID, and arrives as str"):
+        carried(LINE.article, UUID | str)
     assert carried(SINCE, date | datetime) == SINCE
     assert carried(SINCE.date(), date | datetime) == SINCE.date()
     assert carried({"a": [SINCE, None]}, dict[str, list[date | datetime | None]]) == {"a": [SINCE, None]}

@@ -166,8 +166,8 @@ def test_key_function_that_changes_its_deep_copy_of_a_secret_leaves_the_argument
 
 
 class Bearer(SecretStr):
-    def __init__(self, token, realm):
-        super().__init__(f"Bearer {token}")
+    def __init__(self, token, realm="north"):
+        super().__init__(f"Bearer {token.removeprefix('Bearer ')}")
         self.realm = realm
 
 
@@ -180,7 +180,7 @@ class Bearer(SecretStr):
     ],
 )
 def test_secret_in_a_unique_key_differs_only_in_its_text(key):
-    kind = create_model("Login", token=(SecretStr, ...))
+    kind = make_dataclass("Login", [("token", Bearer)])
 
     def sign_in(login: kind): ...
 

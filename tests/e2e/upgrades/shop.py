@@ -1,5 +1,5 @@
-"""A program that enqueues unique jobs, chains that fail and outbox rows. It runs in any build, and is
-also a worker.
+"""A program that enqueues unique jobs, chains that fail and outbox rows. It runs in any build, and
+is also a worker.
 
 The arguments are a directory, the name of this process, and the addresses of members. Each job
 writes its name to the file `ran`, and the program writes the names that must get there to

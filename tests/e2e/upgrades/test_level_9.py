@@ -1,4 +1,4 @@
-"""A cluster of 0.11.0 rises to level 9 while programs of both versions use the rules that change."""
+"""A cluster of 0.11.0 rises to level 9 while programs of both versions use its new rules."""
 
 import sqlite3
 import subprocess

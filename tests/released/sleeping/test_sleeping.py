@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from quorker_jepsen_like.released import python_with
-from tests.support.value_kinds import EQUAL
+from tests.support.value_kinds import EQUAL, WARNED
 
 pytestmark = pytest.mark.slow
 HERE = Path(__file__).parent
@@ -102,16 +102,17 @@ def test_this_version_reads_the_values_of_a_release_and_makes_the_same_keys(rele
     expected = flows(release, "read", given=old)
     assert len(old) > 80
     # Keys have had sorted dicts and sets since 0.4.0.
-    unsorted = {"frozenset", "dict with a key that is no field"} if release == "0.3.0" else set()
+    unsorted = {"frozenset"} if release == "0.3.0" else set()
     # Before 0.6.0, these keys were equal for all secrets.
     masked = {"secret text", "secret bytes"} & old.keys() if release in ("0.3.0", "0.4.0", "0.5.0") else set()
-    assert {name for name in old if new[name]["keys"] != old[name]["keys"]} == unsorted | masked
+    assert old.keys() - new.keys() <= WARNED.keys()  # This version refuses values that would change.
+    assert {name for name in old.keys() & new if new[name]["keys"] != old[name]["keys"]} == unsorted | masked
     opened = flows(None, "read", given=old)
     assert {name for name, value in expected.items() if value and not opened[name]} == set()
 
 
 def test_previous_release_reads_the_values_of_this_version_as_its_own(new):
-    old = flows(PREVIOUS, "send")
+    old = {name: sent for name, sent in flows(PREVIOUS, "send").items() if name in new}
     expected = flows(PREVIOUS, "read", given=old)
     arrived = flows(PREVIOUS, "read", given={name: new[name] for name in old})
     assert len(old) > 80

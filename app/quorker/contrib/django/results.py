@@ -40,7 +40,7 @@ from quorker.contrib.django.tasks_api import (
 from quorker.values.aliases import Args, Kwargs, UserFunction
 from quorker.values.failure import describe
 from quorker.values.job_arguments import require_parameters
-from quorker.values.payload import decode_call, decode_result
+from quorker.values.payload import decode_call, decode_result, stored_result
 from quorker_core.errors import ConfigurationError, QuorkerError
 from quorker_core.jobs.commands.bounds import JOB_ID, BadCommand
 from quorker_core.jobs.queries.rows import JobDetailRow
@@ -178,7 +178,9 @@ def result_of(details: JobDetailRow, backend: str) -> AnyResult:
     result = new_result(task_at(details.task), details.id, *decode_call(details.args))
     _add_details(result, details, backend)
     if details.state == SUCCEEDED:
-        value = decode_result(details.result or b"")
+        value = stored_result(details.result or b"")  # Django makes JSON data of each result anyway.
+        if value is None:
+            decode_result(details.result or b"")  # This raises if there was no room for the data.
         if value is not None and not return_values_can_be_set():
             raise ConfigurationError(
                 f"job {details.id} has succeeded, but quorker cannot give its return value to this version of "

@@ -39,8 +39,7 @@ from quorker.testing.memory_gateway import MemoryGateway, enter_worker_process
 from quorker.values.aliases import Args, Kwargs, UserFunction
 from quorker.values.failure import Failure, timed_out
 from quorker.values.folders import load
-from quorker.values.payload import decode_call
-from quorker.values.typed_values import packed_result, typed_arguments
+from quorker.values.typed_values import packed_result, whole_arguments
 from quorker.worker.backlog import GrantedJob, PrefetchRun
 from quorker.worker.children import Done
 from quorker.worker.step_watch import PROCESS_DIED
@@ -354,7 +353,7 @@ class GreenletExecutor:
         """Run one attempt. Raises what the function raises."""
         grant = job.grant
         enter_job(job.context)
-        args, kwargs = typed_arguments(task.function, *decode_call(load(grant.args)))
+        args, kwargs = whole_arguments(task.function, load(grant.args))
         label = call_text(task.name, args, kwargs)
         caller = Caller(self._run, self._process, label, task.name, grant.job_id)
         timeout = timeout_seconds(grant) if task.runs_in == "process" else None

@@ -1,0 +1,225 @@
+"""No task computes with a value that has changed on its way."""
+
+from dataclasses import dataclass, make_dataclass
+from decimal import Decimal
+from typing import Any
+
+import pytest
+from pydantic import BaseModel, Field, create_model
+
+from quorker import App, BadPayload, JobFailed, ResultNotStored, current_job
+from quorker.admin.enqueueing import JobRequest, new_job
+from quorker.values import typed_values
+from quorker.values.failure import UNFIT
+from quorker.values.job_arguments import job_arguments
+from quorker.values.payload import decode_result, encode_call, encode_result, stored_result, with_change
+from tests.app.values.test_kinds import annotated, as_argument
+
+
+@dataclass
+class Event:
+    data: dict[str, Any]
+
+
+@dataclass
+class Refund:
+    order: int
+    cents: int | None = None
+
+
+class Order(BaseModel):
+    refunds: list[Refund] = []
+    note: str = Field("", alias="Note")
+
+
+CHANGING = Event({"price": Decimal(19)})
+
+
+@pytest.fixture
+def app():
+    return App("shop", runs_in="thread")
+
+
+@pytest.fixture
+def store(app):
+    with app.testing() as opened:
+        yield opened
+
+
+@pytest.fixture
+def total(app):
+    @app.task
+    def total() -> Event:
+        return CHANGING
+
+    return total
+
+
+@pytest.mark.parametrize(
+    ("value", "wanted"),
+    [
+        ({"order": 1, "cent": 5}, Refund),
+        ([{"order": 1, "cent": 5}], set[int] | tuple[Refund, ...]),
+        ({"notes": ""}, Order),
+        ({"note": "the alias is Note"}, Order),
+        ({"refunds": [{"order": 1, "cents": 5, "why": ""}]}, Order),
+    ],
+)
+def test_dict_with_a_key_that_is_no_field_is_refused_and_left_unless_it_is_old(value, wanted):
+    with pytest.raises(BadPayload, match="without the keys that are no fields"):
+        as_argument(value, wanted)
+    by_name = new_job(JobRequest(task="task", args=[value], kwargs={}, options={}))
+    with pytest.raises(BadPayload, match="without the keys that are no fields") as raised:
+        job_arguments(annotated(value=wanted), by_name.args)
+    assert UNFIT in vars(raised.value)
+    assert job_arguments(annotated(value=wanted), encode_call([value], {}, bytes_max=1000))
+
+
+def test_object_inside_a_dict_for_a_dataclass_must_not_change():
+    with pytest.raises(BadPayload, match=r"args\[0\].data\[...\] is a Decimal, and arrives as str"):
+        as_argument({"data": CHANGING.data}, Event)
+
+
+def test_model_may_say_that_it_ignores_other_keys():
+    kind = create_model("Hook", __config__={"extra": "ignore"}, order=(int, ...))
+    assert as_argument({"order": 1, "more": 2}, kind) == kind(order=1)
+
+
+def model(*fields):
+    return create_model("Refund", **dict.fromkeys(fields, (int, 0)))
+
+
+def record(*fields):
+    return make_dataclass("Refund", [(name, int, 0) for name in fields])
+
+
+@pytest.mark.parametrize("make", [model, record])
+@pytest.mark.parametrize("known", [["order"], ["order", "amount"]])
+@pytest.mark.parametrize("shape", ["object", "dict", "list", "union"])
+def test_worker_leaves_a_job_with_a_field_that_it_does_not_know(app, make, known, shape):
+    new, old = make("order", "cents"), make(*known)
+    value = {"dict": {"order": 1, "cents": 5}, "list": [new(cents=5)] * 2}.get(shape, new(cents=5))
+    sent, wanted = [{"list": list[each], "union": each | dict}.get(shape, each) for each in (new, old)]
+    packed = app.task(annotated(value=sent)).new_job(value).args
+    with pytest.raises(BadPayload, match="arrives without") as raised:
+        job_arguments(annotated(value=wanted), packed)
+    assert UNFIT in vars(raised.value)
+    assert job_arguments(annotated(value=sent), packed)
+
+
+def test_job_succeeds_although_nobody_can_read_its_result(app, store, total):
+    job = total.enqueue()
+    with pytest.raises(ResultNotStored, match=r"result.data\[...\] is a Decimal, and arrives as str"):
+        job.result()
+    assert job.state() == "Succeeded"
+    assert app.monitoring.job(job.id).result == {"data": {"price": "19"}}
+
+
+@pytest.mark.parametrize("value", ["quorker:changed", ["quorker:changed", "why"], {"quorker:changed": "why"}])
+def test_result_may_contain_the_label_of_a_change(value):
+    packed = encode_result(value, bytes_max=100)
+    assert decode_result(packed) == stored_result(with_change(packed, "why", 100)) == value
+
+
+def test_changed_result_at_the_size_limit_is_stored_without_its_data():
+    packed = with_change(encode_result("x" * 98, bytes_max=100), "why", 100)
+    assert stored_result(packed) is None
+    with pytest.raises(ResultNotStored, match="why"):
+        decode_result(packed)
+
+
+def test_continuation_is_quarantined_only_if_it_needs_the_result(app, store, total):
+    @app.task
+    def follow(needs_it):
+        return needs_it and current_job.parent_result()
+
+    parent = total.enqueue()
+    needy, other = parent.then(follow.call(True)), parent.then(follow.call(False))
+    with pytest.raises(JobFailed, match="would arrive changed"):
+        needy.result()
+    assert (needy.state(), other.result()) == ("Quarantined", False)
+    assert needy.requeue()
+    store.drain()
+    assert needy.state() == "Quarantined"
+
+
+@pytest.mark.parametrize("how", ["child", "step", "job in a step", "argument", "publish"])
+def test_durable_job_is_quarantined_undoes_nothing_and_can_be_cancelled(app, store, total, how):
+    undone, done = [], total.enqueue()
+    store.drain()
+
+    @app.step
+    def release() -> Event:
+        undone.append("reserve")
+        return CHANGING  # Nothing needs the result of an undo.
+
+    @app.step(undo=release)
+    def reserve(): ...
+
+    @app.step
+    def load(of_child) -> Event:
+        return done.result() if of_child else CHANGING
+
+    @app.task
+    def book(event: Event): ...
+
+    calls = {
+        "child": lambda: total.enqueue().result(),
+        "step": lambda: load(False),
+        "job in a step": lambda: load(True),
+        "argument": lambda: book.enqueue(CHANGING),
+        "publish": lambda: current_job.publish("event", CHANGING),
+    }
+
+    @app.task(durable=True)
+    def order():
+        reserve()
+        calls[how]()
+
+    job = order.enqueue()
+    with pytest.raises(JobFailed, match="is a Decimal, and arrives as str"):
+        job.result()
+    assert (job.state(), undone) == ("Quarantined", [])
+    job.cancel()
+    store.drain()
+    assert (job.state(), undone) == ("Deleted", ["reserve"])
+
+
+def test_undo_that_needs_a_changed_result_does_not_run(app, store):
+    @app.step
+    def release(result):
+        raise AssertionError
+
+    @app.step(undo=release)
+    def reserve() -> Event:
+        return CHANGING
+
+    job = app.task(durable=True, name="order")(lambda: reserve()).enqueue()
+    store.drain()
+    job.cancel()
+    store.drain()
+    assert job.state() == "Quarantined"
+
+
+def test_replay_repeats_the_calls_that_an_earlier_release_has_accepted(app, store, monkeypatch):
+    @app.step
+    def load() -> Event:
+        return CHANGING
+
+    @app.task
+    def book(event: Event): ...
+
+    @app.task(durable=True)
+    def order():
+        book.enqueue(CHANGING)
+        current_job.publish("event", CHANGING)
+        price = load().data["price"]
+        current_job.receive("go")
+        return price
+
+    with monkeypatch.context() as earlier:
+        earlier.setattr(typed_values, "_first_change", lambda *_: "")
+        job = order.enqueue()
+        store.drain()
+    job.signal("go")
+    assert job.result() == "19"

@@ -52,6 +52,9 @@ log = get_logger("quorker.broker")
 T = TypeVar("T")
 
 CALL_SECONDS: Final = 10.0  # This is longer than the election of a new leader.
+LEASE_SECONDS: Final = 60.0
+"""A broker's lease is longer than that of quorker's own worker, because its tasks are not stopped
+when the lease ends. Dramatiq on Redis waits as long."""
 PATIENT_SECONDS: Final = 60.0
 RETRY_SECONDS: Final = 0.5
 NO_LISTENER_SECONDS: Final = 1.0
@@ -328,7 +331,7 @@ def read_urls(urls: Iterable[str]) -> ClientSettings:
         options |= parse_qsl(query, keep_blank_values=True)
     if unknown := sorted(options.keys() - set(_KEYS)):
         raise InvalidInput(f"a quorker:// URL has no option {unknown[0]!r}: it takes {', '.join(_KEYS)}")
-    lease = read_lease(options.pop("lease", None))
+    lease = read_lease(options.pop("lease", None)) or LEASE_SECONDS
     hang_timeout = (
         in_seconds(options.pop("hang_timeout"), "hang_timeout") if "hang_timeout" in options else None
     )

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Mapping
+from dataclasses import replace
 from hashlib import sha256
 from typing import Final
 
@@ -14,12 +15,15 @@ from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import (
     AddJobState,
     AddToQueue,
+    Command,
+    CompleteJob,
     ExpireJob,
     FailJob,
     IncrementCounter,
     JobGrant,
     LeaseHeld,
     NewJob,
+    ReleaseJob,
     SetJobState,
     Transaction,
 )
@@ -162,6 +166,14 @@ def requeued(grant: JobGrant) -> Transaction:
 def forgotten(grant: JobGrant) -> Transaction:
     """Return the command that removes a job without counting it in any statistic."""
     return _if_held(grant, SetJobState(grant.job_id, "Delivered", "", ()), ExpireJob(grant.job_id, 0))
+
+
+def with_token(outcome: Command, token: int) -> Command:
+    """Return the same outcome for another lease of its job."""
+    if isinstance(outcome, Transaction):
+        return Transaction((LeaseHeld(token),), outcome.ops)
+    assert isinstance(outcome, CompleteJob | FailJob | ReleaseJob)
+    return replace(outcome, token=token)
 
 
 def _if_held(grant: JobGrant, *calls: StorageCall) -> Transaction:

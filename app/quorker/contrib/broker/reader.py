@@ -6,6 +6,9 @@ If a task keeps the GIL, the lease keeper renews it (`keeper.py`).
 Reports of completed jobs are delayed briefly and sent together, so that they share one log entry.
 Waking the session's thread costs more than a short task, so the worker's threads record outcomes
 under a lock, and wake it only when it has to send something or to start its timer.
+
+Nothing stops a running task when its lease ends. If the cluster grants its job to this worker
+again, the running task takes the new lease, and the worker does not get the message a second time.
 """
 
 from __future__ import annotations
@@ -25,7 +28,7 @@ from quorker.client.gateway import LoopGateway
 from quorker.connection_context import NO_MEMBERS, Former, LoopThread, OpenConnection
 from quorker.contrib.broker.client import open_session
 from quorker.contrib.broker.keeper import open_keeper
-from quorker.contrib.broker.messages import failed
+from quorker.contrib.broker.messages import failed, with_token
 from quorker.errors import NotConnected
 from quorker.runtime.environment import ClientSettings
 from quorker.values.failure import describe
@@ -76,16 +79,31 @@ class JobLease:
 
     If the cluster takes the job back, `lost_reason` is set and `on_lost` is called in the session's
     thread. The worker must still report the job's outcome, because the session may have survived.
+
+    The worker sets `has_started` when the task starts. From then on, a new grant of the job clears
+    `lost_reason`. The worker goes on using `grant`, and the session reports with `latest`.
     """
 
     grant: JobGrant
     _session: _Session
+    has_started: bool = False
+    later_grants: tuple[JobGrant, ...] = ()
     lost_reason: str = ""
     on_lost: Callable[[], None] | None = field(default=None, repr=False)
 
     @property
     def is_cancelled(self) -> bool:
         return self.lost_reason == "deleted"
+
+    @property
+    def latest(self) -> JobGrant:
+        return self.later_grants[-1] if self.later_grants else self.grant
+
+    def can_continue_with(self, grant: JobGrant) -> bool:
+        """Return whether a new grant of the same job id belongs to the running task. It does not if
+        the task was cancelled, or if the job was edited or its id reused after a restore."""
+        is_newer = bool(self.lost_reason) or grant.token > self.latest.token
+        return is_newer and self.has_started and not self.is_cancelled and grant.args == self.grant.args
 
     def report(self, outcome: Command, then: Command | None = None) -> None:
         """End the lease with `outcome`, and send the command `then` directly after it."""
@@ -101,7 +119,7 @@ class JobLease:
         """Record that the message was acknowledged before its task ended. The job then no longer
         counts toward the prefetch limit."""
         if self._session.is_in_this_process:
-            self._session.add_acknowledgement(self.grant)
+            self._session.add_acknowledgement(self)
 
 
 class _Report(NamedTuple):
@@ -176,7 +194,8 @@ class _Session:
     ) -> None:
         self._on_broken = on_broken
         self._runs_tasks = runs_tasks
-        self._leases: dict[int, JobLease] = {}  # The key is the token of the lease.
+        self._leases: dict[int, JobLease] = {}  # The key is the token of the latest grant.
+        self._by_job: dict[str, JobLease] = {}  # It has the newest lease of each job id.
         self._settings = settings
         self._wanted = queues, prefetch
         self._on_arrival = on_arrival
@@ -184,10 +203,9 @@ class _Session:
         self._is_timer_running = False
         self._reports: list[_Report] = []
         self._report_at = 0.0
-        self._acknowledged: set[int] = set()  # The tokens of running tasks that were acknowledged early.
-        # Maps the token of a lease to the time at which its early acknowledgement is due to be
-        # sent.
-        self._unrecorded: dict[int, float] = {}
+        self._acknowledged: set[JobLease] = set()  # These running tasks were acknowledged early.
+        # Maps a lease to the time at which its early acknowledgement is due to be sent.
+        self._unrecorded: dict[JobLease, float] = {}
         self._extra_slots = 0
         self._slots_max = SESSION_SLOTS_MAX
         self._changed = trio.Event()
@@ -215,14 +233,14 @@ class _Session:
             with suppress(trio.RunFinishedError):
                 self._token.run_sync_soon(function, *args)
 
-    def add_acknowledgement(self, grant: JobGrant) -> None:
+    def add_acknowledgement(self, lease: JobLease) -> None:
         """Record that a task has acknowledged its message while it still runs. The session gets an
         extra slot, so that this message does not count toward the prefetch limit. The next task
         that acknowledges early reuses that slot. The acknowledgement is stored only if the task
         runs longer than `COALESCE_SECONDS`."""
         with self._lock:
-            self._acknowledged.add(grant.token)
-            self._unrecorded[grant.token] = time.monotonic() + COALESCE_SECONDS
+            self._acknowledged.add(lease)
+            self._unrecorded[lease] = time.monotonic() + COALESCE_SECONDS
             self._start_timer()
             if len(self._acknowledged) > self._extra_slots:
                 self._extra_slots += 1
@@ -231,14 +249,16 @@ class _Session:
     def add_report(self, report: _Report) -> None:
         """Queue a job's outcome for sending. Successes are held briefly to be sent together, unless
         they occupy half of the slots. Other outcomes are sent at once."""
-        token = report.lease.grant.token
+        lease = report.lease
         with self._lock:
-            self._leases.pop(token, None)
-            self._unrecorded.pop(token, None)
-            if token not in self._acknowledged and self._extra_slots:
+            self._leases.pop(lease.latest.token, None)
+            if self._by_job.get(lease.grant.job_id) is lease:
+                del self._by_job[lease.grant.job_id]
+            self._unrecorded.pop(lease, None)
+            if lease not in self._acknowledged and self._extra_slots:
                 self._extra_slots = len(self._acknowledged)
                 self.call_soon(self._subscribe)
-            self._acknowledged.discard(token)
+            self._acknowledged.discard(lease)
             if not self._reports:
                 self._report_at = time.monotonic() + COALESCE_SECONDS
             self._reports.append(report)
@@ -327,9 +347,28 @@ class _Session:
     def _on_grants(self, grants: list[JobGrant]) -> None:
         if self._keeper is not None:
             self._keeper.before_tasks()
-        arrived = {grant.token: JobLease(grant, self) for grant in grants}
-        self._leases |= arrived
-        self._on_arrival([*arrived.values()])
+        arrived: list[JobLease] = []
+        with self._lock:
+            for grant in grants:
+                lease = self._by_job.get(grant.job_id)
+                if lease is not None and lease.can_continue_with(grant):
+                    self._continue(lease, grant)
+                else:
+                    lease = JobLease(grant, self)
+                    self._by_job[grant.job_id] = lease
+                    arrived.append(lease)
+                self._leases[grant.token] = lease
+        if arrived:
+            self._on_arrival(arrived)
+
+    def _continue(self, lease: JobLease, grant: JobGrant) -> None:
+        """Give a new grant to the task that still runs its job."""
+        self._leases.pop(lease.latest.token, None)
+        lease.later_grants += (grant,)
+        lease.lost_reason = ""
+        if lease in self._acknowledged:  # The record may have been lost with the former session.
+            self.add_acknowledgement(lease)
+        self.call_soon(log.info, "job %s has come back, and its running task continues", grant.job_id)
 
     def _on_lost(self, token: int, reason: str) -> None:
         if (lease := self._leases.get(token)) is not None:
@@ -358,10 +397,9 @@ class _Session:
         if now >= self._report_at:
             self._send_reports(self._take_reports())
         with self._lock:
-            for token in [token for token, due in self._unrecorded.items() if due <= now]:
-                del self._unrecorded[token]
-                job_id = self._leases[token].grant.job_id
-                record = AddJobState(job_id, ACKNOWLEDGED, "the task has started", ())
+            for lease in [lease for lease, due in self._unrecorded.items() if due <= now]:
+                del self._unrecorded[lease]
+                record = AddJobState(lease.grant.job_id, ACKNOWLEDGED, "the task has started", ())
                 self._client.submit_nowait(record, _log_refusal)
 
     def _send_reports(self, reports: list[_Report]) -> None:
@@ -369,20 +407,28 @@ class _Session:
         leader to delay them briefly, so that they can share a log entry with other commands."""
         may_wait = len(reports) > 1 and self._receiver.held < self._fewest_slots
         for report in reports:
-            self._receiver.report_nowait(
-                report.lease.grant, report.outcome, partial(self._on_reported, report.lease)
-            )
+            self._send_outcome(report.lease, report.outcome)
             if report.then is not None and not report.lease.lost_reason:
                 self._client.submit_nowait(report.then, _log_refusal)
         if may_wait and all(isinstance(report.outcome, CompleteJob) for report in reports):
             self._client.send_deferrable()
+
+    def _send_outcome(self, lease: JobLease, outcome: Command) -> None:
+        """Send an outcome under the job's latest grant, and end its former grants."""
+        on_reported = partial(self._on_reported, lease)
+        if not lease.later_grants:
+            self._receiver.report_nowait(lease.grant, outcome, on_reported)
+            return
+        self._receiver.report_nowait(lease.latest, with_token(outcome, lease.latest.token), on_reported)
+        for former in (lease.grant, *lease.later_grants[:-1]):
+            self._receiver.release_nowait(former)
 
     def _on_reported(self, lease: JobLease, _: object, error: Exception | None) -> None:
         """Release or fail a job whose outcome the cluster did not store, so that the job does not
         keep its slot."""
         if error is None:
             return
-        grant = lease.grant
+        grant = lease.latest
         reason = error.reason if isinstance(error, Rejected) else ""
         if not lease.lost_reason:
             log.warning("the outcome of job %s was not confirmed: %s", grant.job_id, error)

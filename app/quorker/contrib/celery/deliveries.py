@@ -243,6 +243,7 @@ class _RequestObserver:
         in_pool_thread = pid == os.getpid() and threading.get_ident() != self._consumer_thread
         if in_pool_thread and self._skip_if_lost():
             raise _errors.TaskRevokedError(self._request.id)
+        self._lease.has_started = True
         self._delivery.start()
         self._original["on_accepted"](pid, time_accepted)
         self._terminate_if_cancelled()

@@ -131,6 +131,7 @@ class QuorkerBroker(Broker):
             if message.lease.is_cancelled:
                 message.fail()
             raise SkipMessage(f"the cluster took back its job: {message.lease.lost_reason}")
+        message.lease.has_started = True
         super().emit_before(signal, *args, **kwargs)
         return message.set_running(True)
 

@@ -72,7 +72,8 @@ def _worker(url, *options):
         "--without-mingle",
         *options,
     ]
-    worker = subprocess.Popen(command, cwd=HERE, env=os.environ | {"SHOP_URL": url}, start_new_session=True)
+    environment = os.environ | {"SHOP_URL": f"{url}?lease=10s"}
+    worker = subprocess.Popen(command, cwd=HERE, env=environment, start_new_session=True)
     try:
         yield worker
         worker.send_signal(signal.SIGTERM)

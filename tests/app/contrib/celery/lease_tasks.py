@@ -57,3 +57,4 @@ def disconnect(path):
 for function in (solve, accompany, hang, disconnect, note):
     app.task(function, name=function.__name__, acks_late=function is accompany)
     dramatiq.actor(function, queue_name="actors")
+app.task(accompany, name="accompany_acknowledged")

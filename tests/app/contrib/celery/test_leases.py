@@ -8,6 +8,7 @@ import subprocess
 import sys
 import time
 from contextlib import ExitStack, suppress
+from functools import partial
 from pathlib import Path
 
 import psutil
@@ -16,8 +17,11 @@ from dramatiq import Message
 
 from quorker.contrib.broker.client import client_of, read_urls
 from quorker.contrib.broker.keeper_process import Pipes
+from quorker.contrib.broker.messages import REJECTED, failed, requeued, with_token
+from quorker.contrib.broker.reader import JobLease
 from quorker.contrib.dramatiq import QuorkerBroker
 from quorker_core.errors import InvalidInput
+from quorker_core.jobs.commands.catalogue import CompleteJob, JobGrant
 from quorker_core.jobs.queries.rows import JobPage
 
 LEASE_SECONDS = 5
@@ -118,6 +122,64 @@ def test_frozen_worker_and_dead_worker_lose_their_messages(app, url, start, tmp_
 
 
 @pytest.mark.slow
+def test_running_task_takes_the_new_lease_of_its_job_and_does_not_start_again(app, url, start, tmp_path):
+    workers = [start(*CELERY, f"--pool={pool}", f"--queues={pool}") for pool in ("prefork", "threads")]
+    workers.append(start(*DRAMATIQ))
+    tasks = {"prefork": "accompany", "threads": "accompany_acknowledged", "actors": "accompany"}
+    client = client_of(read_urls([url]))
+    for queue, task in tasks.items():
+        args = (str(tmp_path / queue),)
+        if queue == "actors":
+            QuorkerBroker(url).enqueue(Message(queue, task, args, {}, {}, message_id="same"))
+        else:
+            app.send_task(task, args, queue=queue, task_id="same")
+    wait_until(lambda: all((tmp_path / queue).exists() for queue in tasks))
+
+    def jobs():
+        rows = JobPage.of(client.query("jobs_by_tag", "linearizable", tag="same", count=20)).rows
+        return [(row.state, row.deliveries) for row in rows]
+
+    for deliveries in (1, 2):
+        for worker in workers:
+            os.killpg(worker.pid, signal.SIGSTOP)
+        wait_until(lambda: jobs() == [("Enqueued", deliveries)] * 3)  # noqa: B023
+        for worker in workers:
+            os.killpg(worker.pid, signal.SIGCONT)
+        wait_until(lambda: all(count > deliveries for _, count in jobs()))  # noqa: B023
+    # A retry of Celery has the same task id, but is another job.
+    app.send_task("note", (str(tmp_path / "prefork"), "solved"), queue="prefork", task_id="same")
+    app.send_task("note", (str(tmp_path / "threads"), "solved"), queue="threads")
+    QuorkerBroker(url).enqueue(Message("actors", "note", (str(tmp_path / "actors"), "solved"), {}, {}))
+    wait_until(lambda: all(state != "Processing" for state, _ in jobs()))
+    assert sorted(jobs()) == [("Succeeded", 1), *[("Succeeded", 3)] * 3]
+    assert [(tmp_path / queue).read_text().split() for queue in tasks] == [["accompany", "solved"]] * 3
+
+
+@pytest.mark.parametrize(
+    ("changes", "new", "continues"),
+    [
+        ({}, {}, True),
+        ({}, {"token": 1}, True),  # The cluster was restored.
+        ({}, {"args": b"edited"}, False),
+        ({"has_started": False}, {}, False),
+        ({"lost_reason": "deleted"}, {}, False),
+        ({"lost_reason": ""}, {}, True),  # The grant has overtaken the notice.
+        ({"lost_reason": ""}, {"token": 1}, False),  # An outdated grant has arrived late.
+    ],
+)
+def test_only_a_running_task_with_the_same_message_continues(changes, new, continues):
+    grant = JobGrant(*[0] * len(JobGrant._fields))._replace(job_id="7", token=5, args=b"message")
+    lease = JobLease(grant, None, **{"has_started": True, "lost_reason": "session expired", **changes})
+    assert lease.can_continue_with(grant._replace(**{"token": 9, **new})) == continues
+
+
+def test_every_outcome_can_be_reported_under_a_new_lease():
+    old = JobGrant(*[0] * len(JobGrant._fields))._replace(job_id="7", token=5, queue="default")
+    for outcome in (requeued, partial(failed, failure=REJECTED), lambda grant: CompleteJob("7", grant.token)):
+        assert with_token(outcome(old), 9) == outcome(old._replace(token=9))
+
+
+@pytest.mark.slow
 def test_hung_worker_gets_no_tasks_until_it_recovers_and_loses_its_own_after_the_timeout(
     app, url, start, tmp_path
 ):
@@ -201,6 +263,7 @@ def test_brokers_do_not_import_the_watchdog_which_windows_cannot_load():
 def test_url_sets_the_lease(monkeypatch):
     monkeypatch.setenv("QUORKER_ADDRESS", "127.0.0.1:7701")
     assert read_urls(["quorker://127.0.0.1:7701?lease=2m"]).lease == 120
+    assert read_urls(["quorker://127.0.0.1:7701"]).lease == read_urls(["quorker://"]).lease == 60
     assert read_urls(["quorker://?lease=30"]) == read_urls(["quorker://127.0.0.1:7701?lease=30s"])
 
 

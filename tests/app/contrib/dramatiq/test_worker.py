@@ -25,7 +25,8 @@ MS = 120_000
 def worker(url):
     """`dramatiq` with the actors of `shop_actors.py`, in a process group of its own."""
     command = [sys.executable, "-m", "dramatiq", "shop_actors", "--processes=1", "--threads=2"]
-    worker = subprocess.Popen(command, cwd=HERE, env=os.environ | {"SHOP_URL": url}, start_new_session=True)
+    environment = os.environ | {"SHOP_URL": f"{url}?lease=10s"}
+    worker = subprocess.Popen(command, cwd=HERE, env=environment, start_new_session=True)
     yield worker
     with suppress(ProcessLookupError):
         os.killpg(worker.pid, signal.SIGKILL)

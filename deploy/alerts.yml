@@ -273,7 +273,7 @@ groups:
           max by (job, code) (
             quorker_findings{code=~"queue_without_worker|task_without_worker|schedule_broken|restore_paused"}
             or quorker_findings{code=~"failed_jobs_evicted|history_gap|overloaded|snapshot_failing"}
-            or quorker_findings{code=~"migration_failed|state_large|schedule_skipping"}
+            or quorker_findings{code=~"migration_failed|state_large|schedule_skipping|schedule_suspended"}
           ) > 0
         for: 5m
         labels: {severity: warning}

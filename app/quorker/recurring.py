@@ -192,9 +192,9 @@ class RecurringJob:
     limit, and `has_ended` says that no slot (due time) is left before the end date.
 
     `next_slot` is None while the recurring job is paused, before its first slot is planned, and if
-    it has an `error`. `last_slot` is the last slot that was due, even if it made no job because its
-    unique key was held. `last_fired` and `last_job` are the time and the id of the last job,
-    including jobs triggered by hand.
+    it has an `error`, which also says if it is suspended. `last_slot` is the last slot that was
+    due, even if it made no job because its unique key was held. `last_fired` and `last_job` are the
+    time and the id of the last job, including jobs triggered by hand.
 
     `args` and `kwargs` are None if quorker did not write them. In a list of recurring jobs, they
     are also None if they are longer than 1 KiB. `managed_by` names the app whose code declares the
@@ -255,7 +255,7 @@ def recurring_job(row: RecurringRow) -> RecurringJob:
         paused_at=instant(row.paused_wt, zone),
         reason=row.reason,
         author=row.author,
-        error=row.error,
+        error=why_stopped(row),
         managed_by=managing_app(row),
         start_date=instant(row.start_wt, zone),
         end_date=instant(row.end_wt, zone),
@@ -265,11 +265,11 @@ def recurring_job(row: RecurringRow) -> RecurringJob:
 
 def coming_slots(row: RecurringRow, count: int, now_wt: int) -> list[datetime]:
     """Return the next `count` due times of a recurring job in its time zone, up to its end date.
-    Return none while the recurring job is paused or has an error.
+    Return none while the recurring job is paused or suspended, or has an error.
 
     If the leader has not planned the next due time yet, the times are computed from now.
     """
-    if row.paused or row.error or row.ended:
+    if row.paused or row.suspended or row.error or row.ended:
         return []
     now_wt = max(now_wt, (row.start_wt or 0) - 1)
     zone = zone_of(row)
@@ -289,6 +289,11 @@ def _first_interval(row: RecurringRow, now_wt: int) -> int:
     every = row.every_ms
     passed_ms = now_wt - anchor if row.start_wt else max(0, now_wt - anchor)
     return anchor + (passed_ms // every + 1) * every
+
+
+def why_stopped(row: RecurringRow) -> str:
+    """Return why a recurring job creates no jobs until it is declared again, or ""."""
+    return "suspended, because the running code no longer declares it" if row.suspended else row.error
 
 
 def managing_app(row: RecurringRow) -> str:

@@ -283,11 +283,11 @@ async def test_declaration_replaces_runtime_edits_but_keeps_a_pause(
 
 
 @pytest.mark.trio
-async def test_recurring_job_that_is_no_longer_declared_is_reported_and_kept(
+async def test_recurring_job_whose_task_was_deleted_too_is_reported_and_kept(
     memory: MemoryStore, caplog: pytest.LogCaptureFixture
 ) -> None:
     older, newer, other = App("shop"), App("shop"), App("other")
-    older.recurring("@daily", id="old")(note_in(older)[0])
+    older.recurring("@daily", id="old")(older.task(name="deleted")(lambda: None))
     older.recurring("@daily", id="kept")(note_in(older)[0])
     newer.recurring("@daily", id="kept")(note_in(newer)[0])
     other.recurring("@daily", id="theirs")(note_in(other)[0])

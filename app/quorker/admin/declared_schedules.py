@@ -20,6 +20,12 @@ also repairs what a race has overwritten.
 The decision is made for each id, because two services can share the name of an app and declare
 different recurring jobs. For the same reason, nothing is ever removed here.
 
+A recurring job that was deleted from the code is *suspended* instead, which any declaration undoes.
+A process that finds such a leftover when it starts is newer than the code that stored it. The order
+of the set cannot say so, because deleting the latest recurring job brings back an earlier
+fingerprint. If the process has the leftover's task, it watches the versions that declare the
+leftover, and suspends it when none has run for `SUSPEND_SECONDS`.
+
 A cluster that was replaced by an empty one, or restored from a backup, may lack what a running
 process has stored. The process then begins again, as if it had just started. It notices a new
 cluster by its identity, or because the cluster no longer lists its version.
@@ -41,7 +47,7 @@ from quorker.runtime.late_imports import trio
 from quorker.schedules import list_recurring, store_recurring
 from quorker.tasks import AppHost
 from quorker_core.errors import QuorkerError, Rejected
-from quorker_core.jobs.commands.catalogue import AddToSet, RemoveFromSet, encode
+from quorker_core.jobs.commands.catalogue import AddToSet, RemoveFromSet, SuspendRecurring, encode
 from quorker_core.jobs.queries.rows import LockRow, RecurringRow, TicketRow
 from quorker_core.packing import Decoded
 from quorker_transport.connection import Connection
@@ -52,6 +58,7 @@ logger = get_logger("quorker.recurring")
 
 LOCK_PREFIX: Final = "quorker:schedules:"
 CHECK_SECONDS: Final = 5.0
+SUSPEND_SECONDS: Final = 30.0
 RETRY_SECONDS: Final = 1.0
 VERSIONS_KEPT: Final = 20
 
@@ -98,6 +105,7 @@ async def _declare(app: AppHost, connection: Connection, stored: set[str]) -> No
     """Keep the app's recurring jobs stored, and add their ids to `stored`. Return when another
     cluster has taken this one's place."""
     declarer = Declarer(app, connection)
+    leftovers = Leftovers(app, connection, declarer.version)
     at_start = [*app.declared]
     try:
         if app.declared:
@@ -107,16 +115,17 @@ async def _declare(app: AppHost, connection: Connection, stored: set[str]) -> No
         # A process without tasks lacks the app's code, so it would report every recurring job as
         # removed.
         if app.tasks:
-            await _until_answered(declarer.warn_about_vanished)
+            await _until_answered(leftovers.find)
         while not declarer.is_in_another_cluster():
             await trio.sleep(CHECK_SECONDS)
             if late := app.declared.keys() - stored:  # Their modules were imported after the start.
-                await declarer.store_all(late, {})
+                await declarer.add_late(late)
                 stored |= late
             if app.declared:
                 await _until_answered(declarer.check)
+            await _until_answered(leftovers.check)
     finally:
-        declarer.version.leave()
+        declarer.leave()
 
 
 async def _until_answered(step: Callable[[], Awaitable[None]]) -> None:
@@ -137,10 +146,10 @@ class Version:
     """Registers this process's version of the recurring jobs in the cluster, and finds the newer
     versions that are running."""
 
-    def __init__(self, app: AppHost, connection: Connection) -> None:
+    def __init__(self, app: AppHost, connection: Connection, ids: Iterable[str] | None = None) -> None:
         self._connection = connection
         self._key = LOCK_PREFIX + app.name
-        self._ids = sorted(app.declared)
+        self._ids = sorted(app.declared if ids is None else ids)
         self._name = _fingerprint([encode(app.declared[each].command) for each in self._ids])
         self._entry = " ".join([self._name, *map(_fingerprint, self._ids)])
         # This is the lock's token, or the ticket that identifies this process's waiting request for
@@ -200,6 +209,16 @@ class Version:
         theirs = {each for entry in newer if await self._is_running(entry) for each in entry.split()[1:]}
         return {each for each in self._ids if _fingerprint(each) in theirs}
 
+    async def declared_by_running(self, ids: Iterable[str]) -> set[str]:
+        """Return those of `ids` that any running version of the app declares."""
+        wanted = {_fingerprint(each): each for each in ids}
+        found: set[str] = set()
+        for entry in await self._entries():
+            theirs = {wanted[each] for each in entry.split()[1:] if each in wanted}
+            if theirs - found and await self._is_running(entry):
+                found |= theirs
+        return found
+
     async def _entries(self) -> dict[str, float]:
         """Return the versions that the cluster has recorded, oldest first, each with its position
         in the sorted set."""
@@ -226,6 +245,7 @@ class Declarer:
 
     def __init__(self, app: AppHost, connection: Connection) -> None:
         self.version = Version(app, connection)
+        self._late_versions: list[Version] = []
         self._app = app
         self._connection = connection
         self._unstored = set(app.declared)
@@ -251,25 +271,27 @@ class Declarer:
             )
         await self.store_all(self._unstored - superseded, {})
 
+    async def add_late(self, ids: set[str]) -> None:
+        """Store recurring jobs that were declared after the start. They form a version of their
+        own, so that no other process takes them for leftovers."""
+        version = Version(self._app, self._connection, ids)
+        self._late_versions.append(version)
+        await _until_answered(version.join)
+        await self.store_all(ids, {})
+
+    def leave(self) -> None:
+        for version in (self.version, *self._late_versions):
+            version.leave()
+
     async def check(self) -> None:
         """Store the recurring jobs that could not be stored before, or that other code has
-        replaced."""
-        if await self.version.is_waiting():
+        replaced or suspended."""
+        is_waiting = [await version.is_waiting() for version in (self.version, *self._late_versions)]
+        if all(is_waiting):
             return
         unknown = await self._unknown_revisions()
         if doubtful := self._unstored | unknown.keys():
             await self.store_all(doubtful - await self.version.superseded_ids(), unknown)
-
-    async def warn_about_vanished(self) -> None:
-        rows = await run_operation(list_recurring(), ConnectionHost(self._connection))
-        for recurring_id in vanished(rows, self._app):
-            logger.warning(
-                "recurring job %s is no longer declared by app %s, but still fires: remove it with "
-                "`quorker cron prune` or `quorker cron rm %s`",
-                recurring_id,
-                self._app.name,
-                recurring_id,
-            )
 
     async def _unknown_revisions(self) -> dict[str, int]:
         """Return the recurring jobs that another version of this app may have overwritten, as a map
@@ -313,3 +335,74 @@ class Declarer:
             )
         self._unstored.discard(recurring_id)
         self._refused.discard(recurring_id)
+
+
+class Leftovers:
+    """Suspends the recurring jobs that earlier code of the app has declared for a task of this
+    process, once that code no longer runs."""
+
+    def __init__(self, app: AppHost, connection: Connection, version: Version) -> None:
+        self._app = app
+        self._connection = connection
+        self._version = version
+        self._ids: list[str] = []
+        # Maps an id and its revision to the time since which every check has found it undeclared.
+        self._undeclared_since: dict[tuple[str, int], float] = {}
+        self._refused: set[str] = set()
+
+    async def find(self) -> None:
+        rows = await run_operation(list_recurring("linearizable"), ConnectionHost(self._connection))
+        self._ids = vanished(rows, self._app)
+        for row in rows:
+            if row.id in self._ids and row.task not in self._app.tasks and not row.suspended:
+                self._warn(row.id, f"this code does not have its task {row.task}")
+
+    async def check(self) -> None:
+        # If the cluster does not answer, the wait begins again, as nobody knows what ran meanwhile.
+        before = self._undeclared_since
+        self._undeclared_since = {}
+        rows = await self._active_rows()
+        if not rows:
+            return
+        declared = await self._version.declared_by_running(row.id for row in rows)
+        now = trio.current_time()
+        undeclared = [(row.id, row.revision) for row in rows if row.id not in declared]
+        since = {each: before.get(each, now) for each in undeclared}
+        for each in undeclared:
+            if now - since[each] >= SUSPEND_SECONDS:
+                await self._suspend(*each)
+                del since[each]
+        self._undeclared_since = since
+
+    async def _active_rows(self) -> list[RecurringRow]:
+        """Return the leftovers that still exist, are not suspended, and run a task of this code."""
+        replies = [(await self._connection.query("recurring:get", {"id": each})).value for each in self._ids]
+        rows = [RecurringRow.of(reply) for reply in replies if reply is not None]
+        gone = vanished(rows, self._app)
+        return [row for row in rows if row.id in gone and row.task in self._app.tasks and not row.suspended]
+
+    async def _suspend(self, recurring_id: str, revision: int) -> None:
+        try:
+            has_changed = await self._connection.submit(SuspendRecurring(recurring_id, revision))
+        except Rejected as refused:
+            if recurring_id not in self._refused:
+                self._warn(recurring_id, f"it cannot be suspended yet ({refused})")
+            self._refused.add(recurring_id)
+            return
+        if has_changed:
+            logger.warning(
+                "recurring job %s is suspended, because no running code of app %s declares it: remove it "
+                "with `quorker cron prune`",
+                recurring_id,
+                self._app.name,
+            )
+
+    def _warn(self, recurring_id: str, why: str) -> None:
+        logger.warning(
+            "recurring job %s is no longer declared by app %s, but still fires, because %s: remove it "
+            "with `quorker cron prune` or `quorker cron rm %s`",
+            recurring_id,
+            self._app.name,
+            why,
+            recurring_id,
+        )

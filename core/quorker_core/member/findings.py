@@ -225,6 +225,11 @@ SCHEDULE_BROKEN: Final = FindingKind(
     "warning",
     "fix the cause and declare the schedule again, or remove it with `quorker cron rm {}`",
 )
+SCHEDULE_SUSPENDED: Final = FindingKind(
+    "schedule_suspended",
+    "warning",
+    "start a worker whose code declares the schedule, or remove it with `quorker cron rm {}`",
+)
 SCHEDULE_SKIPPING: Final = FindingKind(
     "schedule_skipping",
     "warning",

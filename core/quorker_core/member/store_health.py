@@ -111,6 +111,7 @@ def store_findings(
         *_first_of_each_kind(chain(_capacity(store), of_queues, _jobs(store), _schedules(store), of_restore)),
         *_first_of_each_kind(hung_worker_findings(store)),
         *failing_task_findings(store, SUBJECTS_MAX, confirms),
+        *_suspended_schedules(store),
         *_skipping_schedules(store, now_wt),
         *rule_findings(store, SUBJECTS_MAX),
         *_backup(store, now_wt),
@@ -297,6 +298,13 @@ def _schedules(store: JobStore) -> Iterator[Finding]:
         if schedule.error:
             summary = f"schedule {schedule.id!r} creates no jobs, because of {schedule.error!r}"
             yield kinds.SCHEDULE_BROKEN.found(summary, schedule.id)
+
+
+def _suspended_schedules(store: JobStore) -> list[Finding]:
+    found = [name for name, entry in store.recurring.items() if entry.suspended]
+    summary = "schedule {!r} is suspended, because the running code no longer declares it"
+    listed = [kinds.SCHEDULE_SUSPENDED.found(summary.format(name), name) for name in found[:SUBJECTS_MAX]]
+    return first_findings(listed, SUBJECTS_MAX, len(found))
 
 
 def _skipping_schedules(store: JobStore, now_wt: int) -> list[Finding]:

@@ -248,7 +248,7 @@ async def retry_holder_of_schedule(operator: Operator) -> None:
     await operator.run(f"quorker job delete {job_id}")
 
 
-@procedure("runbook.md#schedule_broken", short=True)
+@procedure("runbook.md#schedule_broken", "runbook.md#schedule_suspended", short=True)
 async def remove_schedule(operator: Operator) -> None:
     await operator.app.schedules.aset("obsolete", operator.app.tasks["send_welcome"].call(1), every="30d")
     await operator.follow("quorker cron rm", says="removed", ID="obsolete")

@@ -11,12 +11,13 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from quorker import App
-from quorker.admin.declared_schedules import CHECK_SECONDS, VERSIONS_KEPT, declaring
+from quorker.admin.declared_schedules import CHECK_SECONDS, SUSPEND_SECONDS, VERSIONS_KEPT, declaring
 from quorker_core.jobs.commands.catalogue import (
     NewJob,
     ReleaseLock,
     RemoveRecurring,
     SetRecurring,
+    SuspendRecurring,
 )
 
 OLD, NEW = "0 3 * * *", "0 5 * * *"
@@ -177,3 +178,83 @@ async def test_schedule_with_dates_is_stored_when_the_cluster_has_reached_level_
         memory.store.switch_to_level(5)
         await next_checks()
         assert stored(memory) == {"report": NEW}
+
+
+async def wait_past_suspension():
+    await trio.sleep(SUSPEND_SECONDS + 2.5 * CHECK_SECONDS)
+
+
+@pytest.mark.parametrize("kept", [{}, {"kept": NEW}])
+async def test_deleted_schedule_is_suspended_30_seconds_after_its_last_process(memory, autojump_clock, kept):
+    await start_and_stop(memory, code(**kept))  # The new code has the fingerprint of this earlier code.
+    await start_and_stop(memory, code(purge=OLD, **kept))
+    async with process(memory, code(**kept)):
+        async with process(memory, code(purge=OLD, **kept)):
+            await wait_past_suspension()
+        await trio.sleep(SUSPEND_SECONDS - 1)
+        assert not stored(memory, "suspended")["purge"]
+        await next_checks()
+        assert stored(memory, "suspended") == {"purge": True, **dict.fromkeys(kept, False)}
+        async with process(memory, code(purge=OLD, **kept)):
+            assert not stored(memory, "suspended")["purge"]
+        await wait_past_suspension()
+        assert stored(memory, "suspended")["purge"]
+
+
+async def test_older_process_does_not_suspend_the_schedule_of_newer_code(memory, autojump_clock):
+    async with process(memory, code(kept=OLD)):
+        await start_and_stop(memory, code(kept=OLD, added=NEW))
+        await wait_past_suspension()
+    assert stored(memory, "suspended") == {"added": False, "kept": False}
+
+
+async def test_schedules_of_other_tasks_of_other_apps_and_of_run_time_are_not_suspended(
+    memory, autojump_clock
+):
+    service, other = App("shop"), App("other")
+
+    async def bill(): ...
+
+    service.recurring(OLD, id="billing")(service.task(name="bill")(bill))
+    other.recurring(OLD, id="theirs")(other.task(name="report")(bill))
+    for app in (service, other, code(adopted=OLD)):
+        await start_and_stop(memory, app)
+    async with process(memory, code()) as connection:
+        await connection.submit(SetRecurring("adopted", NewJob("report"), "@hourly"))
+        await wait_past_suspension()
+    assert stored(memory, "suspended") == {"adopted": False, "billing": False, "theirs": False}
+
+
+async def test_schedule_that_a_running_process_has_declared_late_is_not_suspended(memory, autojump_clock):
+    late = code()
+    async with process(memory, late):
+        late.recurring(OLD, id="late")(late.tasks["report"])
+        await next_checks()
+        revisions = stored(memory, "revision")
+        async with process(memory, code()):
+            await wait_past_suspension()
+        assert stored(memory, "revision") == revisions
+    assert not memory.store.locks
+
+
+async def test_running_process_resumes_a_schedule_that_was_suspended_in_its_absence(memory, autojump_clock):
+    async with process(memory, code(report=OLD)) as connection:
+        await next_checks()
+        assert await connection.submit(SuspendRecurring("report", stored(memory, "revision")["report"]))
+        await next_checks()
+        assert stored(memory, "suspended") == {"report": False}
+
+
+async def test_deleted_schedule_is_reported_once_and_suspended_when_the_level_has_risen(
+    memory, autojump_clock, caplog
+):
+    memory.store.switch_to_level(8)
+    await start_and_stop(memory, code(purge=OLD))
+    async with process(memory, code()):
+        await wait_past_suspension()
+        await wait_past_suspension()
+        (warning,) = caplog.messages
+        assert "still fires, because it cannot be suspended yet" in warning
+        memory.store.switch_to_level(9)
+        await wait_past_suspension()
+        assert stored(memory, "suspended") == {"purge": True}

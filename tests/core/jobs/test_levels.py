@@ -119,6 +119,8 @@ def row_lines(at_level: Level) -> Iterator[str]:
     for _, value in sorted(named.items(), key=lambda item: as_released(item[0])):
         if value is Recurring and commands.SetDatedRecurring.OP not in at_level.commands:
             yield f"record {shape_of(value, len(value('r', new_job.NewJob('t')).stored_fields()))}"
+        elif value is Recurring and commands.SuspendRecurring.OP not in at_level.commands:
+            yield f"record {shape_of(value, value._fields.index('suspended'))}"
         elif value is Lease and commands.SetRule.OP not in at_level.commands:
             yield f"record {shape_of(value, value._fields.index('tenant'))}"
         elif value is Lease and commands.LendPlace.OP not in at_level.commands:

@@ -578,6 +578,16 @@ async def test_time_zone_that_the_leader_does_not_know_is_reported(operator, nod
     await operator.sees_end("schedule_broken")
 
 
+async def test_suspended_schedule_is_reported(operator, node):
+    await node.submit(c.SetRecurring("nightly", c.NewJob("t"), cron="0 3 * * *"))
+    await node.submit(c.SuspendRecurring("nightly", node.replica.store.recurring["nightly"].revision))
+    finding = await operator.sees("schedule_suspended")
+    assert "suspended" in (await operator.run("cron ls")).out
+    assert "no longer declares it" in (await operator.run("cron show nightly")).out
+    await operator.carries_out(finding, "`quorker cron rm {}`", {"recurring": "changed"}, options="--yes")
+    await operator.sees_end("schedule_suspended")
+
+
 async def test_schedule_whose_key_is_held_after_an_error_is_reported(operator, node):
     job = c.NewJob("t", unique_key="poll", retry=c.RetryPolicy(1, (10**9,)))
     async with working(node, durable=(("t", 1),)) as worker:

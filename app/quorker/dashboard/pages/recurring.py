@@ -144,7 +144,7 @@ def day_ticks(row: RecurringRow, now_wt: int) -> list[int]:
     """Return the positions of a recurring job's coming runs on the 24-hour axis, in minutes from
     its start. Runs less than ten minutes apart share one position."""
     start = axis_start(now_wt)
-    if row.paused or row.error:
+    if row.paused or row.suspended or row.error:
         return []
     if row.every_ms:
         coming = coming_slots(row, 1, now_wt)

@@ -385,7 +385,7 @@ class SkippingRow(ReplyRow):
 
 class RecurringRow(CallRow):
     """A recurring job. It has either a `cron` expression or an interval, `every_ms`. `next_wt` is
-    None while it is paused, has an error, has ended or is not planned yet."""
+    None while it is paused or suspended, has an error, has ended or is not planned yet."""
 
     cron: str
     zone: str
@@ -410,6 +410,7 @@ class RecurringRow(CallRow):
     end_wt: int | None = None
     ended: bool = False
     skipping: SkippingRow | None = None
+    suspended: bool = False
 
 
 # Queues, sessions and locks ---------------------------------------------------------------------

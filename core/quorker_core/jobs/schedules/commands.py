@@ -1,4 +1,4 @@
-"""Declares the commands that set, remove, trigger, pause and advance recurring jobs.
+"""Declares the commands that set, remove, trigger, pause, suspend and advance recurring jobs.
 
 A recurring job is a template with a schedule: a cron expression in a time zone, or an interval.
 Only the leader evaluates schedules, when it proposes, because time zone data may differ between
@@ -87,9 +87,9 @@ class RecurringCommand(Command):
 class SetRecurring(RecurringCommand):
     """Declare a recurring job with either `cron` or `every_ms`, and return whether it changed.
 
-    Repeating a declaration changes nothing, except that a schedule with an error is tried again. A
-    changed declaration starts a new revision, which is planned from now on and keeps the history
-    and any pause.
+    Repeating a declaration changes nothing, except that a schedule with an error is tried again,
+    and a suspended one resumes. A changed declaration starts a new revision, which is planned from
+    now on and keeps the history and any pause.
 
     `misfire` handles slots that passed while no leader fired them. "once" creates one job, "all"
     creates a job for each slot, and "skip" leaves out the slots that are older than `grace_ms`.
@@ -140,6 +140,19 @@ class PauseRecurring(RecurringCommand):
     paused: Annotated[bool, bounds.flag("paused")]
     reason: Reason = ""
     author: Author = ""
+
+
+@declare(109, level=9, urgency=Urgency.CLEANUP)
+class SuspendRecurring(RecurringCommand):
+    """Stop a recurring job until it is declared again, unless it no longer has this `revision`.
+    Return whether it changed.
+
+    Unlike a pause, this keeps the next slot, so `misfire` applies to the slots in between. It
+    starts a new revision, by which a running process that declares the recurring job notices it.
+    """
+
+    recurring_id: RecurringId
+    revision: Token
 
 
 @declare(88, makes_tokens=True)

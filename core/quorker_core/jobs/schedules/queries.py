@@ -62,7 +62,7 @@ def recurring_row(entry: Recurring, skipping: SkippingRow | None = None) -> Recu
         start_wt=entry.start_wt or None,
         end_wt=entry.end_wt or None,
         ended=entry.has_ended(),
-        next_wt=None if entry.has_ended() else entry.next_wt or None,
+        next_wt=None if entry.has_ended() or entry.suspended else entry.next_wt or None,
         last_slot_wt=entry.last_slot_wt or None,
         last_fired_wt=entry.last_fired_wt or None,
         last_job_id=entry.last_job_id,
@@ -73,6 +73,7 @@ def recurring_row(entry: Recurring, skipping: SkippingRow | None = None) -> Recu
         author=entry.author,
         error=entry.error,
         skipping=skipping,
+        suspended=entry.suspended,
     )
 
 

@@ -21,10 +21,11 @@ end but not its beginning."""
 class Recurring(NamedTuple):
     """Holds a job template with its schedule. A slot is an instant at which the schedule is due.
 
-    `revision` is the index of the log entry that declared the schedule or set the clock back. An
-    interval counts from `anchor_wt`, which is initially the start date or the time of the
-    declaration. No slot up to `plan_wt` fires any more. `next_wt` is the next slot, or 0 if it is
-    not planned yet. After an `error`, no slot fires until the schedule is declared again.
+    `revision` is the index of the log entry that declared or suspended the schedule, or set the
+    clock back. An interval counts from `anchor_wt`, which is initially the start date or the time
+    of the declaration. No slot up to `plan_wt` fires any more. `next_wt` is the next slot, or 0 if
+    it is not planned yet. After an `error`, or if it is `suspended`, no slot fires until the
+    schedule is declared again.
 
     `last_slot_wt` is the last slot that fired. `last_fired_wt`, `last_job_id` and `fired` also
     cover jobs that were triggered by hand. There are no slots before `start_wt` or after `end_wt`.
@@ -54,11 +55,12 @@ class Recurring(NamedTuple):
     error: str = ""
     start_wt: int = 0
     end_wt: int = 0
+    suspended: bool = False
 
     def is_live(self) -> bool:
-        """Return whether the schedule creates jobs: it is not paused, has no error and has not
-        ended."""
-        return not self.paused and not self.error and not self.has_ended()
+        """Return whether the schedule creates jobs: it is not paused or suspended, has no error and
+        has not ended."""
+        return not self.paused and not self.suspended and not self.error and not self.has_ended()
 
     def has_ended(self) -> bool:
         """Return whether the next slot is after the end date. The slot stays planned, so that the
@@ -69,9 +71,11 @@ class Recurring(NamedTuple):
         return self.start_wt <= slot and not 0 < self.end_wt < slot
 
     def stored_fields(self) -> tuple[object, ...]:
-        """Return the fields of this recurring job's row in a snapshot. Dates are left out if there
-        are none, because the rows of format levels 3 and 4 have no such fields."""
-        return self if self.start_wt or self.end_wt else self[: self._fields.index("start_wt")]
+        """Return the fields of this recurring job's row in a snapshot. The last fields are left out
+        if they are not set, because the rows of lower format levels have no such fields."""
+        if self.suspended:
+            return self
+        return self[: self._fields.index("suspended" if self.start_wt or self.end_wt else "start_wt")]
 
     @property
     def size(self) -> int:

@@ -14,7 +14,9 @@ from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.bounds import INSTANT_MAX
 from quorker_core.packing import Decoded
 
-SHOWN: Final = ("revision", "next_wt", "last_slot_wt", "fired", "last_job_id", "paused", "error", "ended")
+SHOWN: Final = (
+    "revision", "next_wt", "last_slot_wt", "fired", "last_job_id", "paused", "suspended", "error", "ended",
+)  # fmt: skip
 
 
 @dataclass
@@ -34,6 +36,7 @@ class ModelEntry:
     fired: int = 0
     last_job_id: str = ""
     paused: bool = False
+    suspended: bool = False
     error: str = ""
     slots: dict[int, str] = field(default_factory=dict[int, str])
 
@@ -42,6 +45,9 @@ class ModelEntry:
         """Return the instants at which the schedule may have slots."""
         start, end = c.dates_of(self.declared)
         return range(start, (end or INSTANT_MAX) + 1)
+
+    def shown(self, name: str) -> object:
+        return None if name == "next_wt" and (self.ended or self.suspended) else getattr(self, name)
 
     @property
     def ended(self) -> bool:
@@ -58,13 +64,16 @@ class ModelRecurring:
 
     def is_declared(self, command: c.SetRecurring) -> bool:
         entry = self.entries.get(command.recurring_id)
-        return entry is not None and c.encode(entry.declared)[1:] == c.encode(command)[1:] and not entry.error
+        if entry is None or entry.error or entry.suspended:
+            return False
+        return c.encode(entry.declared)[1:] == c.encode(command)[1:]
 
     def declare(self, command: c.SetRecurring, index: int, wt: int, level: int) -> bool:
         name = command.recurring_id
         entry = self.entries.get(name, ModelEntry(command, wt))
         if self.is_declared(command):
             return False
+        entry.suspended = False
         with_new_job = replace(entry.declared, job=command.job)
         has_same_timing = c.encode(with_new_job)[1:] == c.encode(command)[1:]
         if level >= 7 and name in self.entries and has_same_timing and not entry.error:
@@ -86,6 +95,14 @@ class ModelRecurring:
         entry.paused = paused
         entry.since = wt
         entry.next_wt = None
+        return True
+
+    def suspend(self, name: str, revision: int, index: int) -> bool:
+        entry = self.entries.get(name)
+        if entry is None or entry.suspended or entry.revision != revision:
+            return False
+        entry.suspended = True
+        entry.revision = index
         return True
 
     def trigger(self, name: str, job_id: str) -> str:
@@ -112,7 +129,7 @@ class ModelRecurring:
     def counts(self, entry: ModelEntry, step: c.ScheduleStep, wt: int) -> bool:
         """Return whether the leader's `step`, which advances this recurring job, is valid for the
         job's current state."""
-        if entry.paused or entry.error or step.revision != entry.revision:
+        if entry.paused or entry.suspended or entry.error or step.revision != entry.revision:
             return False
         if entry.ended or any(slot not in entry.dates for slot in step.slots):
             return False
@@ -165,10 +182,7 @@ class ModelRecurring:
 
     def rows(self) -> dict[str, object]:
         """Return the fields that the store must show for each recurring job."""
-        return {
-            name: [None if entry.ended and each == "next_wt" else getattr(entry, each) for each in SHOWN]
-            for name, entry in sorted(self.entries.items())
-        }
+        return {name: [entry.shown(each) for each in SHOWN] for name, entry in sorted(self.entries.items())}
 
 
 def actual_rows(rows: list[dict[str, Decoded]]) -> dict[str, object]:

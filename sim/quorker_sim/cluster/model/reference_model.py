@@ -51,6 +51,7 @@ from quorker_sim.world.violation import About, Violation
 COUNTED_IN_ORDER: Final = (PENDING, "Succeeded", "Failed", "Deleted", "Quarantined")
 OF_RECURRING_JOBS: Final = (
     c.SetRecurring, c.SetDatedRecurring, c.RemoveRecurring, c.TriggerRecurring, c.PauseRecurring, c.AdvanceRecurring,
+    c.SuspendRecurring,
 )  # fmt: skip
 JOB_FIELDS: Final = (
     ("state", "state"),

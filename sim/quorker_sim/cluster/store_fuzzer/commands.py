@@ -18,6 +18,7 @@ from quorker_core.jobs.commands.new_job import UNIQUE_HEADER
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.records.lifecycle import ENDED
 from quorker_core.jobs.records.sessions import Lease
+from quorker_core.jobs.schedules.table import Recurring
 from quorker_core.jobs.steps.commands import ENCLOSABLE, KEEPS_CHILDREN, StepKind, StepRecord, StepState
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tenants.handlers import SETTINGS
@@ -216,6 +217,16 @@ class DrawnCommands(StateValues):
                 return replace(command, jobs=(job,))
             case c.SetLimits():
                 return c.SetLimits(self.limits())
+            case c.SuspendRecurring() if self.store.recurring and not self.is_rare():
+                plan = draw.choice([*self.store.recurring.values()])
+                return c.SuspendRecurring(plan.id, plan.revision)
+            case c.SetRecurring() if (suspended := self._suspended()) and draw.below(2):
+                old = draw.choice(suspended)
+                timing = old.cron, old.zone, old.every_ms, old.misfire, old.grace_ms
+                job = draw.choice((old.job, command.job))
+                if old.start_wt or old.end_wt:
+                    return c.SetDatedRecurring(old.id, job, *timing, old.start_wt, old.end_wt)
+                return c.SetRecurring(old.id, job, *timing)
             case c.SetRecurring() if not self.is_rare():
                 name = draw.choice(("cron", "every_ms"))
                 value = self.of("", name, str)
@@ -287,6 +298,9 @@ class DrawnCommands(StateValues):
         settings = {name: getattr(command, name) for name in SETTINGS[command.kind]}
         is_reset = command.reset and self.draw.chance(400_000)
         return c.SetRule(command.kind, self.draw.choice(names), reset=is_reset, **settings)
+
+    def _suspended(self) -> list[Recurring]:
+        return [each for each in self.store.recurring.values() if each.suspended]
 
     def _schedule_step(self, step: c.ScheduleStep) -> c.ScheduleStep:
         """Return a step that is meant for the current plan of a schedule, as a leader with another

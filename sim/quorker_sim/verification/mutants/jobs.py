@@ -308,6 +308,11 @@ def _resume_from_start(pause: Original, tables: Tables, command: c.PauseRecurrin
     return reply
 
 
+def _resume_from_now(changed: Original, tables: Tables, old: Recurring | None, command: object) -> object:
+    entry = changed(tables, old, command)
+    return entry._replace(plan_wt=tables.wt, next_wt=0) if old and old.suspended else entry
+
+
 ONCE: Final = "a slot fires once [J13]"
 REAL: Final = "only slots of its schedule [J13]"
 AS_DECLARED: Final = "missed slots as declared [J13]"
@@ -334,6 +339,12 @@ RECURRING: Final = (
     bug("resumed-entries-begin-anew", "A resumed entry starts from the beginning: slots fire twice.",
         around(COMMAND_HANDLERS, c.PauseRecurring.OP, _resume_from_start),
         oracles=(ONCE, REAL), case=cases.keeping_time),
+    bug("suspended-entries-fire", "A suspended entry keeps firing.",
+        instead(Recurring, "is_live", lambda entry: not (entry.paused or entry.error or entry.has_ended())),
+        oracles=(REAL, *MODEL), budget=100, case=cases.store_alone("commands")),
+    bug("suspended-slots-are-lost", "A declaration resumes a suspended entry without its missed slots.",
+        around(recurring, "_changed", _resume_from_now),
+        oracles=(AS_DECLARED, *MODEL), budget=100, case=cases.store_alone("commands")),
     bug("a-change-restarts-the-interval", "A schedule counts anew when only its job or misfire rule changes.",
         around(recurring, "_changed", lambda changed, tables, old, command: changed(tables, old, command)._replace(
             anchor_wt=c.dates_of(command)[0] or tables.wt, plan_wt=tables.wt, next_wt=0)),

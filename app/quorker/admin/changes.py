@@ -83,8 +83,13 @@ class JobVerb:
 
 
 def _apply(command: type[DeleteJob | RequeueJob], job_id: str, expected: States) -> Operation[ChangeResult]:
-    if (yield from jobs.change_job(command(job_id, expected))):
-        return ChangeResult(job_id, "changed")
+    try:
+        if (yield from jobs.change_job(command(job_id, expected))):
+            return ChangeResult(job_id, "changed")
+    except Rejected as refused:
+        if refused.reason != "unknown_queue":
+            raise
+        return ChangeResult(job_id, "skipped", refused.detail)
     return (yield from _why_unchanged(job_id, expected))
 
 
@@ -134,7 +139,7 @@ RUN_NOW: Final = JobVerb("run now", "enqueued", partial(_apply, RequeueJob), (SC
 DELETE: Final = JobVerb("delete", "deleted", partial(_apply, DeleteJob))
 CANCEL: Final = JobVerb("cancel", "cancelled", _cancel, UNFINISHED)
 RESTORE: Final = JobVerb("restore", "restored", _restore, (DELETED,))
-NOT_RESTORABLE: Final = ("parent_deleted", "key_held", "not_restorable")
+NOT_RESTORABLE: Final = ("parent_deleted", "key_held", "not_restorable", "unknown_queue")
 
 
 def change_job(actor: str, verb: JobVerb, job_id: str, expected: States = ()) -> Operation[ChangeResult]:

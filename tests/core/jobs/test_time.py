@@ -158,7 +158,7 @@ def test_finished_job_requeued_by_its_fetcher_keeps_its_expiry(lone: LoneStore) 
     token = fetched_job(lone)
     lone.do(SetJobState("a", "Deleted", "", ()))
     lone.do(ExpireJob("a", DAY))
-    assert lone.do(RequeueFetched(token)) is True
+    assert lone.do(RequeueFetched(token)) == "ended"
     assert (lone.job("a").expires_lt, lone.store.queues.tracked) == (DAY, {})
 
 

@@ -11,7 +11,7 @@ import trio.testing
 
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands.catalogue import SetQueuePaused
-from quorker_transport.hangfire_api.records import State
+from quorker_transport.hangfire_api.records import Invocation, State
 from quorker_transport.hangfire_api.storage import StorageConnection
 
 pytestmark = [pytest.mark.slow, pytest.mark.trio]
@@ -348,3 +348,14 @@ async def test_transaction_with_a_lost_lease_changes_nothing(
 async def test_invalid_queues_are_refused(storage: StorageConnection, queues: list[str]) -> None:
     with pytest.raises(InvalidInput):
         await storage.fetch_next_job(queues)
+
+
+async def test_requeue_of_an_ended_job_returns_false_and_is_no_lost_lease(storage: StorageConnection) -> None:
+    async with storage.create_write_transaction() as transaction:
+        job_id = transaction.create_job(Invocation("resize", b""), {}, 60_000)
+        transaction.set_job_state(job_id, State("Failed"))
+        transaction.add_to_queue("images", job_id)
+        await transaction.commit()
+    async with await storage.fetch_next_job("images") as fetched, fetched.renewing():
+        assert await fetched.requeue() is False
+    assert await storage.try_fetch_next_job("images") is None

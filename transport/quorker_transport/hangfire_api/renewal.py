@@ -22,6 +22,7 @@ import trio
 
 from quorker_core.errors import QuorkerError, Unknown
 from quorker_core.jobs.commands.catalogue import RenewFetched
+from quorker_core.jobs.storage_api.commands import NOT_REQUEUED
 from quorker_core.packing import Decoded
 from quorker_core.session import RENEW_SHARE
 from quorker_core.session_terms import FETCH_RENEW_MS_MAX, Resolve
@@ -53,6 +54,7 @@ class Settlement:
 
     was_held: bool = False
     was_requeued: bool = False
+    had_ended: bool = False  # a requeue has only ended the lease, because the job had ended
     was_refused: bool = False
     open_attempts: int = 0
 
@@ -72,6 +74,7 @@ class Settlement:
             if was_accepted:
                 self.was_held = True
                 self.was_requeued = requeues
+                self.had_ended = was_accepted == NOT_REQUEUED
             elif error is None:
                 self.was_refused = True
 

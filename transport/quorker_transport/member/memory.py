@@ -52,7 +52,9 @@ class MemoryStore:
 
     def __init__(self, limits: StoreLimits | None = None, wt: int = FIRST_WT) -> None:
         self.store = JobStore(limits, level=NEWEST)
-        self.store.history.max_bytes = 0  # there is no disk
+        # There is no disk, so jobs that would move to the history stay in memory.
+        self.store.history.is_paused = True
+        self.store.history.assume_empty()
         self.lt = 0
         self.wt = wt
         self._connections: dict[int, MemoryConnection] = {}
@@ -153,6 +155,7 @@ class MemoryStore:
         """Restore the store from its own snapshot."""
         view = self.store.snapshot()
         self.store = JobStore.restore(view.chunks(), self.store.limits)
+        self.store.history.assume_empty()
 
     def has_ended(self, job_id: str) -> bool:
         """Return whether the job is finished or unknown."""

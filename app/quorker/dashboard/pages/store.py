@@ -55,7 +55,7 @@ FIELDS: Final = {
     "max_state_bytes": LimitField("Memory for jobs on each member, in MiB", "MiB"),
     "succeeded_ttl_ms": LimitField("Retention of succeeded jobs", "duration"),
     "deleted_ttl_ms": LimitField("Retention of deleted jobs", "duration"),
-    "failed_ttl_ms": LimitField("Retention of failed jobs", "duration"),
+    "failed_ttl_ms": LimitField("Time of failed jobs in memory", "duration"),
     "least_retention_ms": LimitField("Minimum retention in a full store", "duration"),
     "max_lost_deliveries": LimitField("Lost workers until quarantine", "count"),
     "untaken_ms": LimitField("Wait for a worker that has the task", "duration"),

@@ -13,6 +13,7 @@ from quorker_core.jobs.capacity import PASSED_OVER_MAX, check_capacity, evict_fo
 from quorker_core.jobs.commands.catalogue import CancelBatch
 from quorker_core.jobs.commands.new_job import NewJob
 from quorker_core.jobs.commands.outcome import Reply, done, rejected
+from quorker_core.jobs.history.failures import PROLONGED_MS, is_awaited_failed_batch
 from quorker_core.jobs.kernel.handlers import handles
 from quorker_core.jobs.operators.control import cancel_all
 from quorker_core.jobs.options.continuations import delete_waiting
@@ -22,7 +23,6 @@ from quorker_core.jobs.options.unique_keys import holders_of
 from quorker_core.jobs.records.ordered import OrderedIds
 from quorker_core.jobs.tables import Tables
 
-KEPT_BATCH_MS: Final = 24 * 3600 * 1000
 NEW_BATCH: Final = "new"  # stands for the id of a batch that does not exist yet
 
 
@@ -107,15 +107,16 @@ def cancel_batch(tables: Tables, command: CancelBatch) -> Reply:
 
 def evict_batches(tables: Tables, limit: int) -> int:
     """Evict up to `limit` expired batches, and return how many. Jobs that still wait for such a
-    batch are deleted first."""
+    batch are deleted first. A batch stays while a durable job can read it, or while jobs wait for
+    its failed jobs."""
     evicted = spent = 0
     for expires_lt, batch_id in tables.batches.expiry.page(0, limit):
         batch = tables.batches[batch_id]
         reference = batch.reference
         if expires_lt > tables.lt or spent >= limit or reference in tables.unresolved:
             break
-        if reference in tables.steps.kept:  # A durable job can still read it.
-            tables.batches.change(batch, batch._replace(expires_lt=tables.lt + KEPT_BATCH_MS))
+        if reference in tables.steps.kept or is_awaited_failed_batch(tables, batch):
+            tables.batches.change(batch, batch._replace(expires_lt=tables.lt + PROLONGED_MS))
             continue
         spent += 1 + delete_waiting(tables, reference, limit - spent)
         if reference in tables.continuations.children:

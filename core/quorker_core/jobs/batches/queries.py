@@ -8,6 +8,7 @@ from typing import Annotated, Final, TypeAlias
 
 from quorker_core.jobs.batches.table import JobBatch
 from quorker_core.jobs.commands import bounds
+from quorker_core.jobs.history.failures import is_awaited_failed_batch
 from quorker_core.jobs.queries.form import PageChoice, query
 from quorker_core.jobs.queries.jobs import page_by_creation, summary
 from quorker_core.jobs.queries.rows import BatchJobRow, BatchPage, BatchPart, BatchRow, CallbackRow, JobPage
@@ -24,7 +25,9 @@ def batch(tables: Tables, batch_id: AnyBatchId) -> BatchRow | None:
         return None
     return BatchRow(
         **_batch_fields(found),
-        expires_in_ms=found.expires_lt - tables.lt if found.expires_lt else None,
+        expires_in_ms=found.expires_lt - tables.lt
+        if found.expires_lt and not is_awaited_failed_batch(tables, found)
+        else None,
         callbacks=[_callback_fields(tables, job_id) for job_id in found.callbacks],
     )
 

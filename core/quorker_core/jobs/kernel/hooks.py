@@ -126,6 +126,10 @@ class Hooks:
         changes."""
         return own_ms or default_ms
 
+    def queue_of(self, job: Job) -> str:
+        """Return the queue to which a job returns when it is enqueued again."""
+        return job.spec.queue
+
     def on_state_change(self, job: Job, before: str, after: str) -> None:
         """Update the features' tables after a job has changed its state. This is called only if the
         job has ended, has been restarted, or has start options."""

@@ -100,7 +100,7 @@ def enter(
 def requeue(kernel: Kernel, job: Job, reason: str, *, failures: int = KEEP, lost: int = KEEP) -> Job:
     """Enqueue a job at the tail of its queue."""
     job = enter(kernel, job, ENQUEUED, reason, failures=failures, lost=lost)
-    kernel.append_to_queue(job.spec.queue, job.spec.priority, job.id)
+    kernel.append_to_queue(kernel.queue_of(job), job.spec.priority, job.id)
     return job
 
 
@@ -201,12 +201,12 @@ def expiry_of(kernel: Kernel, spec: NewJob, name: str) -> int:
         default_ms = kernel.limits.failed_ttl_ms
     else:
         return 0
-    own_ms = _own_ttl_ms(spec.retention_ms, name) if spec.retention_ms else 0
+    own_ms = own_ttl_ms(spec.retention_ms, name) if spec.retention_ms else 0
     keep_ms = kernel.keep_ms(spec, name, own_ms, default_ms)
     return 0 if keep_ms is None else kernel.lt + keep_ms or 1
 
 
-def _own_ttl_ms(retention: int | RetentionByEnd, name: str) -> int:
+def own_ttl_ms(retention: int | RetentionByEnd, name: str) -> int:
     """Return the retention that a job has set for the final state `name`, or 0 if it has set none.
     A retention that is a single number does not apply to failed jobs."""
     if isinstance(retention, int):

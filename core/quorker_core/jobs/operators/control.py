@@ -125,15 +125,26 @@ def requeue_job(tables: Tables, command: RequeueJob) -> Reply:
         return _unexpected(job, command)
     if job.state == ENQUEUED and tables.queues.entries_of(job) and not command.from_step:
         return NO
-    refusal = check_queue_capacity(tables, [job.spec.queue])
+    refusal = check_queue_is_known(tables, job) or check_queue_capacity(tables, [tables.queue_of(job)])
     if command.from_step:
         refusal = refusal or check_rewind(tables, job, command.from_step)
     if refusal is not None:
         return refusal
     prepare_requeue(tables, job, command.from_step)
     job = _restart(tables, job, ENQUEUED, "requeued")
-    tables.append_to_queue(job.spec.queue, job.spec.priority, job.id)
+    tables.append_to_queue(tables.queue_of(job), job.spec.priority, job.id)
     return YES
+
+
+def check_queue_is_known(tables: Tables, job: Job) -> Reply | None:
+    """Return a refusal if enqueueing a job of the storage API would need a guess of its queue."""
+    if tables.at_level.follows_api_jobs and tables.api_notes.lacks_queue(job, tables.limits.history_max):
+        return rejected(
+            "unknown_queue",
+            f"job {job.id} was created through the storage API, and its queue is unknown: "
+            "enqueue it with `set_job_state` and `add_to_queue` of that API",
+        )
+    return None
 
 
 @handles(RescheduleJob)
@@ -141,6 +152,8 @@ def reschedule_job(tables: Tables, command: RescheduleJob) -> Reply:
     job = tables.jobs.get(command.job_id)
     if job is None or not _is_expected(job, command):
         return _unexpected(job, command)
+    if refusal := check_queue_is_known(tables, job):
+        return refusal
     delay_ms = command.delay_ms if command.at_wt is None else None
     due_wt = max(1, command.at_wt or 0 if delay_ms is None else tables.wt + delay_ms)
     prepare_requeue(tables, job)

@@ -16,6 +16,7 @@ from quorker_core.jobs.commands.bounds import Key, Name, QueueNames, StateName, 
 from quorker_core.jobs.commands.job_log import EMPTY
 from quorker_core.jobs.commands.new_job import HIDDEN_HEADER
 from quorker_core.jobs.commands.wire_form import Wire, to_wire
+from quorker_core.jobs.history.failures import is_awaited_failure, stays_in_history
 from quorker_core.jobs.options.key_scopes import KeyName, ScopedKey, tenant_of
 from quorker_core.jobs.queries.form import (
     AnyJobId,
@@ -134,6 +135,8 @@ def job_details(tables: Tables, job_id: AnyJobId) -> JobDetailRow | None:
     if found is None:
         return None
     lease = tables.leases.get(found.token)
+    is_kept = is_awaited_failure(tables, found) or stays_in_history(tables, found)
+    expires_lt = 0 if is_kept else found.expires_lt
     return JobDetailRow(
         **JobSummaryRow.of(summary(found), args=found.spec.args),
         timeout_ms=found.spec.timeout_ms,
@@ -143,8 +146,8 @@ def job_details(tables: Tables, job_id: AnyJobId) -> JobDetailRow | None:
         parameters=dict(found.parameters),
         history=[_state_fields(record) for record in reversed(found.states)],
         result=found.result,
-        expires_in_ms=found.expires_lt - tables.lt if found.expires_lt else None,
-        expires_wt=wall_time_at(tables, found.expires_lt),
+        expires_in_ms=expires_lt - tables.lt if expires_lt else None,
+        expires_wt=wall_time_at(tables, expires_lt),
         leases=tables.index.fetched.get(job_id, 0) + (1 if found.token else 0),
         lease=_lease_fields(tables, lease) if lease else None,
         queues=sorted({entry.queue for entry in tables.queues.entries_of(found)}),

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import Final, NamedTuple
+
+NEVER_LT: Final = 1 << 62
+"""The `expires_lt` of the record of a job that has no expiry."""
 
 
 class Record(NamedTuple):

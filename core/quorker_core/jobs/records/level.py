@@ -62,6 +62,10 @@ class Level:
     keeps_chains_whole: bool = False
     spares_shared_children: bool = False  # a child that another caller has enqueued too is not cancelled
     scopes_keys: bool = False  # the unique key of a job with `UNIQUE_HEADER` has a group and a tenant
+    # A failed job or batch stays while a job waits for it. Other failed jobs move to the history.
+    keeps_failures: bool = False
+    # A job of the storage API moves to the history, and returns to the queue that it was in.
+    follows_api_jobs: bool = False
 
     def add_limits(self, limits: StoreLimits) -> StoreLimits:
         """Return the limits with defaults for those that this level adds."""

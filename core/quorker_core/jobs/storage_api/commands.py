@@ -37,6 +37,9 @@ from quorker_core.jobs.commands.bounds import (
 from quorker_core.jobs.commands.declaration import COMMANDS, Command, Urgency, declare
 from quorker_core.jobs.commands.wire_form import from_numbered
 
+NOT_REQUEUED: Final = "ended"
+"""This value counts as true, because the holder of the fetched job has not lost its lease."""
+
 
 class StorageCall(Command):
     """A storage call can be sent alone or as part of a `Transaction`."""
@@ -124,7 +127,8 @@ class AckFetched(StorageCall):
 @declare(10, urgency=Urgency.CLEANUP)
 class RequeueFetched(StorageCall):
     """Put a fetched job back at the head of its queue, unless it has ended. Return whether its
-    lease still existed."""
+    lease still existed, or from level 9 on `NOT_REQUEUED` if the lease existed but the job has
+    ended."""
 
     token: Token
 

@@ -34,7 +34,14 @@ from quorker_core.jobs.records.jobs import Job, StateRecord
 from quorker_core.jobs.records.lifecycle import AWAITING, ENDED, PROCESSING
 from quorker_core.jobs.storage_api import commands as calls
 from quorker_core.jobs.storage_api.commands import Transaction
-from quorker_core.jobs.storage_api.fetching import ack_fetched, fetch_next, renew_fetched, requeue_fetched
+from quorker_core.jobs.storage_api.fetching import (
+    ack_fetched,
+    fetch_next,
+    note_queue,
+    renew_fetched,
+    requeue_fetched,
+)
+from quorker_core.jobs.storage_api.notes import ApiNote
 from quorker_core.jobs.storage_api.table import ServerRow
 from quorker_core.jobs.tables import Tables
 
@@ -130,6 +137,8 @@ def create_job(tables: Tables, call: calls.CreateJob) -> str:
     size = job.size + sum(_parameter_bytes(tables, name, value) for name, value in parameters)
     expires_lt = max(1, tables.lt + call.expire_in_ms)
     tables.jobs.change(job, replace(job, parameters=parameters, size=size, expires_lt=expires_lt))
+    if tables.at_level.follows_api_jobs:
+        tables.api_notes[job_id] = ApiNote(is_own=True)
     return job_id
 
 
@@ -216,7 +225,10 @@ def expire_job(tables: Tables, call: calls.ExpireJob) -> bool:
     job = tables.jobs.get(call.job_id)
     if call.expire_in_ms is None:
         return job is not None and _set_expiry(tables, job.id, expiry_of(tables, job.spec, job.state))
-    return _set_expiry(tables, call.job_id, max(1, tables.lt + call.expire_in_ms))
+    exists = _set_expiry(tables, call.job_id, max(1, tables.lt + call.expire_in_ms))
+    if exists and tables.at_level.keeps_failures:
+        tables.api_notes.note_expiry(tables.jobs[call.job_id], tables.limits.history_max)
+    return exists
 
 
 def _set_expiry(tables: Tables, job_id: str, expires_lt: int) -> bool:
@@ -230,6 +242,8 @@ def _set_expiry(tables: Tables, job_id: str, expires_lt: int) -> bool:
 def add_to_queue(tables: Tables, call: calls.AddToQueue) -> None:
     job = tables.jobs.get(call.job_id)
     tables.append_to_queue(call.queue, job.spec.priority if job else 0, call.job_id)
+    if job is not None:
+        note_queue(tables, job, call.queue)
 
 
 # --- sets, lists, hashes, counters and servers ---

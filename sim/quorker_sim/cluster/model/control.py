@@ -45,8 +45,14 @@ def _moved(
         return (1, "wrong_state", "")
     if is_done(job):
         return (0, False)
+    if not isinstance(command, c.DeleteJob) and _has_no_queue(state, job):
+        return (1, "unknown_queue", "")
     move(job)
     return (0, True)
+
+
+def _has_no_queue(state: ModelState, job: ModelJob) -> bool:
+    return state.is_of_api(job) and not job.last_queue and job.spec.queue == "default"
 
 
 def _delete(state: ModelState, command: c.DeleteJob) -> Reply:
@@ -91,7 +97,9 @@ def _restore_refusal(state: ModelState, job: ModelJob, former: str) -> str:
     parent = state.state_of(job.parent)
     if former == "Awaiting" and parent in {None, "Succeeded", "Deleted"} - {*RELEASES[job.spec.on]}:
         return "parent_deleted" if parent == "Deleted" else "not_restorable"
-    return "key_held" if _needs_key(job) and state.key_holders(job.spec) else ""
+    if _needs_key(job) and state.key_holders(job.spec):
+        return "key_held"
+    return "unknown_queue" if _has_no_queue(state, job) else ""
 
 
 def _needs_key(job: ModelJob) -> bool:
@@ -122,6 +130,8 @@ def _requeue(state: ModelState, command: c.RequeueJob) -> Reply:
 
     job = state.jobs.get(command.job_id)
     if command.from_step and job and job.state in (command.expected_states or (job.state,)):
+        if _has_no_queue(state, job):
+            return (1, "unknown_queue", "")
         return (1, "wrong_state" if job.token else "no_such_step", "")  # The model has no durable jobs.
     is_there = state.is_queued(command.job_id)
     return _moved(state, command, lambda job: is_there and job.state == "Enqueued", requeue)

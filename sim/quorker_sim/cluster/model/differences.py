@@ -97,6 +97,8 @@ def reply_meaning(command: object, reply: Decoded) -> str:
     match None if reply[0] else command:
         case c.FetchNext():
             return f"job {value[0]}" if value else "no job"
+        case c.RequeueFetched() if isinstance(value, str):
+            return "the news that the job has ended, and was not requeued"
         case c.RenewFetched() | c.AckFetched() | c.RequeueFetched():
             return "a success" if value else "a refusal (the fetch has ended)"
         case c.OpenSession():

@@ -122,6 +122,7 @@ def evict_for(state: ModelState, jobs: int, needed: Collection[str] = ()) -> Non
         state.note("ended job made room for a new one")
         if _goes_last(state, job):
             state.on_failed_evicted()
+        archive(state, job)
         drop(state, job.id)
 
 
@@ -154,6 +155,31 @@ def all_held(state: ModelState) -> set[str | int]:
     }
     read = running | waiting
     return held | {job.id for job in state.jobs.values() if {job.id, BATCH + job.spec.batch_id} & read}
+
+
+def is_kept_failure(state: ModelState, job: ModelJob) -> bool:
+    """Return whether a job has failed, and the storage API has not set its expiry."""
+    return (
+        state.level >= 9
+        and job.state == "Failed"
+        and not state.is_of_api(job)
+        and job.api_expires != job.expires
+    )
+
+
+def stays_in_history(state: ModelState, job: ModelJob) -> bool:
+    has_own_retention = not isinstance(job.spec.retention_ms, int) and job.spec.retention_ms.failed_ms > 0
+    return is_kept_failure(state, job) and not has_own_retention
+
+
+def archive(state: ModelState, job: ModelJob) -> None:
+    """Note what the history must get of a job that leaves the memory, from level 9 on."""
+    if state.level < 9 or job.has_reusable_id:
+        return
+    if stays_in_history(state, job):
+        state.archived[job.id] = 0
+    elif job.expires > state.lt:
+        state.archived[job.id] = job.expires
 
 
 def drop(state: ModelState, job_id: str) -> int:

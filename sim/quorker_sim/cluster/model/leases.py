@@ -163,11 +163,12 @@ def pop_fetched(state: ModelState, token: int) -> Fetched | None:
     return lent
 
 
-def requeue_fetched(state: ModelState, op: c.RequeueFetched) -> bool:
+def requeue_fetched(state: ModelState, op: c.RequeueFetched) -> bool | str:
     lent = pop_fetched(state, op.token)
-    if lent is not None:
-        _return_fetched(state, lent)
-    return lent is not None
+    if lent is None:
+        return False
+    _return_fetched(state, lent)
+    return "ended" if state.level >= 9 and state.state_of(lent.job_id) in (None, *ENDED) else True
 
 
 def _return_fetched(state: ModelState, lent: Fetched) -> None:

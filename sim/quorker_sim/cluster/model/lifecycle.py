@@ -109,7 +109,7 @@ def expire_if_late(state: ModelState, job: ModelJob) -> bool:
 
 
 def add_to_queue(state: ModelState, job: ModelJob, *, head: bool = False, queue: str = "") -> None:
-    add_queue_entry(state, queue or job.spec.queue, job.spec.priority, job.id, head=head)
+    add_queue_entry(state, queue or job.last_queue or job.spec.queue, job.spec.priority, job.id, head=head)
 
 
 def add_queue_entry(state: ModelState, queue: str, priority: int, job_id: str, *, head: bool = False) -> None:

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from quorker_sim.cluster.model.eviction import all_held, drop
+from quorker_sim.cluster.model.eviction import all_held, archive, drop, is_kept_failure, stays_in_history
 from quorker_sim.cluster.model.leases import lose_fetched, revoke, spend_attempt
 from quorker_sim.cluster.model.lifecycle import delete_children, enqueue, expire_if_late, resolve
-from quorker_sim.cluster.model.state import CLOCK_ERROR_MS, ModelState
+from quorker_sim.cluster.model.state import CLOCK_ERROR_MS, DAY_MS, ModelJob, ModelState
 
 
 def release_due(state: ModelState) -> int:
@@ -54,12 +54,25 @@ def evict_jobs(state: ModelState) -> tuple[int, int]:
             break
         if state.jobs[job_id].expires != expires:
             continue
+        if _must_stay(state, state.jobs[job_id]):
+            state.jobs[job_id].expires = state.lt + DAY_MS
+            state.prolonged.add(job_id)
+            state.touched[job_id] = None
+            continue
         spent += 1 + delete_children(state, job_id, state.chunk_size - spent)
         if state.children(job_id):
             break
+        archive(state, state.jobs[job_id])
         orphans += drop(state, job_id)
         evicted += 1
     return evicted, orphans
+
+
+def _must_stay(state: ModelState, job: ModelJob) -> bool:
+    """Return whether a failed job stays in memory after its retention: a job waits for it, or it
+    cannot move to the history now."""
+    is_awaited = is_kept_failure(state, job) and bool(state.children(job.id))
+    return is_awaited or (state.history_is_paused and stays_in_history(state, job))
 
 
 def evict_batches(state: ModelState) -> int:
@@ -69,6 +82,11 @@ def evict_batches(state: ModelState) -> int:
         reference = state.batches[batch_id].reference
         if expires > state.lt or spent >= state.chunk_size or reference in state.unresolved:
             break
+        has_failures = not {"Failed", "Quarantined"}.isdisjoint(state.batches[batch_id].states())
+        if state.level >= 9 and has_failures and state.children(reference):
+            state.batches[batch_id].expires = state.lt + DAY_MS
+            state.prolonged.add(reference)
+            continue
         spent += 1 + delete_children(state, reference, state.chunk_size - spent)
         if state.children(reference):
             break

@@ -25,6 +25,7 @@ from quorker_core.jobs.commands.batch import CommandBatch, decode_group
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.options.key_scopes import parts_of
+from quorker_core.jobs.records.finished import NEVER_LT
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.store import JobStore
 from quorker_core.packing import Decoded
@@ -85,6 +86,7 @@ class ReferenceModel(ModelCommands):
         if state.follows_clock and back_ms > CLOCK_ERROR_MS:
             state.note("wall clock set back")
             self.recurring.set_back(back_ms, state.wt, index)
+        state.wt_of_entry[index] = state.wt
         state.begin_entry()
         open_keys(state)
         state.taken_in_turn = [*outcome.taken_in_turn]
@@ -105,6 +107,7 @@ class ReferenceModel(ModelCommands):
         set_minimum_retention(
             state, int(self.collections.hashes.get(SETTINGS_KEY, {}).get(LEAST_RETENTION) or 0)
         )
+        self._judge_history(outcome)
         self._judge_notices(outcome)
         if state.ended:
             for name, count in (+state.ended).items():
@@ -115,7 +118,12 @@ class ReferenceModel(ModelCommands):
         """Switch to the rules of this format `level` from the entry at `index` on."""
         state = self.state
         state.index = index
+        begins_notes = state.level < 9 <= level
         state.level = max(state.level, level)
+        if begins_notes:
+            for lent in state.fetched.values():
+                if job := state.jobs.get(lent.job_id):
+                    state.note_queue(job, lent.queue)
         if not state.follows_clock:
             self._begin_level_4()
 
@@ -160,6 +168,15 @@ class ReferenceModel(ModelCommands):
             if isinstance(notice.payload, JobGrant) and what_forbids(self.state, notice.payload.job_id):
                 return self._wrong_grant(notice.session, notice.payload, None)
         return None
+
+    def _judge_history(self, outcome: ApplyResult) -> None:
+        actual = {record.job_id: record.expires_lt for record in outcome.records}
+        for job_id, expires in self.state.archived.items():
+            if job_id not in actual:
+                raise self.wrong(f"drops job {job_id}", "move it to the history", job=job_id)
+            if actual[job_id] != (expires or NEVER_LT):
+                found = 0 if actual[job_id] == NEVER_LT else actual[job_id]
+                raise self._wrong_expiry(f"job {job_id} in the history", found, expires, job_id)
 
     def _judge_notices(self, outcome: ApplyResult) -> None:
         state = self.state
@@ -281,7 +298,8 @@ class ReferenceModel(ModelCommands):
             self._compare_job(store, job_id)
         specs = [state.jobs[job_id].spec for job_id in touched if job_id in state.jobs]
         if touched:
-            self._compare_queues(store, sorted({spec.queue for spec in specs}))
+            noted = {state.jobs[job_id].last_queue for job_id in touched if job_id in state.jobs}
+            self._compare_queues(store, sorted({spec.queue for spec in specs} | noted - {""}))
         if any(spec.start for spec in specs):
             self._compare_limits(store)
         if any(spec.batch_id for spec in specs) or c.ExpireRecords in state.commands:

@@ -6,6 +6,7 @@ store's own lifecycle, and either side may move them.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -44,6 +45,9 @@ def _create(state: ModelState, op: c.CreateJob) -> str:
     job = ModelJob(job_id, c.NewJob(op.task, op.args, op.queue), "", state.change())
     job.expires = max(1, state.lt + op.expire_in_ms)
     job.parameters = dict(op.parameters)
+    job.created_wt = state.wt
+    job.is_of_api = state.level >= 9
+    job.has_reusable_id = bool(op.job_id) and not re.fullmatch("[0-9a-f]{32}", op.job_id)
     state.jobs[job_id] = job
     state.touched[job_id] = state.foreign[job_id] = None
     return job_id
@@ -85,7 +89,10 @@ def _expire(state: ModelState, op: c.ExpireJob) -> bool:
     state.foreign[op.job_id] = None
     job = state.jobs.get(op.job_id)
     if op.expire_in_ms is not None:
-        return _set_expiry(state, op.job_id, max(1, state.lt + op.expire_in_ms))
+        expires = max(1, state.lt + op.expire_in_ms)
+        if job is not None and state.level >= 9 and not state.is_of_api(job):
+            job.api_expires = expires
+        return _set_expiry(state, op.job_id, expires)
     if job is None or job.state not in state.kept or holds_its_key(job):
         return _set_expiry(state, op.job_id, 0)
     return _set_expiry(state, op.job_id, state.lt + retention(state, job) or 1)
@@ -101,6 +108,8 @@ def _set_expiry(state: ModelState, job_id: str, expires: int) -> bool:
 def _add_to_queue(state: ModelState, op: c.AddToQueue) -> None:
     job = state.jobs.get(op.job_id)
     add_queue_entry(state, op.queue, 0 if job is None else job.spec.priority, op.job_id)
+    if job is not None:
+        state.note_queue(job, op.queue)
 
 
 def _fetch_next(state: ModelState, op: c.FetchNext) -> object:
@@ -121,6 +130,7 @@ def _lend(state: ModelState, job: ModelJob, queue: str) -> int:
     options = state.own_options_of(job.id)
     state.fetched[token] = Fetched(job.id, queue, state.caller, state.lt, options.key, options.tenant)
     count_start(state, job)
+    state.note_queue(job, queue)
     if state.caller:
         state.sessions[state.caller].held.append(token)
     return token

@@ -8,8 +8,10 @@ anything, so sessions, leases and locks expire, too.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Any, Final
 
+from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import decode_entry, encode_entry, encode_group
 from quorker_core.jobs.store import JobStore
 from quorker_sim.cluster.model.eviction import all_held
@@ -76,11 +78,20 @@ def _forgotten(template: str, kind: str, name: Any) -> Violation:
     )
 
 
+def _decisions(model: ReferenceModel) -> Iterator[c.Command]:
+    """Yield what an operator must do before the failures that have outlived their retention go."""
+    state = model.state
+    if state.prolonged and state.history_is_paused:
+        yield c.ConfigureHistory(paused=False)
+    for parent_id in sorted(state.prolonged):
+        yield from (c.DeleteJob(child.id) for child in state.children(parent_id))
+
+
 def _maintain(store: JobStore, model: ReferenceModel, after_ms: int) -> None:
     index = store.applied_index + 1
     lt = store.lt + after_ms
     wt = store.wt + after_ms
-    commands = store.due(lt, wt, has_space=False)
+    commands = [*map(c.encode, _decisions(model)), *store.due(lt, wt, has_space=False)]
     entry = encode_entry(lt, wt, [encode_group(0, 0, [(0, command) for command in commands])])
     outcome = store.apply(index, entry)
     if outcome.faults:

@@ -19,6 +19,7 @@ from zlib import crc32
 from quorker_core.jobs.batches.table import JobBatch
 from quorker_core.jobs.commands.new_job import PLACEHOLDER_TASK, StartOptions
 from quorker_core.jobs.commands.wire_form import to_wire
+from quorker_core.jobs.history.failures import is_awaited_failed_batch, is_awaited_failure, stays_in_history
 from quorker_core.jobs.options.key_scopes import parts_of
 from quorker_core.jobs.records.jobs import Job, could_start_wt
 from quorker_core.jobs.store import JobStore
@@ -222,6 +223,7 @@ class Survey:
         parameters = dict(job.parameters)
         line = list(store.ordered_keys.get(rules.key, ()))
         parent = job.spec.parent_id
+        is_kept = is_awaited_failure(store, job) or stays_in_history(store, job)
         details = _summary(
             job,
             history=[having(each, "name reason at_wt") for each in reversed(job.states)],
@@ -231,7 +233,7 @@ class Survey:
             limit_key=rules.key,
             ordered=rules.ordered,
             behind=line[0] if job.id in line[1:] else "",
-            **self._expiry(job.expires_lt),
+            **self._expiry(0 if is_kept else job.expires_lt),
         )
         steps = store.steps.of(job.id)
         self._expect("job_details", details, job_id=job.id)
@@ -435,7 +437,8 @@ class Survey:
             callbacks = [
                 having(store.jobs.get(each), "id state") or Having(state=None) for each in batch.callbacks
             ]
-            left_ms = self._expiry(batch.expires_lt)["expires_in_ms"]
+            is_kept = is_awaited_failed_batch(store, batch)
+            left_ms = self._expiry(0 if is_kept else batch.expires_lt)["expires_in_ms"]
             expected = having(batch, "id state total pending", callbacks=callbacks, expires_in_ms=left_ms)
             self._expect("batch", expected, batch_id=batch.id)
             self._expect_two_pages("jobs_by_batch", members, batch_id=batch.id)

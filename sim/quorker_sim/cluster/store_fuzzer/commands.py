@@ -235,6 +235,8 @@ class DrawnCommands(StateValues):
                 return self._rule(command)
             case c.SetRangeInHash() if draw.chance(600_000):
                 return self.special_hash()
+            case c.Transaction() if self.store.at_level.follows_api_jobs and draw.chance(250_000):
+                return self._life_of_a_job()
             case c.Transaction() if not self.has_model and draw.chance(300_000):
                 return c.Transaction((), self.stored_result())
             case c.Transaction() if draw.chance(700_000):  # Several preconditions hardly ever hold at once.
@@ -247,6 +249,17 @@ class DrawnCommands(StateValues):
                 return self._end_of_run(command)
             case _:
                 return command
+
+    def _life_of_a_job(self) -> c.Transaction:
+        """Return calls that create a job, may add it to a queue, and end it. Single calls hardly
+        ever bring a job of the storage API that far."""
+        draw = self.draw
+        job_id = self.random_job_id()
+        create = replace(self.record(c.CreateJob), job_id=job_id, queue=QUEUES[0], expire_in_ms=10**9)
+        queue = draw.choice(QUEUES)
+        queueing = draw.choice(((), (c.AddToQueue(queue, job_id), c.FetchNext((queue,)))))
+        end = c.SetJobState(job_id, draw.choice(sorted(ENDED)), "", ())
+        return c.Transaction((), (create, *queueing, end))
 
     def _contest_for_a_key(self) -> tuple[c.NewJob, ...]:
         """Return a chain of jobs that may end at once, and a job of a tenant at its quota that may

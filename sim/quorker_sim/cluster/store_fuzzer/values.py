@@ -25,6 +25,7 @@ from quorker_core.jobs.records.limits import StoreLimits, range_of
 from quorker_core.jobs.records.ordered import OrderedIds
 from quorker_core.jobs.records.sessions import Lease
 from quorker_core.jobs.storage_api.keyed import EVICTABLE_FIELD
+from quorker_core.jobs.storage_api.notes import RANDOM_ID
 from quorker_core.jobs.store import JobStore
 from quorker_core.packing import Decoded
 from quorker_sim.cases import case
@@ -167,7 +168,7 @@ class StateValues(ABC):
             # The reference model numbers jobs differently from the store.
             "CancelBatch.after": lambda: 0 if has_model else self.draw.below(store.order),
             "SetRule.name": lambda: self.draw.choice((ALL_TENANTS, *NAMES, *KEYS)),
-            "CreateJob.job_id": lambda: self.draw.choice(("", "", "own", self.job_id)),
+            "CreateJob.job_id": self._new_job_id,
             "awaited_id": self.reference,
             "ticket": self._token,
             "search_jobs.after": lambda: (
@@ -267,6 +268,7 @@ class StateValues(ABC):
             store.steps,
             store.start_by,
             store.index.fetched,
+            store.api_notes,
             self.disk,
             store.jobs,
             store.outcome.finished,
@@ -275,6 +277,19 @@ class StateValues(ABC):
         ]
         table = self.pick([each for each in tables if len(each)], [NO_JOB])
         return self.draw.choice([*table.values()] if isinstance(table, OrderedIds) else [*table])
+
+    def random_job_id(self) -> str:
+        return f"{self.draw.below(1 << 48):032x}"
+
+    def _new_job_id(self) -> str:
+        """Return the id for a `CreateJob`. From level 9 on, jobs with random ids move to the
+        history, and no caller uses such an id twice."""
+        if not self.store.at_level.follows_api_jobs:
+            return self.draw.choice(("", "", "own", self.job_id))
+        random_id = self.random_job_id()
+        return self.draw.choice(
+            ("", random_id, "own", random_id if RANDOM_ID.fullmatch(self.job_id) else self.job_id)
+        )
 
     def relatives(self) -> list[str]:
         """Return the jobs that the subject waits for, has created, or holds back."""

@@ -11,9 +11,10 @@ from typing import Final
 from quorker_core.disk import storage_open
 from quorker_core.disk.recovery import RecoveredLog
 from quorker_core.jobs import capacity
+from quorker_core.jobs.batches import handlers as batches
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.debounce import merging as debounce
-from quorker_core.jobs.history import recall
+from quorker_core.jobs.history import failures, moving, recall
 from quorker_core.jobs.kernel import enqueue, leases, snapshot
 from quorker_core.jobs.levels import LEVEL_5
 from quorker_core.jobs.locks import handlers as locks
@@ -21,11 +22,12 @@ from quorker_core.jobs.locks.table import LockState
 from quorker_core.jobs.operators import control
 from quorker_core.jobs.options import enqueue as enqueue_options
 from quorker_core.jobs.options.tables import StartDeadlines, UniqueKeys
-from quorker_core.jobs.records.jobs import Job
+from quorker_core.jobs.records.jobs import ID_CHARS, Job
 from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.jobs.records.ordered import Numbered
 from quorker_core.jobs.records.sessions import Session
 from quorker_core.jobs.steps import lifecycle as step_lifecycle
+from quorker_core.jobs.storage_api import commands as storage_calls
 from quorker_core.jobs.storage_api import fetching
 from quorker_core.jobs.storage_api.table import Collections
 from quorker_core.jobs.store import JobStore
@@ -274,6 +276,28 @@ COMBINATIONS: Final = (
     bug("requeues-skip-the-history", "A requeue does not look for its job on disk.",
         instead(recall, "CHECKED_FIRST", recall.CHECKED_FIRST - {c.RequeueJob}),
         oracles=(SAME_ANSWERS,), case=store_alone("operators")),
+    bug("awaited-failures-expire", "A failed job expires, and takes the jobs with it that wait for it.",
+        instead(failures, "is_awaited_failure", always(answer=False)),
+        oracles=MODEL, budget=35, case=store_alone("options"), known="quorker 0.11.0"),
+    bug("awaited-failed-batches-expire", "A batch with a failed job expires, and takes its waiting callbacks with it.",
+        instead(batches, "is_awaited_failed_batch", always(answer=False)),
+        oracles=MODEL, budget=35, case=store_alone("batches"), known="quorker 0.11.0"),
+    bug("failed-jobs-skip-the-history", "A failed job is removed at the end of its retention.",
+        instead(failures, "stays_in_history", always(answer=False)),
+        oracles=MODEL, budget=35, case=store_alone("options"), known="quorker 0.11.0"),
+    bug("storage-api-jobs-skip-the-history", "A full store drops the finished jobs that a transaction has created.",
+        around(moving, "is_history_id", lambda is_history_id, tables, job_id:
+            is_history_id(tables, job_id) and len(job_id) == ID_CHARS),
+        oracles=MODEL, budget=35, case=store_alone("storage_api"), known="quorker 0.11.0"),
+    bug("requeues-forget-the-queue", "A job of the storage API is requeued in another queue than it was in.",
+        instead(JobStore, "queue_of", lambda store, job: job.spec.queue),
+        oracles=MODEL, budget=35, case=store_alone("storage_api"), known="quorker 0.11.0"),
+    bug("requeues-guess-the-queue", "A job of the storage API that was in no queue is requeued in the default queue.",
+        instead(control, "check_queue_is_known", always(None)),
+        oracles=MODEL, budget=35, case=store_alone("storage_api"), known="quorker 0.11.0"),
+    bug("ended-jobs-count-as-requeued", "The requeue of a fetched job that has ended reports a success.",
+        instead(storage_calls, "NOT_REQUEUED", value=True),
+        oracles=MODEL, budget=35, case=store_alone("storage_api"), known="quorker 0.11.0"),
     bug("signal-keys-never-expire", "The unique key of a signal stays forever.",
         around(UniqueKeys, "add", lambda add, keys, key, job_id, expires_lt:
             add(keys, key, job_id, 0 if str(key).startswith("quorker:signal:") else expires_lt)),

@@ -420,8 +420,8 @@ def test_expired_batch_jobs_stay_in_the_counts_at_level_3() -> None:
     assert made.members[0] not in lone.store.jobs
 
 
-def test_expired_batch_deletes_jobs_that_wait_for_it() -> None:
-    lone = LoneStore(StoreLimits(succeeded_ttl_ms=DAY, failed_ttl_ms=2 * DAY, piece=2))
+def test_at_level_8_an_expired_batch_deletes_jobs_that_wait_for_it() -> None:
+    lone = LoneStore(StoreLimits(succeeded_ttl_ms=DAY, failed_ttl_ms=2 * DAY, piece=2), level=8)
     made = Made(lone, MEMBER, conditions=("success",) * 3)
     run(lone, well=False)
     lone.pass_time(2 * DAY - 1)

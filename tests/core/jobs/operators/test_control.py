@@ -166,7 +166,7 @@ def test_fetched_job_in_state_enqueued_can_be_requeued(lone: LoneStore) -> None:
 
 
 def test_job_in_a_custom_state_can_be_requeued_and_deleted(lone: LoneStore) -> None:
-    lone.do(CreateJob("a", "t", b"", "default", (), 1000))
+    lone.do(CreateJob("a", "t", b"", "images", (), 1000))
     lone.do(SetJobState("a", "Parked", "", ()))
     assert lone.do(RequeueJob("a", ("Parked",))) is True
     lone.do(SetJobState("a", "Parked", "", ()))
@@ -179,7 +179,7 @@ def test_job_without_a_state_can_be_deleted_requeued_and_rescheduled(lone: LoneS
         ("b", RequeueJob("b")),
         ("c", RescheduleJob("c", None, 5)),
     ):
-        lone.do(CreateJob(job_id, "t", b"", "default", (), 1000))
+        lone.do(CreateJob(job_id, "t", b"", "images", (), 1000))
         assert lone.do(command) is True
     assert [lone.state(each) for each in "abc"] == ["Deleted", "Enqueued", "Scheduled"]
 

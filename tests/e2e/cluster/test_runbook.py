@@ -574,7 +574,9 @@ async def test_task_that_no_worker_has_is_reported(operator, node):
 async def test_time_zone_that_the_leader_does_not_know_is_reported(operator, node):
     await node.submit(c.SetRecurring("nightly", c.NewJob("t"), cron="0 3 * * *", zone="Mars/Olympus"))
     finding = await operator.sees("schedule_broken")
-    await operator.carries_out(finding, "`quorker cron rm {}`", {"recurring": "changed"}, options="--yes")
+    await operator.carries_out(
+        finding, "again, or remove it with `quorker cron rm {}`", {"recurring": "changed"}, options="--yes"
+    )
     await operator.sees_end("schedule_broken")
 
 
@@ -584,7 +586,9 @@ async def test_suspended_schedule_is_reported(operator, node):
     finding = await operator.sees("schedule_suspended")
     assert "suspended" in (await operator.run("cron ls")).out
     assert "no longer declares it" in (await operator.run("cron show nightly")).out
-    await operator.carries_out(finding, "`quorker cron rm {}`", {"recurring": "changed"}, options="--yes")
+    await operator.carries_out(
+        finding, "schedule, or remove it with `quorker cron rm {}`", {"recurring": "changed"}, options="--yes"
+    )
     await operator.sees_end("schedule_suspended")
 
 

@@ -66,9 +66,20 @@ def _difference(old: _Claim, new: _Claim) -> str:
         return ""
     if first is second:
         return "is made twice with different values" if _has_other_values(old.function, new.function) else ""
-    if new.run is not None and old.run is new.run and first.co_filename == new.run.co_filename:
+    is_one_run = new.run is not None and old.run is new.run and first.co_filename == new.run.co_filename
+    if is_one_run or _have_one_factory(first, inspect.unwrap(new.function)):
         return f"is defined in line {first.co_firstlineno} and in line {second.co_firstlineno}"
     return ""
+
+
+def _have_one_factory(first: CodeType, second: UserFunction) -> bool:
+    """Return whether one function of a module defines both. A reloaded one has only new code."""
+    name = second.__code__.co_qualname.partition(".")[0]
+    factory = inspect.unwrap(second.__globals__.get(name))
+    codes = [factory.__code__] if isinstance(factory, FunctionType) else []
+    for code in codes:
+        codes += [each for each in code.co_consts if isinstance(each, CodeType)]
+    return {id(first), id(second.__code__)} <= {*map(id, codes)}
 
 
 def _is_module_run_again(old: _Claim, new: _Claim) -> bool:

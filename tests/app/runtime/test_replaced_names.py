@@ -20,6 +20,13 @@ def exporter(region, decorate=app.task):
     async def export():
         return region, export
 
+def either(is_european):
+    if is_european:
+        async def export(): ...
+    else:
+        async def export(): ...
+    return export
+
 def with_helpers(region):
     def helper():
         return region, helper
@@ -68,6 +75,7 @@ def write(tmp_path, monkeypatch):
         ("exporter(Unequal()); exporter(Unequal())", "made twice with different values"),
         ("for n in 1, 2:\n @app.task\n async def export(n=n): ...", "made twice with different values"),
         ("for n in 1, 2: app.task(logged(plain, n))", "made twice with different values"),
+        ("app.task(either(True)); app.task(either(False))", "export is defined in line 16 and in line 18"),
         (EXPORT * 2, "names_tasks.export is defined in line 2 and in line 4"),
         (
             "for n in 'ab': exporter(n, app.recurring(every=9, id='x', name=n))",

@@ -1,11 +1,16 @@
 """No task computes with a value that has changed on its way."""
 
+from collections import Counter, namedtuple
 from dataclasses import dataclass, make_dataclass
 from decimal import Decimal
 from typing import Any
 
+import msgspec
 import pytest
-from pydantic import BaseModel, Field, create_model
+from django.utils.datastructures import MultiValueDict
+from pydantic import BaseModel, Field, RootModel, computed_field, create_model
+from typing_extensions import TypedDict
+from werkzeug.datastructures import MultiDict
 
 from quorker import App, BadPayload, JobFailed, ResultNotStored, current_job
 from quorker.admin.enqueueing import JobRequest, new_job
@@ -83,6 +88,71 @@ def test_object_inside_a_dict_for_a_dataclass_must_not_change():
 def test_model_may_say_that_it_ignores_other_keys():
     kind = create_model("Hook", __config__={"extra": "ignore"}, order=(int, ...))
     assert as_argument({"order": 1, "more": 2}, kind) == kind(order=1)
+
+
+def test_dump_of_a_model_may_have_its_computed_fields(app):
+    class Cart(BaseModel):
+        count: int
+
+        @computed_field
+        def total(self) -> int:
+            return 2 * self.count
+
+        @computed_field(alias="isEmpty")
+        def is_empty(self) -> bool:
+            return not self.count
+
+    task = app.task(annotated(value=Cart))
+    for by_alias in (False, True):
+        packed = task.new_job(Cart(count=2).model_dump(by_alias=by_alias)).args
+        assert job_arguments(task.function, packed)[0] == [Cart(count=2)]
+
+
+@pytest.mark.parametrize("kind", [MultiValueDict, MultiDict])
+def test_form_data_is_refused_if_a_key_would_lose_values(kind):
+    assert as_argument(kind({"size": ["S"]}), dict) == {"size": "S"}
+    with pytest.raises(BadPayload, match="only one of the values"):
+        as_argument(kind({"size": ["S", "M"]}), dict)
+
+
+def test_subclass_of_a_plain_class_needs_that_class_as_its_annotation():
+    point = namedtuple("Point", "x y")(1, 2)  # noqa: PYI024
+    assert as_argument(point, tuple[int, int]) == (1, 2)
+    assert as_argument(Counter("a"), dict) == {"a": 1}
+    with pytest.raises(BadPayload, match="annotate it as dict"):
+        as_argument(Counter("a"), Counter[str])
+    with pytest.raises(BadPayload, match="is a Point, and arrives as list"):
+        as_argument(point, Any)
+
+
+def test_decimal_that_is_not_a_number_arrives():
+    assert as_argument(Decimal("NaN"), Decimal).is_nan()
+
+
+def bare_record(shape, *names):
+    """Return an annotation with a record whose data does not name its fields, and a value."""
+    fields = dict.fromkeys(names, int)
+    if shape.endswith("row"):
+        row = msgspec.defstruct("Refund", [*fields.items()], array_like=True, tag=shape != "row")
+        return list[row], [row(*[1] * len(names))]
+    keys = TypedDict("Refund", fields | {"price": Decimal})
+    value = dict.fromkeys(names, 1) | {"price": Decimal(1)}
+    outer = {
+        "dict": dict[str, keys],
+        "dataclass": make_dataclass("Call", [("refund", keys)]),
+        "model": create_model("Call", refund=(keys | None, None)),
+        "root": RootModel[keys],
+    }[shape]
+    return outer, outer(value) if shape == "root" else outer(refund=value)
+
+
+@pytest.mark.parametrize("shape", ["dict", "dataclass", "model", "root", "row", "tagged row"])
+def test_worker_leaves_a_job_with_an_unknown_field_of_a_typed_dict_or_a_row(app, shape):
+    sent, value = bare_record(shape, "order", "cents")
+    packed = app.task(annotated(value=sent)).new_job(value).args
+    assert job_arguments(annotated(value=sent), packed)[0] == [value]
+    with pytest.raises(BadPayload, match="arrives without"):
+        job_arguments(annotated(value=bare_record(shape, "order")[0]), packed)
 
 
 def model(*fields):

@@ -75,7 +75,7 @@ def _difference(old: _Claim, new: _Claim) -> str:
 def _have_one_factory(first: CodeType, second: UserFunction) -> bool:
     """Return whether one function of a module defines both. A reloaded one has only new code."""
     name = second.__code__.co_qualname.partition(".")[0]
-    factory = inspect.unwrap(second.__globals__.get(name))
+    factory = inspect.unwrap(second.__globals__.get(name, second))
     codes = [factory.__code__] if isinstance(factory, FunctionType) else []
     for code in codes:
         codes += [each for each in code.co_consts if isinstance(each, CodeType)]

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from operator import itemgetter
 from types import SimpleNamespace
-from typing import Final
+from typing import Any, Final
 
 from quorker_core.jobs import capacity, maintenance
 from quorker_core.jobs import store as joined
@@ -309,7 +309,7 @@ def _resume_from_start(pause: Original, tables: Tables, command: c.PauseRecurrin
 
 
 def _resume_from_now(changed: Original, tables: Tables, old: Recurring | None, command: object) -> object:
-    entry = changed(tables, old, command)
+    entry: Any = changed(tables, old, command)
     return entry._replace(plan_wt=tables.wt, next_wt=0) if old and old.suspended else entry
 
 

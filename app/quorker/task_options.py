@@ -80,8 +80,8 @@ class LimitOptions(JobOptions, total=False):
     enqueue_on_commit: bool | None
     """Inside Django's `atomic`, enqueue the job when the transaction commits. Default: True. With
     False, the job has its id at once, but can start before the commit, and runs even after a
-    rollback. Jobs that are enqueued together all wait if one of them does, and a batch always
-    waits."""
+    rollback. Jobs that are enqueued together, as in a chain or a batch, all wait if one of them
+    does."""
 
 
 class RegisteringOptions(TypedDict, total=False):

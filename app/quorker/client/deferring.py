@@ -17,12 +17,13 @@ from functools import partial
 from typing import TypeVar
 
 from quorker.body_scope import current_body
-from quorker.client.gateway import async_library
+from quorker.client.gateway import Gateway, LoopGateway, async_library
 from quorker.client.operations import (
     Operation,
     OperationHost,
     OperationRequest,
     run_async,
+    run_operation,
     run_operation_sync,
     run_sync,
 )
@@ -49,10 +50,15 @@ async def atransactions_to_await() -> Sequence[str]:
     if not is_called_by_sync_code() or async_library() != "asyncio":
         return ()
     try:
-        found: list[str] = await sys.modules["asgiref.sync"].sync_to_async(databases_in_transaction)()
+        return await in_transaction_thread(databases_in_transaction)
     except RuntimeError:  # This code has outlived the call of `async_to_sync`.
         return ()
-    return found
+
+
+async def in_transaction_thread(function: Callable[[], T]) -> T:
+    """Call a function in the thread whose transactions this async code belongs to."""
+    value: T = await sys.modules["asgiref.sync"].sync_to_async(function)()
+    return value
 
 
 def defer(
@@ -64,8 +70,13 @@ def defer(
 ) -> None:
     """Finish the operation when the databases have committed, and give its value to `done`."""
     rest = run_sync(host, instead, _until_first_request(operation))
+    gateway = host.gateway()
     context = copy_context()
-    after_commits(databases, lambda: done(context.run(lambda: run_operation_sync(rest, host.gateway()))))
+
+    def finish() -> T:
+        return run_operation_sync(rest, _gateway_at_commit(host, gateway))
+
+    after_commits(databases, lambda: done(context.run(finish)), gateway)
 
 
 async def adefer(
@@ -73,12 +84,22 @@ async def adefer(
 ) -> None:
     """Like `defer`, for async code. The rest runs on an event loop too, as async hooks need."""
     rest = await run_async(host, _until_first_request(operation))
-    asgiref = sys.modules["asgiref.sync"]
+    gateway = host.gateway()
+    async_to_sync = sys.modules["asgiref.sync"].async_to_sync
 
     async def finish() -> T:
-        return await run_async(host, rest)
+        return await run_operation(rest, _gateway_at_commit(host, gateway))
 
-    await asgiref.sync_to_async(after_commits)(databases, lambda: done(asgiref.async_to_sync(finish)()))
+    await in_transaction_thread(
+        lambda: after_commits(databases, lambda: done(async_to_sync(finish)()), gateway)
+    )
+
+
+def _gateway_at_commit(host: OperationHost, of_call: Gateway) -> Gateway:
+    """Return the gateway of the call, because the App may use another cluster by now. A client that
+    has failed meanwhile may have a replacement."""
+    has_failed = isinstance(of_call, LoopGateway) and of_call.failure is not None
+    return host.gateway() if has_failed else of_call
 
 
 def not_committed(what: str) -> InvalidInput:

@@ -15,7 +15,7 @@ This module does not import Django.
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from importlib import import_module
 from typing import Any, Final
@@ -42,9 +42,13 @@ def is_called_by_sync_code() -> bool:
     return getattr(executors, "current", None) is not None
 
 
-def after_commits(aliases: Sequence[str], enqueue: Callable[[], object]) -> None:
-    """Call `enqueue` when the open transactions of these databases have all committed."""
+def after_commits(
+    aliases: Sequence[str], enqueue: Callable[[], object], gateway: object = None
+) -> list[CommitCallback]:
+    """Call `enqueue` when the open transactions of these databases have all committed. `gateway` is
+    the connection to the cluster that it needs. Returns the callback for each database."""
     missing = set(aliases)
+    callbacks: list[CommitCallback] = []
 
     def on_commit(alias: str) -> None:
         missing.remove(alias)
@@ -56,18 +60,40 @@ def after_commits(aliases: Sequence[str], enqueue: Callable[[], object]) -> None
         if not connection.settings_dict["AUTOCOMMIT"] and not connection.commit_on_exit:
             raise ConfigurationError(
                 f"a job cannot wait for the commit of the database {alias!r}, because Django runs no commit "
-                f"callbacks if AUTOCOMMIT is False: enqueue the job after your commit, or use an Outbox"
+                f"callbacks if AUTOCOMMIT is False: enqueue the job after your commit, use an Outbox, or give "
+                f"the task enqueue_on_commit=False"
             )
         if _transactions_are_known():
             _watch(connection)
-        connection.on_commit(_Callback(partial(on_commit, alias)))
+        callbacks.append(CommitCallback(partial(on_commit, alias), connection, gateway))
+        connection.on_commit(callbacks[-1])
+    return callbacks
 
 
-class _Callback:
+def dropped_among(callbacks: Collection[CommitCallback]) -> set[CommitCallback]:
+    """Return the callbacks whose transaction or savepoint has rolled back."""
+    connections = {each.connection for each in callbacks}
+    kept = {each for connection in connections for each in _waiting_on(connection)}
+    return {each for each in callbacks if each.function is not None and each not in kept}
+
+
+def is_needed_at_commit(gateway: object) -> bool:
+    """Return whether a job of this thread waits for a commit to be sent through this gateway."""
+    return any(job.gateway is gateway for each in open_django_connections() for job in _waiting_on(each))
+
+
+def _waiting_on(connection: Any) -> list[CommitCallback]:
+    callbacks = [each[1] for each in connection.run_on_commit]
+    return [each for each in callbacks if isinstance(each, CommitCallback) and each.function is not None]
+
+
+class CommitCallback:
     """Calls a function at most once. If `errors` is a list, it gets the function's error."""
 
-    def __init__(self, function: Callable[[], object]) -> None:
+    def __init__(self, function: Callable[[], object], connection: object, gateway: object) -> None:
         self.function: Callable[[], object] | None = function
+        self.connection = connection
+        self.gateway = gateway
         self.errors: list[Exception] | None = None
 
     def __call__(self) -> None:
@@ -86,7 +112,7 @@ class _Callback:
 def _commit(connection: Any, run_callbacks: Callable[[], object]) -> None:
     """Run Django's callbacks and all jobs among them. Raise the first error, and log others."""
     errors: list[Exception] = []
-    jobs = [each for _, each, _ in connection.run_on_commit if isinstance(each, _Callback)]
+    jobs = _waiting_on(connection)
     for job in jobs:
         job.errors = errors
     try:

@@ -7,6 +7,7 @@ import gc
 import os
 import sys
 import threading
+import unittest
 from contextlib import ExitStack, suppress
 from contextvars import copy_context
 from datetime import timedelta
@@ -341,6 +342,13 @@ def test_each_test_gets_an_empty_store_in_place_of_the_connection(number):
         assert (len(app.monitoring.jobs()), app.is_connected) == (3, False)
 
 
+def enqueue_twice():
+    echo.enqueue("of a test")
+    mail.outbox = []  # Django's manual recommends this to tests.
+    in_threads(echo.enqueue)
+    assert len(app.monitoring.jobs()) == 2
+
+
 def test_test_reaches_the_cluster_only_if_it_connects(tmp_path, outside_of_tests):
     member = App("store")
     with (
@@ -353,9 +361,8 @@ def test_test_reaches_the_cluster_only_if_it_connects(tmp_path, outside_of_tests
         setup_test_environment()
         try:
             for _ in range(2):
-                mail.outbox = []  # as Django does before each test
-                echo.enqueue("of a test")
-                assert len(app.monitoring.jobs()) == 1
+                result = unittest.FunctionTestCase(enqueue_twice).run()
+                assert (result.errors, result.failures) == ([], [])
             with app.connect(node.address):
                 echo.enqueue("on purpose")
         finally:
@@ -594,6 +601,71 @@ def test_large_batch_is_deferred_as_a_whole(quorker):
                     batch.add(app_echo.call(number))
             transaction.set_rollback(not commits)
     assert (len(batch.members()), len(quorker.jobs(task="app_echo"))) == (1001, 1001)
+
+
+@pytest.mark.parametrize("around", [ExitStack, transaction.atomic], ids=["transactions", "savepoints"])
+def test_batch_leaves_out_the_jobs_that_were_rolled_back(quorker, around):
+    with around(), app.batch("orders") as batch:
+        with transaction.atomic():
+            lost = batch.add(app_echo.call("rolled back").then(app_echo.call("rolled back")))
+            app_echo.using(batch=batch).enqueue("rolled back")
+            async_to_sync(app_echo.using(batch=batch).aenqueue)("rolled back")
+            app_echo.using(batch=batch, enqueue_on_commit=False).enqueue("at any rate")
+            transaction.set_rollback(True)
+        with transaction.atomic():
+            last = batch.add(app_echo.call("first").then(app_echo.call("second")))
+    assert [(job.args[0], job.state) for job in quorker.jobs()] == [
+        ("at any rate", "Enqueued"),
+        ("first", "Enqueued"),
+        ("second", "Awaiting"),
+    ]
+    assert batch.jobs[1].cancel()
+    assert [job.state for job in quorker.jobs()] == ["Enqueued", "Deleted", "Deleted"]
+    assert last is batch.jobs[2]
+    assert [job.id for job in batch.jobs] == [job.id for job in quorker.jobs()]
+    with pytest.raises(InvalidInput, match="only if and when its database transaction commits"):
+        _ = lost.id
+
+
+def test_job_of_a_batch_cannot_wait_for_one_that_was_rolled_back(quorker):
+    @transaction.atomic
+    def rolled_back(batch):
+        transaction.set_rollback(True)
+        return batch.add(app_echo.call(1))
+
+    with pytest.raises(InvalidInput, match="waits for a job that was rolled back"), app.batch("one") as batch:
+        app_echo.using(batch=batch, after=rolled_back(batch)).enqueue(2)
+    assert quorker.jobs() == []
+
+
+def test_batch_is_enqueued_at_once_if_none_of_its_jobs_waits(quorker):
+    at_once = app_echo.using(enqueue_on_commit=False)
+    with transaction.atomic():
+        for job, callback in [(at_once, at_once), (at_once, app_echo), (app_echo, at_once)]:
+            with app.batch("one", then=callback.call(2)) as batch:
+                batch.add(job.call(1))
+        transaction.set_rollback(True)
+    assert arguments(quorker) == [1, 2]
+
+
+def test_job_stays_with_the_connection_of_its_call(quorker, tmp_path):
+    with transaction.atomic(), app.testing():
+        app_echo.enqueue("of a dry run")
+        async_to_sync(app_echo.aenqueue)("of a dry run")
+
+    @transaction.atomic
+    def command():
+        transaction.on_commit(lambda: called.append("committed"))
+        with app.node(tmp_path, workers=0, profile="fast"):
+            app_echo.enqueue("of another cluster")
+
+    called = []
+    with pytest.raises(NotConnected, match="put the atomic block inside"):
+        command()
+    with transaction.atomic(), app.node(tmp_path, workers=0, profile="fast"), transaction.atomic():
+        app_echo.enqueue("rolled back")
+        transaction.set_rollback(True)
+    assert (quorker.jobs(), called) == ([], [])
 
 
 orphan = app_echo.using(after="0000000000ZZZ")

@@ -37,11 +37,10 @@ def gateway_of_test(app: AppHost) -> Gateway:
 
 
 def _running_test() -> object:
-    """Return pytest's name of the test, or else the frame in which unittest runs it. Django sends
-    no signal when a test begins."""
-    if "pytest" in sys.modules and (name := os.environ.get("PYTEST_CURRENT_TEST")):
-        return name.rpartition(" ")[0]  # without the phase
+    """Return pytest's name of the test, and the frame in which unittest runs it. Django sends no
+    signal when a test begins."""
+    name = os.environ.get("PYTEST_CURRENT_TEST", "").rpartition(" ")[0]  # without the phase
     frame = sys._current_frames().get(threading.main_thread().ident or 0)  # pyright: ignore[reportPrivateUsage]  # Python documents it.
     while frame is not None and frame.f_code is not TestCase.run.__code__:
         frame = frame.f_back
-    return frame
+    return name, frame

@@ -103,7 +103,7 @@ def _caller_outside(folders: tuple[str, ...]) -> FrameType | None:
 
 UNIQUE: Final = "enqueue it with a key, which makes one job: using(unique=..., unique_for=...)."
 RAISE: Final = "do not hide the error, or enqueue again with a unique key."
-COMMIT: Final = "enqueue after the commit."
+COMMIT: Final = "enqueue after the commit, or use an Outbox if a crash in between must not lose the job."
 FENCE: Final = "pass the fence of the lock or of current_job, and refuse smaller ones."
 ORDER: Final = "change the data in one atomic step, or let one job wait for the other: job.then(...)."
 KEY: Final = "a key that is the same in each attempt, such as current_job.id."

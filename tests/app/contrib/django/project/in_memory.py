@@ -54,6 +54,7 @@ from quorker.contrib.django.tasks_api import (
 from quorker.contrib.per_process_connection import PerProcessConnection
 from quorker.members.loopback_addresses import free_addresses
 from quorker.telemetry.tracing import Tracing
+from quorker.testing import survives
 from quorker_core.errors import ConfigurationError
 
 both_kinds = pytest.mark.parametrize("either", [echo, app_echo], ids=["django", "app"])
@@ -684,6 +685,23 @@ def test_failed_enqueue_is_raised_after_the_other_jobs_and_callbacks(quorker, ca
     with pytest.raises(JobNotFound, match="transaction has committed"):
         view()
     assert (called, caplog.text.count("a further job or callback")) == ([[], [3]], 1)
+
+
+def test_crash_test_finds_the_job_that_is_lost_after_the_commit():
+    @transaction.atomic
+    def view(orders):
+        transaction.on_commit(lambda: orders.append(1))
+        app_echo.enqueue(1)
+
+    @survives(app)
+    def committed_order_has_a_job(world):
+        orders = []
+        world.request(view, orders)
+        world.run()
+        assert len(app.monitoring.jobs()) >= len(orders)
+
+    with pytest.raises(AssertionError, match=r"(?s)dies before enqueue app_echo.*use an Outbox"):
+        committed_order_has_a_job()
 
 
 def test_callback_that_fails_drops_no_job(quorker):

@@ -6,9 +6,9 @@ Only `is_connected` is for users. The other methods are for the modules of quork
 from __future__ import annotations
 
 import sys
-import threading
 from abc import abstractmethod
 from collections.abc import Callable, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 from quorker.body_scope import current_body, origin_of_thread, thread_origin
@@ -65,9 +65,8 @@ class AppConnections:
         if thread_origin.get() is not None and (origin := origin_of_thread()) is not None:
             origin.body.on_unrecorded_call(is_repeated=origin.is_repeated)
         if self._close_for_tests is not None and is_django_test():
-            closing = threading.Thread(target=self._close_for_tests)  # This thread may run an event loop.
-            closing.start()
-            closing.join()
+            with ThreadPoolExecutor(1) as closing:  # This thread may run an event loop.
+                closing.submit(self._close_for_tests).result()
             self._close_for_tests = None
         if not self._gateways and self._inherited_gateway() is None:
             in_memory: Gateway | None = connect_from_settings(self)

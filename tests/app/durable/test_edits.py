@@ -81,9 +81,10 @@ class Shop:
             name: self.app.step(self.work, name=name, undo=self.undo if name in with_undo else None)
             for name in "abc"
         }
+        self.body = body
 
         def flow():
-            self.run([*body, Call(-1, "receive", "end", 0)])
+            self.run([*self.body, Call(-1, "receive", "end", 0)])
 
         return self.app.task(durable=True, **options)(flow)
 

@@ -10,6 +10,7 @@ import subprocess
 import sys
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
+from functools import partial
 from itertools import groupby
 from pathlib import Path
 from unittest.mock import Mock
@@ -125,7 +126,7 @@ def test_new_directories_are_synced_so_that_they_survive_a_power_cut(
     tmp_path: Path, identity: Identity, synced: list[str]
 ) -> None:
     Disk.open(tmp_path / "a" / "b" / "data", identity, SMALL).close()
-    assert synced[:3] == [f"{tmp_path}: a", f"{tmp_path}/a: b", f"{tmp_path}/a/b: data"]
+    assert synced[1:4] == [f"{tmp_path}: a", f"{tmp_path}/a: b", f"{tmp_path}/a/b: data"]
 
 
 @pytest.mark.linux
@@ -162,14 +163,14 @@ def test_existing_data_directory_opens_even_if_its_parent_is_unreadable(
 ) -> None:
     """A service may lack read access to the parent of its directory."""
     data_dir.mkdir(mode=0o700)
-    real = os.open
 
-    def unreadable(path: str, flags: int, mode: int = 0o777) -> int:
+    def unreadable(real, path, *rest):
         if path == str(data_dir.parent):
             raise OSError(code, os.strerror(code), path)
-        return real(path, flags, mode)
+        return real(path, *rest)
 
-    monkeypatch.setattr(os, "open", unreadable)
+    monkeypatch.setattr(os, "open", partial(unreadable, os.open))
+    monkeypatch.setattr(os, "scandir", partial(unreadable, os.scandir))
     reopen().close()
     data_dir.rename(data_dir.with_name("away"))
     with pytest.raises(ConfigurationError, match=f"{data_dir.parent}: {os.strerror(code)}"):

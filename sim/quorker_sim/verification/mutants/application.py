@@ -112,10 +112,6 @@ def _forget_the_policy(run: BodyRun) -> None:
     run.code = run.code._replace(options=run.code.options._replace(children="cancel"))
 
 
-async def _no_result(branch: Branch, _call: object, record: StepRecord) -> None:
-    branch.ended(record)
-
-
 def _read_backwards(read: Original, records: list[StepRecord], name: str, kind: object) -> object:
     return read(records[::-1], name, kind)
 
@@ -176,7 +172,7 @@ OF_THE_APP: Final = (
     bug("body-ignores-its-deadline", "A job continues after its deadline.",
         instead("quorker.durable.runner", "watch_deadline", _do_nothing), oracles=(UNDONE,), budget=120, case=of_workflows),
     bug("undo-gets-no-result", "An undo gets None although its step has a result.",
-        instead("quorker.durable.closing", "result_of", _no_result), oracles=(UNDONE,), case=of_workflows),
+        instead("quorker.durable.closing", "recorded_result", _do_nothing), oracles=(UNDONE,), case=of_workflows),
     bug("step-misses-its-cancel", "`is_cancelled` stays false in a step of a cancelled job.",
         instead("quorker.durable.run.BodyRun", "_poll", always(None)), oracles=("cancelled jobs stop [W5]",),
         budget=40, case=of_bodies),

@@ -177,7 +177,7 @@ def resealed(body: bytes, rows: int) -> bytes:
     return body + snapshot.END_MARK + rows.to_bytes(8, "big") + sha256(body).digest()
 
 
-@pytest.mark.parametrize(("mark", "words"), [((2, 9), "it has level 9"), ((7, 9), "begins with (7, 9)")])
+@pytest.mark.parametrize(("mark", "words"), [((2, 99), "it has level 99"), ((7, 9), "begins with (7, 9)")])
 def test_unknown_level_is_refused_by_name(monkeypatch, mark, words):
     monkeypatch.setitem(LEVELS, NEWEST, replace(LEVELS[NEWEST], mark=mark))
     data = whole(JobStore(level=NEWEST))

@@ -216,6 +216,7 @@ def test_reclaimed_lease_frees_the_limit(lone: LoneStore) -> None:
         "waiting": 2,
         "next_lt": 0,
         "next_wt": 0,
+        "is_hidden": False,
     }
 
 
@@ -352,6 +353,7 @@ def test_rate_limiter_is_removed_when_its_period_has_passed_and_no_job_uses_it(l
             "waiting": 0,
             "next_lt": lone.lt + 1000,
             "next_wt": lone.wt + 1000,
+            "is_hidden": False,
         }
     ]
     assert lone.pass_time(999) == 0

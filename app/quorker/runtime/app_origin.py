@@ -154,8 +154,9 @@ def _module_that_makes(app: TracedApp) -> ModulePlace:
     """Return the module whose code is calling `App(...)`. With a factory, that is the factory's
     module, whichever script or server has called it."""
     own = {each.__module__ for each in type(app).__mro__ if each.__module__.startswith("quorker.")}
+    constructors = {getattr(vars(each).get("__init__"), "__code__", None) for each in type(app).__mro__}
     frame = currentframe()
-    while frame is not None and frame.f_globals.get("__name__") in own:
+    while frame is not None and (frame.f_globals.get("__name__") in own or frame.f_code in constructors):
         frame = frame.f_back
     return ModulePlace.of({} if frame is None else frame.f_globals)
 

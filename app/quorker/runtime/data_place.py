@@ -20,7 +20,8 @@ from quorker_core.errors import ConfigurationError
 
 def refuse_stray_cluster(data_dir: Path, made_in: ModulePlace) -> None:
     """Raise `ConfigurationError` if `data_dir` is relative and has no member's data, and the
-    working directory does not hold the module that made the App, its package or its `src`."""
+    working directory does not hold the module that made the App, its package or its `src`, or if
+    another of these folders has the data."""
     is_notebook = hasattr(sys.modules.get(MAIN), "get_ipython")
     if is_notebook or data_dir.is_absolute() or os.path.exists(data_dir / IDENT):
         return
@@ -29,13 +30,21 @@ def refuse_stray_cluster(data_dir: Path, made_in: ModulePlace) -> None:
     if not made_in.file or made_in.name.startswith("quorker."):  # There is no project to compare with.
         return
     folders = _project_folders(made_in)
-    if Path.cwd() not in [folder.resolve() for folder in folders]:
-        raise ConfigurationError(
-            f"the data directory {str(data_dir)!r} is relative and has no cluster, and the working directory "
-            f"{Path.cwd()} does not hold the App's module {made_in.file}. A new cluster here would not have "
-            f"the jobs of your other processes: start the program in {folders[-1]}, or give an absolute path "
-            "to app.node(), or --data to `quorker node`"
-        )
+    if used := [folder for folder in folders if os.path.exists(folder / data_dir / IDENT)]:
+        home = used[-1]
+        why = f"but {home / data_dir} has one"
+    elif Path.cwd() not in [folder.resolve() for folder in folders]:
+        home = folders[-1]
+        why = f"and the working directory {Path.cwd()} does not hold the App's module {made_in.file}"
+    else:
+        return
+    is_installed = home.name in ("site-packages", "dist-packages") or not home.is_dir()
+    start_there = "" if is_installed else f"start the program in {home}, or "
+    raise ConfigurationError(
+        f"the data directory {str(data_dir)!r} is relative and has no cluster, {why}. A new cluster here would "
+        f"not have the jobs of your other processes: {start_there}give an absolute path to app.node(), or "
+        "--data to `quorker node`"
+    )
 
 
 def _project_folders(module: ModulePlace) -> list[Path]:

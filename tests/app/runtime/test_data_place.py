@@ -86,3 +86,29 @@ def test_git_ignores_a_new_or_restored_directory_but_not_the_files_of_the_user(t
     assert main(["restore", str(tmp_path / "new"), str(tmp_path / "restored")]) == 0
     ignoring = {path.parent.name: path.read_text() for path in tmp_path.glob("*/.gitignore")}
     assert ignoring == {"new": "*\n", "restored": "*\n"}
+
+
+def test_no_second_cluster_begins_in_another_folder_of_the_code(tmp_path, monkeypatch):
+    (tmp_path / "shop").mkdir()
+    with App("shop").node(tmp_path / "data", workers=0):
+        pass
+    monkeypatch.chdir(tmp_path / "shop")
+    module = ModulePlace("shop.tasks", str(tmp_path / "shop/tasks.py"), "shop")
+    with pytest.raises(ConfigurationError, match=f"but {tmp_path / 'data'} has one"):
+        refuse_stray_cluster(Path("data"), module)
+
+
+@pytest.mark.parametrize("folder", ["site-packages", "shop.pyz"])
+def test_installed_code_is_no_place_for_data(tmp_path, folder):
+    (tmp_path / "site-packages").mkdir()
+    (tmp_path / "shop.pyz").touch()
+    module = ModulePlace("shop.tasks", str(tmp_path / folder / "shop/tasks.py"), "shop")
+    with pytest.raises(ConfigurationError, match="give an absolute path") as raised:
+        refuse_stray_cluster(Path("data"), module)
+    assert "start the program in" not in str(raised.value)
+
+
+def test_app_is_where_its_subclass_is_called():
+    library = {"__name__": "library", "App": App}
+    exec("class Base(App):\n    def __init__(self): super().__init__('shop')", library)  # noqa: S102
+    assert library["Base"]().made_in.file == __file__

@@ -21,7 +21,7 @@ from quorker.cli.output import print_note
 from quorker.values.annotations import annotations_of
 from quorker.values.conversion import is_convertible
 from quorker.values.hints import is_object, item_types, members, positional
-from quorker_core.errors import InvalidInput, abridged
+from quorker_core.errors import InvalidInput
 from quorker_core.packing import UserValue
 from quorker_core.signatures import signature_of
 
@@ -51,7 +51,7 @@ def read_call(
             return _read_word(word, wanted, name)
         except InvalidInput as doubt:
             value = argument(word)
-            print_note(f"{doubt}. The job gets {abridged(repr(value))}")
+            print_note(f"{doubt}. The job gets a value of the type {type(value).__name__}")
             return value
 
     args = [
@@ -84,7 +84,8 @@ def _annotation_of(parameter: inspect.Parameter, function: Callable[..., object]
 
 def _read_word(word: str, wanted: object, name: str) -> object:
     """Parse a command line word as JSON, text or a Python constant, whichever fits the type
-    annotation `wanted`. Raises `InvalidInput` if the intended value is unclear."""
+    annotation `wanted`. Raises `InvalidInput` if the intended value is unclear. The error omits the
+    word, because the argument may be hidden."""
     is_text = _fits(word, wanted)
     if is_text and any(map(is_object, _options(wanted))) and str not in _options(wanted):
         return word  # Keep it as text, because a Decimal would lose digits as a JSON number.
@@ -94,7 +95,7 @@ def _read_word(word: str, wanted: object, name: str) -> object:
         if any(option is not str and option is not NoneType for option in _options(wanted)):
             raise InvalidInput(f"argument {name}: {error}") from None
     except RecursionError:
-        raise InvalidInput(f"argument {name}: {word[:20]!r}... is nested too deeply for JSON") from None
+        raise InvalidInput(f"argument {name} is nested too deeply for JSON") from None
     except ValueError:
         if word in _CONSTANTS and not is_text and _fits(_CONSTANTS[word], wanted):
             return _CONSTANTS[word]
@@ -109,7 +110,7 @@ def _read_word(word: str, wanted: object, name: str) -> object:
         return os.fsencode(word)
     shown = wanted.__name__ if inspect.isclass(wanted) else str(wanted).replace("typing.", "")
     raise InvalidInput(
-        f"argument {name} is {word!r}, but the task takes {shown}: write a value of that type, with "
+        f"argument {name} does not fit, because the task takes {shown}: write a value of that type, with "
         f"numbers, booleans, lists and objects as in JSON"
     )
 
@@ -124,7 +125,7 @@ def _refuse_almost_json(word: str, wanted: object, name: str) -> None:
         meant = {} if word.lstrip().startswith("{") else []
     if _fits(meant, wanted):
         raise InvalidInput(
-            f'argument {name} is {word!r}, which is not valid JSON: write true, false, null, ["a"] or '
+            f'argument {name} is not valid JSON: write true, false, null, ["a"] or '
             f'{{"a": 1}}. To pass it as text, write it as a JSON string: \'"..."\''
         )
 

@@ -83,13 +83,22 @@ def test_argument_is_converted_to_its_annotated_type(word, annotation, value, ca
 )
 def test_argument_that_does_not_fit_its_type_is_passed_with_a_note(word, annotation, capsys):
     assert read(word, annotation) == argument(word)
-    assert f"argument value is {word!r}, but the task takes" in capsys.readouterr().err
+    assert "argument value does not fit, because the task takes" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("word", ["False", "None", "['a']", "{'a': 1}", '{"a": 1', '["a",]'])
 def test_malformed_json_is_passed_as_text_with_a_note_without_the_app(word, capsys):
     assert read_call([], [f"flag={word}"], None) == ([], {"flag": word})
-    assert f"argument flag is {word!r}, which is not valid JSON" in capsys.readouterr().err
+    assert "argument flag is not valid JSON" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("word", ["s3cret", "['s3cret']"])
+def test_note_does_not_quote_an_argument_because_it_may_be_hidden(word, capsys):
+    read(word, int)
+    read(word, object)
+    note = capsys.readouterr().err
+    assert "The job gets a value of the type str" in note
+    assert "s3cret" not in note
 
 
 def test_last_value_of_a_duplicate_key_is_passed_with_a_note(capsys):

@@ -16,10 +16,12 @@ from pydantic import BaseModel, field_validator
 from quorker import NO_RETRY, App, Limit, Ordered, Rate, Retry
 from quorker.admin.enqueueing import JobRequest, new_job
 from quorker.cli import main
+from quorker.dashboard.api.parsing import field_value
 from quorker.errors import BadPayload
 from quorker.values import folders
 from quorker.values.conversion import to_type
 from quorker.values.hidden import SHOWN, shown_values
+from quorker.values.typed_values import checked_value
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_jepsen_like.waiting import poll, until
 from tests.app.dashboard.conftest import dashboard_of
@@ -165,6 +167,26 @@ def test_error_about_a_key_has_no_value(key):
     with pytest.raises(InvalidInput, match="unique key") as raised:
         charge.new_job(SECRET)
     assert SECRET not in "".join(traceback.format_exception(raised.value))
+
+
+def test_error_about_a_misplaced_call_signal_or_request_has_no_value():
+    app = App("shop")
+
+    @app.task(name="charge", hide=["token"], unique="{token}")
+    async def charge(token):
+        pass
+
+    call = charge.call(SECRET)
+    assert repr(call.then(call)) == "Call('charge', parent=Call('charge'))"
+    for mistake in (
+        lambda: call.then([call]),
+        lambda: charge.using(after=call),
+        lambda: checked_value(SECRET, int, "the signal"),
+        lambda: field_value({"args": {"token": SECRET}}, "args", list, "a list"),
+    ):
+        with pytest.raises((InvalidInput, BadPayload)) as raised:
+            mistake()
+        assert SECRET not in str(raised.value)
 
 
 @pytest.mark.slow

@@ -60,7 +60,9 @@ def field_value(fields: Mapping[str, Json], name: str, kind: type, advice: str) 
     """Return a field of this type, or the empty value of the type if the field is missing."""
     value = fields.get(name, kind())
     if type(value) is not kind:
-        raise InvalidInput(f"{name} is {shortened(repr(value), 100)}: write {advice}")
+        # A misplaced list or object may have hidden arguments.
+        given = f"of the type {type(value).__name__}" if kind in (list, dict) else shortened(repr(value), 100)
+        raise InvalidInput(f"{name} is {given}: write {advice}")
     return value
 
 

@@ -187,7 +187,7 @@ def test_first_start_waits_for_all_members_and_a_member_with_a_lost_volume_rejoi
         cluster.lose_volumes("quorker-1")
         cluster.wait(lambda: not cluster.evict("quorker-2"), "the budget to protect the majority")
         cluster.kubelet.held.clear()
-        cluster.wait_logged("quorker-1", "node 1 has lost its data, and rejoins")
+        cluster.wait_logged("quorker-1", "node 1 has no data, and rejoins")
         cluster.wait_ready("quorker-1")
         cluster.wait(lambda: cluster.evict("quorker-2"), "the budget to allow an eviction")
         # The next loss is survived only if the first member has all data and its vote again.
@@ -237,7 +237,7 @@ def test_two_lost_volumes_need_a_restore_after_which_members_rejoin_again(cluste
         cluster.wait_logged(name, " is up")
     cluster.wait_rolled_out()
     cluster.lose_volumes("quorker-1")
-    cluster.wait_logged("quorker-1", "node 1 has lost its data, and rejoins")
+    cluster.wait_logged("quorker-1", "node 1 has no data, and rejoins")
     cluster.wait_ready("quorker-1")
     assert cluster.succeeded_jobs() >= jobs != set()
     cluster.check_no_crashes()
@@ -255,7 +255,7 @@ def test_members_rejoin_with_lost_volumes_after_the_cluster_grew_to_three(cluste
         cluster.wait_rolled_out()
         for index in (1, 3):
             cluster.lose_volumes(f"quorker-{index}")
-            cluster.wait_logged(f"quorker-{index}", f"node {index} has lost its data, and rejoins")
+            cluster.wait_logged(f"quorker-{index}", f"node {index} has no data, and rejoins")
             cluster.wait_ready(f"quorker-{index}")
     cluster.check_no_crashes()
 

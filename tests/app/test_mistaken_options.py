@@ -78,8 +78,8 @@ def test_errors_for_wrong_job_options_show_the_right_form(
 @pytest.mark.parametrize(
     ("options", "said"),
     [
-        ({"args": "hello"}, "args='hello': write a list, ['hello']"),
-        ({"kwargs": ["hello"]}, "kwargs=['hello']: write a dict"),
+        ({"args": "hello"}, "args=...: write a list, [...]"),
+        ({"kwargs": ["hello"]}, "kwargs=...: write a dict"),
         ({"tags": "campaign"}, "tags='campaign': write a list"),
         ({"retry": 3}, "retry=3: write Retry(max=3)"),
     ],

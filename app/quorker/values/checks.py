@@ -131,19 +131,23 @@ def checked_option(what: str, value: object, check: bounds.Check[T]) -> T:
         raise InvalidInput(f"{what}={value!r}: {error.reason}") from None
 
 
-def items_of(what: str, given: object) -> tuple[UserValue, ...]:
+def items_of(what: str, given: object, *, may_be_hidden: bool = False) -> tuple[UserValue, ...]:
     """Return the items of a list. Text is refused, although Python would take its letters for
     items."""
     if isinstance(given, Iterable) and not isinstance(given, (str, bytes, type)):
         return tuple(given)  # pyright: ignore[reportUnknownVariableType, reportUnknownArgumentType]  # The items have unknown types.
-    shown = given.__name__ if isinstance(given, type) else repr(given)
+    shown = given.__name__ if isinstance(given, type) else _quoted(given, may_be_hidden)
     raise InvalidInput(f"{what}={shown}: write a list, [{shown}]")
 
 
-def mapping_of(what: str, given: object) -> Mapping[UserValue, UserValue]:
+def mapping_of(what: str, given: object, *, may_be_hidden: bool = False) -> Mapping[UserValue, UserValue]:
     if isinstance(given, Mapping):
         return given  # pyright: ignore[reportUnknownVariableType]  # The items have unknown types.
-    raise InvalidInput(f'{what}={given!r}: write a dict, as in {{"name": "value"}}')
+    raise InvalidInput(f'{what}={_quoted(given, may_be_hidden)}: write a dict, as in {{"name": "value"}}')
+
+
+def _quoted(given: object, may_be_hidden: bool) -> str:
+    return "..." if may_be_hidden else repr(given)
 
 
 _AUTHOR: Final = bounds.text("author", 0, bounds.NAME_CHARS_MAX)

@@ -90,6 +90,7 @@ def test_jobs_that_a_release_has_begun_continue_to_their_end(data, release):
 
 @pytest.mark.parametrize(("first", "second"), [(PREVIOUS, None), (None, PREVIOUS)])
 def test_previous_release_and_this_version_take_turns_in_one_job(data, first, second):
+    flows(PREVIOUS, "begin", data, given=OTHERS[:1])  # It could not open a cluster that this version began.
     jobs = flows(first, "begin", data, given=CHANGED + OTHERS)
     assert jobs.keys() == {*CHANGED, *OTHERS}
     assert not not_in("Awaiting", flows(second, "wake", data, given=jobs))

@@ -37,6 +37,8 @@ from quorker_sim.cluster.oracles.checks import Oracles
 from quorker_sim.cluster.oracles.job_checks import JobOracles
 from quorker_sim.cluster.oracles.lease_times import LateEnds
 from quorker_sim.cluster.oracles.owed_jobs import OwedJobs
+from quorker_sim.real.application.api_user import ApiUser
+from quorker_sim.real.application.timeline import JobTimeline
 from quorker_sim.real.deployment import Deployment
 from quorker_sim.runs.client_cluster import ClientCluster
 from quorker_sim.runs.cluster import run_case
@@ -107,6 +109,8 @@ FORWARD_TO_A_SILENT_LEADER = instead(
 MISTAKES = {
     "debounced-deadline-at-level-5": [around(tenants, "debounce", debounce_with_the_last_deadline)],
     "fetch-before-a-turn": [around(storage_api, "take_entry", confuse_a_fetch_with_a_later_turn)],
+    "key-from-before-level-9": [edited(JobTimeline, "on_acknowledged", "job_id in self._unscoped", "False")],
+    "key-with-two-holders": [edited(ApiUser, "_judge", " or may_be_ambiguous", "")],
     "late-job-queued-again": [around(storage_api, "_lend", refuse_a_job_that_was_late)],
     "paused-worker-fetches-nothing": [
         before("quorker_sim.real.application.storage_answers", "_job", wait_only_in_the_first_fetch)

@@ -126,7 +126,9 @@ class Ledger:
         self._lt = store.lt
         self._wt = store.wt
         self.level = store.level
-        applied = AppliedEntry(position_of(store), elapsed_ms, changed, outcome.records, outcome.evicted)
+        applied = AppliedEntry(
+            position_of(store), elapsed_ms, changed, outcome.records, outcome.evicted, store.level
+        )
         for job in changed:
             self._check_delay(job)
             self._check_tries(store, job)

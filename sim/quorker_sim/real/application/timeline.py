@@ -92,6 +92,7 @@ class AppliedEntry(NamedTuple):
     changed: Sequence[Job]
     records: Sequence[Record]
     evicted: Sequence[str]
+    level: int
 
 
 class JobTimeline:
@@ -111,6 +112,7 @@ class JobTimeline:
         self.workflows: dict[str, Workflow] = {}
         self.revived: set[str] = set()  # jobs that had ended, and were requeued or restored
         self._unlimited: set[str] = set()  # debounced jobs that were created without a limit
+        self._unscoped: set[str] = set()  # jobs from before level 9, whose unique keys are global
         self._intents = intents
         # This maps each call to the log index and the time at which it began.
         self._asked: dict[str, tuple[int, int]] = {}
@@ -168,7 +170,8 @@ class JobTimeline:
         require(job_id in self.jobs, LOST, problem, job=job_id)
         call = self._intents.calls[name]
         found = self.call_of(self.jobs[job_id])
-        is_shared = "unique" in call.options and _key_of(call) == _key_of(found)
+        has_text = "unique" in call.options and (call.task, call.key) == (found.task, found.key)
+        is_shared = has_text and (job_id in self._unscoped or _scope_of(call) == _scope_of(found))
         problem = f"the call {name} returns {job_id}, which belongs to the call {found.name}"
         require(found is call or is_shared, LOST, problem, job=job_id)
         self.acknowledged[name] = job_id, self.index
@@ -222,6 +225,8 @@ class JobTimeline:
         self.index = applied.log_index
         self.clock_ms = self.clock_ms + applied.elapsed_ms
         before = {job.id: self.jobs.get(job.id) for job in applied.changed}
+        if applied.level < 9:
+            self._unscoped.update(job_id for job_id, old in before.items() if old is None)
         for job in applied.changed:
             self._update(before[job.id], job)
         self.last_record = applied.records[-1].number if applied.records else self.last_record
@@ -476,11 +481,11 @@ def _may_be_deleted(job: Job, call: TaskCall) -> bool:
 # ---------------------------------------------------------------------- options of a call
 
 
-def _key_of(call: TaskCall) -> tuple[object, ...]:
-    """Return what calls must share to be answered with one job. A debounced call is merged
-    whatever its group is."""
+def _scope_of(call: TaskCall) -> tuple[object, ...]:
+    """Return the tenant and the group of a call's unique key. A debounced call is merged whatever
+    its group is."""
     group = None if "debounce" in call.options else call.options.get("unique_group")
-    return call.task, call.key, call.tenant, group
+    return call.tenant, group
 
 
 def _further_pairs(call: TaskCall, spec: NewJob) -> Iterator[tuple[str, object, object]]:

@@ -63,7 +63,7 @@ REVOKED: Final = "quorker-revoked"
 """`PREFIX` and `REVOKED` are keys of a stored message. The first holds the sender's queue prefix,
 and the second marks the task as revoked."""
 PARTS: Final = "quorker-parts"  # This key of a stored message refers to a body that is stored in parts.
-PARTS_KEPT_DAYS: Final = 14  # A message may wait for a week, and then be kept as failed for another.
+PARTS_KEPT_DAYS: Final = 14  # A message may wait for a week, and be requeued within another.
 REPLIES_PER_EVICTION: Final = 100
 _REPLY_QUEUE: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _LABELS: Final = {"args": "argsrepr", "kwargs": "kwargsrepr"}

@@ -168,7 +168,7 @@ class ApiUser:
         raise Violation(RIGHT, f"the pages of {use} do not end", who=use.caller)
 
     def _judge(self, use: Use, answers: Sequence[tuple[float, object]], began: float) -> None:
-        # A key with several holders is rightly refused. The third answer is the last that is collected.
+        # A key with several holders is rightly refused. Answers after the third are not collected.
         may_be_ambiguous = use.operation.name == "App.find_job" and (
             len(answers) > 2 or any(is_error(answer, InvalidInput) for _, answer in answers)
         )

@@ -177,6 +177,9 @@ class ReferenceModel(ModelCommands):
             if actual[job_id] != (expires or NEVER_LT):
                 found = 0 if actual[job_id] == NEVER_LT else actual[job_id]
                 raise self._wrong_expiry(f"job {job_id} in the history", found, expires, job_id)
+        for job_id, expires_lt in actual.items():
+            if job_id and expires_lt == NEVER_LT and job_id not in self.state.archived:
+                raise self.wrong(f"keeps job {job_id} in the history for ever", "let it expire", job=job_id)
 
     def _judge_notices(self, outcome: ApplyResult) -> None:
         state = self.state

@@ -38,6 +38,8 @@ OF_DURABLE_JOBS: Final = (c.WriteStep, c.EndRun)
 STORAGE_CALLS: Final = [kind for _, kind in sorted(c.COMMANDS.items()) if issubclass(kind, c.StorageCall)]
 STEP_STATES: Final[Sequence[StepState]] = ("done", "done", "failed", "waiting")
 BRANCHES: Final = ("", "", "", "gather#1/0/", "gather#1/1/")  # the prefixes of the places of step records
+FAILURES_EXPIRE: Final = c.RetentionByEnd(failed_ms=24 * 3600 * 1000)
+"""A failed job with this retention is removed, and does not move to the history."""
 FOCUSED_OPTIONS: Final = {
     "batches": ("retry.attempts", "batch_id", "parent_id", "unique_key"),
     "commands": ("retry.attempts", "unique_ms", "priority", "timeout_ms"),
@@ -78,6 +80,7 @@ class DrawnCommands(StateValues):
         self._contests_keys = Stream(seed, "contests").chance(500_000)
         self._scopes = Stream(seed, "scopes")
         self._scoped_ppm = self._scopes.choice((0, 500_000, 800_000, 1_000_000))
+        self._retentions = Stream(seed, "retentions")
         self._earlier: list[c.NewJob] = []
         self.is_crowded = self.draw.chance(350_000)  # Workers have one slot, so jobs wait for their turn.
         self._failures = 0  # how often the current command was drawn in vain
@@ -184,6 +187,8 @@ class DrawnCommands(StateValues):
                 self._earlier.append(job)
         if job.unique_key and self.store.level >= 8:
             job = self._with_scope(job)
+        if self.store.at_level.keeps_failures and not job.retention_ms and self._retentions.chance(300_000):
+            job = job._replace(retention_ms=FAILURES_EXPIRE)
         if self._previous and draw.chance(100_000):
             job = job._replace(parent_id="#0")
         self._previous = job._replace(args=self.unique_bytes())

@@ -285,6 +285,8 @@ COMBINATIONS: Final = (
     bug("failed-jobs-skip-the-history", "A failed job is removed at the end of its retention.",
         instead(failures, "stays_in_history", always(answer=False)),
         oracles=MODEL, budget=35, case=store_alone("options"), known="quorker 0.11.0"),
+    bug("failed-jobs-outlive-their-own-retention", "A failed job moves to the history although its `retention` removes it.",
+        instead(failures, "own_ttl_ms", always(0)), oracles=MODEL, budget=35, case=store_alone("options")),
     bug("storage-api-jobs-skip-the-history", "A full store drops the finished jobs that a transaction has created.",
         around(moving, "is_history_id", lambda is_history_id, tables, job_id:
             is_history_id(tables, job_id) and len(job_id) == ID_CHARS),

@@ -19,7 +19,7 @@ from traceback import walk_stack
 from typing import Any, Final
 from urllib.parse import unquote, urlsplit
 
-from quorker_sim.framework.programs.disk import files, reads
+from quorker_sim.framework.programs.disk import reads
 from quorker_sim.framework.programs.disk.turns import TURNS
 from quorker_sim.framework.programs.processes.process import current
 from quorker_sim.framework.programs.services.drivers.patches import Patches
@@ -31,6 +31,7 @@ from quorker_sim.framework.programs.services.kept.inputs import (
     Input,
     Survey,
 )
+from quorker_sim.world.effects import STREAMS
 from quorker_transport.machine import REAL, running_on
 
 PROGRAMS: Final = "quorker_sim.framework.programs"
@@ -53,7 +54,7 @@ ASKING_FOR_KIND: Final = frozenset(
 )
 COUNTERS: Final = ("/proc/stat", "/proc/self/stat", "/proc/self/fd", "/proc/self/limits")
 """psutil and prometheus_client read these at their import."""
-WITHOUT_DATA: Final = (*files.STREAMS, *COUNTERS, "/dev/tty", "/dev/urandom", "/dev/random")
+WITHOUT_DATA: Final = (*STREAMS, *COUNTERS, "/dev/tty", "/dev/urandom", "/dev/random")
 STANDARD_INPUT: Final = "the setup uses the standard input"
 
 

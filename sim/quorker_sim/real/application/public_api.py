@@ -22,6 +22,7 @@ OWNERS: Final[tuple[type, ...]] = (
     Monitoring,
 )  # fmt: skip
 ENTERING: Final = ("__enter__", "__aenter__")
+LOCAL: Final = ("Batch.collect",)  # It has an async form, but does not ask the cluster.
 NOT_SIMULATED: Final[Mapping[str, str]] = {
     **dict.fromkeys(
         ("App.node", "App.connect", "App.lifespan", "App.remove_gateway", "App.leave_gateways"),
@@ -75,7 +76,7 @@ def _operations() -> dict[str, Operation]:
         name: Operation(owner, method, signature_of(function), _options_of(function))
         for name, function in methods.items()
         for owner, method in [name.split(".")]
-        if f"{owner}.a{method}" in methods
+        if f"{owner}.a{method}" in methods and name not in LOCAL
     }
 
 

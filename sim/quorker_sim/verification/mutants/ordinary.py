@@ -29,6 +29,7 @@ from quorker_core.jobs.records.sessions import Session
 from quorker_core.jobs.steps import lifecycle as step_lifecycle
 from quorker_core.jobs.storage_api import commands as storage_calls
 from quorker_core.jobs.storage_api import fetching
+from quorker_core.jobs.storage_api.notes import ApiNotes
 from quorker_core.jobs.storage_api.table import Collections
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tables import Tables
@@ -287,6 +288,12 @@ COMBINATIONS: Final = (
         oracles=MODEL, budget=35, case=store_alone("options"), known="quorker 0.11.0"),
     bug("failed-jobs-outlive-their-own-retention", "A failed job moves to the history although its `retention` removes it.",
         instead(failures, "own_ttl_ms", always(0)), oracles=MODEL, budget=35, case=store_alone("options")),
+    bug("failed-jobs-never-return", "A failed job in the history counts as expired when a command needs it.",
+        around(recall, "_load", lambda load, tables, number, data:
+            moving.decode_record(data)[0].expires_lt and load(tables, number, data)),
+        oracles=(SAME_ANSWERS,), budget=35, case=store_alone("operators")),
+    bug("history-forgets-the-queue", "The history's record of a job of the storage API lacks its queue.",
+        instead(ApiNotes, "rows_of", always(())), oracles=(SAME_ANSWERS,), budget=35, case=store_alone("storage_api")),
     bug("storage-api-jobs-skip-the-history", "A full store drops the finished jobs that a transaction has created.",
         around(moving, "is_history_id", lambda is_history_id, tables, job_id:
             is_history_id(tables, job_id) and len(job_id) == ID_CHARS),

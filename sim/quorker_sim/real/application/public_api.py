@@ -34,7 +34,6 @@ NOT_SIMULATED: Final[Mapping[str, str]] = {
     "App.step": "it only makes a `Step`, and the steps of all runs are made once, without an App",
     "App.connected_cluster": "only calls that mix two Apps need it, and each process has one",
     "App.testing": "it replaces the cluster with a store in memory",
-    "App.default_loop": "it chooses between asyncio and trio, and all tasks of a run name trio",
 }
 """Maps each public method that no run calls to the reason."""
 

@@ -34,6 +34,11 @@ class MixedCluster(ProcessCluster):
     def program(self, node):
         return (python_of(self.releases[node]), *super().program(node)[1:])
 
+    def arguments(self, node):
+        """Releases need no flag to begin a cluster while a member is missing."""
+        left_out = "--no-rejoin-if-empty" if self.releases[node] else None
+        return [each for each in super().arguments(node) if each != left_out]
+
     async def replace(self, node, release=None):
         """Stop a member, and start another version on its directory."""
         assert await self.stop(node) == EXIT_OK

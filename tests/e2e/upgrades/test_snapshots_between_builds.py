@@ -54,6 +54,9 @@ async def fill(connection, *configs):
 async def test_member_catches_up_from_a_snapshot_of_the_other_version(tmp_path, sender, receiver):
     async with local_cluster(tmp_path, start=False, **SETTINGS) as cluster:
         first, second, third = cluster.configs.values()
+        # This version would begin the cluster at a level that the previous one cannot join.
+        async with members_of(PREVIOUS, first, second), open_client([first.listen]) as client:
+            await enqueue(client)
         async with members_of(sender, first, second), open_client([first.listen]) as client:
             await fill(client, first, second)
             expected = (await client.query("statistics", {}, consistency="linearizable")).value

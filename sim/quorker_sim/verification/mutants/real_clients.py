@@ -45,7 +45,7 @@ async def _deny_doubts(submit: Argument, *args: object) -> object:
 def take_the_session(deliveries: Argument, client: object, group: bytes) -> None:
     if session_id := session_of(group):
         attachment = deliveries._attachment(client, session_id, awaits_grants=False)
-        deliveries._by_session[session_id] = {client: attachment}
+        deliveries._sessions[session_id].attached = {client: attachment}
 
 
 def _keep_expiry(hold: Original, tables: Argument, lock: Argument, *terms: object) -> None:

@@ -9,7 +9,7 @@ from quorker_core.member.deliveries import Deliveries
 from quorker_core.member.member import Member
 from quorker_core.member.reads import NEVER
 from quorker_sim.cases import wait_trials as trials
-from quorker_sim.verification.mutants.mutant import after, always, before, bug, instead
+from quorker_sim.verification.mutants.mutant import Argument, after, always, before, bug, instead
 from quorker_sim.verification.mutants.real_clients import take_the_session
 
 LEFT_WAITING: Final = ("nobody is left waiting [A4]",)
@@ -17,8 +17,8 @@ RECEIVER: Final = "quorker_transport.client.session_driver.JobReceiver"
 LOCK_WAITS: Final = "quorker_transport.lock_waits.LockWaits"
 
 
-def _send_no_grants(deliveries: Deliveries[object], session_id: int, client: object) -> None:
-    deliveries._by_session[session_id][client].awaits_grants = False
+def _send_no_grants(_: Deliveries[object], attachment: Argument) -> None:
+    attachment.awaits_grants = False
 
 
 # fmt: off

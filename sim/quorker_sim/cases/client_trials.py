@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import Any, Final
 
+from quorker_core.timing import TIMINGS
 from quorker_sim.cases.case import (
     DRAW_MAX,
     Case,
@@ -20,6 +21,7 @@ from quorker_sim.cases.case import (
     NetworkKnobs,
     Op,
     OpKind,
+    Target,
     by_time,
 )
 from quorker_sim.cases.fault_table import OF_CLIENTS
@@ -133,6 +135,29 @@ def roaming_readers(seed: int) -> Case:
         kinds = (K.READ_LOCAL, K.READ_LOCAL, K.READ_LINEAR)
         ops += [_op(at + draw.between(28, 36), draw.choice(kinds), client) for client in (2, 3, 4)]
     return replace(_case(seed, 900, ops, plan, clients=4, colocated=1, visitors=3, work_ms=0), voters=3)
+
+
+def all_members_dropped(seed: int) -> Case:
+    """Return a run in which a firewall forgets the connections between all members."""
+    return _dropped(seed, Target.ANY, (1, 2, 3))
+
+
+def one_member_dropped(seed: int) -> Case:
+    """Return a run in which a firewall forgets the connections of a follower that holds a lock."""
+    return _dropped(seed, Target.FOLLOWER, (1,))
+
+
+def _dropped(seed: int, target: Target, nodes: Iterable[int]) -> Case:
+    """Return a run in which these members lose their connections to the others. Two members and
+    a remote client each hold a lock, and the drop comes anywhere between two of their renewals."""
+    draw = Stream(seed, "dropped connections")
+    timing = draw.choice(("default", "fast"))
+    ttl_ms = next(each.session_ttl_ms for name, each in TIMINGS.items() if name == timing)
+    at = 3_000 + draw.below(ttl_ms // 3)
+    plan = [replace(_fault(at, F.CONNECTION_DROP, 1, node=node), target=target) for node in nodes]
+    ops = [_op(2_500, K.LOCK, client, resource=client, hold_ms=2 * ttl_ms) for client in (1, 2, 3)]
+    case = _case(seed, at + ttl_ms, ops, plan, clients=3, colocated=2, timing=timing, ttl_ms=ttl_ms)
+    return replace(case, voters=3)
 
 
 def _case(seed: int, length_ms: int, ops: list[Op], plan: Iterable[Fault] = (), **knobs: Any) -> Case:

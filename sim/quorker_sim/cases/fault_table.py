@@ -512,6 +512,13 @@ RULES: Final[Mapping[FaultKind, FaultRule]] = {
         lasts=False,
         of="clients",
     ),
+    K.CONNECTION_DROP: FaultRule(
+        "like line-drop, for the target's connections to other members",
+        "a firewall forgets the connections between {who} and {rest}",
+        on=On.APP,
+        lasts=False,
+        members=2,
+    ),
 }
 
 

@@ -69,7 +69,7 @@ OF_JOBS: Final = {
     "fenced [T4]": "the store refuses the report of a worker whose lease has ended",
     "no job for who is gone [T5]": "a leader that knows that a member is gone grants it no job",
     "no overlap [T3]": "the holder of a job or lock stops at its local deadline, before the next holder starts",
-    "one failure costs no lease": "healthy processes keep their jobs and locks if one of three members fails",
+    "one failure costs no lease": "healthy processes keep their leases if one of three members fails, or if connections are dropped",
     "renewals keep a fetch": "a healthy process that renews a fetch in the background does not lose it",
     "lost leases are reported": "the holder of a fetch or a lock is told when it has lost its lease",
     "calls leave nothing behind": "a call that has ended gives back its lock, its fetch, its job, its slot and its position among the waiters",

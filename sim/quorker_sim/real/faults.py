@@ -36,7 +36,7 @@ TRANSFER_WAIT_SECONDS: Final = 1.0
 TRANSFER_POLL_SECONDS: Final = 0.002
 OF_PROCESSES: Final = (
     K.CRASH, K.STOP, K.PAUSE, K.CLIENT_CRASH, K.CLIENT_PAUSE, K.CAMPAIGN, K.SNAPSHOT, K.FILE_FULL, K.FILE_ERROR,
-    K.FSYNC_ERROR, K.CONNECTION_RESET, K.LINE_RESET, K.LINE_DROP, K.SILENT_CRASH,
+    K.FSYNC_ERROR, K.CONNECTION_RESET, K.LINE_RESET, K.LINE_DROP, K.CONNECTION_DROP, K.SILENT_CRASH,
 )  # fmt: skip
 
 
@@ -396,9 +396,15 @@ class Strike:
         await self._cut([link for client in clients for link in ((name, client), (client, name))])
 
     async def line_drop(self) -> None:
+        self._drop_connections(self._clients())
+
+    async def connection_drop(self) -> None:
+        self._drop_connections(self._members)
+
+    def _drop_connections(self, others: Sequence[str]) -> None:
         self._process.broken_connections += 1
         for socket in self._process.sockets:
-            if socket.other.process.name in self._clients():
+            if socket.other.process.name in others:
                 socket.drop()
                 socket.other.drop()
 

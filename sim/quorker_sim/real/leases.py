@@ -240,15 +240,27 @@ class Holder:
     @property
     def is_spared(self) -> bool:
         """Return whether this process must keep its lease [A1]. That is so on fast machines, if at
-        most one other member has failed, once, and no fault has struck a further one."""
+        most one other member has failed, once, and no fault has struck a further one.
+        It is also so if connections between members were dropped, once, and no vote was split."""
         leases = self._leases
         name = self.process.name
-        if not leases.spares_leases or leases.first_token or name in self._site.struck:
+        if not leases.spares_leases or leases.first_token:
             return False
-        culprits = leases.conditions.failures(name)
+        is_harmless = self._has_one_member_failed() or self._have_members_lost_connections()
+        return is_harmless and leases.conditions.typical_seconds(name) <= SLOW_SECONDS
+
+    def _has_one_member_failed(self) -> bool:
+        name = self.process.name
+        culprits = self._leases.conditions.failures(name)
         struck_members = {each for each in self._site.struck if each.startswith("n")}
         is_single = len(culprits) <= 1 and {name, ""}.isdisjoint(culprits) and struck_members <= {*culprits}
-        return is_single and leases.conditions.typical_seconds(name) <= SLOW_SECONDS
+        return is_single and name not in self._site.struck
+
+    def _have_members_lost_connections(self) -> bool:
+        conditions = self._leases.conditions
+        name = self.process.name
+        only_drops = {*conditions.strikes(name)} == {FaultKind.CONNECTION_DROP}
+        return only_drops and len(conditions.failures(name)) == 1 and not conditions.has_split_vote()
 
     def is_answered_promptly(self, lease_ms: int) -> bool:
         """Return whether the cluster answers a healthy client in a small part of this lease."""

@@ -159,6 +159,14 @@ def test_client_that_waits_for_a_silent_leader_is_noticed():
     assert found.oracle == "one failure costs no lease"
 
 
+@pytest.mark.parametrize(
+    "name", ["real-members-keep-dropped-connections", "real-leader-keeps-a-dropped-connection"]
+)
+def test_member_that_keeps_a_dropped_connection_is_noticed(name):
+    mutant = MUTANTS[name]
+    assert verdict(mutant.case(0), *mutant.changes).oracle == "one failure costs no lease"
+
+
 def test_lock_of_a_caller_that_is_cancelled_as_the_reply_arrives_is_noticed():
     case = replace(
         ALONE,

@@ -33,6 +33,9 @@ from quorker_sim.verification.mutants.real_stack import (
 )
 
 KEPT_FETCH: Final = ("renewals keep a fetch",)
+SPARED: Final = ("one failure costs no lease",)
+PROBES: Final = "quorker_transport.member.peer_probes.PeerProbes"
+HANDLER: Final = "quorker_transport.member.request_handler.RequestHandler"
 
 
 async def _deny_doubts(submit: Argument, *args: object) -> object:
@@ -95,5 +98,11 @@ REAL_CLIENTS: Final = (
     bug("real-worker-keeps-returned-jobs", "Jobs that return from a run to the backlog also stay in the run.",
         keeping("quorker.worker.backlog.PrefetchRun", "cut_short", "following", lambda jobs: jobs.copy()),
         oracles=("started once", "exception"), case=trials.prefetch_runs),
+    bug("real-members-keep-dropped-connections", "Members without a leader wait 15 seconds before they dial each other again.",
+        instead(PROBES, "probe_all", always(None)), 
+        oracles=SPARED, budget=3, case=trials.all_members_dropped, known="quorker 0.11.0"),
+    bug("real-leader-keeps-a-dropped-connection", "A member does not test its connection to a peer that has dialled it again.",
+        instead(HANDLER, "on_peer_connected", lambda handler, peer: handler._node.links.kick(peer)),
+        oracles=SPARED, budget=3, case=trials.one_member_dropped),
 )
 # fmt: on

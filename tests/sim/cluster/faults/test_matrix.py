@@ -63,6 +63,7 @@ EXPECTED = {  # the arguments besides target 2, the symptom, who has it, and fro
     "line-reset": ({}, "reset", LINES, ONCE),
     "line-stall": ({}, "link", LINES, LASTS),
     "line-drop": ({}, "dropped", LINES, FOR_GOOD),
+    "connection-drop": ({}, "dropped", AROUND, FOR_GOOD),
     "lose-suffix": ({"amount": 1}, "down", {2}, LASTS),
     "spoil-snapshot": ({}, "down", {2}, LASTS),
     "wipe": ({}, "down", {2}, LASTS),

@@ -33,6 +33,7 @@ from quorker_sim.cases.case import (
 )
 from quorker_sim.cases.fault_rules import without_idle_faults
 from quorker_sim.cases.fault_table import OF_CLIENTS
+from quorker_sim.cases.promised_times import SETTLE_SECONDS, SILENT_SETTLE_SECONDS
 from quorker_sim.cases.real_stack import CALM_NS
 from quorker_sim.world.randomness import MILLION, Stream
 from quorker_sim.world.units import MS
@@ -47,11 +48,17 @@ BETWEEN_MEMBERS: Final = (F.ISOLATE, F.DEAF, F.MUTE, F.LINK, F.TRANSFER, F.CONNE
 DEPOSING: Final = (F.CRASH, F.SILENT_CRASH, F.STOP, F.PAUSE, F.ISOLATE, F.DEAF, F.MUTE)
 MAY_LAST: Final = (F.CRASH, F.SILENT_CRASH, F.PAUSE, F.ISOLATE, F.DEAF, F.MUTE, F.LINK, F.LINE_STALL)
 INSTANT: Final = (F.LINE_RESET, F.LINE_DROP, F.TRANSFER, F.CONNECTION_RESET)
+AUDIBLE: Final = (
+    F.CLIENT_PAUSE, F.CLIENT_CRASH, F.LINE_RESET, F.CRASH, F.STOP, F.PAUSE, F.DISK_STALL, F.TRANSFER,
+    F.CONNECTION_RESET, F.POWER_CUT, F.SNAPSHOT,
+)  # fmt: skip
+"""These faults leave no silent connection behind."""
 LEASES_MS: Final = (180_000, 600_000)  # No renewal is due before the run ends.
 LENGTHS_MS: Final = ((20, 1_000), (1_000, 6_000), (3_500, 6_000), (14_000, 18_000))
 """A fault ends unnoticed, outlasts a client's patience, or outlasts that of a silent connection."""
 START_MS: Final = 6_000  # By then, clients have moved to the leader. The times below count from here.
-QUIET_MS: Final = 30_500  # a little more than the guarantee asks for
+QUIET_MS: Final = SETTLE_SECONDS * 1000 + 500  # a little more than the guarantee asks for
+SILENT_QUIET_MS: Final = SILENT_SETTLE_SECONDS * 1000 + 500
 LATE_MS: Final = 3_000  # for the work that comes after that
 LOST_MS: Final = 200  # a time within the faults of `lose_messages`
 DRIFT_PPM: Final = 30_000  # With exact clocks, TCP would repeat on an old and a new connection in step.
@@ -100,7 +107,7 @@ def worker_follows_its_leader(seed: int) -> Case:
 def leader_stays_cut_off(seed: int) -> Case:
     """Return a run in which an idle worker reaches all members, but its own reaches no other."""
     plan = _Plan(seed, members=3, workers=1)
-    plan.add_fault(0, F.ISOLATE, QUIET_MS + LATE_MS, Target.LEADER)
+    plan.add_fault(0, F.ISOLATE, SILENT_QUIET_MS + LATE_MS, Target.LEADER)
     plan.healed = 0
     return plan.case()
 
@@ -181,7 +188,8 @@ class _Plan:
 
     @property
     def _late(self) -> int:
-        return self.healed + QUIET_MS
+        is_silent = self._lasting or any(fault.kind not in AUDIBLE for fault in self._faults)
+        return self.healed + (SILENT_QUIET_MS if is_silent else QUIET_MS)
 
     @property
     def _end(self) -> int:

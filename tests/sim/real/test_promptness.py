@@ -89,6 +89,17 @@ def test_waiter_that_is_not_given_its_fetch_is_noticed(monkeypatch):
     assert "c1 waits to fetch" in str(run(file(at(1, "fetch"), at(31, "offer"), members=1)).violation)
 
 
+def test_lost_grant_is_noticed_while_the_worker_starts_other_jobs():
+    lines = (
+        at(1, "partition", worker=1, for_="20s"),
+        at(2, "enqueue"),
+        at(40, "enqueue", every="1s", times=20),
+    )
+    with planted(MUTANTS["real-lost-job-is-not-granted-again"]):
+        found = run(file(*lines, at(70, "sigterm", worker=1, for_="100ms"), lease="5m")).violation
+    assert "waits beside a free slot of c1" in str(found)
+
+
 def test_backlog_and_busy_slots_are_no_violation():
     lines = at(31, "enqueue", work="3s", times=2, every="1ms"), at(32, "enqueue", times=60, every="1ms")
     run(file(*lines, members=1, slots=1, round_trip="60ms")).check()
@@ -152,3 +163,19 @@ def test_steady_time_begins_at_the_last_change_of_a_member_or_of_the_worker_itse
     lines = at(1, "freeze", member=3, for_="1s"), at(3, "partition", worker=2, for_="1s"), at(6, "read")
     answer = ask_at(file(*lines, workers=2), lambda now: [now.steady_seconds(name) for name in ("c1", "c2")])
     assert answer == pytest.approx([3, 1], abs=0.25)
+
+
+@pytest.mark.parametrize(
+    ("line", "seconds"),
+    [
+        (at(1, "kill", member=3), float("inf")),
+        (at(1, "freeze", member=3, for_="1s"), float("inf")),
+        (at(1, "partition", worker=2, for_="1s"), float("inf")),
+        (at(1, "freeze", member=3), 4),
+        (at(1, "partition", worker=1, for_="1s"), 3),
+        (at(1, "partition", member=3), 4),
+    ],
+)
+def test_only_a_silent_connection_needs_the_longer_time(ask_at, line, seconds):
+    answer = ask_at(file(line, at(6, "read"), workers=2), lambda now: now.seconds_since_silence("c1"))
+    assert answer == pytest.approx(seconds, abs=0.25)

@@ -6,7 +6,7 @@ a frozen process would. The client tells the oracle `Beliefs` what it believes t
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Final
 
@@ -95,6 +95,8 @@ class SimClient(SessionClient, EnqueuingClient):
         # In runs with drawn jobs, this worker also asks for more jobs whenever its slots are full.
         self._prefetches = any(op.kind in (OpKind.JOBS, OpKind.BLEND) for op in world.case.ops)
         self._executing: dict[int, JobGrant] = {}
+        # The tokens of the current session. `worker` also has jobs of ended ones, which it reports.
+        self._session_tokens: set[int] = set()
         # The tokens of completed jobs, which will be reported in one command.
         self._completed: list[int] = []
         self._locks: dict[str, int] = {}  # the token for each resource
@@ -140,6 +142,13 @@ class SimClient(SessionClient, EnqueuingClient):
         return self.now_ms >= self.session.lease_deadline_ms
 
     # ------------------------------------------------------------------ the connection
+
+    def _session_jobs(self) -> Mapping[int, str]:
+        return {
+            token: grant.job_id
+            for token, grant in self.worker.running.items()
+            if token in self._session_tokens
+        }
 
     def _on_sent(self, group: bytes, *, is_new_connection: bool) -> None:
         sent = decode_group(group)
@@ -188,6 +197,7 @@ class SimClient(SessionClient, EnqueuingClient):
 
     def _open(self) -> None:
         """Open a session and subscribe to jobs."""
+        self._session_tokens.clear()
         self._open_session()
         self.subscribe()
 
@@ -239,6 +249,7 @@ class SimClient(SessionClient, EnqueuingClient):
         if self._leaving:
             return
         for started in self.worker.on_granted((grant,)):
+            self._session_tokens.add(started.token)
             if self.may_have_expired or not self.takes_jobs:
                 late = "grant learned too late"
                 self.note(late if self.takes_jobs else "job granted to one who had given up")

@@ -7,7 +7,7 @@ It stands in for `quorker_transport.client`, and can crash, freeze and lose its 
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -99,6 +99,10 @@ class SessionClient(ABC):
 
     def _on_sent(self, group: bytes, *, is_new_connection: bool) -> None:  # noqa: B027  # subclasses need not override this
         """Show the oracles a group of commands that is about to be sent."""
+
+    def _session_jobs(self) -> Mapping[int, str]:
+        """Return the ids of the jobs that this client has of its current session, by token."""
+        return {}
 
     @property
     def _has_leases(self) -> bool:
@@ -221,7 +225,8 @@ class SessionClient(ABC):
         self._note_received()
         self.session.on_route_changed()
         if self.session.state is SessionState.OPEN:
-            self.connection.to_member(member.on_attach, self.connection, self.session.session_id)
+            jobs = self._session_jobs()
+            self.connection.to_member(member.on_attach, self.connection, self.session.session_id, jobs)
         self._flush(is_new_connection=True)
 
     def on_disconnected(self, connection: SimConnection) -> None:

@@ -7,7 +7,7 @@ client uses which session; the core does the rest. Snapshots are written and rea
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Final, Protocol
@@ -389,12 +389,12 @@ class MemberNode(MemberHost):
     def take_group(self, connection: SimConnection, group: bytes) -> None:
         self.member.submit(connection, group)
 
-    def on_attach(self, connection: SimConnection, session_id: int) -> None:
+    def on_attach(self, connection: SimConnection, session_id: int, jobs: Mapping[int, str]) -> None:
         if self.raft is None:
             connection.break_now()
         else:
             self.member.connect(connection)
-            self._do(lambda: self.member.attach(connection, session_id))
+            self._do(lambda: self.member.attach(connection, session_id, jobs))
 
     def on_query(self, connection: SimConnection, query: SimQuery) -> None:
         """Answer a client's query once the state is new enough."""

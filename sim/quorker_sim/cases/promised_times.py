@@ -1,0 +1,15 @@
+"""Holds each time that the page of guarantees promises and that an oracle checks (decision 165).
+
+An oracle allows this time and no other, and a test compares it with the page. The product has its
+own constants, because an oracle that imported them would not notice a change.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+# A4. Decision 145 derives these times from the product's timeouts.
+SETTLE_SECONDS: Final = 10  # after any fault
+SILENT_SETTLE_SECONDS: Final = 30  # after a silent connection
+WAIT_SECONDS: Final = 2
+FAST_SECONDS: Final = 0.05  # for a packet or a sync

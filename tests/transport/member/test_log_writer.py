@@ -1,5 +1,6 @@
 """When a member's writes count as durable, and what it does about its disk, in virtual time."""
 
+import threading
 from contextlib import contextmanager, nullcontext
 from dataclasses import replace
 from unittest.mock import AsyncMock, Mock
@@ -15,6 +16,7 @@ from quorker_core.jobs.commands.catalogue import OpenSession, encode
 from quorker_core.raft.effects import Persist, Send
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.directory.disk import Disk
+from quorker_transport.directory.disk_thread import POLL_SECONDS, POLLING_SECONDS, DiskCall
 from quorker_transport.machine import REAL
 from quorker_transport.member.config import NodeConfig
 from quorker_transport.member.start import open_node
@@ -187,3 +189,32 @@ async def test_command_that_arrives_while_the_driver_yields_needs_no_timer(drive
     driver.pump_now()
     await trio.testing.wait_all_tasks_blocked()
     assert driver.owner.replies == 2
+
+
+async def test_slow_write_is_polled_only_at_first_and_then_wakes_the_driver(
+    driver, autojump_clock, monkeypatch
+):
+    await trio.sleep(2)
+    calls = []
+    with in_thread(monkeypatch, lambda *call: calls.append(call)):
+        submit(driver, 1)
+        driver.wake()
+        await trio.sleep(2 * POLLING_SECONDS)
+        monkeypatch.setattr(driver, "pump", Mock(wraps=driver.pump))
+        await trio.sleep(0.5)
+        assert (driver.pump.call_count < 5, driver.owner.replies) == (True, 0)
+        at_once(*calls.pop())
+        await trio.testing.wait_all_tasks_blocked()
+        assert driver.owner.replies == 1
+
+
+async def test_slow_call_in_a_real_thread_wakes_its_caller():
+    release = threading.Event()
+    call = DiskCall(release.wait, lambda: None)
+    call.is_over = Mock(wraps=call.is_over)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(call.wait)
+        await trio.sleep(10 * POLLING_SECONDS)
+        release.set()
+    assert call.result() is True
+    assert call.is_over.call_count <= POLLING_SECONDS / POLL_SECONDS + 3

@@ -21,7 +21,8 @@ UserValue: TypeAlias = Any
 
 
 class Packer(Protocol):
-    """Encodes many values faster than `packb`, because it keeps its buffer."""
+    """Encodes many values faster than `packb`, because it keeps its buffer. Threads must not share
+    a packer, because they would mix their values in that buffer."""
 
     def pack(self, value: object, /) -> bytes: ...
     def pack_array_header(self, length: int, /) -> bytes: ...

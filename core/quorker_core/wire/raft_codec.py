@@ -40,8 +40,6 @@ from quorker_core.wire.records import INT_MAX, list_of, pack, unpack, unpack_fla
 
 Data: TypeAlias = bytes | memoryview
 
-# Threads may share this packer, because it only packs scalars.
-_pack_flat: Final[Callable[[object], bytes]] = packing.new_packer().pack
 ENTRIES_MAX: Final = 1 << 17  # entries in one message; the frame size limits their bytes
 MEMBERS_MAX: Final = 1 << 10
 _INT: Final = {int}
@@ -98,7 +96,7 @@ class RaftEncoder:
     def encode(self, message: Message) -> bytes:
         if type(message) is AppendEntries:  # a `match` would take longer than the encoding
             kind = _APPEND
-            head = _pack_flat(_APPEND_FIELDS(message))
+            head = packing.new_packer().pack(_APPEND_FIELDS(message))
             rest = self._pack_entries(message.entries)
         elif type(message) is ForwardProposal:
             head = pack((message.sender, message.to, message.term))
@@ -112,7 +110,7 @@ class RaftEncoder:
         else:
             cls = type(message)
             kind = _PLAIN_KINDS[cls]
-            head = _pack_flat(_PLAIN_FIELDS[cls](message))
+            head = packing.new_packer().pack(_PLAIN_FIELDS[cls](message))
             rest = b""
         return b"%c%c%b%b" % (kind, len(head), head, rest)
 
@@ -130,7 +128,7 @@ def _pack_entries(entries: tuple[Entry, ...]) -> bytes:
     flat: list[object] = []
     for entry in entries:
         flat += (entry.term, entry.index, entry.kind, entry.data)
-    return _pack_flat(flat)
+    return packing.new_packer().pack(flat)
 
 
 def decode(payload: Data) -> Message:

@@ -185,6 +185,13 @@ groups:
           runbook: Compare the disks and event loops of the members. A majority is as slow as its
             slowest. See docs/reference/metrics.md#metrics-of-members
 
+      - alert: QuorkerFilesMissing
+        expr: max by (job, instance) (quorker_findings{code="files_missing"}) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: Files were deleted from the data directory of {{ $labels.instance }}.
+          runbook: Make a backup before that member stops. See docs/runbook.md#files_missing
+
       - alert: QuorkerDiskSlow
         expr: max by (job, instance) (quorker_findings{code="disk_slow"}) > 0
         for: 5m

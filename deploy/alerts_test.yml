@@ -303,6 +303,17 @@ tests:
         eval_time: 15m
         exp_samples: [{labels: '{instance="a"}', value: 1}]
 
+  - name: QuorkerFilesMissing
+    interval: 1m
+    input_series:
+      - {series: 'quorker_findings{job="quorker", instance="a", code="files_missing"}', values: 0 0 1x3}
+      - {series: 'quorker_findings{job="quorker-b", instance="b", code="files_missing"}', values: 0x5}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="QuorkerFilesMissing", alertstate="firing"}', eval_time: 1m, exp_samples: []}
+      - expr: count by (job) (ALERTS{alertname="QuorkerFilesMissing", alertstate="firing"})
+        eval_time: 2m
+        exp_samples: [{labels: '{job="quorker"}', value: 1}]
+
   - name: QuorkerDiskSlow
     interval: 1m
     input_series:

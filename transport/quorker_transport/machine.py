@@ -39,6 +39,10 @@ class LockedDirectory(FileSystem, Protocol):
         """Return whether an open file is no longer at its path. Raises OSError."""
         ...
 
+    def exists(self, path: str) -> bool:
+        """Return whether there is a file at this path. Raises OSError."""
+        ...
+
     def lacks_inodes(self) -> bool:
         """Return whether a file could not be created, and still no inode is free. Raises
         OSError."""

@@ -68,6 +68,7 @@ CHECK_OF_FINDING: Final = {
             "no_leader",
             "second_cluster",
             "members_disagree",
+            "files_missing",
             "member_rejoining",
             "member_unreachable",
             "member_behind",

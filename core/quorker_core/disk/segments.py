@@ -48,6 +48,7 @@ class SegmentWriter:
         self._segment_bytes = segment_bytes
         self._release_reserve = release_reserve  # frees reserved space; False if none is left
         self.headers = list(headers)  # oldest first
+        self.segment = headers[-1].segment if headers else 0  # the number of the newest
         self.offset = end.offset
         self._chain = end.chain
         self.last_batch = last_batch
@@ -61,8 +62,9 @@ class SegmentWriter:
         self._temporary_files = 0
 
     @property
-    def segment(self) -> int:
-        return self.headers[-1].segment if self.headers else 0
+    def older_paths(self) -> list[str]:
+        """Return the paths of all segments but the newest."""
+        return [_path(header) for header in self.headers[:-1]]
 
     @property
     def first_index(self) -> int:
@@ -137,6 +139,7 @@ class SegmentWriter:
         self._fs.fsync_dir(WAL_DIRECTORY)
         self._replace_file(OpenFile(_path(header), fresh.handle))
         self.headers.append(header)
+        self.segment = header.segment
         self._size = size
         self._seed = seed
         self.offset = offset + len(data)

@@ -56,7 +56,7 @@ _RECORD_WITH_CRC: Final = struct.Struct("<IBBHQQII")
 _CRC: Final = struct.Struct("<I")
 _TERM: Final = struct.Struct("<Q")
 COMMIT_PAYLOAD: Final = struct.Struct("<QQQQQ")  # records, last_index, term, voted_for, commit_index
-_PADDING: Final = tuple(bytes(-length % ALIGNMENT) for length in range(ALIGNMENT))
+_PADDING: Final = bytes(ALIGNMENT)
 _MASK: Final = 0xFFFFFFFF
 _NAME: Final = re.compile(r"(\d{20})-([0-9a-f]{16})\.wal")
 
@@ -194,13 +194,13 @@ def encode_batch(
         length = len(head) + len(data)
         body = _RECORD.pack(length, kind, _VERSION, flags, batch, index, crc32(data, crc32(head, chain)))
         chain = crc32(body, seed + place & _MASK)
-        padding = _PADDING[length % ALIGNMENT]
-        pieces += (body, _CRC.pack(chain), head, data, padding)
-        place += RECORD_HEADER_BYTES + length + len(padding)
+        padding = -length % ALIGNMENT
+        pieces += (body, _CRC.pack(chain), head, data, _PADDING[:padding])
+        place += RECORD_HEADER_BYTES + length + padding
     closing = COMMIT_PAYLOAD.pack(
         len(records), last_index, hard_state.term, hard_state.voted_for, hard_state.commit_index
     )
-    body = _RECORD.pack(len(closing), COMMIT, _VERSION, 0, batch, offset, crc32(closing, chain))
+    body = _RECORD.pack(COMMIT_PAYLOAD.size, COMMIT, _VERSION, 0, batch, offset, crc32(closing, chain))
     chain = crc32(body, seed + place & _MASK)
     pieces += (body, _CRC.pack(chain), closing)
     return b"".join(pieces), chain

@@ -97,6 +97,13 @@ MEMBERS_DISAGREE: Final = FindingKind(
     "move the directory of the member that differs aside, and start that member with --members and --rejoin; "
     "if it is the only member, keep a copy of its data",
 )
+FILES_MISSING: Final = FindingKind(
+    "files_missing",
+    "error",
+    "keep that member running until you have saved the jobs with `quorker backup FILE --verify`, and stop what "
+    "deletes its files; if the other members have all their files, move its directory aside, and restart it "
+    "with --members and --rejoin; otherwise restore that backup",
+)
 DISK_FULL: Final = FindingKind(
     "disk_full",
     "error",

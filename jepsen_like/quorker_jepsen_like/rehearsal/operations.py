@@ -208,6 +208,19 @@ async def replace_disk(operator: Operator) -> None:
     await operator.check_data(3)
 
 
+@procedure("runbook.md#files_missing")
+async def replace_deleted_files(operator: Operator) -> None:
+    cluster = operator.cluster
+    data = cluster.data_path(3)
+    (data / "IDENT").unlink()
+    await operator.wait_finding("files_missing")
+    await operator.follow("quorker backup", FILE="deleted-files.backup")
+    await cluster.stop(3)
+    shutil.rmtree(data)
+    await cluster.start(3)
+    await operator.check_data(3)
+
+
 @procedure("operate/members.md#a-second-or-a-replaced-cluster", "runbook.md#second_cluster")
 async def end_second_cluster(operator: Operator) -> None:
     """Let a member begin a cluster of its own on a new disk, and bring it back."""

@@ -124,12 +124,39 @@ async def test_restored_cluster_continues_and_refuses_former_members(operator, t
             new.configs[3].data_dir.rename(tmp_path / "aside")
             await operator.carries_out(
                 str(failure),
-                "epoch, move its directory aside, then start it with --members and --rejoin",
+                "leader. Move its directory aside, then start it with --members and --rejoin",
                 member=3,
             )
             await new.wait_leader()
             await new.wait_equal()
             assert await read_counter(new[3], consistency="linearizable") == 3
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("member", [1, 3], ids=["holds the jobs", "waits for them"])
+async def test_member_that_was_restored_beside_a_healthy_cluster_rejoins_as_advised(
+    operator, three, tmp_path, member
+):
+    await backup(tmp_path / "backup", client=options(three[2]))
+    await count_up(three[2])
+    await three.stop(member)
+    await three.wait_leader()
+    restored = three.configs[member] = replace(three.configs[member], data_dir=tmp_path / "restored")
+    members = ",".join(f"{each.node_id}={each.listen}" for each in three.configs.values())
+    restore(tmp_path / "backup", restored.data_dir, id=member, members=(members,))
+    await three.start(member)
+    advice = str(await three.wait_failed(member))
+    assert "the old members have a leader" in advice
+    restored.data_dir.rename(tmp_path / "aside")
+    if member == 1:
+        await operator.carries_out(
+            advice, "leader. Move its directory aside, then start it with --members and --rejoin", member=1
+        )
+    else:
+        assert "restore each from one backup" in advice
+        await operator.carries_out(advice, "aside, and start with --members and --rejoin", member=3)
+    await three.wait_equal()
+    assert await read_counter(three[member], consistency="linearizable") == 1
 
 
 @pytest.mark.slow

@@ -382,6 +382,34 @@ async def test_leader_with_a_slow_disk_transfers_its_leadership(operator, tmp_pa
         await operator.sees_end("disk_slow")
 
 
+@pytest.mark.parametrize("size", [1, 3])
+async def test_member_whose_old_files_were_deleted_keeps_its_jobs_as_advised(operator, tmp_path, size):
+    async with local_cluster(tmp_path, size) as cluster:
+        operator.cluster = cluster
+        (job_id,) = await enqueue(await cluster.elect(1))
+        data, file = cluster.configs[1].data_dir, tmp_path / "backup"
+        for path in (data / "IDENT", *data.glob("snap/*")):
+            path.unlink()
+        await wait_until(lambda: "IDENT and 1 more" in str(cluster[1].findings()), "both files are missed")
+        finding = await operator.sees("files_missing")
+        await operator.carries_out(
+            finding, "the jobs with `quorker backup FILE --verify`", member=1, values={"FILE": file}
+        )
+        await cluster.stop(1)
+        data.rename(tmp_path / "aside")
+        if size == 1:
+            await operator.run(f"restore {file} {data}", connects=False)
+            await operator.starts(1, members={})
+        else:
+            await operator.carries_out(
+                finding,
+                "files, move its directory aside, and restart it with --members and --rejoin",
+                member=1,
+            )
+        await operator.sees_end("files_missing")
+        await wait_until(lambda: job_id in cluster[1].replica.store.jobs, "the job is back")
+
+
 # The store ----------------------------------------------------------------------------------------
 
 

@@ -5,7 +5,9 @@ import os
 import shutil
 import subprocess
 import sys
+from contextlib import closing
 from dataclasses import replace
+from itertools import count
 from unittest.mock import Mock
 
 import pytest
@@ -13,7 +15,7 @@ import trio
 
 from quorker_core.disk.identity import Identity
 from quorker_core.disk.storage import StorageSettings
-from quorker_core.errors import StorageFailed, Unknown
+from quorker_core.errors import NotApplied, StorageFailed, Unknown
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import ConfState, Entry, SnapshotMeta
 from quorker_jepsen_like.waiting import PATIENCE_SECONDS, wait_until
@@ -88,12 +90,12 @@ def delete_all(directory):
         lambda path: path.rename(path.with_name("moved")),
         lambda path: (os.link(path, path.with_name("link")), path.unlink()),
         replace_by_copy,
+        lambda path: shutil.copy(path.rename(path.with_name("moved")), path),
     ],
-    ids=["deleted", "moved", "deleted with another link", "replaced"],
+    ids=["deleted", "moved", "deleted with another link", "replaced", "replaced but kept"],
 )
 @pytest.mark.parametrize("name", ["wal/*.wal", "STATE.0", "STATE.1"])
 def test_lost_file_is_named_and_ends_all_writes(tmp_path, disk, name, lose):
-    disk.check_files()
     (path,) = tmp_path.glob(name)
     lose(path)
     with pytest.raises(StorageFailed, match=f"{path} was deleted"):
@@ -116,6 +118,69 @@ def test_file_system_without_link_counts_or_stable_inode_numbers_loses_no_file(
         patch.setattr(os, "fstat", misreport)
         disk.check_files()
     assert not disk.failure
+
+
+def test_inode_numbers_that_never_agreed_prove_nothing(tmp_path, monkeypatch):
+    stat, numbers = os.stat, count(1 << 40)
+
+    def misreport(path, **options):
+        found = stat(path, **options)
+        return os.stat_result((found.st_mode, next(numbers), *found[2:]))
+
+    monkeypatch.setattr(os, "stat", misreport)
+    with closing(Disk.open(tmp_path, Identity(bytes(16), 1), StorageSettings(4096, 0))) as disk:
+        disk.bootstrap(SnapshotMeta(1, 1, ConfState((1,))))
+        disk.write([Persist(1, entries=(Entry(1, 2, b"job"),))])
+        disk.check_files()
+        replace_by_copy(newest_segment(tmp_path))
+        with pytest.raises(StorageFailed, match="replaced"):
+            disk.check_files()
+
+
+def swap_for_a_copy(directory):
+    """Return the original, which has been moved away."""
+    original = directory.rename(directory.with_name("original"))
+    shutil.copytree(original, directory, ignore=shutil.ignore_patterns("*.sock"))
+    return original
+
+
+@pytest.mark.parametrize("size", [10, 4000], ids=["in the segment", "in a new segment"])
+def test_first_write_into_a_replaced_directory_fails(tmp_path, size):
+    with closing(Disk.open(tmp_path / "data", Identity(bytes(16), 1), StorageSettings(4096, 0))) as disk:
+        disk.bootstrap(SnapshotMeta(1, 1, ConfState((1,))))
+        disk.prepare()
+        swap_for_a_copy(tmp_path / "data")
+        with pytest.raises(StorageFailed, match="If the original still exists, put it back"):
+            disk.write([Persist(1, entries=(Entry(1, 2, bytes(size)),))])
+
+
+@pytest.mark.trio
+async def test_member_acknowledges_nothing_in_a_replaced_directory_and_starts_again_as_advised(
+    tmp_path, monkeypatch
+):
+    async with local_cluster(tmp_path, 1) as cluster, open_client([cluster[1].address]) as client:
+        (job_id,) = await enqueue(client)
+        monkeypatch.setattr(cluster[1], "check", Mock())
+        data = cluster.configs[1].data_dir
+        original = swap_for_a_copy(data)
+        with pytest.raises((Unknown, NotApplied)):
+            await enqueue(client, timeout=0.5)
+        assert "put it back" in str(await cluster.wait_failed(1))
+        shutil.rmtree(data)
+        original.rename(data)
+        await cluster.start(1)
+        assert job_id in (await cluster.elect(1)).replica.store.jobs
+
+
+@pytest.mark.parametrize("name", ["IDENT", "snap/*", "wal/*.wal"])
+def test_deleted_file_that_only_a_start_reads_is_missed_and_stops_nothing(tmp_path, disk, name):
+    for index in (2, 3):
+        disk.write([Persist(index, entries=(Entry(1, index, bytes(4000)),))])
+    assert disk.missing_files() == []
+    path = min(tmp_path.glob(name))
+    path.unlink()
+    assert disk.missing_files() == [str(path.relative_to(tmp_path))]
+    disk.write([Persist(4, entries=(Entry(1, 4, b"job"),))])
 
 
 @pytest.mark.parametrize("compacts", [False, True])
@@ -166,7 +231,7 @@ async def test_member_without_a_state_file_stops_and_starts_again_as_advised(tmp
 
 
 @pytest.mark.trio
-async def test_member_continues_without_its_history_and_its_own_old_segments(tmp_path, monkeypatch):
+async def test_member_continues_without_its_history_and_its_own_old_segments(tmp_path, monkeypatch, caplog):
     config = replace(QUICK, data_dir=tmp_path, segment_bytes=4096, snapshot_after_entries=5, keep_entries=0)
     async with open_node(config) as node:
         first, database = newest_segment(tmp_path), node.job_history.archive.database
@@ -178,16 +243,17 @@ async def test_member_continues_without_its_history_and_its_own_old_segments(tmp
         monkeypatch.setattr(node, "on_check", checked := Mock())
         await wait_until(lambda: checked.called, "the files were checked")
         assert await enqueue(node)
+    assert "files_missing" not in caplog.text
 
 
 @pytest.mark.trio
-async def test_writes_do_not_check_the_files(tmp_path, monkeypatch):
+async def test_write_checks_only_the_file_that_it_has_changed(tmp_path, monkeypatch):
     async with open_node(replace(QUICK, data_dir=tmp_path)) as node:
         await enqueue(node)
         monkeypatch.setattr(node, "check", Mock())
         monkeypatch.setattr(RealFileSystem, "is_lost", is_lost := Mock(return_value=False))
         await enqueue(node)
-        is_lost.assert_not_called()
+        assert {call.args[0] for call in is_lost.call_args_list} == {node.disk.open_files[0]}
 
 
 @pytest.mark.linux

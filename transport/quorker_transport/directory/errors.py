@@ -74,10 +74,12 @@ def advising() -> Generator[None]:
 
 
 def lost_file(root: str, path: str) -> OSError:
-    """Return the error for a file that was deleted while the member had it open."""
+    """Return the error for a file that was deleted or replaced while the member had it open."""
     advice = "Start the member again, which replaces one lost state file" if path in SLOT_NAMES else _REPAIR
     return OSError(
-        f"{root}/{path} was deleted, moved or replaced while the member was writing to it. {advice}"
+        f"{root}/{path} was deleted, moved or replaced while the member was writing to it. If the original "
+        "still exists, put it back and start the member again, because a copy lacks the newest jobs. Copy a "
+        f"data directory only while its member is stopped. If the original is gone: {advice}"
     )
 
 

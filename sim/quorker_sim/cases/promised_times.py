@@ -8,6 +8,22 @@ from __future__ import annotations
 
 from typing import Final
 
+# D3
+SEAL_SECONDS: Final = 1
+
+# T3
+LOCAL_SHARE: Final = 0.8  # of a lease
+
+# T5
+MAINTENANCE_MS: Final = 10
+BURST_MS: Final = 25  # After a burst of messages, a member sleeps so long before it plans its timer.
+
+# T6
+LATE_SECONDS: Final = 2
+
+# A1
+SUCCESSION_TIMEOUTS: Final = 26.4  # election timeouts
+
 # A4. Decision 145 derives these times from the product's timeouts.
 SETTLE_SECONDS: Final = 10  # after any fault
 SILENT_SETTLE_SECONDS: Final = 30  # after a silent connection

@@ -8,6 +8,7 @@ from contextlib import contextmanager
 import trio
 
 from quorker_sim.cases.fault_rules import length_of
+from quorker_sim.real.callers import checked_sessions
 from quorker_sim.real.commands import CommandWorkload
 from quorker_sim.real.loop import JumpingClock
 from quorker_sim.real.promptness import Promptness
@@ -27,11 +28,15 @@ class RealCluster(RealStack):
             from quorker_sim.real.application.workload import open_workload  # late, because it is slow
 
             assert isinstance(self._operator, TrialOperator)
-            with open_workload(deployment, self._operator) as deployment.workload:
+            with (
+                checked_sessions(deployment),
+                open_workload(deployment, self._operator) as deployment.workload,
+            ):
                 yield
         else:
             deployment.workload = CommandWorkload(deployment)
-            yield
+            with checked_sessions(deployment):
+                yield
 
     async def _phases(self) -> None:
         self._watch_time()

@@ -19,6 +19,7 @@ from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import AppendResponse, Entry, Message, VoteResponse
 from quorker_core.wire.requests import PeerMessage, SnapshotBegin, SnapshotChunk, SnapshotResult
 from quorker_sim.cases.case import FaultKind
+from quorker_sim.cases.promised_times import SEAL_SECONDS
 from quorker_sim.cluster.disks.crash_states import UNLIMITED
 from quorker_sim.cluster.disks.file_disk import FINAL_FSYNC, SERVED
 from quorker_sim.cluster.oracles.checks import has_a_say
@@ -242,13 +243,13 @@ class MemberWatch:
 
     async def _check_duties(self) -> None:
         """Count polls and not time, because this task is frozen with its process."""
-        waited: dict[Duty, float] = {}
+        polls: dict[Duty, int] = {}
         while True:
             await trio.sleep(POLL_SECONDS)
             self._check_agreement()
-            waited = {duty: waited.get(duty, 0) + POLL_SECONDS for duty in self._duties()}
-            for duty, seconds in waited.items():
-                if seconds > duty.seconds:
+            polls = {duty: polls.get(duty, 0) + 1 for duty in self._duties()}
+            for duty, count in polls.items():
+                if count > round(duty.seconds / POLL_SECONDS):
                     problem = f"{self._name} does not {duty.work} within {duty.seconds:g} s"
                     raise Violation(duty.oracle, problem, file=self._name)
 
@@ -317,7 +318,7 @@ class MemberWatch:
         unwritten = self.node.driver.writer.unwritten
         slot = disk._slots.newest
         if slot.sealed_index < disk.last_index:
-            yield Duty(SEALED, PERIODIC, f"seal its log after entry {slot.sealed_index}")
+            yield Duty(SEALED, SEAL_SECONDS, f"seal its log after entry {slot.sealed_index}")
         if disk.is_low == self.node.replica.has_space:
             yield Duty(
                 NO_NEW_JOBS, PERIODIC, f"notice that its disk {'is full' if disk.is_low else 'has space'}"

@@ -17,6 +17,7 @@ from quorker_core.member.replica import Replica
 from quorker_core.raft.messages import NOBODY
 from quorker_core.raft.roles import Leader
 from quorker_sim.cases.case import FaultKind
+from quorker_sim.cases.promised_times import BURST_MS, LOCAL_SHARE, MAINTENANCE_MS
 from quorker_sim.cluster.oracles.lease_times import ROUNDING_MS, fastest_ppm
 from quorker_sim.real.devices import Site
 from quorker_sim.real.phrase import Phrase
@@ -31,13 +32,9 @@ from quorker_transport.member.node import Node
 if TYPE_CHECKING:
     from quorker_sim.real.leases import Holder
 
-# These figures are those of the manual. Importing the product's would hide a change of them.
-LOCAL_SHARE: Final = 0.8
-MAINTENANCE_MS: Final = 10
-BURST_MS: Final = 25  # After a burst of messages, a member sleeps so long before it plans its timer.
 TIMER_MS_MAX: Final = 1_000
-"""A member sleeps for at most this long. Its timer runs in true time, so by a fast clock it rings
-late by a share of that."""
+"""A member sleeps for at most this long. The simulator runs its timer in true time, so by a fast
+clock it rings late by a share of that."""
 
 
 def fetch_ends(store: JobStore) -> Generator[tuple[Phrase, int]]:
@@ -123,13 +120,17 @@ class LeaderDelays:
     Only the time counts in which the leader could act, and has nothing in flight. Each leader gets
     its own 10 ms. So does each entry that ends overdue leases, because an entry does bounded work.
     A leader that falls idle after a burst of messages gets `BURST_MS` more.
+
+    A fast clock ends a lease early, which makes up for its late timer. So the timer excuses nothing
+    beyond the lease's own length, unless the lease is so short that the timer was already running.
     """
 
     def __init__(self, site: Site) -> None:
         self._site = site
         self._ms = _longest_millisecond(site.case.rates_ppm)
-        timer_error_ms = TIMER_MS_MAX * fastest_ppm(site.case) / MILLION
-        self._patience = (MAINTENANCE_MS + ROUNDING_MS + timer_error_ms) * self._ms
+        self._timer_error_ms = TIMER_MS_MAX * fastest_ppm(site.case) / MILLION
+        self._patience = (MAINTENANCE_MS + ROUNDING_MS) * self._ms
+        self._latest: dict[tuple[int, Phrase, int], float] = {}  # the true end, by term and lease
         self._newest = (0, 0)  # the term and index of the newest entry
         self._made_at = 0.0  # the time of that entry
         self._first: tuple[Phrase, int] | None = None  # the lease that ends first, once that entry is applied
@@ -148,14 +149,19 @@ class LeaderDelays:
         if not _is_free(leader.replica):
             return
         if self._first is None:
-            self._first = min(lease_ends(store), key=lambda each: each[1], default=(Phrase(""), 0))
-            overdue = sum(end_lt <= self._first[1] for _, end_lt in lease_ends(store))
+            ends = [*lease_ends(store)]
+            self._date(raft.term, ends, store.lt)
+            self._first = min(ends, key=lambda each: each[1], default=(Phrase(""), 0))
+            overdue = sum(end_lt <= self._first[1] for _, end_lt in ends)
             if self._waiting_for != (waiting_for := (raft.term, self._first, overdue)):
                 self._waiting_for = waiting_for
                 self._waited = 0.0
                 self._excused = 0.0
         what, end_lt = self._first
-        due = self._made_at + (end_lt - store.lt) * self._ms if what else math.inf
+        if not what:
+            return
+        due = self._made_at + (end_lt - store.lt + self._timer_error_ms) * self._ms
+        due = min(due, self._latest[raft.term, what, end_lt])
         self._waited += max(0.0, until - max(now, due))
         if self._waited and leader.driver._pumps >= BUSY_PUMPS:  # pyright: ignore[reportPrivateUsage]
             self._excused = BURST_MS * self._ms
@@ -163,6 +169,14 @@ class LeaderDelays:
             late = f"{self._waited * 1000:.0f} ms after it runs out, instead of at most {MAINTENANCE_MS} ms"
             problem = f"n{leader.node_id}, the leader, waits to end {what} until {late}"
             raise Violation("leases end in time [T5]", problem, **what.about)
+
+    def _date(self, term: int, ends: Iterable[tuple[Phrase, int]], lt: int) -> None:
+        """Note the true time by which each new or renewed lease has run out."""
+        known, self._latest = self._latest, {}
+        for what, end_lt in ends:
+            is_long = end_lt - lt > TIMER_MS_MAX + self._timer_error_ms
+            latest = self._made_at + (end_lt - lt) * self._ms if is_long else math.inf
+            self._latest[term, what, end_lt] = known.get((term, what, end_lt), latest)
 
 
 def _is_free(leader: Replica) -> bool:

@@ -13,6 +13,7 @@ from quorker_core.raft.core import Raft
 from quorker_core.raft.messages import ConfState, Entry
 from quorker_sim.cluster.oracles.checks import FIRST
 from quorker_sim.cluster.oracles.general.checks import GeneralChecks
+from quorker_sim.cluster.oracles.replies import Replies
 from quorker_sim.cluster.oracles.store_invariants import require_applied, require_invariants
 from quorker_sim.real.devices import Site
 from quorker_sim.stories.events import EventKind, Note, Trait
@@ -39,6 +40,7 @@ class CommittedLog:
         self.general = GeneralChecks(
             store, site.case.seed, site.note, keeps_history=True, reload_every=RELOAD_EVERY
         )
+        self.replies = Replies()
         self.entries: list[Entry] = []
         self._first = max(FIRST, store.applied_index)
         self._site = site
@@ -144,6 +146,7 @@ class CommittedLog:
         elif batch := batch_in(entry):
             outcome = self.general.apply(entry.index, batch)
             require_applied(entry.index, outcome)
+            self.replies.on_entry(batch, outcome)
         if outcome is not None:
             self._chains.setdefault(entry.index, self.store.chain)
         self._on_entry(node, entry, outcome)

@@ -18,6 +18,7 @@ from simpy.events import ProcessGenerator
 
 from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.case import NetworkKnobs
+from quorker_sim.cases.promised_times import SUCCESSION_TIMEOUTS
 from quorker_sim.cluster.members.host import MemberHost, leader_of
 from quorker_sim.cluster.members.world import SimWorld
 from quorker_sim.stories.events import NEMESIS, EventKind
@@ -27,10 +28,11 @@ from quorker_sim.world.text import fill, member
 from quorker_sim.world.units import MS
 from quorker_sim.world.violation import Violation
 
-AWAY: Final = 4  # This and the next three constants are numbers of election timeouts.
+LONGEST: Final = 2.2  # A member waits for up to two election timeouts, on a clock that may be 10% slow.
+AWAY: Final = 4  # This and the next three constants are numbers of such waits.
 SETTLES: Final = 3
 HANDOVER: Final = 3  # one timeout to notice the stalled disk, and two to elect a successor
-SUCCESSION: Final = 12  # votes may split a few times
+SUCCESSION: Final = round(SUCCESSION_TIMEOUTS / LONGEST)  # votes may split a few times
 SUCCEEDED: Final = "leader succeeded in a steady cluster"
 # With a constant latency, all members get a leader's message at the same time.
 EVEN: Final = NetworkKnobs(latency="constant", median_ns=3 * MS)
@@ -54,7 +56,7 @@ class Steadiness:
     def __init__(self, world: SimWorld, nodes: Mapping[NodeId, MemberHost]) -> None:
         self._world = world
         self._nodes = nodes
-        self._upper_ns = 2 * world.case.raft.election_ms * MS * 11 // 10  # A clock may be 10% slow.
+        self._upper_ns = round(LONGEST * world.case.raft.election_ms * MS)
         self._leadership = TermLeader(0, 0)
         self._late_ns = world.network.quiet_at_ns - world.kernel.now
 

@@ -82,6 +82,24 @@ async def test_job_outlasts_dropped_connections(autojump_clock, lease, since_ren
         assert (stopped, firewall.dials) == ([], 4)
 
 
+@pytest.mark.parametrize(("seconds", "dials"), [(3.1, 1), (4, 2)])
+async def test_job_outlasts_a_dropped_connection_after_a_false_alarm(autojump_clock, seconds, dials):
+    stopped = []
+    async with (
+        behind_firewall() as (client, firewall, *_),
+        client.worker(["default"], 1, lambda _, reason: stopped.append(reason)) as worker,
+    ):
+        await client.submit(EnqueueJobs((NewJob("send", b"", "default"),)))
+        await worker.receive()
+        firewall.holds_until = trio.current_time() + seconds
+        await client.submit(KeepAlive())
+        await trio.sleep(5)
+        assert (client.route.connections, firewall.dials) == (1, dials)
+        firewall.forget()
+        await trio.sleep(20)
+        assert (stopped, client.route.connections) == ([], 2)
+
+
 async def test_calls_outlast_dropped_connections(autojump_clock):
     async with behind_firewall(default_timeout=4) as (client, firewall, *_):
         firewall.forget()

@@ -118,6 +118,8 @@ class SimClient(SessionClient, EnqueuingClient):
         super().start()
 
     def _on_started(self) -> None:
+        self.session.who = f"c{self.id}"
+        self.session.on_answer = self.oracles.replies.on_answer
         self._open()
         if self.id == 1 and self._knobs.least_retention_ms:
             least = ((LEAST_RETENTION, str(self._knobs.least_retention_ms)),)

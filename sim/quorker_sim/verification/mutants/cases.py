@@ -414,6 +414,17 @@ def wrong_for_good(seed: int) -> Case:
     return _changed(case, plan=(fault,), ops=(*declared, *work))
 
 
+def timed_delays(seed: int) -> Case:
+    """Return a healthy case with two delays, which end when the clocks are right again. One was
+    planned before the clocks jumped ahead or back, and the other one meanwhile."""
+    draw = Stream(seed, "timed delays")
+    by_ms = draw.between(2_000, HOUR_MS) * (-1 if seed % 2 else 1)
+    fault = Fault(400 * MS, FaultKind.CLOCK_WRONG_FOR_GOOD, 400 * MS, Target.ALL, amount=by_ms)
+    ops = [Op(at_ms * MS, OpKind.ENQUEUE, 1, delay_ms=draw.between(1_000, 4_000)) for at_ms in (300, 600)]
+    jobs = JobsKnobs(clients=1, colocated=0, ttl_ms=5_000, reliable=True)
+    return Case(seed, draw.choice((1, 3)), chaos_ns=800 * MS, plan=(fault,), ops=tuple(ops), jobs=jobs)
+
+
 # ---------------------------------------------------------------------- leases
 
 

@@ -352,7 +352,16 @@ def _reuse_number(session: ClientSession, pending: Pending, _: Exception) -> Non
         session._answered_below = min(session._answered_below, pending.seq)
 
 
+def repeat_former_answer(take: Original, session: ClientSession, seq: int, reply: Argument) -> None:
+    """Answer a request that returns a truth value with the answer to the last such request."""
+    if seq in session._outstanding and isinstance(reply[1], bool):
+        memory = vars(session)
+        reply, memory["former_reply"] = memory.get("former_reply", reply), reply
+    take(session, seq, reply)
+
+
 ONCE: Final = ("applied once [C2]",)
+WRONG_ANSWER: Final = ("answers have a place [C1]",)
 
 CLIENT: Final = (
     bug("holders-do-not-stop", "A holder continues after its lease may have ended.",
@@ -405,9 +414,11 @@ CLIENT: Final = (
         oracles=("no job from nowhere [J2]",), budget=10, case=cases.busy),
     bug("numbers-are-used-again", "The number of an abandoned command, and its answer, go to the next one.",
         after(ClientSession, "_settle", _reuse_number),
-        oracles=("real time [C1]", *DISHONEST),  # The first command counts as refused, but took effect.
-        budget=100, case=cases.bursting,
+        oracles=(*WRONG_ANSWER, *DISHONEST),  # The first command counts as refused, but took effect.
+        budget=100, case=cases.busy,
         known="HTTP clients that reuse a connection after a timeout; correlation ids that are used again"),
+    bug("callers-get-former-answers", "A caller gets the answer to an earlier command of its session.",
+        around(ClientSession, "on_reply", repeat_former_answer), oracles=WRONG_ANSWER, budget=20, case=cases.busy),
 )  # fmt: skip
 
 # ---------------------------------------------------------------------- answers to queries

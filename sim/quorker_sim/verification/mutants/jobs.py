@@ -300,6 +300,11 @@ CONTRACT: Final = (
 # ---------------------------------------------------------------------- recurring jobs
 
 
+def _too_late(next_time: Original, kernel: Kernel) -> object:
+    instant: Argument = next_time(kernel)
+    return instant and instant + 2_100
+
+
 def _resume_from_start(pause: Original, tables: Tables, command: c.PauseRecurring) -> object:
     reply = pause(tables, command)
     entry = tables.recurring.get(command.recurring_id)
@@ -333,6 +338,9 @@ RECURRING: Final = (
     bug("wall-time-never-goes-back", "Once a clock was ahead, schedules stop until real time has caught up.",
         instead(Level, "wall_time", lambda _, known, latest: max(known, latest)),
         oracles=("due jobs do not wait [T6]",), case=cases.wrong_for_good, known="quorker 0.1.0, celery 4920"),
+    bug("delays-end-late", "The leader asks for due jobs 2.1 seconds late.",
+        around(due, "next_start", _too_late), around(due, "next_delay", _too_late),
+        oracles=("due jobs do not wait [T6]",), budget=3, case=cases.timed_delays),
     bug("pauses-are-forgotten", "A paused entry keeps firing.",
         instead(Recurring, "is_live", lambda entry: not entry.error),
         oracles=(REAL, *MODEL, "store invariant"), case=cases.keeping_time),

@@ -25,6 +25,7 @@ from quorker_sim.cases.client_trials import roaming_readers
 from quorker_sim.cases.expansion import LEASES, REAL, expand, expand_plain
 from quorker_sim.cases.lease_situations import ROUND, Held, Trouble, situation_of
 from quorker_sim.cluster.disks.crash_states import ForgetfulFileSystem
+from quorker_sim.verification.mutants.drivers import WRONG_ANSWER, repeat_former_answer
 from quorker_sim.verification.mutants.mutant import (
     COMMAND_HANDLERS,
     Argument,
@@ -264,6 +265,8 @@ REAL_STACK: Final = (
         oracles=FORGOTTEN, budget=60, case=real),
     bug("real-client-mixes-up-callers", "The callers of joined enqueues get each other's job ids.",
         before(ENQUEUES, "_submit", lambda _, calls: calls.callers.reverse()), oracles=("answers have a place [C1]", LOST), case=real),
+    bug("real-callers-get-former-answers", "A caller gets the answer to an earlier command of its session.",
+        around(ClientSession, "on_reply", repeat_former_answer), oracles=WRONG_ANSWER, case=real),
     bug("real-client-reads-locally", "The client does not ask for a linearizable read.",
         around(CLIENT, "query", _query_locally), oracles=STALE, case=roaming_readers),
     bug("real-client-ignores-a-restore", "After a restore, reads wait for a log index of the former cluster.",

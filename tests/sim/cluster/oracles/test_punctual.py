@@ -22,12 +22,12 @@ PLANNED = 5_000
 class Watch:
     """One job with a delay, or for an instant."""
 
-    def __init__(self, level=NEWEST, **when):
+    def __init__(self, level=NEWEST, slow_ppm=0, **when):
         self.lone = LoneStore(level=level)
         self.schedules = ScheduleChecks(lambda _: None)
-        self.punctual = Punctual(self.schedules)
+        self.punctual = Punctual(self.schedules, slow_ppm)
         self.lone.enqueue(c.NewJob("t", **when))
-        self.punctual.on_batch(self.lone.store.applied_index, PLANNED * MS)
+        self.punctual.on_batch(self.lone.store.applied_index, 1, PLANNED * MS)
 
     def check(self, at_ms, term=1):
         self.punctual.check(at_ms * MS, term, self.lone.store)
@@ -37,11 +37,21 @@ class Watch:
             self.check(at_ms)
 
 
-def test_job_that_waits_after_its_delay_is_rejected():
-    watch = Watch(delay_ms=1_000)
+@pytest.mark.parametrize(("slow_ppm", "true_ms"), [(0, 900), (100_000, 1_000)])
+def test_job_that_waits_after_its_delay_is_rejected(slow_ppm, true_ms):
+    watch = Watch(slow_ppm=slow_ppm, delay_ms=900)
     watch.check(0)
-    watch.check(PLANNED + 1_100 + LAG_MS)
-    watch.rejects(PLANNED + 1_101 + LAG_MS)
+    watch.check(PLANNED + true_ms + LAG_MS)
+    watch.rejects(PLANNED + true_ms + LAG_MS + 1)
+
+
+def test_delay_of_a_wrong_clock_does_not_pass_without_a_leader():
+    watch = Watch(delay_ms=9_000)
+    watch.punctual.on_batch(99, 2, (PLANNED + 500) * MS)
+    watch.check(PLANNED + 500, term=2)
+    watch.check(PLANNED + 9_500 + LAG_MS, term=2)
+    with pytest.raises(Violation, match="due jobs do not wait"):
+        watch.check(PLANNED + 9_501 + LAG_MS, term=2)
 
 
 def test_oracle_rejects_a_job_that_still_waits_after_its_scheduled_time():

@@ -23,8 +23,9 @@ from quorker_core.jobs.commands.catalogue import CloseSession, Command, KeepAliv
 from quorker_core.jobs.commands.urgency import may_overtake, needs_no_space
 from quorker_core.packing import Decoded
 from quorker_core.raft.messages import NOBODY, NodeId
-from quorker_core.session import DISK_FULL, NO_LEADER, ClientSession, SessionConfig, SessionState
+from quorker_core.session import DISK_FULL, NO_LEADER, SessionConfig, SessionState
 from quorker_core.session_terms import Resolve
+from quorker_sim.cluster.oracles.replies import CheckedSession
 from quorker_sim.world.phrases import counted, listed
 from quorker_sim.world.violation import Violation, call_of
 
@@ -44,7 +45,7 @@ class OpenRequest:
     copies: int = 0
 
 
-class WatchedSession(ClientSession):
+class WatchedSession(CheckedSession):
     """Behaves as a `ClientSession`, but raises a violation if it breaks a promise."""
 
     def __init__(self, config: SessionConfig, nonce: int, now_ms: int) -> None:

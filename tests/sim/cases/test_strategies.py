@@ -197,7 +197,7 @@ def test_hypothesis_generates_every_kind_of_fault(expanded: list[Case]) -> None:
         allowed = kinds_of_faults(jobs=jobs, files=files, spares=case.spares, steady=case.steady)
         assert {fault.kind for fault in case.plan} <= {
             *allowed,
-            *((*AROUND_CLIENTS, "diverge", "line-drop") if case.real else ()),
+            *((*AROUND_CLIENTS, "diverge", "line-drop", "connection-drop") if case.real else ()),
         }
 
 

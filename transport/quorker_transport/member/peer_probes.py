@@ -58,12 +58,13 @@ class PeerProbes:
         stream = self._links.stream_to(peer)
         if stream is not None and stream not in self._probed:
             self._probed.add(stream)
-            self._start(partial(self._probe, peer, stream))
+            seconds = self._patience_seconds + self._links.expected_rtt_ms(peer) / 1000
+            self._start(partial(self._probe, peer, stream, seconds))
 
-    async def _probe(self, peer: NodeId, stream: FrameStream) -> None:
+    async def _probe(self, peer: NodeId, stream: FrameStream, seconds: float) -> None:
         since = trio.current_time() - PROGRESS_SECONDS
         stream.ping()
-        await trio.sleep(self._patience_seconds + (stream.rtt_ms or 0) / 1000)
+        await trio.sleep(seconds)
         self._probed.remove(stream)
         stream.read_now()  # This process may have been paused.
         if stream.received_at < since and stream is self._links.stream_to(peer):

@@ -60,7 +60,7 @@ async def test_connection_is_kept_until_its_snapshot_has_ended(autojump_clock):
         await lack_a_leader(run, 5)
         assert run.firewall.dials == 1
         run.transfers.clear()
-        await lack_a_leader(run, 1)
+        await trio.sleep(1)  # The probe goes on, although the member has a leader again.
         assert run.firewall.dials == 2
 
 
@@ -77,12 +77,24 @@ async def test_ping_that_waits_behind_a_long_message_costs_no_connection(autojum
 async def test_answer_that_waits_behind_a_long_message_costs_no_connection(autojump_clock):
     async with probed() as run, behind_firewall() as (peer_links, _, _):
         run.incoming[1] = peer_links.stream_to(1)
+        run.incoming[1]._shows_progress = True  # as on a connection that the peer has dialled
         run.firewall.holds_until = trio.current_time() + 5
         for _ in range(20):
             run.incoming[1].on_progress()
             run.probes.probe(1)
             await trio.sleep(0.25)
         assert run.firewall.dials == 1
+
+
+async def test_short_message_that_arrives_in_two_parts_delays_no_replacement(autojump_clock):
+    async with probed() as run, behind_firewall() as (peer_links, _, _):
+        run.incoming[1] = peer_links.stream_to(1)
+        run.incoming[1]._shows_progress = True
+        run.firewall.forget()
+        run.probes.probe(1)
+        run.incoming[1].on_progress()
+        await trio.sleep(0.56)
+        assert run.firewall.dials == 2
 
 
 async def test_probe_waits_for_the_measured_round_trip(autojump_clock):

@@ -58,27 +58,26 @@ class PeerProbes:
         stream = self._links.stream_to(peer)
         if stream is not None and stream not in self._probed:
             self._probed.add(stream)
-            seconds = self._patience_seconds + self._links.expected_rtt_ms(peer) / 1000
-            self._start(partial(self._probe, peer, stream, seconds))
+            self._start(partial(self._probe, peer, stream))
 
-    async def _probe(self, peer: NodeId, stream: FrameStream, seconds: float) -> None:
-        since = trio.current_time() - PROGRESS_SECONDS
-        stream.ping()
-        await trio.sleep(seconds)
+    async def _probe(self, peer: NodeId, stream: FrameStream) -> None:
+        """Ping the peer until it answers, or until the connection ends or may be replaced."""
+        while stream is self._links.stream_to(peer):
+            since = trio.current_time() - PROGRESS_SECONDS
+            stream.ping()
+            await trio.sleep(self._patience_seconds + self._links.expected_rtt_ms(peer) / 1000)
+            stream.read_now()  # This process may have been paused.
+            if stream.received_at >= since:
+                break
+            if stream is self._links.stream_to(peer) and self._may_replace(peer, since):
+                log.info("node %s did not answer a ping: connecting again", peer)
+                self._replaced_at[peer] = trio.current_time()
+                stream.close()
+                break
         self._probed.remove(stream)
-        stream.read_now()  # This process may have been paused.
-        if stream.received_at < since and stream is self._links.stream_to(peer):
-            self._on_silent(peer, stream, since)
 
-    def _on_silent(self, peer: NodeId, stream: FrameStream, since: float) -> None:
-        if self._has_transfer(peer) or self._sends_long_message(peer, since):
-            return
-        now = trio.current_time()
-        if now >= self._replaced_at.get(peer, -math.inf) + SPACING_SECONDS:
-            self._replaced_at[peer] = now
-            log.info("node %s did not answer a ping: connecting again", peer)
-            stream.close()
-
-    def _sends_long_message(self, peer: NodeId, since: float) -> bool:
+    def _may_replace(self, peer: NodeId, since: float) -> bool:
         incoming = self._stream_from(peer)
-        return incoming is not None and incoming.partly_received_at >= since
+        sends_long_message = incoming is not None and incoming.slow_frame_at >= since
+        was_replaced = trio.current_time() < self._replaced_at.get(peer, -math.inf) + SPACING_SECONDS
+        return not (self._has_transfer(peer) or sends_long_message or was_replaced)

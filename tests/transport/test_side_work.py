@@ -5,12 +5,12 @@ import trio
 
 from quorker.members.loopback_addresses import free_addresses
 from quorker_core.errors import NotApplied, StorageFailed
+from quorker_core.jobs.commands.outcome import Notice
 from quorker_core.member.changes import Action, MemberChange
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport import side_work
 from quorker_transport.client.client import open_client
 from quorker_transport.member.config import NodeConfig
-from quorker_transport.member.request_handler import ConnectedClient
 from quorker_transport.member.start import open_node
 from quorker_transport.side_work import SideWork, keep_running
 
@@ -89,9 +89,9 @@ async def test_client_whose_notices_cannot_be_sent_is_disconnected(config, monke
     async with open_node(config) as node, open_client([node.address]) as client:
         await client.status()
         (link,) = node.listener.clients
-        monkeypatch.setattr(ConnectedClient, "_send_notices", lambda _: None)
+        monkeypatch.setattr(type(link), "is_behind", True)
         monkeypatch.setattr(link, "wait_sent", bug)
-        node.listener._handler._clients[link]._on_notices([None])
+        node.listener._handler._clients[link]._on_notices([Notice(1, "session_closed", "expired")])
         await wait_until(lambda: link not in node.listener.clients, "the end of the connection")
         monkeypatch.undo()
         await client.status()

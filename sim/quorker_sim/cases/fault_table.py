@@ -484,6 +484,16 @@ RULES: Final[Mapping[FaultKind, FaultRule]] = {
         strikes=Strikes.CLIENT,
         of="clients",
     ),
+    K.CLIENT_THROTTLE: FaultRule(
+        "a client's links carry `amount` bytes a second",
+        "the links of {who} carry only {amount} bytes a second for {time}",
+        LINKS_WORK,
+        on=On.APP,
+        strikes=Strikes.CLIENT,
+        bounds=(4 << 10, 4 << 20),
+        needs_amount=True,
+        of="clients",
+    ),
     K.CLIENT_CANCEL: FaultRule(
         "each async call of a client is cancelled when it has begun or ended a wait `amount` times",
         "the calls of {who} are cancelled at their moment {amount}, for {time}",

@@ -163,6 +163,7 @@ ORACLES: Final[dict[str, str]] = {
     "stopped leader hands over [A1]": "a stopped leader is replaced before its election timeout",
     "succession [A1]": "a dead or deaf leader is replaced in time",
     "nobody is left waiting [A4]": "a healthy worker soon gets the jobs, cancellations, locks and fetches that are there for it",
+    "a narrow link only delays [A4]": "jobs and entries cross a narrow link in a time that follows from their size",
     "only what the file says": "each start, stop, cut and clock change of a deployment belongs to a line of its file, or is the product's own doing",
     "event budget": "a run ends within its limit of events",
     "fatal": "no member finds itself in an impossible state",
@@ -232,7 +233,7 @@ _BY_LOSS: Final = {
     "Jobs could wait longer than they should, or for ever.": (
         "no job for who is gone", "log time is fast enough", "leases end in time", "due jobs do not wait",
         "callbacks come", "tenants take turns", "no slot idles for fairness", "no wake-up is lost",
-        "calls leave nothing behind", "nobody is left waiting",
+        "calls leave nothing behind", "nobody is left waiting", "a narrow link only delays",
     ),
     "More jobs could run than a limit allows, and overload what the limit protects.": (
         "within its limit", "within its rate", "workers keep their bounds",

@@ -11,6 +11,7 @@ from quorker_sim.cases.fault_rules import length_of
 from quorker_sim.real.callers import checked_sessions
 from quorker_sim.real.commands import CommandWorkload
 from quorker_sim.real.loop import JumpingClock
+from quorker_sim.real.narrow_links import NarrowLinks
 from quorker_sim.real.promptness import Promptness
 from quorker_sim.real.stack import RealStack
 from quorker_sim.real.trial_operator import TrialOperator
@@ -57,6 +58,7 @@ class RealCluster(RealStack):
         self._before_jump(self._check_bounds)
         if isinstance(workload := self.deployment.workload, CommandWorkload):
             self._before_jump(Promptness(self.deployment, workload.clients).check)
+            self._before_jump(NarrowLinks(self.deployment, workload.clients).check)
         if self.site.trace.story is not None:
             self._before_jump(self._tell_commits)
 

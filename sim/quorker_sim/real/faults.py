@@ -367,9 +367,7 @@ class Strike:
         await self._cut(self._around(self._process.name))
 
     async def client_isolate(self) -> None:
-        await self._cut(
-            [link for link in permutations(self._deployment.computers, 2) if self._process.name in link]
-        )
+        await self._cut(self._all_links())
 
     async def deaf(self) -> None:
         await self._cut([(other, self._process.name) for other in self._members])
@@ -430,6 +428,10 @@ class Strike:
         for link in self._around(self._process.name):
             self._slow_down(link, 0, 1 / max(1, self._fault.amount))
 
+    async def client_throttle(self) -> None:
+        for link in self._all_links():
+            self._slow_down(link, 0, 1 / max(1, self._fault.amount))
+
     async def slow_pair(self) -> None:
         one, other = self._pair()
         for link in ((one, other), (other, one)):
@@ -464,6 +466,9 @@ class Strike:
 
     def _pair(self) -> Link:
         return self._process.name, f"n{peer_of(self._fault, len(self._members))}"
+
+    def _all_links(self) -> list[Link]:
+        return [link for link in permutations(self._deployment.computers, 2) if self._process.name in link]
 
     def _around(self, name: str) -> list[Link]:
         return [link for link in permutations(self._members, 2) if name in link]

@@ -33,6 +33,7 @@ from quorker_sim.world.randomness import MILLION
 from quorker_sim.world.units import MS, SECOND
 from quorker_sim.world.violation import About, Violation
 from quorker_transport.connection import Connection
+from quorker_transport.machine import running_on
 from quorker_transport.member.node import Node
 
 # `LeaderDelays` excuses a leader that has entries in flight. Even a leader that always has some
@@ -224,6 +225,11 @@ class Holder:
     @property
     def session_id(self) -> int:
         return self._connection.session_id
+
+    @property
+    def lease_seconds(self) -> float:
+        with running_on(self.process.machine):
+            return self._connection.lease_seconds
 
     @property
     def call_seconds(self) -> float:

@@ -10,6 +10,7 @@ from quorker_core.errors import ProtocolError
 from quorker_core.jobs.commands.outcome import Cancellation, LockGrant, Notice
 from quorker_core.wire import handshake, requests
 from quorker_core.wire.frames import TAG_BYTES, FrameReader, WireLimits
+from quorker_core.wire.grant_flow import NoticeReceiver
 from quorker_core.wire.notices import GRANT_KINDS, grants_in
 from quorker_core.wire.records import unpack
 from quorker_sim.stories.events import Message
@@ -40,6 +41,7 @@ class Wiretap:
 
     def __init__(self, peer: str) -> None:
         self._peer = peer
+        self._notices = NoticeReceiver()
         self._reader = FrameReader(WireLimits().frame_answer_bytes + TAG_BYTES)
 
     def describe(self, data: bytes) -> list[Description]:
@@ -82,7 +84,7 @@ class Wiretap:
             case requests.Reply():
                 return [self._reply(*each) for each in requests.unpack_replies(record.replies)]
             case requests.NoticeMessage() if record.kind != requests.IDENTITY_NOTICE:
-                return [self._on_line("on_notice", notice) for notice in _notices_in(record)]
+                return self._notice(record)
             case requests.ProposeRefused():
                 return [self._on_line("on_refused", record)]
             case requests.Query():
@@ -93,6 +95,11 @@ class Wiretap:
                 return [self._on_line("on_answer", record.request, None, unpack(record.value, finite=False))]
             case _:
                 return [self._plain(recognized(format_value(record)), message=type(record).__name__)]
+
+    def _notice(self, message: requests.NoticeMessage) -> list[Description]:
+        if (whole := self._notices.joined(message)) is None:
+            return [self._plain(f"{len(message.payload)} bytes, a part of the next grant")]
+        return [self._on_line("on_notice", notice) for notice in _notices_in(whole)]
 
     def _reply(self, session: int, seq: int, reply: list[Any]) -> Description:
         if not session and not reply[0]:

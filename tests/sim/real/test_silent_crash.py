@@ -23,7 +23,7 @@ def test_peer_gets_a_reset_only_for_what_it_sends(sends_during_outage):
         first, client = Process(site, server), Process(site, Computer("c1"))
         first.listen(1)
         socket = await client.dial(1)
-        await socket.write_all(b"before")
+        await socket.send_all(b"before")
         await trio.sleep(1)
         server.is_silent = True
         first.kill()
@@ -31,11 +31,11 @@ def test_peer_gets_a_reset_only_for_what_it_sends(sends_during_outage):
             await client.dial(1)
         assert dialling.cancelled_caught
         if sends_during_outage:
-            await socket.write_all(b"during")
+            await socket.send_all(b"during")
         assert await hears(socket) == "nothing"
         Process(site, server)
         assert await hears(socket) == (b"" if sends_during_outage else "nothing")
-        await socket.write_all(b"after")
+        await socket.send_all(b"after")
         assert await hears(socket) == b""
 
     with site.scratch_directory():

@@ -32,7 +32,7 @@ async def receive(monkeypatch, at, *others):
 
     with running_on(replace(REAL, monotonic_ns=lambda: round(trio.current_time() * 1e9))):
         client = Client(SessionConfig("worker", 1_000), 30)
-        client.route = Mock(has_capacity=False, level=0, uploading_ms=None)
+        client.route = Mock(has_capacity=False, level=0, uploading_ms=None, transferring_ms=0)
         client.driver.open()
         client.driver.session.take_group()
         client.driver.on_opened(SESSION)

@@ -10,6 +10,7 @@ import trustme
 
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, KeepAlive, NewJob
 from quorker_transport.client.client import open_client
+from quorker_transport.client.route import RECONNECTS
 from quorker_transport.network.handshake import Credentials
 from quorker_transport.network.tls import Tls
 from tests.support.loopback_members import Mood
@@ -207,3 +208,29 @@ async def test_dial_that_hangs_does_not_delay_the_client_once_its_connection_has
         network.frozen.clear()
         client.route._stream.close()
         await client.submit(KeepAlive(), timeout=0.5)
+
+
+async def test_client_that_keeps_reconnecting_says_so_once(autojump_clock, caplog):
+    async with behind_firewall() as (client, firewall, *_):
+        for _ in range(20):
+            firewall.forget()
+            await client.submit(KeepAlive())
+            assert caplog.text.count("keeps reconnecting") == (client.route.connections >= RECONNECTS)
+        assert client.route.connections == 21
+
+
+@pytest.mark.parametrize("way", ["up", "down"])
+async def test_slow_transfer_is_not_restarted_at_another_address(autojump_clock, way):
+    async with virtual_members(3) as (members, network), trio.open_nursery() as nursery:
+        firewall = Firewall(network, nursery)
+        async with (
+            open_client(members.addresses, session_ttl=60) as client,
+            client.worker(["default"], 1, lambda *_: None) as worker,
+        ):
+            await client.submit(KeepAlive())
+            firewall.rates[way] = SLOW
+            await client.submit(LARGE_JOB)
+            await client.submit(KeepAlive())  # Its answer may wait behind the job.
+            assert await worker.receive()
+            assert client.route.connections == 1
+        nursery.cancel_scope.cancel()

@@ -350,3 +350,21 @@ async def test_frames_that_read_now_delivers_stay_in_order_with_later_frames(
         assert await got.wait(2) == [(20, b"one"), (20, b"two")]
         receiver.close()
         sender.close()
+
+
+@pytest.mark.parametrize("is_socket", [False, True], ids=["memory", "socket"])
+async def test_slow_reader_keeps_its_connection(mock_clock: trio.testing.MockClock, is_socket: bool) -> None:
+    """The reader takes 20 KB a second, and so needs over 10 seconds for one chunk of the writer."""
+    async with socket_pair(send_buffer=16 << 10) as sockets, trio.open_nursery() as nursery:
+        near, far = sockets if is_socket else trio.testing.lockstep_stream_pair()
+        sender, received = framed(near), 0
+        pong = FrameWriter(LIMIT).frame(*requests.encode(Pong(0, 0, 0)))
+        nursery.start_soon(sender.run, ignore)
+        sender.send([(20, bytes(600_000))])
+        while received < 600_000:
+            data = await far.receive_some(20_000)
+            received += len(data)
+            await far.send_all(pong)
+            await trio.testing.wait_all_tasks_blocked()
+            mock_clock.jump(len(data) / 20_000)
+        sender.close()

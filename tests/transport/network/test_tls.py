@@ -28,7 +28,7 @@ from quorker_transport.network.handshake import (
     handshake_dialled,
 )
 from quorker_transport.network.peers import PeerLinks
-from quorker_transport.network.stream import ConnectionLost, FrameStream, pipe_over
+from quorker_transport.network.stream import ConnectionLost, FrameStream, pipe_over, write_all
 from quorker_transport.network.tls import Tls, TlsPaths, TlsPipe, certificate_names, names_node
 from tests.support.loopback import CLUSTER, SECRET, ListeningNode, Recorder, host_of_node, party_of
 
@@ -448,7 +448,7 @@ async def pair(authority):
 async def test_data_that_spans_many_tls_records_arrives_whole_in_both_directions(pair):
     pipe, stream = pair
     data, there, back = bytes(range(251)) * 3000, b"", b""
-    await pipe.write_all(pipe.encode(data))
+    await write_all(pipe, pipe.encode(data))
     while len(there) < len(data):
         there += await stream.receive_some()
     await stream.send_all(there)

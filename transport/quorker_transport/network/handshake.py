@@ -36,6 +36,7 @@ from quorker_transport.network.stream import (
     Pipe,
     StreamConfig,
     pipe_over,
+    write_all,
 )
 from quorker_transport.network.tls import (
     NODE_NAME,
@@ -213,7 +214,7 @@ async def _accept_tls(pipe: TlsPipe, limits: WireLimits) -> None:
     except ConnectionLost:
         in_the_clear = FrameWriter(limits.frame_unauthenticated_bytes).frame(*_NO_TLS.to_frame())
         with suppress(ConnectionLost):
-            await pipe.write_all(pipe.take_alert() or in_the_clear)
+            await write_all(pipe, pipe.take_alert() or in_the_clear)
         raise
 
 
@@ -223,12 +224,12 @@ async def _exchange_frames(
     """Exchange frames until the handshake is over. Later bytes stay in `reader`."""
     writer = FrameWriter(limits.frame_unauthenticated_bytes)
     if first is not None:
-        await pipe.write_all(pipe.encode(writer.frame(*first)))
+        await write_all(pipe, pipe.encode(writer.frame(*first)))
     while not machine.is_over:
         kind, payload = await _next_frame(pipe, reader)
         answer = machine.receive(kind, payload)
         if answer is not None:
-            await pipe.write_all(pipe.encode(writer.frame(*answer)))
+            await write_all(pipe, pipe.encode(writer.frame(*answer)))
     if machine.refusal is not None:
         raise ConnectionRefused(machine.refusal)
 

@@ -26,7 +26,7 @@ from quorker_transport.network.certificates import (
     read_lifetimes,
 )
 from quorker_transport.network.credential_files import FromFiles
-from quorker_transport.network.stream import WRITE_BYTES, ConnectionLost, Pipe
+from quorker_transport.network.stream import WRITE_BYTES, ConnectionLost, Pipe, write_all
 
 Certificate: TypeAlias = Mapping[str, Any]
 """The fields of a certificate, as `ssl.SSLObject.getpeercert` returns them."""
@@ -172,7 +172,7 @@ class TlsPipe:
             self._ssl.do_handshake()
             is_complete = True
         if self._outgoing.pending:
-            await self._inner.write_all(self._outgoing.read())
+            await write_all(self._inner, self._outgoing.read())
         return is_complete
 
     def take_alert(self) -> bytes:
@@ -225,8 +225,8 @@ class TlsPipe:
     def write_some(self, data: bytes) -> int:
         return self._inner.write_some(data)
 
-    async def write_all(self, data: bytes) -> None:
-        await self._inner.write_all(data)
+    async def write(self, data: bytes) -> int:
+        return await self._inner.write(data)
 
     def release(self) -> None:
         self._inner.release()

@@ -13,7 +13,7 @@ from quorker_core.packing import Decoded
 from quorker_core.session_terms import Resolve
 from quorker_sim.cases.case import JobsKnobs, Op, OpKind
 from quorker_sim.cluster.oracles.job_checks import JobOracles, Order
-from quorker_sim.stories.facts import name_in
+from quorker_sim.stories.facts import PADDING, name_in
 
 POISON: Final = "poison"  # a task that kills its worker, unless the worker runs inside a member
 RETRIES: Final = (
@@ -67,7 +67,7 @@ class EnqueuingClient(ABC):
             return NewJob("task", payload, op.queue), order
         job = NewJob(
             POISON if op.poison else "task",
-            payload,
+            payload + op.padding * PADDING,
             op.queue,
             priority=op.priority,
             timeout_ms=self._knobs.work_ms * op.timeout,

@@ -78,6 +78,7 @@ EXPECTED = {  # the arguments besides target 2, the symptom, who has it, and fro
     "disk-low": ({}, "disk", {2}, LASTS),
     "silent-crash": ({}, "down", {2}, LASTS),
     "client-isolate": ({}, "link", {("c2", node) for node in NODES}, LASTS),
+    "client-throttle": ({"amount": 1_000}, "link", {("c2", node) for node in NODES}, LASTS),
     "client-cancel": ({"amount": 1}, "cancelled", {"c2"}, LASTS),
     "diverge": ({}, "damage", {2}, ONCE),
     "hold": ({}, "link", [{link} for link in OUT_OF], LASTS),

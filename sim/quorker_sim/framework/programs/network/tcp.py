@@ -87,7 +87,7 @@ class Connection(Socket):
     def close(self) -> None:
         """Close this end. As on Linux, unread data turns that into a reset. So does `SO_LINGER`
         without time, and so may a crash."""
-        if self._is_closed:
+        if self.is_closed:
             return
         process = self.process
         is_abrupt = self._unread > 0 or (process.is_dead and process.draw.random() < 0.5)
@@ -113,14 +113,14 @@ class Connection(Socket):
         self.process.wake()
 
     def send_eof(self) -> None:
-        if not (self.has_sent_eof or self._is_closed):
+        if not (self.has_sent_eof or self.is_closed):
             self.has_sent_eof = True
             self.other.arrive(b"", ())
 
     @property
     def _is_half_open(self) -> bool:
         """Return whether this end has died, and its peer does not know."""
-        return self._is_closed and self in self.process.computer.half_open
+        return self.is_closed and self in self.process.computer.half_open
 
     @property
     def _is_cut(self) -> bool:
@@ -129,18 +129,18 @@ class Connection(Socket):
     @property
     def is_broken(self) -> bool:
         is_due = min(self._reset_at, self._aborted_at) <= self._site.seconds()
-        return self._is_closed or (is_due and not self._is_cut)
+        return self.is_closed or (is_due and not self._is_cut)
 
     @property
     def can_receive(self) -> bool:
         if self._probe_at <= self._site.seconds():
             in_loop(self._probe)
-        return self._is_closed or self._has_stopped_reading or self._is_readable()
+        return self.is_closed or self._has_stopped_reading or self._is_readable()
 
     @property
     def can_send(self) -> bool:
         other = self.other
-        if other._is_closed and other._unread and self._reset_at == math.inf and not other._is_half_open:
+        if other.is_closed and other._unread and self._reset_at == math.inf and not other._is_half_open:
             sent_at = min(self._sent_in_vain_at, self._site.seconds())
             self._reset_at = sent_at + 2 * self.process.network_latency()
         return self.is_broken or other._unread < WINDOW_BYTES
@@ -156,7 +156,7 @@ class Connection(Socket):
 
     @property
     def _probe_at(self) -> float:
-        if not self.options[KEEPALIVE] or self._is_closed:
+        if not self.options[KEEPALIVE] or self.is_closed:
             return math.inf
         seconds: int = self.options[INTERVAL if self._unanswered else IDLE]
         return self._quiet_since + seconds
@@ -198,7 +198,7 @@ class Connection(Socket):
     def send(self, data: bytes) -> int:
         """Send a part of `data` and return its size, or raise `BlockingIOError`."""
         has_space = not (self.is_broken or self.has_sent_eof) and self.can_send
-        if self.is_broken and (self._is_closed or self.other._is_aborted):
+        if self.is_broken and (self.is_closed or self.other._is_aborted):
             raise error_of(self._take_error() or errno.EPIPE)
         if self.is_broken or self.has_sent_eof:
             raise error_of(errno.EPIPE)
@@ -257,7 +257,7 @@ class Connection(Socket):
             site.now_ns(), What.DELIVERED, 0, len(data), 0 if self._is_encrypted else crc32(data)
         )
         self.other.arrive(data, self._tell_part(data, offered))
-        if self.other._is_closed and not self.other._is_half_open:
+        if self.other.is_closed and not self.other._is_half_open:
             self._sent_in_vain_at = min(self._sent_in_vain_at, site.seconds())
         if site.trace.events > site.events_max:
             site.fail(budget_spent(f"{site.case.events_max} packets by {site.now_ns()} ns"))
@@ -293,7 +293,7 @@ class Connection(Socket):
             raise error_of(errno.EAGAIN)
         data = self.read_some()
         other = self.other
-        is_reset = self._is_closed or (self._is_readable() and other._is_aborted and not other.has_sent_eof)
+        is_reset = self.is_closed or (self._is_readable() and other._is_aborted and not other.has_sent_eof)
         if not data and is_reset and self._error:
             raise error_of(self._take_error())
         taken = 0 if peeks else min(size, len(data))

@@ -1,0 +1,48 @@
+"""Plants bugs that make work on a narrow link endless, for `narrow_link_trials.py` to find."""
+
+# pyright: reportPrivateUsage=false
+from __future__ import annotations
+
+from typing import Final
+
+import trio
+
+from quorker_core.wire.grant_flow import NoticeReceiver, NoticeSender
+from quorker_sim.cases import narrow_link_trials as trials
+from quorker_sim.verification.mutants.mutant import Argument, Original, always, around, bug, instead
+from quorker_sim.verification.mutants.real_stack import CLIENT
+from quorker_transport.network.stream import ConnectionLost, FrameStream, write_all
+
+ENDLESS: Final = ("a narrow link only delays [A4]", "leases last [T2]")
+WHOLE_BYTES: Final = 1 << 30
+
+
+def _take_whole(take_part: Original, sender: NoticeSender, _part_bytes: int) -> object:
+    return take_part(sender, WHOLE_BYTES)
+
+
+async def _write_whole_chunk(stream: Argument, data: bytes) -> int:
+    with trio.move_on_after(stream._config.limits.write_stall_ms / 1000):
+        await write_all(stream._pipe, data)
+        return len(data)
+    raise ConnectionLost("the other side took nothing")
+
+
+# fmt: off
+NARROW_LINKS: Final = (
+    bug("real-renewal-waits-behind-all-grants", "A member writes all grants at once, so a worker on a narrow link loses its lease.",
+        instead(NoticeSender, "on_received", always(None)),
+        oracles=ENDLESS, budget=5, case=trials.jobs_on_a_narrow_link, known="quorker 0.11.0"),
+    bug("real-renewal-waits-behind-a-huge-grant", "A grant is sent in one piece, even if that takes longer than the lease.",
+        around(NoticeSender, "_take_part", _take_whole),
+        oracles=ENDLESS, budget=5, case=trials.huge_job_on_a_narrow_link, known="quorker 0.11.0"),
+    bug("real-grants-are-not-confirmed", "A worker holds jobs that it never receives, because their member waits for a confirmation.",
+        instead(NoticeReceiver, "take_confirmation", always(None)), oracles=ENDLESS, budget=5, case=trials.jobs_on_a_narrow_link),
+    bug("real-client-leaves-a-slow-transfer", "A client with several addresses closes a connection that still moves data.",
+        instead(CLIENT, "_on_transferring", always(None)),
+        oracles=ENDLESS, budget=5, case=trials.upload_on_a_narrow_link, known="quorker 0.11.0"),
+    bug("real-member-drops-a-slow-connection", "A member closes a connection that takes less than a whole chunk in ten seconds.",
+        instead(FrameStream, "_write_next", _write_whole_chunk),
+        oracles=ENDLESS, budget=5, case=trials.follower_on_a_narrow_link, known="quorker 0.11.0"),
+)
+# fmt: on

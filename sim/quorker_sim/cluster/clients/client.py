@@ -34,6 +34,7 @@ from quorker_sim.cluster.clients.storage_api_requests import StorageApiRequests
 from quorker_sim.cluster.members.member_node import MemberNode
 from quorker_sim.cluster.oracles.beliefs import Beliefs
 from quorker_sim.cluster.oracles.job_checks import JobOracles, Order
+from quorker_sim.cluster.oracles.replies import Answer
 from quorker_sim.stories.calls import NEEDLESS
 from quorker_sim.stories.events import EventKind
 from quorker_sim.stories.ledger import lock_on
@@ -118,8 +119,6 @@ class SimClient(SessionClient, EnqueuingClient):
         super().start()
 
     def _on_started(self) -> None:
-        self.session.who = f"c{self.id}"
-        self.session.on_answer = self.oracles.replies.on_answer
         self._open()
         if self.id == 1 and self._knobs.least_retention_ms:
             least = ((LEAST_RETENTION, str(self._knobs.least_retention_ms)),)
@@ -161,6 +160,9 @@ class SimClient(SessionClient, EnqueuingClient):
             gaps.on_reconnected(sent.session, seqs)
 
     # ------------------------------------------------------------------ from the member
+
+    def _on_told(self, answer: Answer) -> None:
+        self.oracles.replies.on_answer(answer)
 
     def on_opened(self, nonce: int, session_id: int) -> None:
         if nonce == self.session.nonce:

@@ -13,7 +13,7 @@ from typing import Final
 
 from quorker_core.jobs.commands.outcome import Notice
 from quorker_core.packing import Decoded
-from quorker_core.session import SessionConfig, SessionState
+from quorker_core.session import ClientSession, SessionConfig, SessionState
 from quorker_core.wire.requests import ProposeRefused
 from quorker_sim.cases.case import JobsKnobs
 from quorker_sim.cases.fault_rules import PAUSE_ENDED
@@ -22,7 +22,7 @@ from quorker_sim.cluster.members.world import SimWorld
 from quorker_sim.cluster.network.connection import SimConnection
 from quorker_sim.cluster.network.recording import inbox_for
 from quorker_sim.cluster.oracles.prompt.sessions import WatchedSession
-from quorker_sim.cluster.oracles.replies import CheckedSession
+from quorker_sim.cluster.oracles.replies import Answer, CheckedSession
 from quorker_sim.stories.events import CRASHES, EventKind, Note
 from quorker_sim.stories.names import later_name
 from quorker_sim.world.clock import NodeClock
@@ -61,7 +61,7 @@ class SessionClient(ABC):
         self.alive = self.paused = self.waking = self.calm = False
         self._starts = 0
         self.inbox = inbox_for(world.trace.story)
-        self.session: CheckedSession
+        self.session: ClientSession
         self.idle_ms = 0  # see `SessionConfig`
         self.connection: SimConnection | None = None
         self.seen = 0  # the highest log index that this process knows
@@ -101,6 +101,9 @@ class SessionClient(ABC):
     def _on_sent(self, group: bytes, *, is_new_connection: bool) -> None:  # noqa: B027  # subclasses need not override this
         """Show the oracles a group of commands that is about to be sent."""
 
+    def _on_told(self, answer: Answer) -> None:  # noqa: B027  # subclasses need not override this
+        """Show the oracles an answer that a caller is about to get."""
+
     def _session_jobs(self) -> Mapping[int, str]:
         """Return the ids of the jobs that this client has of its current session, by token."""
         return {}
@@ -125,7 +128,10 @@ class SessionClient(ABC):
         is_renamed = self._world.case.timing and not self.home and self._starts > 1
         name = later_name(f"c{self.id}", self._starts) if is_renamed else f"c{self.id}"
         config = SessionConfig(name, self._knobs.ttl_ms, self._knobs.retransmit_ms, idle_ms=self.idle_ms)
-        self.session = (WatchedSession if self._world.case.prompt else CheckedSession)(config, 0, self.now_ms)
+        checked = (WatchedSession if self._world.case.prompt else CheckedSession)(config, 0, self.now_ms)
+        checked.who = f"c{self.id}"
+        checked.on_answer = self._on_told
+        self.session = checked
         self._on_started()
         self._dial()
         self._arm()

@@ -106,6 +106,18 @@ def worker_follows_its_leader(seed: int) -> Case:
     return plan.case()
 
 
+def suspended_twice(seed: int) -> Case:
+    """Return a run in which workers go from a frozen leader through a follower to the new leader,
+    and both members report them as gone. With an uneven network and a very fast disk, a worker now
+    and then reads of the first suspension together with the answer to its renewal."""
+    plan = _Plan(seed, members=3, workers=8)
+    plan.add_fault(0, F.PAUSE, 5_000, Target.LEADER)
+    plan.add_commands_in_flight()
+    case = plan.case(timings=("default",))
+    disk = replace(case.disk, median_ns=MS // 50)
+    return replace(case, network=NetworkKnobs("exponential", MS), disk=disk)
+
+
 def leader_stays_cut_off(seed: int) -> Case:
     """Return a run in which an idle worker reaches all members, but its own reaches no other."""
     plan = _Plan(seed, members=3, workers=1)
@@ -154,7 +166,9 @@ class _Plan:
         self._faults: list[Fault] = []
         self._lasting: Fault | None = None
 
-    def case(self, *, is_embedded: bool = False) -> Case:
+    def case(
+        self, *, is_embedded: bool = False, timings: Sequence[str] = ("default", "default", "fast")
+    ) -> Case:
         """Return the run. Its last jobs need every slot, so that each worker must take some."""
         self._op(self._late - 10_000, K.INCREMENT, self._caller)  # The caller finds a member that works.
         for _ in range(1 if self._workers == 1 else self._workers * SLOTS):
@@ -171,7 +185,7 @@ class _Plan:
             work_ms=0,
             reliable=True,
             endless_ppm=MILLION,  # Jobs work until the end, because a report would be a command.
-            timing=draw.choice(("default", "default", "fast")),
+            timing=draw.choice(timings),
         )
         case = Case(
             self._seed,

@@ -20,6 +20,7 @@ from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.cases.disk_trials import TROUBLES
 from quorker_sim.cases.expansion import PROFILES, expand
 from quorker_sim.cases.scenario import SHIPPED, SUFFIX, load, shipped
+from quorker_sim.cases.wait_trials import suspended_twice
 from quorker_sim.verification.guarantees.table import GUARANTEES, Guarantee
 from quorker_sim.verification.mutants import forecasts
 from quorker_sim.verification.mutants.catalogue import MUTANTS
@@ -66,7 +67,8 @@ def source_named(name: str) -> Source:
     if kind == SourceKind.CASE:
         bugs = [bug for bug in MUTANTS.values() if bug.case.__name__ == rest]
         tested = [each for each in GUARANTEES.values() if any(map(each.has_bug, bugs))]
-        return Source(name, SourceKind.CASE, bugs[0].case, tested, bugs=bugs)
+        runs_min = WAIT_TRIALS_MIN if bugs[0].case is suspended_twice else 1  # Its race is seldom lost.
+        return Source(name, SourceKind.CASE, bugs[0].case, tested, bugs=bugs, runs_min=runs_min)
     tested = [each for each in GUARANTEES.values() if name in each.profiles]
     runs_min = 2 * len(TROUBLES) if PROFILES[name].disk_trials else 1
     if PROFILES[name].wait_trials:

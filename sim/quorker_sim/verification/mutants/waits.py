@@ -5,9 +5,11 @@ from __future__ import annotations
 
 from typing import Final
 
+from quorker_core.member import deliveries
 from quorker_core.member.deliveries import Deliveries
 from quorker_core.member.member import Member
 from quorker_core.member.reads import NEVER
+from quorker_core.wire.records import session_of
 from quorker_sim.cases import wait_trials as trials
 from quorker_sim.verification.mutants.mutant import Argument, after, always, before, bug, instead
 from quorker_sim.verification.mutants.real_clients import take_the_session
@@ -21,11 +23,20 @@ def _send_no_grants(_: Deliveries[object], attachment: Argument) -> None:
     attachment.awaits_grants = False
 
 
+def _tell_again_after_a_submission(routes: Deliveries[object], _: object, group: bytes) -> None:
+    for attachment in routes._attachments(session_of(group)):
+        attachment.was_told = False
+
+
 # fmt: off
 WAITS: Final = (
     bug("real-suspended-worker-is-not-told", "A connected worker whose session was suspended idles until its next renewal.",
         instead(Deliveries, "_tell_if_suspended", always(None)),
         oracles=LEFT_WAITING, budget=5, case=trials.worker_follows_its_leader, known="quorker 0.10.0"),
+    bug("real-second-suspension-is-not-told", "A worker whose renewal crossed the news of one suspension is not told of the next.",
+        instead(deliveries, "_has_own_command", always(False)),
+        before(Deliveries, "on_submit", _tell_again_after_a_submission),
+        oracles=LEFT_WAITING, budget=12, case=trials.suspended_twice, known="quorker 0.11.0"),
     bug("real-notices-go-to-a-replaced-connection", "After a late message, cancellations and jobs go to a dead connection.",
         before(Deliveries, "on_submit", take_the_session),
         oracles=LEFT_WAITING, budget=5, case=trials.replaced_connections, known="quorker 0.10.0"),

@@ -22,13 +22,13 @@ from quorker_sim.cases.case import (
     Target,
     by_time,
 )
+from quorker_sim.cases.promised_times import NARROWEST
 from quorker_sim.cases.real_stack import CALM_NS
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.units import MS
 
 F = FaultKind
 K = OpKind
-NARROWEST: Final = 25_000  # bytes a second, which is the 200 kbit/s of the manual
 RATES: Final = (NARROWEST, NARROWEST, 37_500, 60_000)
 USUAL_BYTES: Final = 60_000  # near the default limit of a job's arguments
 START_MS: Final = 5_000  # By then, clients have moved to the leader. The times below count from here.

@@ -29,3 +29,6 @@ SETTLE_SECONDS: Final = 10  # after any fault
 SILENT_SETTLE_SECONDS: Final = 30  # after a silent connection
 WAIT_SECONDS: Final = 2
 FAST_SECONDS: Final = 0.05  # for a packet or a sync
+NARROWEST: Final = 25_000  # bytes a second
+NARROW_EXTRA_SECONDS: Final = 3
+NARROW_FACTOR: Final = 1.25  # times what the link needs

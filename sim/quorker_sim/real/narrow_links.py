@@ -20,7 +20,7 @@ from quorker_core.jobs.records.lifecycle import DELETED
 from quorker_core.jobs.records.sessions import BUSY_KINDS
 from quorker_core.timing import TIMINGS
 from quorker_sim.cases.case import FaultKind, JobsKnobs
-from quorker_sim.cases.narrow_link_trials import NARROWEST
+from quorker_sim.cases.promised_times import NARROW_EXTRA_SECONDS, NARROW_FACTOR, NARROWEST
 from quorker_sim.real.commands import RealClient
 from quorker_sim.real.deployment import Deployment
 from quorker_sim.real.devices import Socket
@@ -33,9 +33,6 @@ from quorker_transport.member.node import Node
 ORACLE: Final = "a narrow link only delays [A4]"
 K = FaultKind
 HARMLESS: Final = {K.THROTTLE, K.CLIENT_THROTTLE, K.LINE_RESET, K.CONNECTION_RESET, K.SNAPSHOT, K.TRANSFER}
-# These figures are those of the manual.
-LINK_SHARE: Final = 0.8  # of the bandwidth, which work must at least get
-EXTRA_SECONDS: Final = 3
 FAST_NS: Final = 5 * MS  # for the median packet or sync
 JOB_BYTES: Final = 200  # of a grant, without its arguments
 LOOK_SECONDS: Final = 0.2  # the least time between two looks
@@ -77,7 +74,8 @@ class NarrowLinks:
         self._check_leases()
         waits = [*self._waits_for_jobs(), *self._waits_for_entries(leader)]
         self._due = {
-            what: self._due.get(what, now + seconds / LINK_SHARE + EXTRA_SECONDS) for what, seconds in waits
+            what: self._due.get(what, now + NARROW_FACTOR * seconds + NARROW_EXTRA_SECONDS)
+            for what, seconds in waits
         }
         for what, due in self._due.items():
             if now > due:

@@ -20,6 +20,9 @@ SENTENCES = {
     "SILENT_SETTLE_SECONDS": ("A4", "seconds become {} seconds".format),
     "WAIT_SECONDS": ("A4", "take at most {} seconds".format),
     "FAST_SECONDS": ("A4", lambda time: f"syncs of at most {time * 1000:g} ms"),
+    "NARROWEST": ("A4", lambda rate: f"at least {rate // 125} kbit/s"),
+    "NARROW_EXTRA_SECONDS": ("A4", "starts within {} seconds plus".format),
+    "NARROW_FACTOR": ("A4", "plus {} times what the link needs".format),
 }
 
 

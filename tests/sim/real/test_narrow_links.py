@@ -32,7 +32,7 @@ def test_default_verify_finds_the_bug(bug):
 def test_job_that_never_arrives_is_noticed():
     with planted(MUTANTS["real-grants-are-not-confirmed"]):
         found = run_case(trials.jobs_on_a_narrow_link(0)).violation
-    assert found.oracle == narrow_links.ORACLE
+    assert found.oracle == "a narrow link only delays [A4]"
     assert "c1 has not started" in str(found)
 
 

@@ -100,8 +100,7 @@ async def test_keys_failed_chains_and_outbox_rows_each_run_once_across_the_raise
                 failed = [job_id for job_id, job in jobs.items() if job.state == "Failed"]
                 assert len(failed) == shops.lines("rounds").total()
                 (tmp_path / "repaired").touch()
-                for job_id in failed:
-                    assert await client.submit(RequeueJob(job_id))
+                assert all([await client.submit(RequeueJob(job_id)) for job_id in failed])
                 jobs = await settled_jobs(client, "Succeeded")
     record_property("jobs", len(jobs))
     assert shops.lines("ran") == Counter(shops.lines("promised").keys())

@@ -29,6 +29,7 @@ def test_campaign_reaches_all_required_rare_situations() -> None:
     seen = run_seeds(SHORT, range(1000, 1120))
     elsewhere = {kind for kind in FaultKind if kind.startswith(("client-", "line-", "file-", "wall-"))} | {
         FaultKind.CLOCK_WRONG_FOR_GOOD,
+        FaultKind.CONNECTION_DROP,
         FaultKind.DISK_LOW,
         FaultKind.DIVERGE,
         FaultKind.HOLD,

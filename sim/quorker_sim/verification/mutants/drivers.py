@@ -190,7 +190,7 @@ REPLICA: Final = (
         oracles=(AGREE,), budget=10, case=cases.busy),
     bug("renewals-are-acknowledged-too-soon", "A member acknowledges renewals before they are in the log.",
         after(MemberNode, "on_submit", _acknowledge_renewals),
-        oracles=("leases last [T2]",), case=cases.cut_off),
+        oracles=("leases last [T2]", "answers have a place [C1]"), case=cases.cut_off),
     bug("upkeep-comes-late", "A leader looks for what is due only once a second.",
         around(Replica, "_maintain", _maintain_each_second),
         oracles=LATE, budget=40, case=cases.cut_off,

@@ -5,13 +5,11 @@ from __future__ import annotations
 
 from typing import Final
 
-import trio
-
 from quorker_core.wire.grant_flow import NoticeReceiver, NoticeSender
 from quorker_sim.cases import narrow_link_trials as trials
 from quorker_sim.verification.mutants.mutant import Argument, Original, always, around, bug, instead
 from quorker_sim.verification.mutants.real_stack import CLIENT
-from quorker_transport.network.stream import ConnectionLost, FrameStream, write_all
+from quorker_transport.network.stream import StreamPipe
 
 ENDLESS: Final = ("a narrow link only delays [A4]", "leases last [T2]")
 WHOLE_BYTES: Final = 1 << 30
@@ -21,11 +19,9 @@ def _take_whole(take_part: Original, sender: NoticeSender, _part_bytes: int) -> 
     return take_part(sender, WHOLE_BYTES)
 
 
-async def _write_whole_chunk(stream: Argument, data: bytes) -> int:
-    with trio.move_on_after(stream._config.limits.write_stall_ms / 1000):
-        await write_all(stream._pipe, data)
-        return len(data)
-    raise ConnectionLost("the other side took nothing")
+async def _write_whole_chunk(pipe: Argument, data: bytes) -> int:
+    await pipe._stream.send_all(data)
+    return len(data)
 
 
 # fmt: off
@@ -42,7 +38,7 @@ NARROW_LINKS: Final = (
         instead(CLIENT, "_on_transferring", always(None)),
         oracles=ENDLESS, budget=5, case=trials.upload_on_a_narrow_link, known="quorker 0.11.0"),
     bug("real-member-drops-a-slow-connection", "A member closes a connection that takes less than a whole chunk in ten seconds.",
-        instead(FrameStream, "_write_next", _write_whole_chunk),
+        instead(StreamPipe, "write", _write_whole_chunk),
         oracles=ENDLESS, budget=5, case=trials.follower_on_a_narrow_link, known="quorker 0.11.0"),
 )
 # fmt: on

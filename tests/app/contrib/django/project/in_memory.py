@@ -595,11 +595,15 @@ def test_nothing_of_a_job_can_be_used_before_the_commit(quorker):
 
 
 def test_large_batch_is_deferred_as_a_whole(quorker):
+    def enqueue_batch():
+        with app.batch("large") as batch:
+            for number in range(1001):
+                batch.add(app_echo.call(number))
+        return batch
+
     for commits in (False, True):
         with transaction.atomic():
-            with app.batch("large") as batch:
-                for number in range(1001):
-                    batch.add(app_echo.call(number))
+            batch = enqueue_batch()
             transaction.set_rollback(not commits)
     assert (len(batch.members()), len(quorker.jobs(task="app_echo"))) == (1001, 1001)
 
@@ -857,22 +861,25 @@ class TestInsideDjangosTestCase(TestCase):
             assert arguments(quorker) == [1]
 
     def test_end_of_the_outermost_block_counts_as_the_commit(self):
-        for savepoint in (True, False):
-            with app.testing() as quorker, ExitStack() as commit_callbacks:
-                commit_callbacks.enter_context(self.captureOnCommitCallbacks(execute=True))
-                with transaction.atomic(savepoint=savepoint):
-                    transaction.on_commit(lambda: app_echo.enqueue("callback"))
-                    with transaction.atomic():
-                        result = echo.enqueue(1)
-                    with suppress(KeyError), transaction.atomic():
-                        echo.enqueue("rolled back")
-                        raise KeyError
-                    enqueue_on_commit(app_echo, 2)
-                    assert quorker.jobs() == []
-                enqueue_on_commit(app_echo, 3)
-                assert (arguments(quorker), result.id) == ([1, 2, 3], quorker.jobs()[0].id)
-                commit_callbacks.close()
-                assert arguments(quorker) == [1, 2, 3, "callback"]
+        self.check_outermost_block(savepoint=True)
+        self.check_outermost_block(savepoint=False)
+
+    def check_outermost_block(self, savepoint):
+        with app.testing() as quorker, ExitStack() as commit_callbacks:
+            commit_callbacks.enter_context(self.captureOnCommitCallbacks(execute=True))
+            with transaction.atomic(savepoint=savepoint):
+                transaction.on_commit(lambda: app_echo.enqueue("callback"))
+                with transaction.atomic():
+                    result = echo.enqueue(1)
+                with suppress(KeyError), transaction.atomic():
+                    echo.enqueue("rolled back")
+                    raise KeyError
+                enqueue_on_commit(app_echo, 2)
+                assert quorker.jobs() == []
+            enqueue_on_commit(app_echo, 3)
+            assert (arguments(quorker), result.id) == ([1, 2, 3], quorker.jobs()[0].id)
+            commit_callbacks.close()
+            assert arguments(quorker) == [1, 2, 3, "callback"]
 
     def test_block_that_fails_enqueues_nothing(self):
         with app.testing() as quorker, self.captureOnCommitCallbacks(execute=True):

@@ -39,6 +39,11 @@ class LockedDirectory(FileSystem, Protocol):
         """Return whether an open file is no longer at its path. Raises OSError."""
         ...
 
+    def is_overwritten(self, file: OpenFile, written: bytes, end: int) -> bool:
+        """Return whether another program has changed the bytes that were written just before `end`.
+        Raises OSError."""
+        ...
+
     def exists(self, path: str) -> bool:
         """Return whether there is a file at this path. Raises OSError."""
         ...

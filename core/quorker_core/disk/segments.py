@@ -18,6 +18,7 @@ from quorker_core.disk.wal import Record, SegmentHeader, WalOffset
 from quorker_core.raft.messages import HardState
 
 _PAGE_BYTES: Final = 4096
+_TAIL_BYTES: Final = 64  # They include the checksum that closes a batch.
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,6 +51,7 @@ class SegmentWriter:
         self.headers = list(headers)  # oldest first
         self.segment = headers[-1].segment if headers else 0  # the number of the newest
         self.offset = end.offset
+        self.tail = b""  # the bytes before `offset`: the end of the last batch written, and its seal
         self._chain = end.chain
         self.last_batch = last_batch
         self._size = headers[-1].size if headers else 0
@@ -94,6 +96,7 @@ class SegmentWriter:
         assert not end % wal.ALIGNMENT, "recovery looks for records only at aligned offsets"
         self._write_through(self.file.handle, data, offset)
         self.offset = end
+        self.tail = data[-_TAIL_BYTES:]
         self._chain = chain
         self.last_batch += 1
         return True
@@ -143,6 +146,7 @@ class SegmentWriter:
         self._size = size
         self._seed = seed
         self.offset = offset + len(data)
+        self.tail = data[-_TAIL_BYTES:]
         self._chain = chain
         self.last_batch = number
 
@@ -154,6 +158,7 @@ class SegmentWriter:
         data, chain = wal.encode_seal(self._seed, self._chain, self.offset, self.last_batch, last_index)
         self._write_through(self.file.handle, data, self.offset)
         self.offset = self.offset + len(data)
+        self.tail += data
         self._chain = chain
 
     def prepare(self) -> None:

@@ -154,6 +154,47 @@ def test_first_write_into_a_replaced_directory_fails(tmp_path, size):
             disk.write([Persist(1, entries=(Entry(1, 2, bytes(size)),))])
 
 
+def write_job(disk, index):
+    disk.write([Persist(index, entries=(Entry(1, index, b"job"),))])
+
+
+@pytest.mark.parametrize(
+    "later",
+    [(write_job,), (write_job, lambda disk, _: disk.seal()), (lambda disk, _: disk.seal(),)],
+    ids=["a batch", "a sealed batch", "a seal"],
+)
+def test_first_write_into_a_log_that_an_older_copy_has_overwritten_fails(tmp_path, disk, later):
+    write_job(disk, 2)
+    path = newest_segment(tmp_path)
+    copy = path.read_bytes()
+    for step in later:
+        step(disk, 3)
+    path.write_bytes(copy)
+    with pytest.raises(StorageFailed, match=f"{path} was overwritten"):
+        write_job(disk, disk.last_index + 1)
+
+
+def test_log_that_is_overwritten_with_the_same_bytes_stays_in_use(tmp_path, disk):
+    write_job(disk, 2)
+    disk.seal()
+    path = newest_segment(tmp_path)
+    path.write_bytes(path.read_bytes())
+    write_job(disk, 3)
+    assert not disk.failure
+
+
+def test_write_waits_for_a_path_that_is_gone_only_between_two_commands(tmp_path, monkeypatch):
+    folder = tmp_path / "current"
+    with closing(Disk.open(folder / "data", Identity(bytes(16), 1), StorageSettings(4096, 0))) as disk:
+        disk.bootstrap(SnapshotMeta(1, 1, ConfState((1,))))
+        write_job(disk, 2)
+        moved = folder.rename(tmp_path / "moved")
+        monkeypatch.setattr("time.sleep", lambda _: folder.symlink_to(moved))
+        write_job(disk, 3)
+        assert folder.is_symlink()
+        assert not disk.failure
+
+
 @pytest.mark.trio
 async def test_member_acknowledges_nothing_in_a_replaced_directory_and_starts_again_as_advised(
     tmp_path, monkeypatch

@@ -83,6 +83,14 @@ def lost_file(root: str, path: str) -> OSError:
     )
 
 
+def overwritten_file(root: str, path: str) -> OSError:
+    """Return the error for a segment whose contents another program has replaced."""
+    return OSError(
+        f"{root}/{path} was overwritten while the member was writing to it. Copy files into a data "
+        f"directory only while its member is stopped. {_REPAIR}"
+    )
+
+
 def has_no_inodes(root: str) -> bool:
     """Return whether all inodes of a file system are in use. Btrfs has no fixed number, and reports
     0 of 0 as free."""

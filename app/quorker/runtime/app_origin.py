@@ -90,8 +90,9 @@ class TracedApp:
 
 
 def all_apps() -> list[TracedApp]:
-    """Return the Apps of this process, the oldest first."""
-    return list(_apps)
+    """Return the Apps of this process, the oldest first. `keyrefs` copies the keys in one step, so
+    another thread may make an App meanwhile."""
+    return [app for reference in _apps.keyrefs() if (app := reference()) is not None]
 
 
 def find_app(identity: AppIdentity) -> TracedApp | None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import fields
-from operator import attrgetter, is_
+from operator import attrgetter
 from typing import Final, TypeAlias
 
 from quorker_core import packing
@@ -117,8 +117,7 @@ class RaftEncoder:
     def _pack_entries(self, entries: tuple[Entry, ...]) -> bytes:
         if not entries:
             return _NO_ENTRIES
-        known = self._entries
-        if len(entries) != len(known) or not all(map(is_, entries, known)):
+        if entries != self._entries:  # The same objects are equal without a look at their data.
             self._packed = _pack_entries(entries)
             self._entries = entries
         return self._packed
@@ -133,8 +132,9 @@ def _pack_entries(entries: tuple[Entry, ...]) -> bytes:
 
 def decode(payload: Data) -> Message:
     """Return the message in these bytes. Raises only `ProtocolError`."""
-    if len(payload) < 2 or len(payload) < 2 + payload[1]:
-        raise ProtocolError(f"raft message of {len(payload)} bytes is too short")
+    size = len(payload)
+    if size < 2 or size < 2 + payload[1]:
+        raise ProtocolError(f"raft message of {size} bytes is too short")
     kind = payload[0]
     end = 2 + payload[1]
     head = _unpack_short(payload[2:end])
@@ -179,7 +179,7 @@ def _plain(kind: int, head: list[Decoded], rest: Data) -> Message:
     types = _PLAIN_TYPES.get(kind)
     if types is None:
         raise ProtocolError(f"raft message kind {kind} is unknown")
-    if len(rest) or len(head) != len(types):
+    if rest or len(head) != len(types):
         raise ProtocolError(f"raft message of kind {kind} has the wrong shape")
     if tuple(map(type, head)) != types or min(head) < 0 or max(head) > INT_MAX:
         raise ProtocolError(f"raft message of kind {kind} has a field of the wrong type or range")

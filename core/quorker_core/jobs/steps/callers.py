@@ -51,7 +51,7 @@ class Callers(dict[str, str], Table):
         return self.get(job_id) == SEVERAL
 
     def size(self) -> int:
-        return len(self) * CALLER_BYTES
+        return len(self) * CALLER_BYTES if self else 0
 
     def freeze(self) -> FrozenRows:
         callers = self.copy()

@@ -76,7 +76,7 @@ class ApiNotes(dict[str, ApiNote], Table):
             self[job.id] = ApiNote(expires_lt=job.expires_lt)
 
     def size(self) -> int:
-        return len(self) * API_NOTE_BYTES
+        return len(self) * API_NOTE_BYTES if self else 0
 
     def freeze(self) -> FrozenRows:
         notes = self.copy()

@@ -105,8 +105,7 @@ async def test_probe_waits_for_the_measured_round_trip(autojump_clock):
         assert run.firewall.dials == 1
 
 
-async def test_first_probe_waits_as_long_as_the_handshake_took(autojump_clock, monkeypatch):
-    monkeypatch.setattr("quorker_transport.network.peers.monotonic_ms", lambda: 1000 * trio.current_time())
+async def test_first_probe_waits_as_long_as_the_handshake_took(autojump_clock):
     async with probed() as run:
         run.firewall.holds_until = trio.current_time() + 1
         run.links.introduce_again()

@@ -28,7 +28,7 @@ class Link:
     """Carries the messages of a sender to a receiver, and the confirmations back."""
 
     def __init__(self, rate, round_trip_ms=2):
-        self.sender, self.receiver = NoticeSender(), NoticeReceiver()
+        self.sender, self.receiver = NoticeSender(-round_trip_ms), NoticeReceiver()
         self.rate, self.round_trip_ms = rate, round_trip_ms
         self.now_ms = self.busy_ms = self.longest_wait_ms = 0
         self.grants, self.events = [], []
@@ -37,7 +37,7 @@ class Link:
 
     def send(self, *notices):
         self.sender.add(notices)
-        while message := self.sender.take(self.now_ms):
+        while message := self.sender.take(int(self.now_ms)):
             self.busy_ms = max(self.busy_ms, self.now_ms) + 1000 * len(message.payload) / self.rate
             self.longest_wait_ms = max(self.longest_wait_ms, self.busy_ms - self.now_ms)
             self._flying.append((self.busy_ms + self.round_trip_ms, message))
@@ -48,7 +48,7 @@ class Link:
             if whole := self.receiver.joined(message):
                 self._note(whole.kind, unpack(whole.payload))
             if received := self.receiver.take_confirmation():
-                self.sender.on_received(received, self.now_ms)
+                self.sender.on_received(received, int(self.now_ms))
                 self.send()
         assert not self.sender
 
@@ -71,12 +71,22 @@ def test_slow_link_stays_busy_and_an_answer_waits_for_under_two_seconds(round_tr
     assert link.now_ms < 1.15 * 1000 * count * size / SLOW
 
 
-@pytest.mark.parametrize(("round_trip_ms", "round_trips"), [(2, 13), (100, 13), (600, 18)])
+@pytest.mark.parametrize(("round_trip_ms", "round_trips"), [(2, 13), (100, 13), (600, 8), (1_200, 8)])
 def test_window_of_a_fast_link_grows_with_each_round_trip(round_trip_ms, round_trips):
     link = Link(FAST, round_trip_ms)
     link.send(*(grant(token) for token in range(1, 501)))
     link.finish()
     assert link.now_ms < 1000 * 500 * 60_000 / FAST + round_trips * round_trip_ms
+
+
+@pytest.mark.parametrize("round_trip_ms", [100, 300, 600])
+@pytest.mark.parametrize("rate", [SLOW, 3 * SLOW, 10 * SLOW, 40 * SLOW])
+def test_growing_window_does_not_overshoot_a_distant_link(round_trip_ms, rate):
+    link = Link(rate, round_trip_ms)
+    link.send(*(grant(token) for token in range(1, 201)))
+    link.finish()
+    assert link.longest_wait_ms < 2_000
+    assert link.now_ms < 1.05 * 1000 * 200 * 60_000 / rate + 4 * round_trip_ms
 
 
 def test_window_is_small_again_after_a_pause():
@@ -90,12 +100,12 @@ def test_window_is_small_again_after_a_pause():
     assert link.longest_wait_ms < 2_000
 
 
-def test_cancellation_overtakes_all_grants_but_its_own():
+def test_cancellation_follows_a_grant_that_has_begun_and_replaces_one_that_waits():
     link = Link(SLOW)
     link.send(grant(2), grant(3), grant(4))
     link.send(cancel(3), cancel(2), cancel(1))
     link.finish()
-    assert link.events == [("cancel", 1), 2, ("cancel", 2), 3, ("cancel", 3), 4]
+    assert link.events == [("cancel", 3), ("cancel", 1), 2, ("cancel", 2), 4]
 
 
 def test_grants_of_an_ended_session_do_not_delay_those_of_the_next():
@@ -107,14 +117,14 @@ def test_grants_of_an_ended_session_do_not_delay_those_of_the_next():
 
 
 def test_client_that_confirms_nothing_gets_whole_messages():
-    sender = NoticeSender()
+    sender = NoticeSender(0)
     sender.add([grant(token, 10 * WINDOW_BYTES_MIN) for token in (1, 2, 3)])
     kinds = [message.kind for message in iter(lambda: sender.take(0), None)]
     assert kinds == ["job", "job", "job"]
 
 
 def test_confirmation_of_more_than_was_sent_opens_no_window():
-    sender = NoticeSender()
+    sender = NoticeSender(0)
     sender.on_received(GrantsReceived(1 << 50), 0)
     sender.add([grant(1)])
     messages = [*iter(lambda: sender.take(0), None)]

@@ -20,7 +20,7 @@ from quorker_core.raft.messages import (
     HeartbeatResponse,
     NodeId,
 )
-from quorker_core.raft.progress import ProgressState
+from quorker_core.raft.progress import LARGE_PROBE_BYTES, ProgressState
 from tests.support.raft_members import (
     accept,
     accept_all,
@@ -121,6 +121,24 @@ def test_lost_probe_is_repeated_after_a_heartbeat() -> None:
     beat_back(raft, 2)
     (again,) = appends(raft)
     assert (again.previous_index, len(again.entries)) == (1, 1)
+
+
+@pytest.mark.parametrize("is_lost", [False, True])
+def test_large_probe_is_repeated_without_its_entries(is_lost: bool) -> None:
+    """Each copy of a probe of 1 MiB cost a follower 42 seconds at 200 kbit/s."""
+    raft = settled_leader()
+    base = raft.last_index
+    raft.peer_unreachable(2)
+    raft.propose([bytes(LARGE_PROBE_BYTES)], 1)
+    (probe,) = appends(raft)
+    for number in (2, 3):
+        beat_back(raft, 2)
+        assert [(again.previous_index, again.entries) for again in appends(raft)] == [(base, ())]
+        raft.propose([b"a"], number)
+        assert appends(raft) == []
+    answer(raft, base if is_lost else base + 1, probe.flight)
+    indexes = [entry.index for sent in appends(raft) for entry in sent.entries]
+    assert indexes == [*range(base + (1 if is_lost else 2), base + 4)]
 
 
 def test_follower_with_a_matching_log_gets_appends_without_waiting() -> None:

@@ -50,7 +50,7 @@ class _Window:
         self._confirmed_bytes = 0
         self._grown_bytes = 0  # the window that the latest confirmation has earned
         self._recent = deque[tuple[int, int]]()  # when a confirmation came, and the bytes before it
-        # For each unconfirmed message: its end, when it was sent, and the unconfirmed bytes with it.
+        # For each unconfirmed message: its end, when it was sent, and the bytes then unconfirmed.
         self._unconfirmed = deque[tuple[int, int, int]]()
 
     def next_part_bytes(self, now_ms: int) -> int:

@@ -179,7 +179,8 @@ def test_story_has_the_true_duration_of_a_fault():
     pause = {"kind": "pause", "node": 2, "at": "200ms", "for": "600ms"}
     crash = {"kind": "crash", "node": 2, "at": "300ms", "for": "5s"}
     with warnings.catch_warnings(action="ignore"):  # Loading warns of the cut.
-        story = with_plan(pause, crash, crash | {"at": "400ms"}, chaos="1s").tell()
+        plan = [pause, crash, crash | {"at": "400ms"}]
+        story = run(tomllib.loads(ONE_JOB) | {"plan": plan, "chaos": "1s"}).tell()
     assert "Member 2 is frozen for 100 ms." in story
     assert "stays down for 700 ms." in story
     assert "The planned fault `crash` has no effect." in story
@@ -188,7 +189,9 @@ def test_story_has_the_true_duration_of_a_fault():
 
 def test_story_does_not_praise_a_guarantee_that_cannot_apply():
     scenario = replace(run("voters = 1").scenario, guarantees=("fenced",))
-    assert run(scenario).tell().endswith("Every guarantee held.\nThis run cannot test: fenced.")
+    story = run(scenario).tell()
+    assert "This run cannot test: fenced." in story
+    assert "Every guarantee held" not in story
 
 
 def test_outage_runs_from_the_first_unserved_call_to_the_next_success():
@@ -269,7 +272,7 @@ def test_calls_that_a_dead_client_cannot_make_count_as_an_outage():
     ("scenario", "warning"),
     [
         ('plan = [{ kind = "crash", target = "leader", at = "1ms", for = "9ms" }]', "no member led"),
-        ('voters = 1\nsometimes = ["fsync failed"]', "does not reach 'fsync failed'"),
+        ('voters = 1\nsometimes = ["fsync failed"]', "no run reaches 'fsync failed'"),
     ],
 )
 def test_check_fails_if_the_run_has_missed_its_subject(scenario, warning):

@@ -93,7 +93,7 @@ class Replies:
 
 def _violation(oracle: str, answer: Answer, told: str, truth: str) -> Violation:
     call = call_of(*answer.call)
-    problem = f"{answer.who} gets {told} for its {type(answer.command).__name__}, {call}, but {truth}"
+    problem = f"{answer.who} gets {told} for its {type(answer.command).__name__}, but {truth}"
     return Violation(oracle, problem, call=call, who=answer.who)
 
 

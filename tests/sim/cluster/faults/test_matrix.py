@@ -191,6 +191,9 @@ def test_fault_strikes_whom_it_names_for_as_long_as_it_says(on, kind):
     assert {*spans} in allowed
     for first, last in spans.values():
         assert first >= -symptoms.LATE_MS
+        if kind == "connection-drop":  # It lasts until the members have replaced the connection.
+            assert first < SLACK_MS < FAULT_MS < last
+            continue
         assert (first, last) == pytest.approx(span, abs=SLACK_MS) if span else last < FAULT_MS + SLACK_MS
 
 

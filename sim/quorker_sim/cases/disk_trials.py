@@ -111,7 +111,9 @@ class Trial:
         self._pause = 700
 
     def refused_snapshot(self) -> None:
+        """Fill the receiver's disk. Its log is one file, so that compaction makes no room."""
         self._fall_behind()
+        self._set_disk(segment_bytes=LARGE_SEGMENT)
         self._fault(F.FILE_FULL, 1_000, self._draw.between(100, 900), FOLLOWER, self._draw.below(400))
 
     # ------------------------------------------------------------------ slow and full disks

@@ -1,6 +1,5 @@
 """Plants bugs that make work on a narrow link endless, for `narrow_link_trials.py` to find."""
 
-# pyright: reportPrivateUsage=false
 from __future__ import annotations
 
 from typing import Final
@@ -18,9 +17,12 @@ def _take_whole(take_part: Original, sender: NoticeSender, _part_bytes: int) -> 
     return take_part(sender, WHOLE_BYTES)
 
 
-async def _write_whole_chunk(pipe: Argument, data: bytes) -> int:
-    await pipe._stream.send_all(data)
-    return len(data)
+async def _write_whole_chunk(write: Argument, pipe: object, data: bytes) -> int:
+    """Report no partial write, so that the timeout of one write covers the whole chunk."""
+    written = 0
+    while written < len(data):
+        written += await write(pipe, data[written:])
+    return written
 
 
 # fmt: off
@@ -37,7 +39,7 @@ NARROW_LINKS: Final = (
         instead(CLIENT, "_on_transferring", always(None)),
         oracles=ENDLESS, budget=5, case=trials.upload_on_a_narrow_link, known="quorker 0.11.0"),
     bug("real-member-drops-a-slow-connection", "A member closes a connection that takes less than a whole chunk in ten seconds.",
-        instead("quorker_transport.network.stream.StreamPipe", "write", _write_whole_chunk),
+        around("quorker_sim.real.devices.Socket", "write", _write_whole_chunk),
         oracles=ENDLESS, budget=5, case=trials.follower_on_a_narrow_link, known="quorker 0.11.0"),
 )
 # fmt: on

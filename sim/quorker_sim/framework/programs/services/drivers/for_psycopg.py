@@ -135,7 +135,7 @@ def _refuse_if_of_earlier_run(real: Any, connection: Any) -> None:
 # ---------------------------------------------------------------------- the package
 
 
-def patch_psycopg(psycopg: Any, patches: Patches, _: Relays) -> None:
+def patch_psycopg(psycopg: Any, patches: Patches, relays: Relays) -> None:
     if not hasattr(psycopg, "pq"):  # A user's fake has this name.
         return
     if not can_be_redirected(psycopg):
@@ -150,7 +150,7 @@ def patch_psycopg(psycopg: Any, patches: Patches, _: Relays) -> None:
     patches.set(psycopg.adapt.AdaptersMap, "_optimised", {})  # It would keep each copy of Django alive.
     patches.switch(psycopg.BaseConnection, "_cancel_gen", _cancel_steps)
     patches.switch(psycopg.BaseConnection, "_check_connection_ok", _refuse_if_of_earlier_run)
-    patches.wrap(psycopg.BaseConnection, "__del__", _warn_unless_killed)
+    patches.wrap(psycopg.BaseConnection, "__del__", partial(_warn_unless_killed, relays))
 
 
 def patch_pool(module: Any, patches: Patches, _: Relays) -> None:
@@ -178,8 +178,13 @@ def _cancel_steps(_: object, connection: Any, **__: object) -> Generator[tuple[i
             pass
 
 
-def _warn_unless_killed(real: Any, connection: Any) -> None:
-    if (process := current()) is None or not process.is_dead:
+def _warn_unless_killed(relays: Relays, real: Any, connection: Any) -> None:
+    """Ask the process that has opened the connection. Another one, or trio, may drop it last."""
+    if not hasattr(connection, "pgconn") or connection.closed:
+        return
+    host = next(each.val for each in connection.pgconn.info if each.keyword == b"host")
+    relay = relays.by_folder.get(os.fsdecode(host or b""))
+    if relay is None or not relay.process.is_dead:
         real(connection)
 
 

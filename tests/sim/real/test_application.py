@@ -9,6 +9,7 @@ from quorker.task_options import TaskOptions, UsingOptions
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.kernel import leases
 from quorker_core.jobs.levels import NEWEST
+from quorker_sim import NotTested, run
 from quorker_sim.cases.case import (
     ACTIONS,
     Fault,
@@ -23,7 +24,9 @@ from quorker_sim.cases.expansion import HISTORY, LEASES, PRODUCT, expand, expand
 from quorker_sim.cases.lease_situations import ROUND
 from quorker_sim.cases.real_stack import with_troubled_clients
 from quorker_sim.cases.replay import case_of, token_of
-from quorker_sim.real.application.calls import DURABLE_TASKS, PLAIN_TASKS, Features
+from quorker_sim.cases.scenario import Scenario, dump, parse
+from quorker_sim.real.application.actions import Actions
+from quorker_sim.real.application.calls import DURABLE_TASKS, PLAIN_TASKS, Features, TaskCall
 from quorker_sim.real.application.ledger import position_of
 from quorker_sim.real.application.tasks import declarations
 from quorker_sim.real.application.timeline import name_of
@@ -40,6 +43,7 @@ from tests.support.lone_store import LoneStore
 pytestmark = pytest.mark.slow
 
 GIVEN_BY_ACTIONS = {"after", "on", "batch"}  # They need another job: see `chain` and `batch`.
+OF_DJANGO = {"enqueue_on_commit"}  # It acts only inside `atomic`, and this application has no database.
 
 
 def test_seeds_generate_every_option_of_tasks_and_calls():
@@ -51,8 +55,8 @@ def test_seeds_generate_every_option_of_tasks_and_calls():
             call = features.call(f"call{number}", task)
             of_calls.update(call.using)
             pairs.update((call.is_durable, one, other) for one in call.options for other in call.options)
-    assert of_calls | GIVEN_BY_ACTIONS == UsingOptions.__optional_keys__
-    assert of_tasks | of_calls >= TaskOptions.__optional_keys__
+    assert of_calls | GIVEN_BY_ACTIONS | OF_DJANGO == UsingOptions.__optional_keys__
+    assert of_tasks | of_calls | OF_DJANGO >= TaskOptions.__optional_keys__
     assert {(True, "tenant", "ordered"), (True, "debounce", "ordered"), (False, "expires", "rate")} <= pairs
 
 
@@ -93,12 +97,14 @@ def test_operator_upgrades_and_replaces_members_while_snapshots_fail_and_a_disk_
     assert {"member added", "member removed", "snapshot failed"} <= {*report.sometimes}
 
 
-def test_real_stack_runs_thorough_checks_and_warns_that_it_skips_promptness_checks(monkeypatch):
+def test_real_stack_runs_thorough_checks_and_calls_promptness_not_tested(monkeypatch):
     checked = []
     monkeypatch.setattr("quorker_sim.real.log.require_invariants", lambda name, _: checked.append(name))
-    with pytest.warns(UserWarning, match="prompt: .* are skipped"):
-        assert run_case(using("enqueue", thorough=True, prompt=True)).violation is None
+    case = using("enqueue", thorough=True, prompt=True)
+    assert run_case(case).violation is None
     assert set(checked) == {"n1"}
+    with pytest.raises(NotTested, match="prompt: the checks of promptness cannot watch the real stack"):
+        run(parse(dump(Scenario("prompt", case)))).check()
 
 
 def first_violation(bug, case, seeds=30):
@@ -185,7 +191,8 @@ def test_wait_for_a_batch_ends_exactly_at_its_deadline():
     assert run_case(case).violation is None
 
 
-def test_oracle_predicts_the_states_of_delayed_jobs_across_an_upgrade_from_level_3(monkeypatch):
+@pytest.mark.parametrize("seed", range(4))
+def test_oracle_predicts_the_states_of_delayed_jobs_across_an_upgrade_from_level_3(seed, monkeypatch):
     """The raise adds `due_lt` to their current state, which a backup has only from then on."""
     on_entry, seen = AppWorkload.on_entry, []
 
@@ -195,9 +202,14 @@ def test_oracle_predicts_the_states_of_delayed_jobs_across_an_upgrade_from_level
         delayed = [store.jobs[job_id] for _, _, job_id in store.index.schedule]
         seen.extend((workload._ledger, position_of(store), job) for job in delayed if name_of(job))
 
+    async def enqueue_for_after_the_upgrade(actions):
+        await actions._enqueue(TaskCall(actions._name, "plain", using={"delay": 5}, options={"delay": 5}))
+
     monkeypatch.setattr(AppWorkload, "on_entry", remember)
+    monkeypatch.setattr(Actions, "enqueue", enqueue_for_after_the_upgrade)
     case = using(
-        "workflow", "workflow", "enqueue", seed=1, every_ms=10,
+        "enqueue", "workflow", "workflow", seed=seed, every_ms=10,
+        chaos_ns=4_000 * MS,  # The recovery sets the clocks ahead, so it must begin after the raise.
         jobs=JobsKnobs(clients=1, colocated=0, slots=4, supports=3),
         plan=(Fault(1_150 * MS, FaultKind.UPGRADE, MS, node=1),),
     )  # fmt: skip

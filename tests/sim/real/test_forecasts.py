@@ -94,12 +94,14 @@ def test_reserved_space_lets_a_member_restart_once_on_a_full_disk(seed):
     assert [each["outcome"] for each in result.calls()] == ["ok"]
 
 
-def test_disk_stays_full_when_its_member_restarts():
+@pytest.mark.parametrize(("second_kill", "is_sealed"), [(3.5, False), (4.5, True)])
+def test_disk_stays_full_when_its_member_restarts(second_kill, is_sealed):
+    """A start on an unsealed log needs a new segment, and the first restart used the reserve."""
     lines = [at(1, "full-disk", member=1, for_="9s")]
-    lines += [at(seconds, "kill", member=1, for_="1s") for seconds in (2, 4)]
+    lines += [at(seconds, "kill", member=1, for_="1s") for seconds in (2, second_kill)]
     result = run(file(*lines, at(6, "write", wait_for="2s"), at(12, "write"), members=1)).check()
     assert [each["outcome"] for each in result.calls()] == ["failed", "ok"]
-    assert "Member 1 cannot start, because its disk is full." in result.tell()
+    assert ("Member 1 cannot start, because its disk is full." not in result.tell()) == is_sealed
 
 
 @pytest.mark.parametrize(

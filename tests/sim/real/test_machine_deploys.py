@@ -91,7 +91,8 @@ async def until(condition, what):
 
 
 class Deploys:
-    def __init__(self, seed):
+    def __init__(self, seed, rejoin_if_empty=None):
+        self.rejoin_if_empty = rejoin_if_empty
         self.site = Site(Case(seed, jobs=JobsKnobs(), real=True, events_max=10**7), Trace(), JumpingClock())
         self.draw = Random(seed)
         self.version = 2 + seed % 2
@@ -134,6 +135,7 @@ class Deploys:
             machine=self.installed[node], cluster=CLUSTER, data_dir=DATA_DIR, node_id=node, members=MEMBERS,
             listen=MEMBERS[node], secret=SECRET, unix_socket=False, segment_bytes=SEGMENT_BYTES,
             reserve_bytes=0, low_bytes=0, history_database=process.history,
+            rejoin_if_empty=self.rejoin_if_empty,
         )  # fmt: skip
         async with open_node(config) as self.nodes[node]:
             await process.stopping.wait()
@@ -294,7 +296,7 @@ def test_new_cluster_without_one_member_warns_and_switches_when_it_comes(monkeyp
     monkeypatch.setattr(
         "quorker_transport.member.machine_versions.log.warning", lambda *words: warnings.append(words[0])
     )
-    Deploys(0).run(story)
+    Deploys(0, rejoin_if_empty=False).run(story)  # By default, a new cluster waits for all members.
     assert sum("needs all members" in each for each in warnings) == 1
 
 

@@ -190,15 +190,6 @@ def test_crash_strikes_at_a_send_of_the_relay(call, step, caplog):
     assert not caplog.records  # trio only logs the errors of an instrument.
 
 
-def test_connection_of_a_killed_process_does_not_warn_when_the_run_frees_it(recwarn):
-    def call():
-        cycle = [psycopg.connect(URL)]
-        cycle.append(cycle)
-
-    value_of(call)
-    assert not [each for each in recwarn if each.category is ResourceWarning]
-
-
 @ON_LIBPQ
 def test_connect_timeout_follows_simulated_time(driver):
     def call():

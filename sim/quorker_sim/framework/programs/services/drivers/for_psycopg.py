@@ -179,7 +179,7 @@ def _cancel_steps(_: object, connection: Any, **__: object) -> Generator[tuple[i
 
 
 def _warn_unless_killed(relays: Relays, real: Any, connection: Any) -> None:
-    """Ask the process that has opened the connection. Another one, or trio, may drop it last."""
+    """Ask the process that opened the connection. The end of a run closes its generators."""
     if not hasattr(connection, "pgconn") or connection.closed:
         return
     host = next(each.val for each in connection.pgconn.info if each.keyword == b"host")

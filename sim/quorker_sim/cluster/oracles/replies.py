@@ -20,6 +20,7 @@ from quorker_core.jobs.commands.outcome import ApplyResult, Reply
 from quorker_core.packing import Decoded, new_packer
 from quorker_core.session import ClientSession, SessionConfig, SessionState
 from quorker_core.session_terms import Resolve
+from quorker_sim.stories.foreign_text import JOB
 from quorker_sim.stories.words import format_result
 from quorker_sim.world.violation import Violation, call_of
 
@@ -94,7 +95,7 @@ class Replies:
 def _violation(oracle: str, answer: Answer, told: str, truth: str) -> Violation:
     call = call_of(*answer.call)
     problem = f"{answer.who} gets {told} for its {type(answer.command).__name__}, but {truth}"
-    return Violation(oracle, problem, call=call, who=answer.who)
+    return Violation(oracle, problem, call=call, who=answer.who, job=JOB.findall(problem))
 
 
 class CheckedSession(ClientSession):

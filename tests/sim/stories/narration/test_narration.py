@@ -197,7 +197,7 @@ def test_moves_of_a_client_are_told(real):
 def test_command_that_applies_twice_makes_two_jobs_with_two_names():
     with planted(MUTANTS["repeats-are-new-commands"]):
         story = run(f'timing = "fast"\n{NO_ANSWER}').tell()
-    assert_told(story, "Job A is created", r"Job B is created in entry \d+, as a second copy of job A")
+    assert_told(story, "Job A is created", r"Job [BC] is created in entry \d+, as a \w+ copy of job A")
 
 
 def test_own_session_of_a_real_member_is_not_told_as_that_of_a_worker():

@@ -20,6 +20,8 @@ from quorker.client.gateway import SubmitOne
 from quorker.client.operations import Operation
 from quorker.errors import JobNotFound
 from quorker.jobs import restore_job
+from quorker.recurring import why_stopped
+from quorker.schedules import find_recurring
 from quorker.values.checks import checked_option, shortened
 from quorker_core.errors import InvalidInput, QuorkerError, Rejected
 from quorker_core.jobs.capacity import LEAST_RETENTION, SETTINGS_KEY
@@ -41,6 +43,7 @@ from quorker_core.packing import Decoded
 
 States: TypeAlias = tuple[str, ...]
 Ending: TypeAlias = Literal["changed", "unchanged", "skipped", "failed"]
+SUSPENDED_REMEDY: Final = "start a member or a worker whose code declares it, or remove the schedule"
 
 
 @dataclass(frozen=True, slots=True)
@@ -184,6 +187,17 @@ def resume(actor: str, kind: Kind, name: str) -> Operation[bool]:
     kind.checked([name])
     change = _submit(kind, name, _PAUSE_COMMANDS[kind](name, False, "", ""))
     return audited(change, actor, f"Resume: {kind.noun} {name}", page_of(kind, name), is_change=bool)
+
+
+def why_still_stopped(kind: Kind, name: str) -> Operation[str]:
+    """Return why a recurring job starts no jobs although it is not paused, with the remedy. Return
+    "" if it runs, and for queues and workers."""
+    row = (yield from find_recurring(name)) if kind is kinds.RECURRING else None
+    if row is None:
+        return ""
+    if row.suspended:
+        return f"it is {why_stopped(row)}: {SUSPENDED_REMEDY}"
+    return f"it has stopped ({row.error}): set it again" if row.error else ""
 
 
 def trigger_recurring(actor: str, name: str) -> Operation[str]:

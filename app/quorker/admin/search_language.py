@@ -11,7 +11,7 @@ import re
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from datetime import UTC, datetime, time, timedelta, tzinfo
+from datetime import UTC, date, datetime, time, timedelta, tzinfo
 from typing import Any, Final
 from zoneinfo import ZoneInfo
 
@@ -189,15 +189,25 @@ def _longer(text: str, now_wt: int) -> int:
 def _instant(name: str, text: str, now_wt: int, zone: tzinfo) -> int:
     """Parse a time in a search, and return it as a wall time in milliseconds. The text can be `2h`
     for two hours ago, `13:30` for the most recent 13:30, `2026-12-09` or `2026-12-09T13:30`."""
+    if day := _compact_date(text):
+        raise InvalidInput(f"{name} is {text!r}, which can be a date or seconds: write {day} or {text}s")
     if (ago_wt := _ago(text, now_wt)) is not None:
         return ago_wt
     with suppress(ValueError):
-        clock = time.fromisoformat(text)
+        clock = time.fromisoformat(f"0{text}" if text[1:2] == ":" else text)
         today = datetime.combine(datetime.fromtimestamp(now_wt / 1000, clock.tzinfo or zone), clock)
         return _wall_ms(today - timedelta(days=_wall_ms(today, zone) > now_wt), zone)
     with suppress(ValueError):
         return _wall_ms(datetime.fromisoformat(text), zone)
     raise InvalidInput(f"{name} is {text!r}: write 2h for two hours ago, 13:30, or 2026-12-09T13:30 ({zone})")
+
+
+def _compact_date(text: str) -> date | None:
+    """Parse a date without hyphens, such as `20261209`, or return None."""
+    try:
+        return date.fromisoformat(text) if re.fullmatch("(19|20)[0-9]{6}", text) else None
+    except ValueError:
+        return None
 
 
 def _wall_ms(at: datetime, zone: tzinfo) -> int:
@@ -214,6 +224,12 @@ def with_term(text: str, name: str, value: str) -> str:
 def value_of(text: str, name: str) -> str:
     """Return the value that a search has for this name, or ""."""
     return next((value for found, value in terms_of(text) if found == name), "")
+
+
+def states_text(text: str) -> str:
+    """Return the states that a search names, as in `failed or deleted`, or ""."""
+    named = [each for name, value in terms_of(text) if name == "state" for each in value.lower().split(",")]
+    return " or ".join(dict.fromkeys(named))
 
 
 def terms_of(text: str) -> Iterator[tuple[str, str]]:

@@ -372,7 +372,12 @@ def _pause_outcome(
     changed = yield from apply(name)
     no_change = "it was paused already, its reason is replaced" if paused else "it was not paused"
     is_unused = kind is kinds.QUEUE and name not in known
-    remarks = ["" if changed else no_change, "no job is in this queue" if is_unused else ""]
+    stopped = "" if paused else (yield from changes.why_still_stopped(kind, name))
+    remarks = [
+        "" if changed else no_change,
+        stopped and f"but {stopped}",
+        "no job is in this queue" if is_unused else "",
+    ]
     more = {"name": name, "paused": paused, "changed": changed, "was_known": name in known}
     return ChangeResult(
         name,

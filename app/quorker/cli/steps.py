@@ -61,11 +61,14 @@ async def requeue_from(ids: Sequence[str], place: str, has_filters: bool, client
     """Requeue one job from a step. A dry run lists the records that would be dropped."""
     if len(ids) != 1 or has_filters:
         raise InvalidInput("--from-step takes one job id and no filters")
+    rows = await read(client, steps.steps_from(ids[0], place))
+    reused = steps.reused_signals(rows)
     if client.dry_run:
-        rows = await read(client, steps.steps_from(ids[0], place))
         print_rows(client.output, rows, STEP_COLUMNS)
         print_note(f"would run {count_text(len(rows), 'step')} again; repeat without --dry-run")
-        return
-    result = await write(client, steps.requeue_from(client.actor, ids[0], place))
-    document = [result.document()] if client.output == "json" else result.document()
-    print_result(client.output, document, f"{result.id}  requeued from {place}")
+    else:
+        result = await write(client, steps.requeue_from(client.actor, ids[0], place))
+        document = [result.document()] if client.output == "json" else result.document()
+        print_result(client.output, document, f"{result.id}  requeued from {place}")
+    if reused:
+        print_note(reused)

@@ -21,6 +21,12 @@ def test_search_terms_are_parsed_into_the_fields_of_a_job_search():
     assert search.created_from == NOW - 10_000
 
 
+def test_number_that_looks_like_a_date_is_not_taken_for_seconds():
+    with pytest.raises(InvalidInput, match="write 2027-01-04 or 20270104s"):
+        read_search("after:20270104", NOW)
+    assert read_search("after:31536000", 10**12).created_from == 10**12 - 31_536_000_000
+
+
 def test_single_word_searches_in_task_names():
     assert read_search("receipt", NOW).task == "*receipt*"
     assert read_search('"-mail"', NOW).task == "*-mail*"
@@ -40,6 +46,7 @@ def test_argument_terms_can_have_a_path():
     [
         ("2h", "2026-12-09T12:00"),
         ("13:30", "2026-12-09T13:30"),
+        ("9:30", "2026-12-09T09:30"),
         ("15:30", "2026-12-08T15:30"),
         ("2026-12-01", "2026-12-01T00:00"),
         ("2026-12-01T10:00+02:00", "2026-12-01T08:00"),

@@ -16,7 +16,7 @@ from quorker.admin import kinds, reads, steps
 from quorker.admin.editing import why_not
 from quorker.admin.retries import retry_page
 from quorker.admin.search import reached_wt, search_page, time_limit
-from quorker.admin.search_language import current_search, search_in_errors, value_of, with_term
+from quorker.admin.search_language import current_search, search_in_errors, states_text, value_of, with_term
 from quorker.dashboard.job_actions import ACTIONS, RESULTS, actions_for
 from quorker.dashboard.pages.rendering import ROWS, page, redirect
 from quorker.dashboard.pages.steps import TimeAxis, last_try_wt
@@ -41,6 +41,8 @@ from quorker_transport.clock import wall_ms
 JOBS_PER_PAGE: Final = 50
 SEARCH_SECONDS: Final = 0.5
 VALUES_SHOWN: Final = 8
+FACETS: Final = {"error": "exception", "queue": "queue"}
+"""Maps each property that is counted beside a search to the term that selects exactly one value."""
 CONTINUATIONS_MAX: Final = 1000  # A member lists at most this many continuations of a job.
 
 FRAME: Final = re.compile(r'^  File "(.*?)", line \d+', re.MULTILINE)
@@ -53,11 +55,12 @@ ENDINGS: Final = (SUCCEEDED, FAILED, DELETED, QUARANTINED)
 
 @dataclass(frozen=True, slots=True)
 class Facet:
-    """The most frequent values of the search term `name`, each with its number of jobs. `chosen` is
-    the value in the search, or "". If `is_complete` is false, only the newest jobs were counted.
-    `others` counts the values that are left out."""
+    """The most frequent values of the property `name`, each with its number of jobs. `chosen` is
+    the value of `term` in the search, or "". If `is_complete` is false, only the newest jobs were
+    counted. `others` counts the values that are left out."""
 
     name: str
+    term: str
     values: Sequence[tuple[str, int]]
     chosen: str
     is_complete: bool
@@ -76,7 +79,7 @@ async def search(request: SiteRequest) -> Response:
         rows, following = await request.run(
             search_page(wanted, JOBS_PER_PAGE, after, is_over=time_limit(SEARCH_SECONDS))
         )
-        facets = [await _facet(request, text, name) for name in ("error", "queue")]
+        facets = [await _facet(request, text, name) for name in FACETS]
         counts = await request.sources.counts.get(with_term(text, "", ""))
     except InvalidInput as error:
         return await render(
@@ -96,7 +99,7 @@ async def search(request: SiteRequest) -> Response:
         rows=rows,
         next=following,
         reached_wt=await request.run(reached_wt(wanted, following)) if has_stopped_early else 0,
-        state=value_of(text, "state").capitalize(),
+        state=states_text(text).capitalize(),
         actions=actions_for(*[row.state for row in rows]),
         sides=[facet for facet in facets if facet.values],
         total=counts.total if counts.is_complete else None,
@@ -112,9 +115,11 @@ async def _is_job_id(request: SiteRequest, text: str) -> bool:
 
 
 async def _facet(request: SiteRequest, text: str, name: str) -> Facet:
-    found = await request.sources.counts.get(with_term(text, name, ""))
+    term = FACETS[name]
+    found = await request.sources.counts.get(with_term(text, term, ""))
     shown = found.by[name].most_common(VALUES_SHOWN)
-    return Facet(name, shown, value_of(text, name), found.is_complete, len(found.by[name]) - len(shown))
+    others = len(found.by[name]) - len(shown)
+    return Facet(name, term, shown, value_of(text, term), found.is_complete, others)
 
 
 def _only_term(text: str, name: str, value: str) -> str:
@@ -176,9 +181,10 @@ async def _same_failures(request: SiteRequest, job: JobSummaryRow) -> tuple[str,
     count."""
     if not job.error or not is_searchable(job.error[0]):
         return "", None
-    alike = with_term(f"state:failed task:{job.task}", "error", job.error[0])
-    found = await request.sources.counts.get(alike)
-    others = found.total
+    of_task = f"state:failed task:{job.task}"
+    alike = with_term(of_task, "exception", job.error[0])
+    found = await request.sources.counts.get(of_task)
+    others = found.by["error"][job.error[0]]
     if job.state == FAILED:
         others = max(0, others - 1)  # The cached count may not include this job.
     return alike, others if found.is_complete else None

@@ -154,7 +154,7 @@ async def _failure_groups(request: SiteRequest, search: str) -> list[FailureGrou
         of_task = with_term(search, "task", task)
         found = await counts.get(of_task)
         groups += [
-            FailureGroup(task, error, jobs, found.is_complete, with_term(of_task, "error", error))
+            FailureGroup(task, error, jobs, found.is_complete, with_term(of_task, "exception", error))
             for error, jobs in found.by["error"].items()
             if is_searchable(error)
         ]

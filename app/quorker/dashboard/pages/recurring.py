@@ -78,6 +78,7 @@ async def show(request: SiteRequest) -> Response:
         last_states={row.id: await request.run(reads.job_state(row.last_job_id)) for row in rows},
         hours=[axis_start(now_wt) + hour * HOUR_MS for hour in (0, 6, 12, 18)],
         chosen=chosen,
+        suspended_remedy=changes.SUSPENDED_REMEDY,
         details=await _details(request, chosen, now_wt) if chosen else None,
         result=_result(request, chosen),
     )
@@ -111,6 +112,8 @@ def _result(request: SiteRequest, chosen: RecurringRow | None) -> str:
         return "Removed. Jobs that it has enqueued stay." if done == "remove" else ""
     if done == "trigger":
         return f"{chosen.id} has enqueued a job. Its next runs stay as they are."
+    if done == "pause" and not chosen.paused and chosen.suspended:
+        return f"Recurring job {chosen.id} is not paused, but it is suspended, so it still starts no jobs."
     return RECURRING_PAUSING.result(request, chosen.paused)
 
 

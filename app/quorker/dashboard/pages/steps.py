@@ -110,7 +110,7 @@ async def confirm_requeue(request: SiteRequest) -> Response:
     """List the steps that a requeue from the parameter `step` would run again."""
     job = await request.run(reads.job(request.path_params["job_id"]))
     rows = await request.sources.run_in_thread(steps.steps_from(job.id, request.parameter("step")))
-    return await page(request, "requeue_from.html", job=job, rows=rows)
+    return await page(request, "requeue_from.html", job=job, rows=rows, reused=steps.reused_signals(rows))
 
 
 async def requeue(request: SiteRequest) -> Response:

@@ -18,7 +18,7 @@ const NAMES = {
   longer: "in its state for at least: 10m",
   tz: "zone of the times: Europe/Berlin",
 };
-const COUNTED = ["state", "task", "queue", "tag", "error"];
+const COUNTED = ["state", "task", "queue", "tag", "error", "exception"];
 const VALUES = 10;
 const WAIT_MS = 120;
 
@@ -50,7 +50,9 @@ function term() {
 
 async function values({ name, part, before, after }) {
   const address = new URL("api/v1/counts", box.form.action);
-  address.search = new URLSearchParams({ by: name, part, q: withZone(`${before} ${after}`.trim()) });
+  // Errors are counted by their type, which only the term `exception` selects exactly.
+  const [by, exact] = ["error", "exception"].includes(name) ? ["error", "exception"] : [name, name];
+  address.search = new URLSearchParams({ by, part, q: withZone(`${before} ${after}`.trim()) });
   const answer = await fetch(address);
   if (!answer.ok) return [];
   const found = await answer.json();
@@ -58,7 +60,7 @@ async function values({ name, part, before, after }) {
   return found.counts.slice(0, VALUES).map(({ value, jobs }) => {
     const shown = name === "state" ? value.toLowerCase() : value;
     const written = /[\s"]/.test(shown) ? `"${shown.replaceAll('"', '""')}"` : shown;
-    return { text: `${name}:${written} `, shown, about: jobs.toLocaleString("en") + more };
+    return { text: `${exact}:${written} `, shown, about: jobs.toLocaleString("en") + more };
   });
 }
 

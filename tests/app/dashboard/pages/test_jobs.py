@@ -72,7 +72,7 @@ async def test_job_links_to_other_jobs_with_its_error(shop, open_dashboard, see)
             await finished(job)
         shown = see((await browser.get(f"/jobs/{jobs[0].id}")).text)
         assert "2 more jobs failed with it" in shown.text
-        (alike,) = [link for link in shown.links() if "error%3AValueError" in link]
+        (alike,) = [link for link in shown.links() if "exception%3AValueError" in link]
         listed = see((await browser.get(alike)).text)
         assert "3 failed jobs" in listed.text
         (requeue,) = [link for link in listed.links() if "/requeue?" in link]
@@ -159,7 +159,7 @@ async def test_sidebar_counts_the_matching_jobs_by_error_and_queue(shop, open_da
         assert "Error ValueError 3" in shown.text
         assert "Queue mail 3" in shown.text
         assert "3 failed jobs" in shown.text
-        (chosen,) = [link for link in shown.links() if "error%3AValueError" in link]
+        (chosen,) = [link for link in shown.links() if "exception%3AValueError" in link]
         assert "3 failed jobs" in see((await browser.get(chosen)).text).text
         assert "Queue mail 3 default 1" in see((await browser.get("/jobs")).text).text
 

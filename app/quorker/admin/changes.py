@@ -6,13 +6,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field, fields, replace
 from functools import partial
 from typing import Final, Literal, TypeAlias
 from urllib.parse import urlencode
 
 from quorker import batches, jobs
-from quorker.admin import kinds, reads
+from quorker.admin import continuations, kinds, reads
+from quorker.admin.continuations import Continuations
 from quorker.admin.kinds import Kind
 from quorker.admin.text import count_text
 from quorker.client.audit import audited
@@ -59,6 +60,7 @@ class ChangeResult:
     more: Mapping[str, object] = field(default_factory=dict[str, object])
     # The ids of the dependent jobs (continuations) that were restored with this job.
     also_changed: tuple[str, ...] = ()
+    continuations: Continuations = field(default_factory=Continuations)  # A delete changed these too.
 
     def document(self) -> Mapping[str, object]:
         return {"id": self.id, "ending": self.ending, "why": self.why, **self.more}
@@ -79,6 +81,10 @@ class JobVerb:
     done: str
     apply: Callable[[str, States], Operation[ChangeResult]] = field(compare=False)
     states: States = ()
+
+    @property
+    def deletes(self) -> bool:
+        return self.name in ("delete", "cancel")
 
     @property
     def title(self) -> str:
@@ -110,6 +116,17 @@ def _cancel(job_id: str, expected: States) -> Operation[ChangeResult]:
     return ChangeResult(job_id, "skipped", why)
 
 
+def _with_continuations(
+    delete: Callable[[str, States], Operation[ChangeResult]], job_id: str, expected: States
+) -> Operation[ChangeResult]:
+    """Delete or cancel a job, and add to the result what that does to its continuations."""
+    found = yield from continuations.of_jobs([job_id])
+    result = yield from delete(job_id, expected)
+    if result.ending != "changed":
+        return result
+    return replace(result, why=continuations.counted([found]).text(is_done=True), continuations=found)
+
+
 def _restore(job_id: str, expected: States) -> Operation[ChangeResult]:
     try:
         restored = yield from restore_job(job_id)
@@ -139,8 +156,8 @@ def _why_unchanged(job_id: str, expected: States) -> Operation[ChangeResult]:
 
 REQUEUE: Final = JobVerb("requeue", "requeued", partial(_apply, RequeueJob))
 RUN_NOW: Final = JobVerb("run now", "enqueued", partial(_apply, RequeueJob), (SCHEDULED, AWAITING))
-DELETE: Final = JobVerb("delete", "deleted", partial(_apply, DeleteJob))
-CANCEL: Final = JobVerb("cancel", "cancelled", _cancel, UNFINISHED)
+DELETE: Final = JobVerb("delete", "deleted", partial(_with_continuations, partial(_apply, DeleteJob)))
+CANCEL: Final = JobVerb("cancel", "cancelled", partial(_with_continuations, _cancel), UNFINISHED)
 RESTORE: Final = JobVerb("restore", "restored", _restore, (DELETED,))
 NOT_RESTORABLE: Final = ("parent_deleted", "key_held", "not_restorable", "unknown_queue")
 
@@ -255,6 +272,21 @@ def set_store_limits(actor: str, limits: Mapping[str, int]) -> Operation[None]:
     if (least_ms := limits.get(LEAST_RETENTION)) is not None:
         command = SetRangeInHash(SETTINGS_KEY, ((LEAST_RETENTION, str(least_ms)),))
         yield from submit_audited(actor, command, f"Set store limits: {LEAST_RETENTION}={least_ms}")
+
+
+def store_limits_loss(limits: Mapping[str, int]) -> Operation[str]:
+    """Return a warning if the store holds more than these limits allow, and otherwise ""."""
+    sizes = yield from reads.store_sizes()
+    if limits.get("max_jobs", sizes.jobs) < sizes.jobs:
+        held = count_text(sizes.jobs, "job")
+    elif limits.get("max_state_bytes", sizes.state_bytes) < sizes.state_bytes:
+        held = f"{sizes.state_bytes / 2**20:.1f} MiB"
+    else:
+        return ""
+    return (
+        f"the store holds {held}, which is above the new limit. It evicts finished jobs to make room, "
+        "which can delete them permanently, and then refuses new jobs"
+    )
 
 
 def check_limits(limits: Mapping[str, int], allowed: Callable[[str], tuple[int, int]]) -> None:

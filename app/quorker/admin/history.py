@@ -7,6 +7,7 @@ from typing import Final
 from quorker.admin import kinds, reads
 from quorker.admin.changes import check_limits, submit_audited
 from quorker.admin.rules import settings_text
+from quorker.admin.text import count_text
 from quorker.client.gateway import QueryRequest
 from quorker.client.operations import Operation
 from quorker.records import Page
@@ -35,6 +36,21 @@ def retention_rules(limit: int | None = None, after: str = "") -> Operation[Page
     start = reads.position(after)
     rules = sorted((yield from status()).rules, key=lambda rule: (rule.scope, rule.name))
     return reads.page_from(start, rules[start:], limit)
+
+
+def limit_loss(max_bytes: int | None, subject: str = "") -> Operation[str]:
+    """Return a warning if a limit of disk space deletes jobs at once, and otherwise "". `subject`
+    names the queue or task of a rule, as in `queue mail`. A rule of 0 bytes sets no limit."""
+    if max_bytes is None or (subject and not max_bytes):
+        return ""
+    found = yield from status()
+    if not found.jobs or found.bytes <= max_bytes:
+        return ""
+    held = f"the history has {count_text(found.jobs, 'finished job')} in {found.bytes / 2**20:.1f} MiB"
+    if not max_bytes:
+        return f"{held}. All of them are deleted at once, and cannot be restored"
+    oldest = f"oldest jobs of {subject}" if subject else "oldest jobs"
+    return f"{held}. The {oldest} that exceed {max_bytes / 2**20:g} MiB are deleted at once, and cannot be restored"
 
 
 def set_limits(actor: str, memory_jobs: int | None = None, max_bytes: int | None = None) -> Operation[None]:

@@ -8,7 +8,7 @@ from quorker.admin import history
 from quorker.admin.text import duration_text
 from quorker.cli.options import ClientOptions, command_group
 from quorker.cli.output import Fields, print_one
-from quorker.cli.resources import read, write_and_show
+from quorker.cli.resources import confirm_loss, read, write_and_show
 from quorker.cli.values import DurationOption, check_range, option
 from quorker.client.operations import Operation
 from quorker.values.checks import milliseconds
@@ -69,6 +69,7 @@ async def set_limits(
     if max_mib is None and memory_jobs is None:
         raise InvalidInput("no limit was given: give --max-mib or --memory-jobs")
     limits = _checked("--memory-jobs", memory_jobs), _checked("--max-mib", max_mib, 2**20)
+    await confirm_loss(client, history.limit_loss(limits[1]))
     await _change(client, history.set_limits(client.actor, *limits))
 
 
@@ -91,6 +92,7 @@ async def retain(
     if keep is None and max_mib is None:
         raise InvalidInput("no limit was given: give --keep or --max-mib")
     limits = None if keep is None else milliseconds(keep, "--keep"), _checked("--max-mib", max_mib, 2**20)
+    await confirm_loss(client, history.limit_loss(limits[1], f"{scope} {name}"))
     await _change(client, history.set_retention(client.actor, scope, name, *limits))
 
 

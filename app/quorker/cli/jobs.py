@@ -14,6 +14,7 @@ from cyclopts import Parameter
 from quorker.admin import kinds, reads
 from quorker.admin.bulk import change_jobs, found_states, keys_of, rechecking
 from quorker.admin.changes import CANCEL, DELETE, REQUEUE, RESTORE, JobVerb, States
+from quorker.admin.continuations import count_for_jobs
 from quorker.admin.reads import run
 from quorker.admin.retries import RetryGroup, retry_groups
 from quorker.admin.rows import JobView
@@ -346,7 +347,7 @@ async def change(
         return
     _require_filters(verb, which, states, limit)
     rows, _ = await read(client, search_page(search, limit or EVERYTHING))
-    if is_confirmed(client, JOBS, verb.name, rows):
+    if is_confirmed(client, JOBS, verb.name, rows, await _side_effects(client, verb, rows)):
         await _change(client, verb, found_states(rows), search.text, keys_of(rows))
 
 
@@ -382,6 +383,14 @@ async def _change(
     )
 
 
+async def _side_effects(client: ChangeOptions, verb: JobVerb, rows: Sequence[JobSummaryRow]) -> str:
+    """Return the part of the question that names the other jobs that a change affects."""
+    if not verb.deletes or not rows or (client.yes and not client.dry_run):
+        return ""
+    others = (await read(client, count_for_jobs([row.id for row in rows]))).text()
+    return others and f", which {others}"
+
+
 async def _show_named(verb: JobVerb, names: Sequence[str], search: JobSearch, client: ChangeOptions) -> None:
     async with client.connect() as connection:
         await note_machine(connection)
@@ -389,7 +398,7 @@ async def _show_named(verb: JobVerb, names: Sequence[str], search: JobSearch, cl
         rows = [row for row in found.values() if row is not None]
         in_state = [row for row in rows if not search.states or row.state in search.states]
         matches = [row for row in in_state if await run(connection, search.matches_failure(row))]
-    is_confirmed(client, JOBS, verb.name, matches)
+    is_confirmed(client, JOBS, verb.name, matches, await _side_effects(client, verb, matches))
     if len(rows) < len(names):
         raise QuorkerError(f"unknown: {', '.join(name for name, row in found.items() if row is None)}")
 

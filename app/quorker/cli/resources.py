@@ -15,7 +15,7 @@ import trio
 from cyclopts import App as Program
 
 from quorker.admin import changes, kinds, reads
-from quorker.admin.bulk import Change, change_all
+from quorker.admin.bulk import Change, change_all, continuations_of
 from quorker.admin.changes import ChangeResult
 from quorker.admin.kinds import Kind
 from quorker.admin.reads import run
@@ -216,10 +216,20 @@ def is_confirmed(
         return True
     if not sys.stdin.isatty():
         raise InvalidInput(f"this would {what}: repeat with --yes, or with --dry-run to see them")
-    print(f"{what}? [y/N] ", end="", file=sys.stderr, flush=True)
+    _ask(what)
+    return True
+
+
+async def confirm_loss(client: ClientOptions, find_loss: Operation[str]) -> None:
+    """In a terminal, ask before a setting deletes jobs. Raises `QuorkerError` after a no."""
+    if sys.stdin.isatty() and (loss := await read(client, find_loss)):
+        _ask(f"{loss}. Continue")
+
+
+def _ask(question: str) -> None:
+    print(f"{question}? [y/N] ", end="", file=sys.stderr, flush=True)
     if sys.stdin.readline().strip().lower() not in ("y", "yes"):
         raise QuorkerError("nothing was changed")
-    return True
 
 
 Apply: TypeAlias = Callable[[Connection, Callable[[ChangeResult], None]], Awaitable[object]]
@@ -300,7 +310,10 @@ def _print_results(resource: Resource[T], done: str, results: list[ChangeResult]
     if not results:
         print(f"no {resource.kind.noun} matches")
     elif not are_named:
-        print(f"{done} {count_text(len(results) - len(shown), resource.kind.noun)}")
+        others = continuations_of(results).text(is_done=True)
+        print(
+            f"{done} {count_text(len(results) - len(shown), resource.kind.noun)}{others and f', and {others}'}"
+        )
 
 
 # Changes by name or pattern ---------------------------------------------------------------------

@@ -22,6 +22,7 @@ LimitName: TypeAlias = Annotated[
     str, option("A key such as export/acme, or a task or group such as export for each of its keys.")
 ]
 Concurrency: TypeAlias = Annotated[int | None, option("Jobs that may run at a time.")]
+Only: TypeAlias = Annotated[str | None, option("Remove only this setting, such as concurrency.")]
 
 
 async def _set(client: ClientOptions, kind: Kind, name: str, **settings: object) -> None:
@@ -36,10 +37,14 @@ async def _set(client: ClientOptions, kind: Kind, name: str, **settings: object)
         print_note(warning)
 
 
-async def _reset(client: ClientOptions, kind: Kind, name: str) -> None:
-    change = rules.reset_rule(client.actor, kind, name)
+async def _reset(client: ClientOptions, kind: Kind, name: str, only: str | None) -> None:
+    if only is None:
+        change = rules.reset_rule(client.actor, kind, name)
+    else:
+        change = rules.set_rule(client.actor, kind, name, {}, [only.replace("-", "_")])
     changed = await write(client, change)
-    text = f"{kind.noun} {name}: {'its rule is removed' if changed else 'it has no rule'}"
+    what = only or "rule"
+    text = f"{kind.noun} {name}: {f'its {what} is removed' if changed else f'it has no {what}'}"
     print_result(client.output, {"id": name, "changed": changed}, text)
 
 
@@ -62,9 +67,9 @@ tenant_program = command_group("tenant")
 add_list_command(
     tenant_program,
     "ls",
-    rules.tenants,
+    rules.tenants_and_defaults,
     TENANT_COLUMNS,
-    "List the tenants that have unfinished jobs or a rule.\n\n"
+    "List the tenants that have unfinished jobs or a rule. The tenant * has the defaults.\n\n"
     "WAITING counts the jobs that have never started. OLDEST is the longest wait of a ready job.",
 )
 
@@ -93,9 +98,11 @@ async def set_tenant(
 
 
 @tenant_program.command(name="reset")
-async def reset_tenant(name: TenantName, /, *, client: ClientOptions = ClientOptions()) -> None:
+async def reset_tenant(
+    name: TenantName, /, *, only: Only = None, client: ClientOptions = ClientOptions()
+) -> None:
     """Remove the rule of a tenant, so that the defaults apply."""
-    await _reset(client, rules.TENANT, name)
+    await _reset(client, rules.TENANT, name, only)
 
 
 # Limits -----------------------------------------------------------------------------------------
@@ -177,6 +184,8 @@ async def resume(name: LimitName, /, *, client: ClientOptions = ClientOptions())
 
 
 @limit_program.command(name="reset")
-async def reset_limit(name: LimitName, /, *, client: ClientOptions = ClientOptions()) -> None:
+async def reset_limit(
+    name: LimitName, /, *, only: Only = None, client: ClientOptions = ClientOptions()
+) -> None:
     """Remove a rule and its pause, so that the limits in the code apply again."""
-    await _reset(client, rules.LIMIT, name)
+    await _reset(client, rules.LIMIT, name, only)

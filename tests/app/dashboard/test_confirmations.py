@@ -1,5 +1,7 @@
 """A confirmation names all that will change, and the answer says what did."""
 
+import io
+import json
 import shlex
 from contextlib import asynccontextmanager, suppress
 from types import SimpleNamespace
@@ -8,9 +10,10 @@ import pytest
 import trio
 
 from quorker import NO_RETRY, JobFailed, current_job
-from quorker.admin import reads
+from quorker.admin import continuations, history, reads, rules
 from quorker.cli import main
 from quorker_core.jobs.schedules.commands import SuspendRecurring
+from quorker_jepsen_like.waiting import poll
 from tests.app.dashboard.conftest import Seen, dashboard_of
 
 pytestmark = [pytest.mark.trio, pytest.mark.slow]
@@ -29,10 +32,10 @@ def open_cluster(shop, tmp_path, capsys):
         async def text(path):
             return Seen((await browser.get(path)).text).text
 
-        async def run(line):
+        async def run(line, expected=0):
             code = await trio.to_thread.run_sync(main, [*shlex.split(line), "--address", node.address])
             printed = capsys.readouterr()
-            assert code == 0, printed
+            assert code == expected, printed
             return printed.out + printed.err
 
         async with (
@@ -107,3 +110,98 @@ async def test_resume_says_that_a_schedule_is_suspended(shop, open_cluster, pres
         shown = await press(cluster.browser, "/recurring/resume", name="nightly")
         assert "is not paused, but it is suspended" in shown
         assert remedy in shown
+
+
+# Continuations ----------------------------------------------------------------------------------
+
+
+async def chains(shop, count):
+    """Failed jobs, each with a continuation that has a continuation of its own."""
+    welcome = shop.tasks["welcome"]
+    parents = [await failed(await shop.tasks["receipt"].aenqueue(number)) for number in range(count)]
+    for parent in parents:
+        await welcome.using(after=await welcome.using(after=parent).aenqueue(1)).aenqueue(2)
+    return parents
+
+
+async def test_command_line_names_the_continuations_of_deleted_jobs(shop, open_cluster):
+    async with open_cluster() as cluster:
+        first, *_ = await chains(shop, 3)
+        cleanup = await shop.tasks["welcome"].using(after=first, on="deleted").aenqueue(3)
+        asked = await cluster.run("job delete --state failed", 2)
+        assert "delete 3 jobs, which also deletes 6 continuations and starts 1 continuation:" in asked
+        assert "7 jobs;" in await cluster.run("job cancel --state awaiting --dry-run")
+        done = await cluster.run(f"job delete {first.id}")
+        assert "deleted: also deleted 2 continuations and started 1 continuation" in done
+        await cleanup.aresult(timeout=60)
+        done = await cluster.run("job delete --state failed --yes")
+        assert done == "deleted 2 jobs, and also deleted 4 continuations\n"
+        assert len(json.loads(await cluster.run("job ls --state deleted -o json"))) == 9
+        assert "2 jobs (also deleted 4 continuations)" in await cluster.run("audit")
+
+
+async def test_purge_names_continuations_and_admits_an_incomplete_count(shop, open_cluster, monkeypatch):
+    welcome = shop.tasks["welcome"]
+    async with open_cluster() as cluster:
+        for number in range(3):
+            await welcome.using(after=await welcome.using(queue="idle").aenqueue(number)).aenqueue(number)
+        assert "which also deletes 3 continuations" in await cluster.run("queue purge idle", 2)
+        monkeypatch.setattr(continuations, "EXAMINED_MAX", 2)
+        assert "which also deletes at least 2 continuations" in await cluster.run("queue purge idle", 2)
+
+
+# Settings ---------------------------------------------------------------------------------------
+
+
+async def fill_history(shop, cluster):
+    await cluster.run("history set --memory-jobs 0")
+
+    async def on_disk():
+        jobs = await shop.aenqueue_many([shop.tasks["welcome"].call(number) for number in range(20)])
+        for job in jobs:
+            await job.aresult(timeout=60)
+        return await jobs_on_disk(cluster) or None
+
+    await poll(on_disk, "jobs are in the history", 60)
+
+
+async def jobs_on_disk(cluster):
+    return (await reads.run(cluster.connection, history.status())).jobs
+
+
+async def test_terminal_asks_before_a_setting_deletes_jobs(shop, open_cluster, monkeypatch):
+    def answer(text):
+        terminal = io.StringIO(text)
+        terminal.isatty = lambda: True
+        monkeypatch.setattr("sys.stdin", terminal)
+
+    async with open_cluster() as cluster:
+        await fill_history(shop, cluster)
+        await chains(shop, 1)
+        answer("n\nn\n")
+        assert "?" not in await cluster.run("history set --max-mib 5")
+        assert "All of them are deleted at once" in await cluster.run("history set --max-mib 0", 1)
+        assert "jobs, which is above the new limit" in await cluster.run("store set --max-jobs 2", 1)
+        assert await jobs_on_disk(cluster) > 0
+        answer("y\n")
+        assert "of 0 MiB" in await cluster.run("history set --max-mib 0")
+
+
+async def test_command_line_lists_the_defaults_of_tenants_and_removes_one_setting(shop, open_cluster):
+    async with open_cluster() as cluster:
+        for name in ("*", "a", "b"):
+            await cluster.run(f"tenant set '{name}' --concurrency 2 --waiting-max 5")
+        names = []
+        after = ""
+        while after or not names:
+            page = await reads.run(cluster.connection, rules.tenants_and_defaults(1, after))
+            names += [row.name for row in page]
+            after = page.after
+        assert names == ["*", "a", "b"]
+        assert "its waiting-max is removed" in await cluster.run("tenant reset '*' --only waiting-max")
+        defaults = json.loads(await cluster.run("tenant ls -o json"))[0]
+        assert (defaults["name"], defaults["concurrency"], defaults["waiting_max"]) == ("*", 2, None)
+        await cluster.run("limit set export --concurrency 2 --rate 2/s --burst 5")
+        await cluster.run("limit reset export --only rate")
+        assert (await cluster.run("limit rules")).split()[-5:] == ["export", "2", "-", "-", "no"]
+        assert "name concurrency, rate" in await cluster.run("limit reset export --only weight", 2)

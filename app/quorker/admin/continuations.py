@@ -1,0 +1,108 @@
+"""Finds the continuations that a delete changes, for its confirmation and its answer.
+
+When a job is deleted, the store deletes the jobs that wait for its success or failure, and the jobs
+that wait for those in turn. It starts the jobs that wait for its deletion or for any end. The reply
+to a delete mentions none of this, so the continuations are read before the delete.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass
+from typing import Final
+
+from quorker.admin import reads
+from quorker.admin.search import JobSearch, search_page
+from quorker.client.operations import Operation
+from quorker_core.jobs.records.lifecycle import AWAITING, CONDITIONS, DELETED
+
+EXAMINED_MAX: Final = 1000  # A member also lists at most this many continuations of a job.
+
+
+@dataclass(frozen=True, slots=True)
+class ContinuationCounts:
+    """Counts the continuations that a delete deletes and starts. If `is_complete` is false, there
+    may be more."""
+
+    deleted: int = 0
+    started: int = 0
+    is_complete: bool = True
+
+    def __add__(self, other: ContinuationCounts) -> ContinuationCounts:
+        is_complete = self.is_complete and other.is_complete
+        return ContinuationCounts(self.deleted + other.deleted, self.started + other.started, is_complete)
+
+    def text(self, *, is_done: bool = False) -> str:
+        """Return text such as `also deletes 3 continuations`, or "" if no other job changes."""
+        verbs = ("deleted", "started") if is_done else ("deletes", "starts")
+        least = "" if self.is_complete else "at least "
+        parts = [
+            f"{verb} {least}{count:,} continuation{'' if count == 1 else 's'}"
+            for verb, count in zip(verbs, (self.deleted, self.started), strict=True)
+            if count
+        ]
+        if parts:
+            return f"also {' and '.join(parts)}"
+        return "" if self.is_complete else f"also {' or '.join(verbs)} their continuations, if any"
+
+
+@dataclass(frozen=True, slots=True)
+class Continuations:
+    """Holds the ids of the continuations that a delete deletes and starts."""
+
+    deleted: frozenset[str] = frozenset()
+    started: frozenset[str] = frozenset()
+    is_complete: bool = True
+
+
+def counted(found: Collection[Continuations], selected: Collection[str] = ()) -> ContinuationCounts:
+    """Count each continuation once, and leave out the jobs that the user has `selected`."""
+    deleted = {job_id for each in found for job_id in each.deleted}.difference(selected)
+    started = {job_id for each in found for job_id in each.started}.difference(selected)
+    return ContinuationCounts(len(deleted), len(started), all(each.is_complete for each in found))
+
+
+def of_jobs(ids: Iterable[str]) -> Operation[Continuations]:
+    """Return the continuations that change if these jobs are deleted."""
+    deleted = set[str]()
+    started = set[str]()
+    is_complete = True
+    pending = deque((job_id, False) for job_id in ids)
+    for _ in range(2 * EXAMINED_MAX):
+        if not pending:
+            break
+        job_id, is_continuation = pending.popleft()
+        job = yield from reads.find_job(job_id, "local")
+        if job is None:
+            continue
+        if is_continuation and DELETED in CONDITIONS.get(str(job.data.get("on")), ()):
+            started.add(job_id)
+            continue
+        if is_continuation:
+            deleted.add(job_id)
+        is_complete &= len(job.continuations) < EXAMINED_MAX
+        pending.extendleft((each, True) for each in job.continuations if each not in deleted)
+    return Continuations(frozenset(deleted), frozenset(started), is_complete and not pending)
+
+
+def count_for_jobs(ids: Collection[str]) -> Operation[ContinuationCounts]:
+    """Count the other jobs that change if these jobs are deleted."""
+    if not (yield from _has_awaiting_jobs()):
+        return ContinuationCounts()
+    return counted([(yield from of_jobs(ids))], ids)
+
+
+def count_for_search(search: JobSearch, total: int) -> Operation[ContinuationCounts]:
+    """Count the other jobs that change if the `total` matches of a search are deleted."""
+    if not total or not (yield from _has_awaiting_jobs()):
+        return ContinuationCounts()
+    rows, after = yield from search_page(search, min(total, EXAMINED_MAX))
+    found = yield from count_for_jobs([row.id for row in rows])
+    if after and AWAITING in search.states:  # The continuations may be among the unread matches.
+        return ContinuationCounts(is_complete=False)
+    return found + ContinuationCounts(is_complete=not after)
+
+
+def _has_awaiting_jobs() -> Operation[bool]:
+    return bool((yield from reads.state_counts()).get(AWAITING))

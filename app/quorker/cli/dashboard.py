@@ -43,7 +43,7 @@ async def dashboard(
     Without --token-file, each start makes a new token. On a terminal, the command prints a link
     that logs you in. Otherwise it prints the path of a private file with the token.
 
-    A login lasts 12 hours, and changing the token logs all users out. If a proxy sends
+    A login lasts 12 hours, and a restart of the dashboard logs all users out. If a proxy sends
     `X-Forwarded-Proto: https`, the login cookie is `Secure`.
 
     Pages and searches use the time zone of your browser, or UTC without JavaScript. Exports and the
@@ -82,7 +82,7 @@ def pages_at(listen: str, token_file: Path | None, listen_option: str, path_pref
         from quorker.dashboard.serving import serve
 
         endpoint = parse_endpoint(listen, what=listen_option, listening=True)
-        access = None if token_file is None else Access(read_token(token_file))
+        access = None if token_file is None else Access(read_token(token_file), endpoint.port)
         prefix = checked_prefix(path_prefix, "the path prefix of the dashboard")
 
         async def serve_there(

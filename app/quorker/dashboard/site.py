@@ -8,14 +8,14 @@ from starlette.applications import Starlette
 from starlette.exceptions import HTTPException
 from starlette.middleware import Middleware
 from starlette.requests import Request
-from starlette.responses import Response
+from starlette.responses import RedirectResponse, Response
 from starlette.routing import Mount, Route
 from starlette.staticfiles import StaticFiles
 
 from quorker.client.gateway import OpensClients
 from quorker.dashboard.api.endpoints import make_api
 from quorker.dashboard.forms import read_form
-from quorker.dashboard.guard import Access, Guard
+from quorker.dashboard.guard import Access, Guard, page_after_login
 from quorker.dashboard.pages import (
     backups,
     batches,
@@ -32,7 +32,6 @@ from quorker.dashboard.pages import (
     workers,
 )
 from quorker.dashboard.pages.rendering import bare_page, redirect
-from quorker.dashboard.proxies import root_of
 from quorker.dashboard.routing import SiteRequest, route, status_of
 from quorker.dashboard.shared_answers import SharedAnswers
 from quorker.dashboard.sources import Sources
@@ -78,17 +77,16 @@ def make_site(clients: OpensClients, connection: Connection, access: Access | No
 
 def _login_routes(access: Access) -> list[Route]:
     async def show_form(request: SiteRequest) -> Response:
-        return await bare_page(request, "login.html", error="")
+        return await bare_page(request, "login.html", error="", wanted=request.parameter("next"))
 
     async def log_in(request: SiteRequest) -> Response:
         if not access.is_token((await read_form(request)).get("token", "")):
-            return await bare_page(request, "login.html", 403, error="This is not the token.")
-        return access.log_in(request, redirect(request, "/"))
+            wanted = request.parameter("next")
+            return await bare_page(request, "login.html", 403, error="This is not the token.", wanted=wanted)
+        return access.log_in(request, RedirectResponse(page_after_login(request), 303))
 
     async def log_out(request: SiteRequest) -> Response:
-        response = redirect(request, "/login")
-        response.delete_cookie(access.cookie_name, root_of(request) or "/")
-        return response
+        return access.log_out(request, redirect(request, "/login"))
 
     return [route("/login", get=show_form, post=log_in), route("/logout", post=log_out)]
 

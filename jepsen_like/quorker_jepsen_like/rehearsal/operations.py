@@ -289,7 +289,7 @@ async def make_staging_cluster(operator: Operator) -> None:
 
 @procedure("operate/backup.md#schedule-and-monitor-backups", "runbook.md#backup_old")
 async def renew_old_backup(operator: Operator) -> None:
-    await operator.run("quorker backup nightly.backup --no-history --warn-after 1s", BACKED_UP)
+    await operator.run("quorker backup nightly.backup --warn-after 1s", BACKED_UP)
     await operator.wait_finding("backup_old")
     await operator.follow("quorker backup", "--warn-after 8d", says=BACKED_UP, FILE="nightly.backup")
     await operator.wait_finding("backup_old", is_reported=False)

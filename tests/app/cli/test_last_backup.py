@@ -37,7 +37,12 @@ async def test_status_shows_the_last_backup_and_the_cluster_keeps_its_warning_ag
         return json.loads(capsys.readouterr().out)["last_backup"]
 
     assert await run(node, "backup stale.backup --stale") == EXIT_OK
+    assert await run(node, "backup small.backup --no-history") == EXIT_OK
     assert await shown() is None
+    await run(node, "audit")
+    audited = capsys.readouterr().out
+    assert "Download: stale backup from member 1" in audited
+    assert "Download: backup without the history from member 1" in audited
     assert await run(node, "backup a.backup --verify") == EXIT_OK
     first = await shown()
     assert (first["bytes"], first["warn_after_ms"]) == (

@@ -8,6 +8,7 @@ import pytest
 
 from quorker.dashboard.guard import Access, read_token
 from quorker_core.errors import ConfigurationError
+from tests.support.local_cluster import local_cluster
 
 TOKEN = "a token of the shop"
 
@@ -61,7 +62,7 @@ async def test_token_is_needed_for_every_page(open_dashboard, see):
         own = {"Origin": str(browser.base_url).rstrip("/")}
         for path in ("/", "/jobs", "/jobs/x", "/cluster", "/nothing", "/loginx"):
             answer = await browser.get(path)
-            assert (answer.status_code, answer.headers["location"]) == (303, "/login")
+            assert (answer.status_code, answer.headers["location"].partition("?")[0]) == (303, "/login")
         assert "Overview" not in see((await browser.get("/login")).text).text
         wrong = await browser.post("/login", data={"token": "a guess"}, headers=own)
         assert wrong.status_code == 403
@@ -75,11 +76,11 @@ async def test_token_is_needed_for_every_page(open_dashboard, see):
         assert (await browser.get("/")).headers["location"] == "/login"
 
 
-def test_login_expires_and_is_valid_only_with_the_token_that_it_was_created_with(monkeypatch):
+def test_login_expires_and_is_valid_only_in_the_dashboard_that_began_it(monkeypatch):
     access = Access(TOKEN)
     login = access.new_login()
     assert access.is_login(login)
-    assert not Access("another token").is_login(login)
+    assert not Access(TOKEN).is_login(login)
     for forged in ("", ".", "x.y", "9" + login, login[:-1], "é"):
         assert not access.is_login(forged)
     now = time.time()
@@ -109,3 +110,54 @@ async def test_link_with_the_token_logs_in_and_leaves_no_token_in_the_address(op
 
 def test_dashboards_on_one_host_do_not_share_a_cookie():
     assert Access(TOKEN).cookie_name != Access("the token of another shop").cookie_name
+    assert Access(TOKEN, 7790).cookie_name != Access(TOKEN, 7791).cookie_name
+
+
+async def log_in(browser):
+    """Return the headers of a new login, which the browser itself forgets."""
+    answer = await browser.get("/", params={"token": TOKEN})
+    browser.cookies.clear()
+    return {"Cookie": answer.headers["set-cookie"].partition(";")[0], "Sec-Fetch-Site": "same-origin"}
+
+
+@pytest.mark.trio
+async def test_logging_out_ends_all_copies_of_the_cookie_and_no_other_login(open_dashboard):
+    async with open_dashboard(TOKEN, workers=0) as browser:
+        ann = await log_in(browser)
+        bob = await log_in(browser)
+        async with browser.stream("GET", "/api/v1/events", headers=ann) as events:
+            assert events.status_code == 200
+            await browser.post("/logout", headers=ann)
+            await events.aread()  # The stream ends.
+        assert (await browser.get("/", headers=ann)).headers["location"] == "/login"
+        assert (await browser.post("/cluster/backup", headers=ann)).headers["location"] == "/login"
+        assert (await browser.post("/api/v1/queues/mail/pause", headers=ann)).status_code == 401
+        assert (await browser.get("/", headers=bob)).status_code == 200
+        await browser.get("/", params={"token": TOKEN}, headers=bob)  # This replaces Bob's cookie.
+        assert (await browser.get("/", headers=bob)).headers["location"] == "/login"
+
+
+@pytest.mark.slow
+@pytest.mark.trio
+async def test_logging_in_and_out_needs_no_member(tmp_path, open_dashboard_of):
+    async with local_cluster(tmp_path, 1) as cluster:
+        member = await cluster.elect(1)
+        async with open_dashboard_of(member.address, token=TOKEN) as browser:
+            await cluster.stop(1)
+            login = await log_in(browser)
+            assert (await browser.get("/nothing", headers=login)).status_code == 404
+            assert (await browser.post("/logout", headers=login)).status_code == 303
+            assert (await browser.get("/", headers=login)).headers["location"] == "/login"
+
+
+@pytest.mark.trio
+async def test_login_leads_to_the_page_that_was_asked_for_but_not_to_another_site(open_dashboard, see):
+    own = {"Sec-Fetch-Site": "same-origin"}
+    async with open_dashboard(TOKEN, workers=0) as browser:
+        form = await browser.get("/jobs?q=state%3Afailed&token=old", follow_redirects=True)
+        (action,) = [attrs["action"] for _, attrs in see(form.text).tags if attrs.get("class") == "ask"]
+        answer = await browser.post(action, data={"token": TOKEN}, headers=own)
+        assert answer.headers["location"] == "/jobs?q=state%3Afailed"
+        for wanted in ("//shop.example", "/\\shop.example", "https://shop.example", "/a/%2e%2e/../b"):
+            answer = await browser.post("/login", params={"next": wanted}, data={"token": TOKEN}, headers=own)
+            assert answer.headers["location"] == "/"

@@ -116,6 +116,36 @@ async def test_dashboard_works_behind_nginx_with_tls_and_a_prefix(open_dashboard
         assert (await browser.get("/jobs/")).headers["location"] == "/jobs/login"
 
 
+@pytest.mark.skipif(NGINX is None, reason="needs nginx")
+@pytest.mark.trio
+async def test_browser_logs_in_and_out_behind_nginx_with_tls(open_dashboard, open_chromium, tmp_path):
+    location = re.search(r"(?s)```nginx(.*?)```", GUIDE.read_text())[1]
+    async with (
+        open_dashboard(TOKEN, workers=0, prefix="/quorker") as direct,
+        nginx(tmp_path, location.replace("7790", str(direct.base_url.port))) as second_profile,
+        open_chromium() as page,
+    ):
+        queues = f"{second_profile.base_url}/quorker/queues"
+        asks_for_token = "document.readyState == 'complete' && document.getElementById('token') !== null"
+        await page.call("Network.clearBrowserCookies")
+        await page.call("Security.setIgnoreCertificateErrors", ignore=True)  # The test has its own authority.
+        await page.call("Page.navigate", url=queues)
+        await page.wait_for(asks_for_token)
+        await page.run(f"document.getElementById('token').value = {TOKEN!r}")
+        await page.run("document.querySelector('form.ask button').click()")
+        await page.wait_for(f"document.readyState == 'complete' && location.href == {queues!r}")
+        (cookie,) = (await page.call("Network.getCookies"))["cookies"]
+        assert (cookie["secure"], cookie["httpOnly"], cookie["path"]) == (True, True, "/quorker")
+        second_profile.headers["Cookie"] = f"{cookie['name']}={cookie['value']}"
+        assert (await second_profile.get(queues)).status_code == 200
+
+        await page.run("document.querySelector('form[action$=logout] button').click()")
+        await page.wait_for(asks_for_token)
+        assert (await page.call("Network.getCookies"))["cookies"] == []
+        assert (await second_profile.get(queues)).headers["location"].startswith("/quorker/login")
+        assert (await second_profile.post("/quorker/api/v1/cluster/backup")).status_code == 401
+
+
 @pytest.mark.trio
 async def test_request_with_a_wrong_path_prefix_gets_an_error_with_the_remedy(
     shop, tmp_path, open_dashboard_of

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import csv
 import io
-import re
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import aclosing
 from functools import partial
@@ -19,10 +18,11 @@ from quorker.admin import reads
 from quorker.admin.events import JobChanges
 from quorker.admin.search import JobSearch, walk_page
 from quorker.admin.search_language import current_search, search_of
-from quorker.admin.text import instant_text, json_text
+from quorker.admin.text import instant_text
 from quorker.dashboard.api.responses import document, to_json
+from quorker.dashboard.api.spreadsheets import json_cell, text_cell
+from quorker.dashboard.guard import has_login_ended
 from quorker.dashboard.routing import DOWNLOAD, Quota, SiteRequest
-from quorker.dashboard.sources import Sources
 from quorker.records import result_value
 from quorker.values.hidden import shown_values
 from quorker.values.printable import printable
@@ -44,11 +44,6 @@ COLUMNS: Final = (
 )
 BYTE_ORDER_MARK: Final = "\ufeff"
 """Excel reads a file as UTF-8 only if it begins with this mark."""
-COMPUTED: Final = re.compile(r"[=+\-@\t\r\n\uff1d\uff0b\uff0d\uff20]|[\d.,]+(E\d+)?\Z", re.IGNORECASE)
-"""This pattern matches text that a spreadsheet takes for a formula or a number, such as the id
-000000000E053."""
-INNER_FORMULA: Final = re.compile(r';(?=[ "]*[=+\-@\uff1d\uff0b\uff0d\uff20])')
-"""A formula would begin after this semicolon in a spreadsheet that splits cells at semicolons."""
 
 
 class _Stream(StreamingResponse):
@@ -80,10 +75,10 @@ async def events(request: SiteRequest) -> Response:
     last = request.headers.get("last-event-id") or request.parameter("after")
     changes = JobChanges.after(connection, last) if last else await JobChanges.from_now(connection)
     unbuffered = {"X-Accel-Buffering": "no"}  # Without this header, nginx delays the events.
-    return _Stream(EVENT_STREAMS, _events(request.sources, changes, wanted), "text/event-stream", unbuffered)
+    return _Stream(EVENT_STREAMS, _events(request, changes, wanted), "text/event-stream", unbuffered)
 
 
-async def _events(sources: Sources, changes: JobChanges, wanted: JobSearch) -> AsyncGenerator[str]:
+async def _events(request: SiteRequest, changes: JobChanges, wanted: JobSearch) -> AsyncGenerator[str]:
     """Poll for changed jobs, and yield them as server-sent events. Only the last event of each poll
     has an id, so a client whose connection breaks gets that whole poll again, and misses nothing.
     """
@@ -94,7 +89,9 @@ async def _events(sources: Sources, changes: JobChanges, wanted: JobSearch) -> A
             rows = await changes.read()
         except QuorkerError:  # The connection is moving to another member.
             rows = None
-        texts = await sources.compute(partial(_event_texts, rows, wanted)) if rows else []
+        if has_login_ended(request):
+            return
+        texts = await request.sources.compute(partial(_event_texts, rows, wanted)) if rows else []
         if texts:
             texts[-1] = f"id: {changes.cursor}\n{texts[-1]}"
         elif trio.current_time() - sent_at > SILENT_SECONDS:
@@ -198,17 +195,11 @@ def _csv_text(rows: Iterable[Sequence[object]]) -> str:
 
 def _cells(job: JobSummaryRow, result: bytes | None) -> list[object]:
     args, kwargs = shown_values(job)
-    cells = (
-        *(job.id, printable(job.state or ""), job.task, json_text(args), json_text(kwargs)),
-        *(job.queue, job.priority, printable(", ".join(job.tags))),
+    return [
+        *(text_cell(job.id), text_cell(printable(job.state or "")), text_cell(job.task)),
+        *(json_cell(args), json_cell(kwargs)),
+        *(text_cell(job.queue or ""), job.priority, text_cell(printable(", ".join(job.tags)))),
         *(instant_text(job.created_wt), instant_text(job.state_wt), job.failures),
-        *map(printable, job.error or ("", "")),
-        *(printable(job.tenant), "" if result is None else json_text(result_value(result))),
-    )
-    return [_as_text(cell) if isinstance(cell, str) else cell for cell in cells]
-
-
-def _as_text(text: str) -> str:
-    """Add the apostrophes that keep a spreadsheet from evaluating the text."""
-    text = INNER_FORMULA.sub(";'", text)
-    return f"'{text}" if COMPUTED.match(text) else text
+        *(text_cell(printable(each)) for each in (*(job.error or ("", "")), job.tenant)),
+        "" if result is None else json_cell(result_value(result)),
+    ]

@@ -15,8 +15,7 @@ import trio
 from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
-from quorker.admin.backups import back_up, last_backup, record, resume_restored
-from quorker.client import audit
+from quorker.admin.backups import audit_download, back_up, last_backup, record, resume_restored
 from quorker.dashboard.forms import read_node
 from quorker.dashboard.pages.rendering import page, redirect
 from quorker.dashboard.routing import DOWNLOAD, Quota, SiteRequest, route
@@ -88,7 +87,9 @@ class _Download(Response):
     a time."""
 
     def __init__(self, request: SiteRequest, node: int, addresses: Sequence[str], *, stale: bool) -> None:
+        self._has_history = not request.flag("no_history")
         name = f"member-{node}-stale" if stale else "quorker"
+        name += "" if self._has_history else "-without-history"
         headers = {"Content-Disposition": f'attachment; filename="{name}.backup"'}
         super().__init__(headers=headers, media_type=MEDIA_TYPE)
         del self.headers["content-length"]
@@ -96,8 +97,6 @@ class _Download(Response):
         self._node = node
         self._addresses = addresses
         self._stale = stale
-        self._has_history = not request.flag("no_history")
-        self._what = f"Download: {'stale ' if stale else ''}backup from member {node}"
         self._has_begun = False
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -117,7 +116,10 @@ class _Download(Response):
     async def _send(self, send: Send, data: bytes) -> None:
         if not self._has_begun:
             self._has_begun = True
-            await self._request.run(audit.write(self._request.actor, self._what, "/cluster/backup"))
+            actor = self._request.actor
+            await self._request.run(
+                audit_download(actor, self._node, stale=self._stale, history=self._has_history)
+            )
             start = {"type": "http.response.start", "status": 200, "headers": self.raw_headers}
             await send({**start, DOWNLOAD: STALLED_SECONDS})
         with trio.fail_after(STALLED_SECONDS):

@@ -18,7 +18,7 @@ async def test_api_requires_the_token_as_a_bearer_header(open_dashboard):
         right = {"Authorization": f"Bearer {TOKEN}"}
         assert (await program.get(JOBS, headers=right)).status_code == 200
         assert (await program.post(JOBS, json={"task": "welcome"}, headers=right)).status_code == 201
-        assert (await program.get("/jobs", headers=right)).headers["location"] == "/login"
+        assert (await program.get("/jobs", headers=right)).headers["location"] == "/login?next=%2Fjobs"
 
 
 @pytest.mark.trio

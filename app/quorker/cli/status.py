@@ -9,7 +9,7 @@ from typing import Final
 
 from quorker.admin import reads
 from quorker.admin.backups import last_backup
-from quorker.admin.members import read_findings
+from quorker.admin.members import entries_behind, read_findings
 from quorker.admin.reads import run
 from quorker.admin.retries import retries_text, retry_groups
 from quorker.admin.rows import QueueView
@@ -149,7 +149,10 @@ def print_status(
             "missing": out_of_reach(found),
             "log": f"applied {found.applied_index}, committed {found.commit_index}, last {found.last_index}, "
             f"behind by {behind}",
-            "others": ", ".join(f"{node} behind by {lacks}" for node, lacks in found.followers),
+            "others": ", ".join(
+                f"{node} behind by {'unknown' if lacks is None else lacks}"
+                for node, lacks in entries_behind(found).items()
+            ),
             "jobs": jobs_text(stored) + ("" if found.leader else " (may be out of date)"),
             "retries": retries and f"{retries}: `quorker job retries` has their errors",
             "backup": f"{age_text(backup.made_wt)} ago" if backup.made_wt else "none recorded",

@@ -35,7 +35,7 @@ from quorker.dashboard.pages.rendering import bare_page, redirect
 from quorker.dashboard.routing import SiteRequest, route, status_of
 from quorker.dashboard.shared_answers import SharedAnswers
 from quorker.dashboard.sources import Sources
-from quorker_core.errors import QuorkerError
+from quorker_core.errors import QuorkerError, Rejected
 from quorker_transport.connection import Connection
 
 ROUTES: Final = (
@@ -93,10 +93,19 @@ def _login_routes(access: Access) -> list[Route]:
 
 async def _error_page(request: Request, error: Exception) -> Response:
     if not isinstance(error, HTTPException):
-        error = HTTPException(status_of(error), await SiteRequest(request.scope).sources.explain(error))
+        text = await SiteRequest(request.scope).sources.explain(error)
+        if isinstance(error, Rejected) and " " in error.detail:  # The reason is a word for programs.
+            text = text.removeprefix(f"{error.reason}: ")
+        error = HTTPException(status_of(error), text)
     title = TITLES.get(error.status_code, "Refused")
+    recovers = error.status_code == 503 and request.method == "GET"
     response = await bare_page(
-        SiteRequest(request.scope), "error.html", error.status_code, title=title, text=error.detail
+        SiteRequest(request.scope),
+        "error.html",
+        error.status_code,
+        title=title,
+        text=error.detail,
+        recovers=recovers,
     )
     response.headers.update(error.headers or {})
     return response

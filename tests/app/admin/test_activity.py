@@ -6,8 +6,8 @@ from types import SimpleNamespace
 import pytest
 
 from quorker.admin import activity
-from quorker.admin.activity import Activity, Window
-from quorker_core.jobs.commands.catalogue import CompleteJob, FailJob, NewJob, RetryPolicy
+from quorker.admin.activity import HOUR_MS, Activity, Window
+from quorker_core.jobs.commands.catalogue import CompleteJob, DeleteJob, FailJob, NewJob, RetryPolicy
 from quorker_core.jobs.queries import activity as activity_query
 from tests.support.lone_store import LoneStore
 
@@ -27,7 +27,7 @@ class Shop:
     def now_wt(self):
         return self.lone.store.wt
 
-    async def query(self, name, arguments):
+    async def query(self, name, arguments, *_, **__):
         self.queries += 1
         return SimpleNamespace(value=self.lone.store.query(name, arguments))
 
@@ -38,6 +38,7 @@ class Shop:
         self.lone.do(FailJob(*job, "Error", "", "") if fails else CompleteJob(*job), self.worker)
         subjects = {("all", ""), ("task", task), ("queue", queue)}
         self.finished.append((self.now_wt // 1000 * 1000, subjects, fails))
+        return grant.job_id
 
     def expected(self, subject, start_wt):
         found = [fails for at, subjects, fails in self.finished if at == start_wt and subject in subjects]
@@ -81,3 +82,22 @@ async def test_activity_catches_up_over_several_updates_and_then_reads_only_new_
         seen.append((counted.series().succeeded, counted.series().is_complete))
     assert seen == [(6, False), (10, False), (13, True), (13, True)]
     assert shop.queries == 2
+
+
+@pytest.mark.trio
+async def test_only_the_hour_in_which_a_job_is_missing_is_not_exact():
+    shop = Shop()
+    shop.lone.advance(HOUR_MS - shop.now_wt % HOUR_MS + HOUR_MS - 3000)
+    shop.worker = shop.lone.worker("mail", ttl_ms=600_000)
+    gone = shop.finish()
+    watching, late = Activity(shop, WINDOW), Activity(shop, WINDOW)
+    await watching.update(shop.now_wt)
+    shop.lone.do(DeleteJob(gone))
+    shop.lone.advance(4000)
+    shop.finish()
+    for counted in (watching, late):
+        await counted.update(shop.now_wt)
+        await counted.compare_with_totals()
+    assert (watching.series().succeeded, watching.series().is_exact) == (2, True)
+    assert late.series().succeeded == 1
+    assert [each.is_exact for each in late.series().intervals] == [False] * 8 + [True] * 2

@@ -197,7 +197,7 @@ async def test_live_chart_updates_when_a_retry_is_run_from_its_page(shop, open_d
         await page.visit(f"{browser.base_url}/tasks?name=notify")
         await notify.aenqueue()
         await page.wait_for(
-            "document.querySelector('#live-chart small').innerText == 'at least 2 succeeded, 0 failed'"
+            "document.querySelector('#live-chart small').innerText == '2 succeeded, 0 failed'"
         )
         assert await page.run("document.querySelector('#live-chart rect.succeeded').getBBox().height") >= 60
         assert await page.run("[...document.querySelectorAll('#live-chart .y')].map(y => y.textContent)") == [

@@ -13,15 +13,19 @@ from typing import Final
 from starlette.responses import Response
 
 from quorker.admin import changes, reads
+from quorker.admin.search import time_limit
 from quorker.admin.text import count_text, row_call
 from quorker.dashboard.forms import whole_number
+from quorker.dashboard.pages.jobs import SEARCH_SECONDS
 from quorker.dashboard.pages.rendering import page, redirect
 from quorker.dashboard.routing import SiteRequest, route
-from quorker.values.checks import shortened
-from quorker_core.jobs.queries.rows import BatchJobRow, BatchRow
+from quorker.records import Page
+from quorker.values.checks import checked_states, shortened
+from quorker_core.jobs.queries.rows import BatchJobRow, BatchRow, JobSummaryRow
 
 BATCHES_SHOWN: Final = 50
 JOBS_SHOWN: Final = 100
+ALL_STATES: Final = "all"
 LINE: Final = 28
 MARK: Final = 26
 LETTER: Final = 7.3
@@ -38,17 +42,32 @@ async def show_all(request: SiteRequest) -> Response:
 
 
 async def show(request: SiteRequest) -> Response:
-    """Show the progress of a batch and its first jobs."""
+    """Show the progress of a batch and a graph of its first jobs in memory. If the parameter
+    `state` is given, or the graph has none of the batch's jobs, list the jobs instead."""
     batch = await _read(request)
     deleted = whole_number(request.parameter("done"))
     jobs = await request.run(reads.batch_graph(batch.id, JOBS_SHOWN))
+    shown = sum(job.part == "member" for job in jobs)
+    state = request.parameter("state", "" if shown else ALL_STATES)
     return await page(
         request,
         "batch.html",
         batch=batch,
         graph=lay_out(jobs),
-        shown=sum(job.part == "member" for job in jobs),
+        shown=shown,
+        state=state,
+        after=request.parameter("after"),
+        jobs=await _listed(request, batch, state) if state else None,
         result="" if deleted is None else f"Cancelled: {count_text(deleted, 'job')} deleted.",
+    )
+
+
+async def _listed(request: SiteRequest, batch: BatchRow, state: str) -> Page[JobSummaryRow]:
+    """Return a page of a batch's jobs, from memory and from the history."""
+    wanted = "" if state == ALL_STATES else checked_states("state", [state])[0]
+    after = request.parameter("after")
+    return await request.run(
+        reads.scan_batch(batch.id, wanted, JOBS_SHOWN, after, time_limit(SEARCH_SECONDS))
     )
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -15,11 +16,11 @@ from starlette.responses import Response
 from quorker.admin import kinds, reads, steps
 from quorker.admin.editing import why_not
 from quorker.admin.retries import retry_page
-from quorker.admin.search import reached_wt, search_page, time_limit
+from quorker.admin.search import MatchCounts, reached_wt, search_page, time_limit
 from quorker.admin.search_language import current_search, search_in_errors, states_text, value_of, with_term
 from quorker.dashboard.job_actions import ACTIONS, RESULTS, actions_for
 from quorker.dashboard.pages.rendering import ROWS, page, redirect
-from quorker.dashboard.pages.steps import TimeAxis, last_try_wt
+from quorker.dashboard.pages.steps import TimeAxis, last_try_wt, skipped_signals
 from quorker.dashboard.routing import SiteRequest, route
 from quorker.values.failure import error_line
 from quorker_core.errors import InvalidInput
@@ -81,6 +82,7 @@ async def search(request: SiteRequest) -> Response:
         )
         facets = [await _facet(request, text, name) for name in FACETS]
         counts = await request.sources.counts.get(with_term(text, "", ""))
+        by_state = await _state_counts(request, text)
     except InvalidInput as error:
         return await render(
             400,
@@ -90,6 +92,7 @@ async def search(request: SiteRequest) -> Response:
             next="",
             state="",
             sides=(),
+            by_state=await _state_counts(request, ""),
             total=None,
         )
     has_stopped_early = bool(following) and len(rows) < JOBS_PER_PAGE
@@ -100,6 +103,7 @@ async def search(request: SiteRequest) -> Response:
         next=following,
         reached_wt=await request.run(reached_wt(wanted, following)) if has_stopped_early else 0,
         state=states_text(text).capitalize(),
+        by_state=by_state,
         actions=actions_for(*[row.state for row in rows]),
         sides=[facet for facet in facets if facet.values],
         total=counts.total if counts.is_complete else None,
@@ -112,6 +116,13 @@ async def _is_job_id(request: SiteRequest, text: str) -> bool:
     except InvalidInput:
         return False
     return bool(await request.run(reads.job_state(text)))
+
+
+async def _state_counts(request: SiteRequest, text: str) -> MatchCounts:
+    """Count the jobs that a search finds in each state if its own `state:` term is replaced."""
+    if others := with_term(text, "state", ""):
+        return await request.sources.counts.get(others)
+    return MatchCounts({"state": Counter(await request.run(reads.state_counts()))}, is_complete=True)
 
 
 async def _facet(request: SiteRequest, text: str, name: str) -> Facet:
@@ -159,6 +170,7 @@ async def show(request: SiteRequest) -> Response:
         recorded=recorded,
         axis=TimeAxis.of(recorded.steps.items, job.state_wt if job.state in ENDED else wall_ms()),
         last_try_wt=last_try_wt,
+        skipped=skipped_signals(recorded.steps.items),
         has_ended=job.state in ENDED,
         is_editable=not recorded.total and not await request.sources.compute(partial(why_not, job)),
         result=RESULTS.get(request.parameter("done"), ""),

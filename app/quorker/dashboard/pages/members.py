@@ -4,19 +4,29 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import pairwise
 from typing import Final
 
 from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import Response
 
-from quorker.admin.members import DONE, MemberReport, MemberRow, change_member, leaders_status, member_rows
+from quorker.admin.members import (
+    DONE,
+    MemberReport,
+    MemberRow,
+    change_member,
+    leaders_status,
+    member_rows,
+    unused_id,
+)
 from quorker.admin.text import duration_text
 from quorker.dashboard.forms import read_form, read_node
-from quorker.dashboard.pages.quorum import STEPS, comparison, next_id, preview, quorum_of
+from quorker.dashboard.pages.quorum import STEPS, comparison, preview, quorum_of
 from quorker.dashboard.pages.rendering import page, redirect
 from quorker.dashboard.routing import SiteRequest, route
 from quorker_core.member.changes import MemberChange
+from quorker_core.raft.effects import Role
 from quorker_transport.clock import wall_ms
 from quorker_transport.connection import Status
 from quorker_transport.member.events import MemberEvent
@@ -53,6 +63,7 @@ async def show(request: SiteRequest) -> Response:
     reports = await request.sources.reports.get(None)
     seen = leaders_status(reports, await request.connection.status())
     led = leaderships(reports)
+    ended_wt = None if seen.leader or not led else end_of(led[-1], reports)
     return await page(
         request,
         "cluster.html",
@@ -61,7 +72,8 @@ async def show(request: SiteRequest) -> Response:
         missing=out_of_reach(seen),
         trips=dict(reports[seen.leader].measured.round_trip_ms) if seen.leader in reports else {},
         led=led,
-        bars=bars(led, wall_ms()),
+        ended_wt=ended_wt,
+        bars=bars(led, wall_ms(), ended_wt),
         snapshots=_snapshots(reports),
         quorums=comparison(seen),
         result=_result(request.query_params),
@@ -73,7 +85,9 @@ async def confirm(request: SiteRequest) -> Response:
     change."""
     name = _step_name(request)
     seen = leaders_status(await request.sources.reports.get(None), await request.connection.status())
-    node = read_node(request.parameter("member", str(next_id(seen)) if name == "add" else ""))
+    node = read_node(
+        request.parameter("member", str(await unused_id(request.connection, seen)) if name == "add" else "")
+    )
     return await page(request, "member_change.html", now=quorum_of(seen), step=preview(seen, name, node))
 
 
@@ -153,14 +167,15 @@ def _snapshots(reports: Mapping[int, MemberReport]) -> list[tuple[int, MemberEve
 
 @dataclass(frozen=True, slots=True)
 class Leadership:
-    """The time in which one member led. `former` is the previous leader, or 0 if it is unknown.
-    `silent_ms` is how long the cluster had no leader in between."""
+    """The time in which one member led one term. `former` is the previous leader, which can be the
+    same member, or 0 if it is unknown. `silent_ms` is how long the cluster had no leader in
+    between, or None if no member remembers that."""
 
     node: int
     term: int
     since_wt: int
     former: int
-    silent_ms: int
+    silent_ms: int | None
     cause: str
 
 
@@ -196,12 +211,38 @@ def leaderships(reports: Mapping[int, MemberReport]) -> list[Leadership]:
     former_term = 0
     for term, (_, _, event) in sorted(by_term.items()):
         former = found[-1].node if found else event.other
-        if former != event.node:  # The same leader being elected again, as after a restart, is not a change.
-            events = reports[former].events if former in reports else ()
-            cause = _cause(former, former_term, event, events) if former else ""
-            found.append(Leadership(event.node, term, event.at_wt, former, event.lasted_ms, cause))
+        events = reports[former].events if former in reports else ()
+        cause = _cause(former, former_term, event, events) if former else ""
+        found.append(Leadership(event.node, term, event.at_wt, former, _silent_ms(event, reports), cause))
         former_term = term
     return found
+
+
+def _events(reports: Mapping[int, MemberReport], kind: str) -> list[MemberEvent]:
+    return [event for report in reports.values() for event in report.events if event.kind == kind]
+
+
+def _silent_ms(election: MemberEvent, reports: Mapping[int, MemberReport]) -> int | None:
+    """Return how long there was no leader before an election. A member that had just started does
+    not know that, so the shortest time that another member reports is used instead."""
+    if election.other:
+        return election.lasted_ms
+    known = [
+        each.lasted_ms for each in _events(reports, "leader") if each.term == election.term and each.other
+    ]
+    return min(known, default=None)
+
+
+def end_of(last: Leadership, reports: Mapping[int, MemberReport]) -> int:
+    """Return when the last leader of a cluster that has none stopped leading: when it stepped down,
+    or else when the other members last noticed that it was gone."""
+    own = reports[last.node].events if last.node in reports else ()
+    for before, event in pairwise(each for each in own if each.kind == "role"):
+        if (before.text, before.term) == (Role.LEADER.value, last.term):
+            return event.at_wt
+    lost = [each.at_wt for each in _events(reports, "lost") if each.node == last.node]
+    campaigns = [each.at_wt for each in _events(reports, "role")]
+    return max([at_wt for at_wt in lost if at_wt > last.since_wt] or [last.since_wt, *campaigns])
 
 
 def _cause(former: int, former_term: int, event: MemberEvent, of_former: Iterable[MemberEvent]) -> str:
@@ -223,8 +264,9 @@ def _cause(former: int, former_term: int, event: MemberEvent, of_former: Iterabl
     return f"{who} could not be reached: {why}" if why else ""
 
 
-def bars(led: Sequence[Leadership], now_wt: int) -> list[LeaderBar]:
-    """Return a bar for each leadership, with gaps for the times without a leader."""
+def bars(led: Sequence[Leadership], now_wt: int, ended_wt: int | None) -> list[LeaderBar]:
+    """Return a bar for each leadership, with gaps for the times without a leader. `ended_wt` is
+    when the last leadership ended, or None if it continues."""
     if not led:
         return []
     first = led[0].since_wt
@@ -232,7 +274,7 @@ def bars(led: Sequence[Leadership], now_wt: int) -> list[LeaderBar]:
     found = list[LeaderBar]()
     for index, each in enumerate(led):
         after = led[index + 1] if index + 1 < len(led) else None
-        until = now_wt if after is None else max(each.since_wt, after.since_wt - after.silent_ms)
+        until = (ended_wt or now_wt) if after is None else after.since_wt - (after.silent_ms or 0)
         start = 100 * (each.since_wt - first) / whole
         end = 100 * (until - first) / whole
         found.append(LeaderBar(each, round(start, 2), round(max(0.2, end - start), 2), after is None))

@@ -74,6 +74,10 @@ def preview(seen: Status, name: str, node: int) -> Preview:
     """Return what a change of the membership would do. Raises `InvalidInput` for a wrong id."""
     check_change(MemberChange(STEPS[name], node, "127.0.0.1:1"))
     now = quorum_of(seen)
+    if now.spare < 0:
+        return Preview(
+            name, node, now, refusal="The members cannot be changed until a majority of them is up."
+        )
     if name == "add":
         after = Quorum((*now.voters, node), {*now.up, node})
         note = "It gets all data first, then a vote."
@@ -95,13 +99,11 @@ def preview(seen: Status, name: str, node: int) -> Preview:
 
 
 def comparison(seen: Status) -> list[tuple[str, Quorum]]:
-    """Return the current quorum, and the quorums with one and two more members."""
+    """Return the current quorum, and the quorums with one and two more members if members can
+    be added."""
     now = quorum_of(seen)
-    free = next_id(seen)
+    if now.spare < 0:
+        return [("Now", now)]
+    free = max(dict(seen.addresses)) + 1
     more = [Quorum((*now.voters, *new), {*now.up, *new}) for new in ((free,), (free, free + 1))]
     return list(zip(("Now", "One more", "Two more"), (now, *more), strict=True))
-
-
-def next_id(seen: Status) -> int:
-    """Suggest an id for a new member. The leader refuses it if a removed member had that id."""
-    return max(node for node, _ in seen.addresses) + 1

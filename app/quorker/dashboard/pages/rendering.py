@@ -55,7 +55,11 @@ def _until(at_wt: int) -> str:
 
 def _sentence(text: str) -> Markup:
     """Return a message with a capital letter, and with its `commands` marked as code."""
-    parts = printable(with_joiners(text[:1].upper() + text[1:])).split("`")
+    return _with_code(text[:1].upper() + text[1:])
+
+
+def _with_code(text: str) -> Markup:
+    parts = printable(with_joiners(text)).split("`")
     return Markup().join(
         Markup("<code>{}</code>").format(part) if index % 2 else part for index, part in enumerate(parts)
     )
@@ -89,6 +93,7 @@ FILTERS: Final[dict[str, Callable[..., str]]] = {
     "shortened": shortened,
     "shown_key": shown_key,
     "until": _until,
+    "with_code": _with_code,
 }
 GLOBALS: Final[dict[str, Any]] = {
     each.__name__: each
@@ -129,7 +134,6 @@ async def page(request: SiteRequest, template: str, status_code: int = 200, **co
         "status": status,
         "stale": reads.staleness(status),
         "counts": await request.run(reads.statistics()),
-        "stored": await request.run(reads.state_counts()),
         "sizes": await request.run(reads.store_sizes()),
         "internal_locks": await request.sources.internal_locks.get(None),
         "late_queues": sum(map(is_late, await request.sources.queues.get(None))),

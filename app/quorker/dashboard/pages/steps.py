@@ -3,6 +3,7 @@ requeue it from a step."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
@@ -20,6 +21,7 @@ from quorker_core.errors import InvalidInput, QuorkerError, Rejected
 
 NARROWEST: Final = 0.8  # Every bar has at least this percentage of the width, so that it is visible.
 LONGEST_WAIT_MS_MIN: Final = 1000
+RECEIVE: Final = re.compile(r"(?P<branch>.*?)receive(?P<again> again)?:(?P<name>.*)#\d+")
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,6 +68,20 @@ class TimeAxis:
     def _drawn_ms(self, at_wt: int) -> int:
         saved_ms = sum(end - start - self.longest_wait_ms for start, end in self.shortened if end <= at_wt)
         return at_wt - self.start_wt - saved_ms
+
+
+def skipped_signals(rows: Sequence[StepRow]) -> set[str]:
+    """Return the places of the waits whose signal had the wrong type. After such a signal, a job
+    records its next wait as `receive again:NAME`."""
+    skipped = set[str]()
+    latest = dict[tuple[str, str], str]()
+    for row in rows:
+        if found := RECEIVE.fullmatch(row.place):
+            wait = found["branch"], found["name"]
+            if found["again"] and wait in latest:
+                skipped.add(latest[wait])
+            latest[wait] = row.place
+    return skipped
 
 
 def last_try_wt(row: StepRow) -> int:

@@ -41,6 +41,8 @@ async def limits(request: SiteRequest) -> Response:
     the jobs of the key that the parameter `name` selects."""
     start = request.parameter("start")
     key = request.parameter("name")
+    chosen = await request.run(reads.limit(key)) if key else None
+    is_group = bool(key) and chosen is None and not await request.run(rules.why_unused(rules.LIMIT, key))
     return await page(
         request,
         "limits.html",
@@ -50,7 +52,8 @@ async def limits(request: SiteRequest) -> Response:
         held=await request.run(rules.held_keys(ROWS, request.parameter("held"))),
         result=await result_of(request, rules.LIMIT),
         key=key,
-        chosen=await request.run(reads.limit(key)) if key else None,
+        chosen=chosen,
+        is_group=is_group,
         jobs_of=await request.run(reads.jobs_of_limit(key, JOBS_SHOWN)) if key else None,
     )
 

@@ -6,6 +6,9 @@ const live = document.getElementById("live");
 const liveness = document.getElementById("liveness");
 const pauseButton = document.getElementById("pause");
 const waiting = () => document.getElementById("waiting");
+const oldWarning = document.getElementById("old");
+// An update must not change a form, an error or a search in progress.
+const keepsContent = Boolean(document.querySelector(".ask, [role=alert], [data-older]"));
 let paused = false;
 let takesNewRows = false;
 let updatedAt = new Date();
@@ -103,6 +106,8 @@ function announceNewRows() {
 function showStatus(text, kind) {
   if (liveness.textContent !== text) liveness.textContent = text;
   live.className = `live ${kind}`;
+  oldWarning.hidden = kind !== "lost";
+  oldWarning.lastElementChild.textContent = `This page is out of date: it shows data from ${inZone(updatedAt)}. The dashboard or the cluster does not answer.`;
 }
 
 async function refresh() {
@@ -116,7 +121,7 @@ async function refresh() {
     localise(fresh);
     for (const part of document.querySelectorAll("[data-live]")) {
       const next = fresh.querySelector(`[data-live="${part.dataset.live}"]`);
-      if (next) morph(part, next);
+      if (next && !(keepsContent && part.dataset.live === "content")) morph(part, next);
     }
     announceNewRows();
     takesNewRows = false;
@@ -131,6 +136,15 @@ async function follow() {
   for (;;) {
     await new Promise((resolve) => setTimeout(resolve, seconds * 1000));
     if (!paused && !document.hidden) await refresh();
+  }
+}
+
+/** Reloads the page "Temporarily unavailable" once its address works again. */
+async function recover() {
+  for (;;) {
+    await new Promise((resolve) => setTimeout(resolve, seconds * 1000));
+    const answer = await fetch(location.href, { headers: { "X-Live": "1" }, signal: AbortSignal.timeout(15000) }).catch(() => null);
+    if (answer && answer.status < 500) return location.reload();
   }
 }
 
@@ -172,10 +186,16 @@ if (document.querySelector(".done")) { // another load does not say it again
   shown.searchParams.delete("done");
   history.replaceState(null, "", shown);
 }
-if (document.querySelector("nav a") && !document.querySelector(".ask, [role=alert], [data-older]")) {
+if (document.querySelector("nav a")) {
   live.hidden = false;
-  follow();
+  if (!keepsContent || document.querySelector("[data-live=usage]")) {
+    follow();
+  } else {
+    pauseButton.hidden = true;
+    showStatus(`Loaded at ${clock.format(updatedAt)}`, "off");
+  }
 }
+if (document.getElementById("recovers")) recover();
 
 /** Recordings can be dropped anywhere on the page of the fault timeline. */
 const drop = document.getElementById("drop");

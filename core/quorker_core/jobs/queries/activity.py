@@ -11,6 +11,7 @@ from quorker_core.jobs.commands.new_job import PLACEHOLDER_TASK
 from quorker_core.jobs.queries.form import EXAMINED_BYTES_MAX, Count, Start, page_end, query
 from quorker_core.jobs.queries.jobs import summary
 from quorker_core.jobs.queries.rows import ActivityPage, JobSummaryRow
+from quorker_core.jobs.records.lifecycle import RESTORED
 from quorker_core.jobs.tables import Tables
 
 EXAMINED_MAX: Final = 2_000
@@ -27,7 +28,8 @@ def activity(
     """Count the jobs that entered `state` at `since_wt` or later, newest first.
 
     The store numbers every change of state. Only changes between `above` and `below` (both
-    exclusive) are counted, up to `EXAMINED_MAX` jobs or `EXAMINED_BYTES_MAX` bytes.
+    exclusive) are counted, up to `EXAMINED_MAX` jobs or `EXAMINED_BYTES_MAX` bytes. A job that was
+    restored to its state is left out, because it has not failed again.
     """
     listing = tables.index.states.get(state)
     counts = Counter[tuple[int, str, str]]()
@@ -46,7 +48,8 @@ def activity(
             reached_wt = at_wt
             break
         bytes_left -= job.size
-        if job.spec.task != PLACEHOLDER_TASK:
+        is_restored = job.current is not None and job.current.reason == RESTORED
+        if job.spec.task != PLACEHOLDER_TASK and not is_restored:
             counts[at_wt - at_wt % step_ms, job.spec.task, job.spec.queue] += 1
     rows = [(*key, jobs) for key, jobs in counts.items()]
     return ActivityPage(counts=rows, newest=newest, next=following, reached_wt=reached_wt)

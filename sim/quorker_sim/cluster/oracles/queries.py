@@ -22,6 +22,7 @@ from quorker_core.jobs.commands.wire_form import to_wire
 from quorker_core.jobs.history.failures import is_awaited_failed_batch, is_awaited_failure, stays_in_history
 from quorker_core.jobs.options.key_scopes import parts_of
 from quorker_core.jobs.records.jobs import Job, could_start_wt
+from quorker_core.jobs.records.lifecycle import RESTORED
 from quorker_core.jobs.store import JobStore
 from quorker_core.packing import Decoded
 from quorker_sim.cases.case import QUEUES
@@ -351,7 +352,7 @@ class Survey:
             (_changed_wt(each) // 100 * 100, each.spec.task, each.spec.queue)
             for each in reversed(self._by_change)
             if each.state == state and each.order > above and _changed_wt(each) >= since_wt
-            if each.spec.task != PLACEHOLDER_TASK
+            if each.spec.task != PLACEHOLDER_TASK and each.current and each.current.reason != RESTORED
         )
         expected = Having(counts=[(*key, count) for key, count in counts.items()], next=None)
         self._expect("activity", expected, state=state, step_ms=100, above=above, since_wt=since_wt)

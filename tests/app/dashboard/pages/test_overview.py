@@ -76,10 +76,10 @@ async def test_tasks_and_queues_show_only_their_own_jobs(shop, open_embedded, se
                 "2 jobs failed with ValueError in receipt",
             ],
             "/tasks": ["parse 4 4 25.0 %", "receipt 2 2 100.0 %"],
-            "/tasks?name=parse": ["Last hour at least 3 succeeded, 1 failed", "parse('x')", "Duration"],
+            "/tasks?name=parse": ["Last hour 3 succeeded, 1 failed", "parse('x')", "Duration"],
             "/tasks?name=unknown": ["No job of this task is stored."],
-            "/queues?name=default&by=hour": ["Last 24 hours at least 4 succeeded, 1 failed"],
-            "/queues?name=mail": ["Last 5 minutes at least 0 succeeded, 2 failed"],
+            "/queues?name=default&by=hour": ["Last 24 hours 4 succeeded, 1 failed"],
+            "/queues?name=mail": ["Last 5 minutes 0 succeeded, 2 failed"],
         }.items():
             shown = see((await browser.get(path)).text).text
             assert [text for text in texts if text not in shown] == [], path

@@ -92,7 +92,7 @@ async def test_recurring_job_is_run_paused_and_removed(recurring_shop, open_dash
         assert ": audit" in paused
         assert "is not paused." in await press(browser, "/recurring/resume", name="nightly")
         asked = see((await browser.get("/recurring/remove?name=nightly")).text).text
-        assert "it comes back when a member starts" in asked
+        assert "it comes back when a member or a worker starts" in asked
         assert "Removed." in await press(browser, "/recurring/remove", name="nightly")
         assert [job.id for job in await recurring_shop.schedules.alist()] == ["often"]
 

@@ -350,7 +350,7 @@ class KeyMaker:
             keywords = {name: self._defaults[name] for name in omitted} | dict(kwargs)
             made = self.key(*map(self._for_key, args), **self._for_key(keywords))
         except Exception as error:  # noqa: BLE001  # A key function may raise anything.
-            why = without_values(str(error), [args, kwargs])
+            why = without_values(str(error), [args, kwargs], fields=kwargs)
             raise InvalidInput(
                 f"the {self.what} of this call cannot be made: {type(error).__name__}: {why}"
             ) from None

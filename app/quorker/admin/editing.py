@@ -6,23 +6,35 @@ form, so they are shown as something similar. Storing such a stand-in would sile
 argument.
 
 The rule is therefore that a stand-in which comes back unchanged and in place keeps the stored
-value, and that a stand-in which was moved or modified is refused.
+value, and that a stand-in which was moved or modified is refused. `edited_secrets` has the rules
+for the secrets inside an argument.
 """
 
 from __future__ import annotations
 
 import json
+import operator
+from bisect import bisect_left
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, TypeAlias, cast
 
 from quorker.admin import kinds, reads
 from quorker.admin.changes import submit_audited
 from quorker.admin.declared_tasks import check_arguments
+from quorker.admin.edited_secrets import (
+    SecretFields,
+    confusable_keys,
+    has_secrets,
+    uncertain_field,
+    uncertain_place,
+    without_secrets,
+)
 from quorker.admin.text import jsonable
 from quorker.client.operations import Operation
 from quorker.errors import BadPayload
 from quorker.values.hidden import SHOWN, hidden_in, shown_values, without_hidden
 from quorker.values.marks import Marked, has_extras, marks_in, storable, with_mark
+from quorker.values.objects import SHOWN_SECRET, is_secret
 from quorker.values.payload import (
     PAYLOAD_BYTES_MAX,
     encode_call,
@@ -53,7 +65,8 @@ class StoredArguments:
 
     def __init__(self, job: JobDetailRow) -> None:
         self._args, self._kwargs = readable_call(job.args)
-        self.shown_args, self.shown_kwargs = without_hidden(self._args, self._kwargs, hidden_in(job))
+        self._hidden_words = hidden_in(job)
+        self.shown_args, self.shown_kwargs = without_hidden(self._args, self._kwargs, self._hidden_words)
         self._values = _by_position(self._args, self._kwargs)
         shown = _by_position(self.shown_args, self.shown_kwargs)
         self._hidden = {position for position, value in shown.items() if value is SHOWN}
@@ -87,26 +100,59 @@ class StoredArguments:
         for position in self._inexact:
             if position not in positions:
                 raise _inexact_error(position)
-        return (
-            [self._value_to_store(position, value) for position, value in enumerate(args)],
-            {name: self._value_to_store(name, value) for name, value in kwargs.items()},
-        )
+        visible = {position: each for position, each in self._values.items() if position not in self._hidden}
+        confusable = confusable_keys(visible, lambda position: self._is_unchanged(position, positions))
+        values = {
+            position: self._value_to_store(position, positions, is_certain=position not in confusable)
+            for position in positions
+        }
+        self._require_certain_positions(args, kwargs)
+        return [values[position] for position in range(len(args))], {name: values[name] for name in kwargs}
 
-    def _value_to_store(self, position: Position, value: object) -> object:
-        if _text(value) == self._shown_texts.get(position):
-            return self._values[position]
+    def _is_unchanged(self, position: Position, edited: Mapping[Position, object]) -> bool:
+        return position in edited and _text(edited[position]) == self._shown_texts.get(position)
+
+    def _require_certain_positions(self, args: list[object], kwargs: dict[str, object]) -> None:
+        """Raise `InvalidInput` if an argument that is hidden or has secrets was removed, and
+        another argument may have taken its place."""
+        edited = _by_position(args, kwargs)
+        removed = [
+            position
+            for position, value in self._values.items()
+            if position not in edited and (position in self._hidden or has_secrets(value))
+        ]
+        if not removed:
+            return
+        texts = {self._shown_texts[position] for position in removed if isinstance(position, int)}
+        for position, value in enumerate(args):
+            if _text(value) in texts:
+                raise uncertain_place(_name(position))
+        for position, value in _by_position(*without_hidden(args, kwargs, self._hidden_words)).items():
+            if position not in self._values and value is not SHOWN:
+                raise uncertain_field(_name(position))
+
+    def _value_to_store(
+        self, position: Position, edited: Mapping[Position, object], *, is_certain: bool
+    ) -> object:
+        stored = self._values.get(position)
+        if self._is_unchanged(position, edited):
+            return stored
+        value = edited[position]
+        name = _name(position)
         if position in self._inexact and isinstance(value, (str, list, dict)):
             raise _inexact_error(position)
-        stand_ins = {self._shown_texts[each]: each for each in (*self._hidden, *self._inexact)}
-        if stand_ins:
-            for part in _parts(value):
-                if (origin := stand_ins.get(_text(part))) is not None:
-                    shown = SHOWN if origin in self._hidden else f"the JSON that is shown for {_name(origin)}"
-                    raise InvalidInput(
-                        f"{_name(position)} contains {shown}, which only stands for the stored value of an "
-                        "argument: leave that argument where it was, or enter the real value"
-                    )
-        return _with_marks_of(self._values.get(position), value, position)
+        stand_ins = {self._shown_texts[each]: each for each in self._inexact}
+        for part in _parts(value) if stand_ins else ():
+            if (origin := stand_ins.get(_text(part))) is not None:
+                raise InvalidInput(
+                    f"{name} contains the JSON that is shown for {_name(origin)}, which only stands for the stored "
+                    "value of an argument: leave that argument where it was, or enter the real value"
+                )
+        value = _with_marks_of(stored if is_certain else without_secrets(stored, name), value, position)
+        placeholders = [SHOWN_SECRET, SHOWN] if self._hidden or has_secrets(stored) else [SHOWN_SECRET]
+        if any(part in placeholders and not is_secret(part) for part in _parts(value)):
+            raise uncertain_place(name)
+        return SecretFields([stored], name).hiding(value)
 
 
 def _with_marks_of(stored: Decoded, edited: Decoded, position: Position) -> Decoded:
@@ -116,9 +162,11 @@ def _with_marks_of(stored: Decoded, edited: Decoded, position: Position) -> Deco
         return stored if has_extras(stored) else edited
     if stored.__class__ is list and edited.__class__ is list:
         return _items_with_marks(stored, edited, position)
-    if stored.__class__ not in (dict, Marked) or edited.__class__ is not dict:
+    if stored.__class__ not in (dict, Marked) or edited.__class__ is not dict or is_secret(stored):
         return edited
-    entries = {key: _with_marks_of(stored.get(key), each, position) for key, each in edited.items()}
+    confusable = confusable_keys(stored, lambda key: _text(jsonable(stored[key])) == _text(edited.get(key)))
+    origins = stored | {key: without_secrets(stored[key], _name(position)) for key in confusable}
+    entries = {key: _with_marks_of(origins.get(key), each, position) for key, each in edited.items()}
     if not isinstance(stored, Marked):
         return entries
     mark = stored.mark
@@ -138,20 +186,39 @@ def _without_case(name: object) -> str:
 
 def _items_with_marks(stored: list[Decoded], edited: list[Decoded], position: Position) -> list[Decoded]:
     """Items may have moved. So an unchanged item is found by its text, and a changed item takes
-    its class from the others only if all have the same class."""
-    shown: dict[str, list[Decoded]] = {}
-    for each in stored:
-        shown.setdefault(_text(jsonable(each)), []).append(each)
+    its class from the others only if all have the same class. An item keeps its secrets if its text
+    identifies it, or if no other item was changed or moved."""
+    before = [_text(jsonable(each)) for each in stored]
+    after = [_text(each) for each in edited]
+    old_places = _places_of(before)
+    new_places = _places_of(after)
     classes = sorted({mark.classes[0] for mark in marks_in(stored)})
+    is_single_change = len(before) == len(after) and sum(map(operator.ne, before, after)) == 1
 
-    def item(index: int, value: Decoded) -> Decoded:
-        if alike := shown.get(_text(value)):
-            return alike.pop(0) if alike[1:] else alike[0]
+    def origin(index: int, *, is_certain: bool) -> Decoded:
+        each = stored[min(index, len(stored) - 1)]
+        return each if is_certain else without_secrets(each, _name(position))
+
+    def item(index: int, text: str) -> Decoded:
+        if alike := old_places.get(text):
+            found = alike[min(bisect_left(new_places[text], index), len(alike) - 1)]
+            if not has_secrets(stored[found]):
+                return stored[found]
+            if alike == new_places[text] or len(alike) == len(new_places[text]) == 1:
+                return stored[found]
+            raise uncertain_place(_name(position))
         if classes[1:]:
             raise _class_error(position, classes[0])
-        return _with_marks_of(stored[min(index, len(stored) - 1)], value, position)
+        return _with_marks_of(origin(index, is_certain=is_single_change), edited[index], position)
 
-    return [item(index, each) for index, each in enumerate(edited)]
+    return [item(index, text) for index, text in enumerate(after)]
+
+
+def _places_of(texts: list[str]) -> dict[str, list[int]]:
+    places: dict[str, list[int]] = {}
+    for index, text in enumerate(texts):
+        places.setdefault(text, []).append(index)
+    return places
 
 
 def _class_error(position: Position, name: str) -> InvalidInput:
@@ -175,9 +242,9 @@ def _text(value: object) -> str:
 
 
 def _parts(value: object) -> Iterator[object]:
-    """Yield a JSON value and every value inside it."""
+    """Yield a JSON value and every value inside it, except inside a stored secret."""
     yield value
-    if isinstance(value, dict):
+    if isinstance(value, dict) and not is_secret(value):
         for each in cast("dict[str, object]", value).values():
             yield from _parts(each)
     elif isinstance(value, list):

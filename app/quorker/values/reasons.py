@@ -1,52 +1,76 @@
 """Words the errors of other libraries without the values that they quote.
 
 A conversion does not know which arguments are hidden, and its errors reach logs and pages. So they
-name the place and the reason, and never the value. Raise them `from None`, because the traceback
+name the place and the reason, and never the value. The keys of a dict are values too, unless a
+type declares them as fields. Raise them `from None`, because the traceback
 would show the original error.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from typing import Final
 
 from quorker_core.packing import UserValue
 
 _VALUE: Final = "<value>"
+_KEY: Final = "<key>"
 _BARE_CHARS_MIN: Final = 4  # A shorter text without quotes is more likely a word of the message.
 _PROBLEMS_MAX: Final = 3
 
 
-def problems_of(refusal: UserValue) -> str:
+def entry_of(where: str, index: int) -> str:
+    """Return the place of a dict's entry by its position, as in `tokens[<key 1>]`."""
+    return f"{where}[<key {index + 1}>]"
+
+
+def problems_of(refusal: UserValue, data: object, fields: Collection[str]) -> str:
     """Return the text of a `ValidationError` of pydantic without its input, which pydantic
-    shortens so that `without_values` could not find it."""
-    found = [(".".join(map(str, each["loc"])), each["msg"]) for each in refusal.errors()[:_PROBLEMS_MAX]]
+    shortens so that `without_values` could not find it. `fields` has the keys that may be named."""
+    keys = {str(key) for key in _keys_in(data, fields)}
+
+    def place_of(problem: UserValue) -> str:
+        return ".".join(_KEY if part in keys else part for part in map(str, problem["loc"]))
+
+    found = [(place_of(each), each["msg"]) for each in refusal.errors()[:_PROBLEMS_MAX]]
     return "; ".join(f"{place}: {text}" if place else text for place, text in found)
 
 
-def without_values(text: str, data: object) -> str:
-    """Return the text of an error, with each string and number of `data` replaced."""
-    for value in sorted({*_texts_in(data)}, key=len, reverse=True):
+def without_values(text: str, data: object, fields: Collection[str] = ()) -> str:
+    """Return the text of an error, with each string and number of `data` replaced, and each key
+    that is not in `fields`."""
+    masks = dict.fromkeys(_texts_in([*_keys_in(data, fields)]), _KEY) | dict.fromkeys(_texts_in(data), _VALUE)
+    for value in sorted(masks, key=len, reverse=True):
         if value in text:
-            text = re.sub(rf"(?<!\w){re.escape(value)}(?!\w)", _VALUE, text)
+            text = re.sub(rf"(?<!\w){re.escape(value)}(?!\w)", masks[value], text)
     return text
+
+
+def _keys_in(data: object, fields: Collection[str]) -> Iterator[object]:
+    for part in _all_parts(data):
+        if issubclass(part.__class__, Mapping):
+            yield from (key for key in part if key not in fields)
 
 
 def _texts_in(data: object) -> Iterator[str]:
     """Yield each form in which a message may quote a part of the data."""
-    left: list[UserValue] = [data]
-    seen: dict[int, object] = {}
-    while left:
-        part = left.pop()
-        if id(part) in seen:
-            continue
-        seen[id(part)] = part
+    for part in _all_parts(data):
         if isinstance(part, str | bytes):
             yield repr(part)
         if isinstance(part, str | int | float) and len(bare := str(part)) >= _BARE_CHARS_MIN:
             yield bare
-        left += _parts_of(part)
+
+
+def _all_parts(data: object) -> Iterator[UserValue]:
+    left: list[UserValue] = [data]
+    seen: dict[int, object] = {}
+    while left:
+        part = left.pop()
+        if id(part) not in seen:
+            seen[id(part)] = part
+            yield part
+            left += _parts_of(part)
 
 
 def _parts_of(value: UserValue) -> list[UserValue]:

@@ -6,8 +6,11 @@ import json
 import stat
 import traceback
 from dataclasses import dataclass
+from datetime import date
 from enum import Enum
 from ipaddress import IPv4Address
+from typing import TypedDict
+from uuid import UUID
 
 import pytest
 import trio
@@ -153,6 +156,67 @@ class Pin:
 def test_error_of_a_conversion_has_the_reason_but_no_value(wanted, data, reason):
     with pytest.raises(BadPayload, match=reason) as raised:
         to_type(data, wanted, "login")
+    assert SECRET not in "".join(traceback.format_exception(raised.value))
+
+
+class Wallet(BaseModel, extra="forbid"):
+    cards: dict[str, int] = {}
+    weights: dict[str, float] = {}
+    by_number: dict[int, int] = {}
+
+
+class Purse(TypedDict):
+    day: date
+
+
+@dataclass
+class Safe:
+    cards: dict[str, int]
+
+    def __post_init__(self):
+        if not all(self.cards.values()):
+            raise ValueError(f"{[*self.cards]} are empty")
+
+
+@pytest.mark.parametrize(
+    ("wanted", "data", "reason"),
+    [
+        (dict[str, date | UUID], {"a": "2027-01-01", SECRET: 5}, r"token\[<key 2>\] is no"),
+        (dict[date, int], {SECRET: 5}, "Invalid RFC3339"),
+        (Wallet, {"cards": {SECRET: "x"}}, "cards.<key>: Input should be a valid integer"),
+        (Wallet, {"cards": {"q": "x"}}, "cards.<key>: Input"),
+        (Wallet, {"by_number": {4111: "x"}}, "by_number.<key>: Input"),
+        (list[Wallet], [{SECRET: 1}], "<key>: Extra inputs"),
+        (Safe, {"cards": {SECRET: 0}}, r"\[<key>\] are empty"),
+        (Purse, {"day": 5}, r"\$.day"),
+    ],
+)
+def test_error_of_a_conversion_names_fields_but_no_key_of_a_dict(wanted, data, reason):
+    with pytest.raises(BadPayload, match=reason) as raised:
+        to_type(data, wanted, "token")
+    assert SECRET not in "".join(traceback.format_exception(raised.value))
+
+
+@pytest.mark.parametrize(
+    ("wanted", "value"),
+    [
+        (dict, {SECRET: {1}}),
+        (dict, {(SECRET,): 1}),
+        (dict, {SECRET + "\ud800": 1}),
+        (dict[str, date], {SECRET: "soon"}),
+        (dict[str, date], {SECRET: object()}),
+        (dict[str, Safe], {SECRET: Wallet()}),
+        (Wallet, Wallet(weights={SECRET: float("nan")})),
+        (Wallet, Wallet.model_construct(cards={SECRET: "x"})),
+        (Safe, {"cards": {}, SECRET: 1}),
+    ],
+)
+def test_refusal_of_a_hidden_dict_names_none_of_its_keys(wanted, value, recwarn):
+    def pay(token): ...
+
+    pay.__annotations__["token"] = wanted
+    with pytest.raises(BadPayload) as raised:
+        App("shop").task(name="pay", hide=["token"])(pay).new_job(value)
     assert SECRET not in "".join(traceback.format_exception(raised.value))
 
 

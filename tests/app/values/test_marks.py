@@ -396,7 +396,7 @@ def test_value_that_cannot_be_sent_without_loss_is_refused():
 
     with pytest.raises(BadPayload, match="'text' would arrive with another value"):
         book.call(Total(5))
-    with pytest.raises(BadPayload, match=r"the key <Size.SMALL: 1> would arrive as another class"):
+    with pytest.raises(BadPayload, match=r"key 1, a Size, would arrive as another class"):
         book.call(counts={Size.SMALL: 1})
 
 

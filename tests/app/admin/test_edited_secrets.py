@@ -1,0 +1,158 @@
+"""An edit never moves, loses or shows a secret."""
+
+import pytest
+from pydantic import BaseModel, SecretBytes, SecretStr, create_model
+
+from quorker import App
+from quorker.admin.editing import StoredArguments
+from quorker.admin.text import json_text
+from quorker.values.job_arguments import job_arguments
+from quorker.values.marks import storable
+from quorker.values.payload import encode_call
+from quorker_core.errors import InvalidInput
+
+H = {"quorker:value": "<hidden>"}
+
+
+class Login(BaseModel):
+    user: str
+    password: SecretStr | None
+
+
+class Row(dict):
+    """The part of a job's row that an edit reads."""
+
+    def __init__(self, job):
+        super().__init__(headers=dict(job.headers))
+        self.args = job.args
+
+
+def login(user, password=None):
+    return Login(user=user, password=password or f"PW-{user}")
+
+
+def shown(user, password=H):
+    return {"user": user, "password": password}
+
+
+ANN, BOB, NEW = login("ann"), login("bob"), SecretStr("PW-new")
+A, B = SecretStr("PW-a"), SecretStr("PW-b")
+
+
+def edit(function, stored, args, kwargs=None, hide=()):
+    """Return the arguments that the task gets after an edit, which must show no password."""
+    job = App("shop").task(name="edited", hide=hide)(function).new_job(*stored)
+    call = StoredArguments(Row(job)).edited(args, kwargs or {})
+    packed = encode_call(*map(storable, call), bytes_max=1 << 20)
+    after = StoredArguments(Row(job._replace(args=packed)))
+    assert "PW-" not in json_text([after.shown_args, after.shown_kwargs])
+    args, kwargs = job_arguments(function, packed)
+    return [*args, *kwargs.values()]
+
+
+def edit_field(wanted, stored, edited):
+    """Like `edit`, for the only field of a model."""
+    model = create_model("Settings", value=(wanted, ...))
+
+    def task(settings): ...
+
+    task.__annotations__["settings"] = model
+    (arrived,) = edit(task, [model(value=stored)], [{"value": edited}])
+    return arrived.value
+
+
+@pytest.mark.parametrize(
+    ("wanted", "stored", "edited", "expected"),
+    [
+        (Login, ANN, shown("anne"), login("anne", "PW-ann")),
+        (Login, ANN, shown("ann", "PW-new"), login("ann", NEW)),
+        (Login, ANN, shown("ann", {"quorker:value": "PW-new"}), login("ann", NEW)),
+        (Login, ANN, shown("ann", None), Login(user="ann", password=None)),
+        (SecretStr, A, "PW-new", NEW),
+        (SecretBytes, SecretBytes(b"PW-a"), "PW-new", SecretBytes(b"PW-new")),
+        (list[Login], [ANN, BOB], [shown("bob")], [BOB]),
+        (list[Login], [ANN, BOB], [shown("bob"), shown("ann")], [BOB, ANN]),
+        (list[Login], [ANN, BOB], [shown("ann"), shown("rob")], [ANN, login("rob", "PW-bob")]),
+        (list[Login], [ANN, BOB], [shown("rob", "PW-new")], [login("rob", NEW)]),
+        (list[Login], [ANN], [shown("eve", "PW-eve"), shown("ann")], [login("eve"), ANN]),
+        (
+            list[Login],
+            [ANN, Login(user="bob", password=None)],
+            [shown("ann"), shown("bob", "PW-bob")],
+            [ANN, BOB],
+        ),
+        (list[SecretStr], [A, B], [H, H, "PW-new"], [A, B, NEW]),
+        (tuple[str, SecretStr], ("ann", A), ["anne", H], ("anne", A)),
+        (tuple[str, SecretStr], ("ann", A), ["anne", "PW-new"], ("anne", NEW)),
+        (dict[str, SecretStr], {"a": A, "b": B}, {"b": H}, {"b": B}),
+        (dict[str, SecretStr], {"a": A, "b": B}, {"b": H, "c": "PW-new"}, {"b": B, "c": NEW}),
+        (
+            dict[str, Login],
+            {"a": ANN},
+            {"a": shown("ann"), "b": shown("bob", "PW-bob")},
+            {"a": ANN, "b": BOB},
+        ),
+    ],
+)
+def test_edit_keeps_each_secret_with_its_owner_and_hides_new_ones(wanted, stored, edited, expected):
+    assert edit_field(wanted, stored, edited) == expected
+
+
+@pytest.mark.parametrize(
+    ("wanted", "stored", "edited", "reason"),
+    [
+        (list[Login], [ANN, BOB], [shown("rob")], "not certain"),
+        (list[Login], [ANN, BOB], [shown("rob"), shown("anne")], "not certain"),
+        (list[Login], [ANN, BOB], [shown("bob"), shown("bob")], "not certain"),
+        (list[Login], [ANN], [shown("ann"), shown("eve")], "not certain"),
+        (list[Login], [ANN, login("ann", "PW-2")], [shown("ann")], "not certain"),
+        (list[SecretStr], [A, B], [H], "not certain"),
+        (list[SecretStr], [A, B], [H, "PW-new"], "not certain"),
+        (dict[str, SecretStr], {"a": A}, {"b": H}, "not certain"),
+        (dict[str, Login], {"a": ANN, "b": BOB}, {"a": shown("bob")}, "not certain"),
+        (dict[str, Login], {"a": ANN, "b": BOB}, {"a": shown("bob"), "b": shown("ann")}, "not certain"),
+        (Login, ANN, shown("ann", "<hidden>"), "not certain"),
+        (Login, ANN, {"user": "ann", "pasword": "PW-new"}, "would be shown"),
+        (Login, ANN, [shown("ann", "PW-new")], "would be shown"),
+        (Login, ANN, shown("ann", 1234), "must be text"),
+    ],
+)
+def test_edit_is_refused_if_the_place_of_a_secret_is_not_certain(wanted, stored, edited, reason):
+    with pytest.raises(InvalidInput, match=reason) as raised:
+        edit_field(wanted, stored, edited)
+    assert "PW-" not in str(raised.value)
+
+
+def pair(first: Login, second: Login | None = None, token: str = ""): ...
+
+
+def many(*tokens): ...
+
+
+@pytest.mark.parametrize(
+    ("function", "stored", "args", "kwargs", "hide"),
+    [
+        (pair, [ANN], [], {"first": shown("ann")}, []),
+        (pair, [ANN], [], {"first": shown("ann", "PW-new")}, []),
+        (pair, [ANN, BOB], [shown("bob")], {}, []),
+        (pair, [ANN, BOB], [shown("bob"), shown("ann")], {}, []),
+        (many, ["PW-a", "PW-b"], ["<hidden>"], {}, ["tokens"]),
+    ],
+)
+def test_edit_is_refused_if_an_argument_with_a_secret_has_moved(function, stored, args, kwargs, hide):
+    with pytest.raises(InvalidInput, match=r"not certain|would be shown"):
+        edit(function, stored, args, kwargs, hide)
+
+
+def test_list_of_logins_follows_the_same_rules_as_an_argument():
+    def logins(items: list[Login]): ...
+
+    assert edit(logins, [[ANN, BOB]], [[shown("bob")]]) == [[BOB]]
+    assert edit(logins, [[ANN, BOB]], [[shown("rob", "PW-new")]]) == [[login("rob", NEW)]]
+    with pytest.raises(InvalidInput, match="not certain"):
+        edit(logins, [[ANN, BOB]], [[shown("rob")]])
+
+
+def test_secret_and_hidden_argument_of_one_job_are_both_kept():
+    edited = edit(pair, [ANN, BOB, "PW-token"], [shown("anne"), shown("bob"), "<hidden>"], hide=["token"])
+    assert edited == [login("anne", "PW-ann"), BOB, "PW-token"]

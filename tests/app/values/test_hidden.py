@@ -165,6 +165,10 @@ class Wallet(BaseModel, extra="forbid"):
     by_number: dict[int, int] = {}
 
 
+class Bag(BaseModel, extra="allow"):
+    pass
+
+
 class Purse(TypedDict):
     day: date
 
@@ -208,10 +212,11 @@ def test_error_of_a_conversion_names_fields_but_no_key_of_a_dict(wanted, data, r
         (dict[str, Safe], {SECRET: Wallet()}),
         (Wallet, Wallet(weights={SECRET: float("nan")})),
         (Wallet, Wallet.model_construct(cards={SECRET: "x"})),
+        (Bag, Bag(**{SECRET: date(2027, 1, 1)})),
         (Safe, {"cards": {}, SECRET: 1}),
     ],
 )
-def test_refusal_of_a_hidden_dict_names_none_of_its_keys(wanted, value, recwarn):
+def test_refusal_of_a_hidden_dict_names_none_of_its_keys(wanted, value):
     def pay(token): ...
 
     pay.__annotations__["token"] = wanted

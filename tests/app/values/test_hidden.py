@@ -216,6 +216,7 @@ def test_error_of_a_conversion_names_fields_but_no_key_of_a_dict(wanted, data, r
         (Safe, {"cards": {}, SECRET: 1}),
     ],
 )
+@pytest.mark.filterwarnings("ignore:Pydantic serializer warnings")
 def test_refusal_of_a_hidden_dict_names_none_of_its_keys(wanted, value):
     def pay(token): ...
 

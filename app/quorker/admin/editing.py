@@ -124,9 +124,9 @@ class StoredArguments:
         if not removed:
             return
         texts = {self._shown_texts[position] for position in removed if isinstance(position, int)}
-        for position, value in enumerate(args):
+        for index, value in enumerate(args):
             if _text(value) in texts:
-                raise uncertain_place(_name(position))
+                raise uncertain_place(_name(index))
         for position, value in _by_position(*without_hidden(args, kwargs, self._hidden_words)).items():
             if position not in self._values and value is not SHOWN:
                 raise uncertain_field(_name(position))

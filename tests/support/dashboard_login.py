@@ -6,6 +6,7 @@ from pathlib import Path
 import httpx2
 
 from quorker.dashboard.guard import Access
+from quorker.dashboard.once import new_form_id
 
 ACCESS = Access("the token of the tests")
 """The dashboards of the fixtures have this token, and their browsers are logged in."""
@@ -30,3 +31,12 @@ def logged_in(printed):
 def read_page(printed, path):
     with httpx2.Client(**logged_in(printed)) as browser:
         return browser.get(path).raise_for_status()
+
+
+class Browser(httpx2.AsyncClient):
+    """Sends each form with a new id, as if its page had just been loaded."""
+
+    async def post(self, url, **options):
+        if "/api/" not in str(url) and not options.keys() & {"content", "files", "json"}:
+            options["data"] = {"form_id": new_form_id(), **(options.get("data") or {})}
+        return await super().post(url, **options)

@@ -18,7 +18,7 @@ from quorker.dashboard import asgi
 from quorker.dashboard.guard import Access
 from quorker.dashboard.serving import serve
 from quorker_transport.network.endpoint import Endpoint
-from tests.support.dashboard_login import ACCESS
+from tests.support.dashboard_login import ACCESS, Browser
 
 Open = Callable[..., AbstractAsyncContextManager[httpx2.AsyncClient]]
 
@@ -97,7 +97,7 @@ async def dashboard_of(
         nursery.start_soon(serve, client, connection, endpoint, access, stop, on_started, prefix)
         await started.wait()
         # This is plain HTTP, and loading the system's certificates takes longer than most tests.
-        async with httpx2.AsyncClient(base_url=addresses[0], timeout=30, verify=False) as browser:
+        async with Browser(base_url=addresses[0], timeout=30, verify=False) as browser:
             if not token:
                 browser.headers["Cookie"] = f"{access.cookie_name}={access.new_login()}"
             yield browser
@@ -137,9 +137,7 @@ def open_embedded(shop: App, tmp_path: Path):
         headers = {"Sec-Fetch-Site": "same-origin"}
         async with (
             shop.node(tmp_path / "data", profile="fast", workers=workers) as node,
-            httpx2.AsyncClient(
-                transport=transport, base_url=f"http://127.0.0.1{root}", headers=headers
-            ) as browser,
+            Browser(transport=transport, base_url=f"http://127.0.0.1{root}", headers=headers) as browser,
         ):
             yield browser, node.connection
 

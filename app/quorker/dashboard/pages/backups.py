@@ -17,6 +17,7 @@ from starlette.types import Receive, Scope, Send
 
 from quorker.admin.backups import audit_download, back_up, last_backup, record, resume_restored
 from quorker.dashboard.forms import read_node
+from quorker.dashboard.once import once
 from quorker.dashboard.pages.rendering import page, redirect
 from quorker.dashboard.routing import DOWNLOAD, Quota, SiteRequest, route
 from quorker_core.errors import InvalidInput, NotApplied, QuorkerError, Rejected
@@ -133,5 +134,5 @@ def _abort(why: str) -> None:
 
 ROUTES: Final = (
     route("/cluster/backup", get=show, post=download),
-    route("/restore/resume", get=confirm_resume, post=resume),
+    route("/restore/resume", get=confirm_resume, post=once(resume, lambda *_: "/queues", None)),
 )

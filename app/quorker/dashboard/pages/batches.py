@@ -15,9 +15,10 @@ from starlette.responses import Response
 from quorker.admin import changes, reads
 from quorker.admin.search import time_limit
 from quorker.admin.text import count_text, row_call
-from quorker.dashboard.forms import whole_number
+from quorker.dashboard.once import once
+from quorker.dashboard.forms import Form, whole_number
 from quorker.dashboard.pages.jobs import SEARCH_SECONDS
-from quorker.dashboard.pages.rendering import page, redirect
+from quorker.dashboard.pages.rendering import address, page, redirect
 from quorker.dashboard.routing import SiteRequest, route
 from quorker.records import Page
 from quorker.values.checks import checked_states, shortened
@@ -87,10 +88,19 @@ async def _read(request: SiteRequest) -> BatchRow:
     return await request.run(reads.batch(request.path_params["batch_id"], "local"))
 
 
+def _batch_page(request: SiteRequest, _: Form) -> str:
+    return address("", f"/batches/{request.path_params['batch_id']}")
+
+
+async def _read_total(request: SiteRequest, _: Form) -> int:
+    """Return the size of the batch. Jobs that finish meanwhile do not make the form stale."""
+    return (await _read(request)).total
+
+
 ROUTES: Final = (
     route("/batches", get=show_all),
     route("/batches/{batch_id}", get=show),
-    route("/batches/{batch_id}/cancel", get=confirm_cancel, post=cancel),
+    route("/batches/{batch_id}/cancel", get=confirm_cancel, post=once(cancel, _batch_page, _read_total)),
 )
 
 

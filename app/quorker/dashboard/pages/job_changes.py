@@ -21,10 +21,12 @@ from quorker.admin.parsing import Json, exact_json
 from quorker.admin.search import count_jobs, time_limit
 from quorker.admin.search_language import current_moment, read_moment, read_search
 from quorker.admin.text import json_text
-from quorker.dashboard.forms import read_form, whole_number
+from quorker.dashboard.forms import Form, read_form, whole_number
 from quorker.dashboard.job_actions import ACTIONS, JobButton
-from quorker.dashboard.pages.rendering import bare_page, page, redirect
+from quorker.dashboard.once import once
+from quorker.dashboard.pages.rendering import address, bare_page, page, redirect
 from quorker.dashboard.routing import SiteRequest, route, status_of
+from quorker.dashboard.shown_states import job_state
 from quorker.values.payload import PAYLOAD_BYTES_MAX
 from quorker.values.printable import printable
 from quorker_core.errors import InvalidInput, QuorkerError, Rejected
@@ -39,6 +41,17 @@ def _action(request: SiteRequest) -> JobButton:
     if request.path_params["action"] not in ACTIONS:
         raise HTTPException(404)
     return ACTIONS[request.path_params["action"]]
+
+
+def job_page(request: SiteRequest, _: Form) -> str:
+    """Return the address of the job that a form changes."""
+    return address("", f"/jobs/{request.path_params['job_id']}")
+
+
+async def read_job_state(request: SiteRequest, _: Form, action: str = "") -> object:
+    """Return the current state of a job for `action`, or else for the action in the path."""
+    job = await request.run(reads.job(request.path_params["job_id"]))
+    return await request.sources.compute(partial(job_state, job, action or request.path_params["action"]))
 
 
 async def confirm_one(request: SiteRequest) -> Response:
@@ -185,7 +198,7 @@ async def change_many(request: SiteRequest) -> Response:
         expected = dict.fromkeys(
             sorted(kinds.JOB.checked(ids)), bulk.states_to_change(search, action.verb, action.states)
         )
-        verb = bulk.rechecking(action.verb, search)
+        verb = bulk.rechecking(action.verb, search, at)
         step = bulk.BulkStep.of(await bulk.change_jobs(request.connection, request.actor, verb, expected))
     else:
         search = bulk.changeable(search, action.verb, action.states, at)
@@ -217,8 +230,20 @@ def _number(form: Mapping[str, str], name: str) -> int:
     return number
 
 
+def _page_of_many(request: SiteRequest, form: Form) -> str:
+    """Return the page that shows what is left to do, because a step may not have been the last."""
+    if form["ids"]:
+        return address("", "/jobs", q=form["q"])
+    return address("", f"/jobs/*/{request.path_params['action']}", q=form["q"], all="on")
+
+
 ROUTES: Final = (
-    route("/jobs/*/{action}", get=confirm_many, post=change_many),  # No job has the id "*".
-    route("/jobs/{job_id}/edit", get=show_editor, post=edit),
-    route("/jobs/{job_id}/{action}", get=confirm_one, post=change_one),
+    # No job has the id "*". The view compares each job with the moment `at` of the form.
+    route("/jobs/*/{action}", get=confirm_many, post=once(change_many, _page_of_many, None)),
+    route(
+        "/jobs/{job_id}/edit",
+        get=show_editor,
+        post=once(edit, job_page, partial(read_job_state, action="edit"), EDIT_BYTES_MAX),
+    ),
+    route("/jobs/{job_id}/{action}", get=confirm_one, post=once(change_one, job_page, read_job_state)),
 )

@@ -21,7 +21,8 @@ from quorker.admin.members import (
     unused_id,
 )
 from quorker.admin.text import duration_text
-from quorker.dashboard.forms import read_form, read_node
+from quorker.dashboard.once import once
+from quorker.dashboard.forms import Form, read_form, read_node
 from quorker.dashboard.pages.quorum import STEPS, comparison, preview, quorum_of
 from quorker.dashboard.pages.rendering import page, redirect
 from quorker.dashboard.routing import SiteRequest, route
@@ -88,7 +89,7 @@ async def confirm(request: SiteRequest) -> Response:
     node = read_node(
         request.parameter("member", str(await unused_id(request.connection, seen)) if name == "add" else "")
     )
-    return await page(request, "member_change.html", now=quorum_of(seen), step=preview(seen, name, node))
+    return await page(request, "member_change.html", members=_members(seen), now=quorum_of(seen), step=preview(seen, name, node))
 
 
 async def change(request: SiteRequest) -> Response:
@@ -99,6 +100,14 @@ async def change(request: SiteRequest) -> Response:
     await request.sources.require_majority()
     await change_member(request.connection, request.actor, wanted)
     return redirect(request, "/cluster", done=name, member=wanted.node_id)
+
+
+async def _read_members(request: SiteRequest, _: Form) -> object:
+    return _members(await request.connection.status())
+
+
+def _members(status: Status) -> list[int]:
+    return sorted(row.id for row in member_rows(status))
 
 
 def _step_name(request: Request) -> str:
@@ -281,4 +290,7 @@ def bars(led: Sequence[Leadership], now_wt: int, ended_wt: int | None) -> list[L
     return found
 
 
-ROUTES: Final = (route("/cluster", get=show), route("/cluster/{step}", get=confirm, post=change))
+ROUTES: Final = (
+    route("/cluster", get=show),
+    route("/cluster/{step}", get=confirm, post=once(change, lambda *_: "/cluster", _read_members)),
+)

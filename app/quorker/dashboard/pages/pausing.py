@@ -8,11 +8,16 @@ from typing import Final
 from starlette.responses import Response
 from starlette.routing import Route
 
-from quorker.admin import changes, kinds
+from quorker.admin import changes, kinds, reads
 from quorker.admin.kinds import Kind
-from quorker.dashboard.forms import read_form
+from quorker.admin.rows import WorkerRow
+from quorker.client.operations import Operation
+from quorker.dashboard.forms import Form, read_form
+from quorker.dashboard.once import once
 from quorker.dashboard.pages.rendering import page, redirect
 from quorker.dashboard.routing import SiteRequest, route
+from quorker.dashboard.shown_states import pause_state
+from quorker_core.jobs.queries.rows import QueueRow, RecurringRow
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,8 +30,12 @@ class Pausing:
 
     def routes(self) -> list[Route]:
         return [
-            route(f"{self.kind.path}/pause", get=self._confirm, post=self._pause),
-            route(f"{self.kind.path}/resume", post=self._resume),
+            route(
+                f"{self.kind.path}/pause",
+                get=self._confirm,
+                post=once(self._pause, self.page_of, self._read_state),
+            ),
+            route(f"{self.kind.path}/resume", post=once(self._resume, self.page_of, self._read_state)),
         ]
 
     def result(self, request: SiteRequest, is_paused: bool) -> str:
@@ -34,10 +43,24 @@ class Pausing:
         text = f"{self.kind.noun.capitalize()} {request.parameter('name')} is {'paused' if is_paused else 'not paused'}."
         return text if request.parameter("done") == "pause" else ""
 
+    def page_of(self, _: SiteRequest, form: Form) -> str:
+        """Return the address of what a form changes."""
+        return changes.page_of(self.kind, form["name"])
+
+    def _find(self, name: str) -> Operation[QueueRow | RecurringRow | WorkerRow | None]:
+        if self.kind is kinds.RECURRING:
+            return (yield from reads.recurring_job(name))
+        if self.kind is kinds.QUEUE:
+            return next((row for row in (yield from reads.queues()) if row.name == name), None)
+        return next((row for row in (yield from reads.workers()) if row.name == name), None)
+
+    async def _read_state(self, request: SiteRequest, form: Form) -> object:
+        return pause_state(await request.run(self._find(form["name"])))
+
     async def _confirm(self, request: SiteRequest) -> Response:
-        return await page(
-            request, "pause.html", kind=self.kind, note=self.note, name=request.parameter("name")
-        )
+        name = request.parameter("name")
+        pause = pause_state(await request.run(self._find(name)))
+        return await page(request, "pause.html", kind=self.kind, note=self.note, name=name, pause=pause)
 
     async def _pause(self, request: SiteRequest) -> Response:
         form = await read_form(request)

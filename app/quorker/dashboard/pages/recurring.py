@@ -16,10 +16,12 @@ from quorker.admin import changes, reads
 from quorker.admin.activity import DAY_MS, HOUR_MS
 from quorker.admin.search import JobSearch, search_page
 from quorker.admin.text import schedule_words
-from quorker.dashboard.forms import read_form
+from quorker.dashboard.forms import Form, read_form
+from quorker.dashboard.once import once
 from quorker.dashboard.pages.pausing import RECURRING_PAUSING
 from quorker.dashboard.pages.rendering import one_page, page, redirect
 from quorker.dashboard.routing import SiteRequest, route
+from quorker.dashboard.shown_states import recurring_state
 from quorker.recurring import coming_slots, managing_app, zone_of
 from quorker_core.jobs.queries.rows import JobSummaryRow, RecurringRow
 from quorker_core.jobs.records.lifecycle import FAILED, SUCCEEDED
@@ -104,6 +106,10 @@ async def remove(request: SiteRequest) -> Response:
     name = (await read_form(request))["name"]
     await request.run(changes.remove_recurring(request.actor, name))
     return redirect(request, "/recurring", name=name, done="remove")
+
+
+async def _read_state(action: str, request: SiteRequest, form: Form) -> object:
+    return recurring_state(await request.run(reads.recurring_job(form["name"])), action)
 
 
 def _result(request: SiteRequest, chosen: RecurringRow | None) -> str:
@@ -213,7 +219,13 @@ def _effect(row: RecurringRow, at_wt: int, forward_ms: int) -> str:
 
 ROUTES: Final = (
     route("/recurring", get=show),
-    route("/recurring/trigger", post=trigger),
-    route("/recurring/remove", get=confirm_removal, post=remove),
+    route(
+        "/recurring/trigger", post=once(trigger, RECURRING_PAUSING.page_of, partial(_read_state, "trigger"))
+    ),
+    route(
+        "/recurring/remove",
+        get=confirm_removal,
+        post=once(remove, RECURRING_PAUSING.page_of, partial(_read_state, "remove")),
+    ),
     *RECURRING_PAUSING.routes(),
 )

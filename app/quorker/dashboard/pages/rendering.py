@@ -15,7 +15,9 @@ from quorker.admin import reads
 from quorker.admin import text as texts
 from quorker.admin.retries import is_rough
 from quorker.admin.rows import QueueView
+from quorker.dashboard import shown_states
 from quorker.dashboard.guard import may_act, may_administer
+from quorker.dashboard.once import NOTICES, new_form_id
 from quorker.dashboard.pages.quorum import quorum_of, survives
 from quorker.dashboard.proxies import root_of, route_path
 from quorker.dashboard.routing import SiteRequest
@@ -105,6 +107,7 @@ GLOBALS: Final[dict[str, Any]] = {
         is_rough,
         texts.lock_end,
         managing_app,
+        new_form_id,
         texts.queue_shares,
         texts.skipped_slots,
         texts.skipping_text,
@@ -112,7 +115,7 @@ GLOBALS: Final[dict[str, Any]] = {
     )
 } | {"states": STATES, "q": "", "result": "", "stale": ""}
 TEMPLATES.filters.update(FILTERS)
-TEMPLATES.globals.update(GLOBALS)
+TEMPLATES.globals.update(GLOBALS | shown_states.STATES)
 
 
 def address(root: str, path: str, **query: object) -> str:
@@ -150,6 +153,7 @@ async def bare_page(
     context |= {
         "link": partial(address, root_of(request)),
         "path": route_path(request.scope),
+        "notice": NOTICES.get(request.parameter("unchanged"), ""),
         "has_login": request.app.state.has_login,
         "may_act": may_act(request),
         "may_administer": may_administer(request),

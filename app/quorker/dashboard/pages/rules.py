@@ -2,19 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Final
 
 from starlette.responses import Response
 
 from quorker.admin import rules
+from quorker.admin.changes import page_of
 from quorker.admin.kinds import Kind
 from quorker.admin.parsing import argument
 from quorker.admin.search_language import with_term
-from quorker.dashboard.forms import read_form
+from quorker.dashboard.forms import Form, read_form
+from quorker.dashboard.once import once
 from quorker.dashboard.pages.rendering import ROWS, page, redirect
-from quorker.dashboard.routing import SiteRequest, route
+from quorker.dashboard.routing import SiteRequest, View, route
 from quorker.records import Page
 from quorker_core.errors import InvalidInput
 
@@ -67,7 +69,7 @@ async def show_form(
 async def change(kind: Kind, request: SiteRequest) -> Response:
     """Change the settings whose fields are filled in."""
     form = await read_form(request)
-    name = request.parameter("name") or form["name"].strip()
+    name = _name(request, form)
     texts = {each: form.get(each, "").strip() for each in rules.SETTINGS[kind]}
     try:
         settings = {each: argument(text) for each, text in texts.items() if text}
@@ -83,11 +85,25 @@ async def reset(kind: Kind, request: SiteRequest) -> Response:
     return redirect(request, kind.path, done="reset")
 
 
+def _name(request: SiteRequest, form: Form) -> str:
+    return request.parameter("name") or form["name"].strip()
+
+
+def _once(view: Callable[[Kind, SiteRequest], Awaitable[Response]], kind: Kind) -> View:
+    async def read_state(request: SiteRequest, form: Form) -> object:
+        try:
+            return await request.run(rules.own_settings(kind, _name(request, form)))
+        except InvalidInput:  # No rule has such a name, and the view says why.
+            return {}
+
+    return once(partial(view, kind), lambda request, form: page_of(kind, _name(request, form)), read_state)
+
+
 ROUTES: Final = (
     route("/tenants", get=tenants),
     *(
-        route(f"{kind.path}/rule", get=partial(show_form, kind), post=partial(change, kind))
+        route(f"{kind.path}/rule", get=partial(show_form, kind), post=_once(change, kind))
         for kind in rules.SETTINGS
     ),
-    *(route(f"{kind.path}/reset", post=partial(reset, kind)) for kind in rules.SETTINGS),
+    *(route(f"{kind.path}/reset", post=_once(reset, kind)) for kind in rules.SETTINGS),
 )

@@ -6,6 +6,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from itertools import pairwise
 from typing import Final
 
@@ -14,9 +15,12 @@ from starlette.responses import Response
 from quorker.admin import reads, steps
 from quorker.admin.parsing import exact_json
 from quorker.admin.steps import StepRow
-from quorker.dashboard.forms import read_form
+from quorker.dashboard.forms import Form, read_form
+from quorker.dashboard.once import once
+from quorker.dashboard.pages.job_changes import job_page, read_job_state
 from quorker.dashboard.pages.rendering import page, redirect
 from quorker.dashboard.routing import SiteRequest, route, status_of
+from quorker.dashboard.shown_states import signal_state
 from quorker_core.errors import InvalidInput, QuorkerError, Rejected
 
 NARROWEST: Final = 0.8  # Every bar has at least this percentage of the width, so that it is visible.
@@ -99,9 +103,14 @@ async def show_signal(
         "signal.html",
         200 if error is None else status_of(error),
         job=await request.run(reads.job(request.path_params["job_id"])),
+        signals=await _read_signal_state(request, Form()),
         entered={"name": request.parameter("name"), "value": "", **(entered or {})},
         error=str(error or ""),
     )
+
+
+async def _read_signal_state(request: SiteRequest, _: Form) -> object:
+    return signal_state(await request.sources.run_in_thread(steps.recorded(request.path_params["job_id"])))
 
 
 async def send_signal(request: SiteRequest) -> Response:
@@ -137,6 +146,10 @@ async def requeue(request: SiteRequest) -> Response:
 
 
 ROUTES: Final = (
-    route("/jobs/{job_id}/signal", get=show_signal, post=send_signal),
-    route("/jobs/{job_id}/requeue-from", get=confirm_requeue, post=requeue),
+    route("/jobs/{job_id}/signal", get=show_signal, post=once(send_signal, job_page, _read_signal_state)),
+    route(
+        "/jobs/{job_id}/requeue-from",
+        get=confirm_requeue,
+        post=once(requeue, job_page, partial(read_job_state, action="requeue-from")),
+    ),
 )

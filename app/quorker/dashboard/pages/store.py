@@ -10,9 +10,11 @@ from starlette.responses import Response
 
 from quorker.admin import changes, history, reads
 from quorker.admin.text import exact_duration_text
-from quorker.dashboard.forms import read_form, whole_number
+from quorker.dashboard.forms import Form, read_form, whole_number
+from quorker.dashboard.once import once
 from quorker.dashboard.pages.rendering import ROWS, page, redirect
-from quorker.dashboard.routing import SiteRequest, route
+from quorker.dashboard.routing import SiteRequest, View, route
+from quorker.dashboard.shown_states import history_state
 from quorker.values.checks import milliseconds, shortened
 from quorker_core.errors import InvalidInput
 from quorker_core.member.findings import HISTORY_GAP
@@ -67,7 +69,7 @@ async def show(request: SiteRequest) -> Response:
     """Show how full the store is, and its limits."""
     limits = await request.run(reads.store_limits())
     result = "The limits are changed." if request.parameter("done") else ""
-    return await page(request, "store.html", limits=limits, fields=FIELDS, result=result)
+    return await page(request, "store.html", limits=limits, state=limits, fields=FIELDS, result=result)
 
 
 async def change(request: SiteRequest) -> Response:
@@ -75,6 +77,10 @@ async def change(request: SiteRequest) -> Response:
     limits = filled_in(await read_form(request), FIELDS)
     await request.run(changes.set_store_limits(request.actor, limits))
     return redirect(request, "/store", done="set")
+
+
+async def _read_limits(request: SiteRequest, _: Form) -> object:
+    return await request.run(reads.store_limits())
 
 
 # The history on disk ----------------------------------------------------------------------------
@@ -98,10 +104,12 @@ RESULTS: Final = {
 async def show_history(request: SiteRequest) -> Response:
     """Show the page about the history of finished jobs: its size on one member, the jobs that any
     member lacks (gaps), its limits and its retention rules."""
+    limits = await request.run(history.status())
     return await page(
         request,
         "history.html",
-        limits=await request.run(history.status()),
+        limits=limits,
+        state=history_state(limits),
         gaps=[each for each in await request.sources.findings.get(None) if each.code == HISTORY_GAP.code],
         rules=await request.run(history.retention_rules(ROWS, request.parameter("start"))),
         fields=HISTORY_FIELDS,
@@ -140,10 +148,17 @@ async def forget_gaps(request: SiteRequest) -> Response:
     return redirect(request, history.PATH, done="gaps")
 
 
+def _history_form(view: View) -> View:
+    async def read_state(request: SiteRequest, _: Form) -> object:
+        return history_state(await request.run(history.status()))
+
+    return once(view, lambda *_: history.PATH, read_state)
+
+
 ROUTES: Final = (
-    route("/store", get=show, post=change),
-    route(history.PATH, get=show_history, post=set_history_limits),
-    route(f"{history.PATH}/rule", post=set_rule),
-    route(f"{history.PATH}/reset", post=remove_rule),
-    route(f"{history.PATH}/forget-gaps", post=forget_gaps),
+    route("/store", get=show, post=once(change, lambda *_: "/store", _read_limits)),
+    route(history.PATH, get=show_history, post=_history_form(set_history_limits)),
+    route(f"{history.PATH}/rule", post=_history_form(set_rule)),
+    route(f"{history.PATH}/reset", post=_history_form(remove_rule)),
+    route(f"{history.PATH}/forget-gaps", post=_history_form(forget_gaps)),
 )

@@ -184,6 +184,7 @@ document.getElementById("zone").textContent = `Times in ${zone}`;
 if (document.querySelector(".done")) { // another load does not say it again
   const shown = new URL(location.href);
   shown.searchParams.delete("done");
+  shown.searchParams.delete("unchanged");
   history.replaceState(null, "", shown);
 }
 if (document.querySelector("nav a")) {

@@ -1,0 +1,150 @@
+"""Applies each form once, and only to the state that its page showed.
+
+A form that changes something contains `{{ parts.once(STATE) }}`, which adds two hidden fields: a
+random id, and a digest of the state (see `shown_states`). Its route wraps the view in `once`, which
+does the following for each submission:
+
+1. It takes a lock on the page of the thing that changes. So the requests of a double click, or of
+   two tabs, run one after the other.
+2. It counts the form's id. If the id was counted before, the submission is a repeat.
+3. It reads the state again. If the digest differs, the submission is stale.
+4. It calls the view. If the view refuses the form, the id may be used again.
+
+A repeated or stale submission leads to the page of the thing, which says that nothing was changed.
+The lock and the counter are in the cluster, so all dashboards share them.
+"""
+
+from __future__ import annotations
+
+import re
+import secrets
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
+from typing import Final, TypeAlias
+
+from starlette.datastructures import URL
+from starlette.responses import RedirectResponse, Response
+
+from quorker.admin import reads
+from quorker.admin.activity import DAY_MS
+from quorker.client.gateway import SubmitOne
+from quorker.client.lock_requests import LockRequest, submit_release, take_lock
+from quorker.client.operations import Operation
+from quorker.dashboard.forms import FORM_BYTES_MAX, Form, read_form
+from quorker.dashboard.proxies import root_of
+from quorker.dashboard.routing import SiteRequest, View
+from quorker.dashboard.shown_states import digest
+from quorker.errors import LockTimeout
+from quorker_core.errors import InvalidInput, NotApplied, QuorkerError, Rejected, Unknown
+from quorker_core.jobs.commands.catalogue import IncrementCounter
+from quorker_transport.clock import wall_ms
+
+PageOf: TypeAlias = Callable[[SiteRequest, Form], str]
+ReadState: TypeAlias = Callable[[SiteRequest, Form], Awaitable[object]]
+
+KEY_PREFIX: Final = "quorker:form:"
+FORM_ID: Final = re.compile("([0-9]{1,15})-[0-9a-f]{32}")
+FORM_LIFETIME_MS: Final = DAY_MS
+REMEMBERED_MS: Final = 2 * FORM_LIFETIME_MS  # It is longer, because the clocks of dashboards may differ.
+LOCK_WAIT_SECONDS: Final = 30.0
+NOTICES: Final = {
+    "repeated": "This form had already been sent, so nothing was changed this time. Here is the current state.",
+    "stale": "Nothing was changed, because the form was out of date. Check the current state here, and try again.",
+}
+"""Maps each value of the query parameter `unchanged` to the message that a page shows."""
+
+
+def new_form_id() -> str:
+    """Return the id for a form that is shown now."""
+    return f"{wall_ms()}-{secrets.token_hex(16)}"
+
+
+def once(view: View, page_of: PageOf, read_state: ReadState | None, bytes_max: int = FORM_BYTES_MAX) -> View:
+    """Return a view that calls `view` unless the form is repeated or stale.
+
+    `page_of` returns the address of the page that shows what the form changes, without the
+    dashboard's prefix. `read_state` returns the current value of what the template has passed to
+    `parts.once`. It is None if the page shows no state, or if the view compares the state itself.
+    """
+
+    async def is_current(request: SiteRequest, form: Form) -> bool:
+        if read_state is None or "shown" not in form:
+            return True
+        await request.run(reads.clock("linearizable"))  # The connected member catches up.
+        state = await read_state(request, form)
+        return form["shown"] == await request.sources.compute(lambda: digest(state))
+
+    async def submit(request: SiteRequest) -> Response:
+        form = await read_form(request, bytes_max)
+        page = page_of(request, form)
+        if _has_expired(form["form_id"]):
+            return _unchanged(request, page, "stale")
+        key = KEY_PREFIX + form["form_id"]
+        await request.sources.require_majority()
+        async with _locked(request, page):
+            if await request.run(_count(key, 1)) > 1:
+                return _unchanged(request, page, "repeated")
+            try:
+                is_stale = not await is_current(request, form)
+                response = _unchanged(request, page, "stale") if is_stale else await view(request)
+            except QuorkerError as error:
+                if not isinstance(error, Unknown):
+                    await _forget(request, key)
+                raise
+            if is_stale or response.status_code >= 400:
+                await _forget(request, key)
+            return response
+
+    return submit
+
+
+def _has_expired(form_id: str) -> bool:
+    """Return whether the cluster may have forgotten that this form was sent."""
+    found = FORM_ID.fullmatch(form_id)
+    if found is None:
+        raise InvalidInput(f"the id of the form is {form_id[:60]!r}: reload the page and try again")
+    return wall_ms() - int(found[1]) > FORM_LIFETIME_MS
+
+
+@asynccontextmanager
+async def _locked(request: SiteRequest, page: str) -> AsyncGenerator[None]:
+    """Hold the lock of a page. If the store has no room for a lock, go on without it, because the
+    form may be what makes room. The counter then still stops a repeat."""
+    resource = KEY_PREFIX + digest(page)
+    held = None
+    try:
+        held = await take_lock(request.connection, LockRequest(resource, 0, LOCK_WAIT_SECONDS))
+    except (LockTimeout, Unknown):
+        raise NotApplied(
+            "nothing was changed, because an earlier change is still running or the cluster does not "
+            "answer: reload the page and try again"
+        ) from None
+    except Rejected as refused:
+        if refused.reason not in ("store_full", "too_many_locks"):
+            raise
+    try:
+        yield
+    finally:
+        if held is not None:
+            submit_release(request.connection, resource, held.token)
+
+
+def _count(key: str, delta: int) -> Operation[int]:
+    """Add to the submissions of a form, and return their number. A full store accepts this too."""
+    try:
+        return int((yield SubmitOne(IncrementCounter(key, delta, REMEMBERED_MS))))
+    except Unknown:
+        raise NotApplied(
+            "nothing was changed, because the cluster did not answer: reload the page and try again"
+        ) from None
+
+
+async def _forget(request: SiteRequest, key: str) -> None:
+    """Let a form that has changed nothing be sent again. If that fails, the user has to reload."""
+    with suppress(QuorkerError):
+        await request.run(_count(key, -1))
+
+
+def _unchanged(request: SiteRequest, page: str, why: str) -> Response:
+    request.sources.clear()
+    return RedirectResponse(URL(root_of(request) + page).include_query_params(unchanged=why), 303)

@@ -33,10 +33,15 @@ def read_page(printed, path):
         return browser.get(path).raise_for_status()
 
 
+def fresh_form(**fields):
+    """Return the fields of a form with a new id."""
+    return {"form_id": new_form_id(), **fields}
+
+
 class Browser(httpx2.AsyncClient):
     """Sends each form with a new id, as if its page had just been loaded."""
 
     async def post(self, url, **options):
         if "/api/" not in str(url) and not options.keys() & {"content", "files", "json"}:
-            options["data"] = {"form_id": new_form_id(), **(options.get("data") or {})}
+            options["data"] = fresh_form(**options.get("data") or {})
         return await super().post(url, **options)

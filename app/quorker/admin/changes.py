@@ -17,7 +17,7 @@ from quorker.admin.continuations import Continuations
 from quorker.admin.kinds import Kind
 from quorker.admin.text import count_text
 from quorker.client.audit import audited
-from quorker.client.gateway import SubmitOne
+from quorker.client.gateway import QueryRequest, SubmitOne
 from quorker.client.operations import Operation
 from quorker.errors import JobNotFound
 from quorker.jobs import restore_job
@@ -36,7 +36,7 @@ from quorker_core.jobs.commands.catalogue import (
     SetRangeInHash,
     SetServerPaused,
 )
-from quorker_core.jobs.queries.rows import BatchRow
+from quorker_core.jobs.queries.rows import BatchRow, RecurringRow
 from quorker_core.jobs.records.lifecycle import AWAITING, DELETED, QUARANTINED, SCHEDULED, UNFINISHED
 from quorker_core.jobs.records.limits import StoreLimits, range_of
 from quorker_core.jobs.schedules.commands import PauseRecurring, RemoveRecurring, TriggerRecurring
@@ -217,11 +217,34 @@ def why_still_stopped(kind: Kind, name: str) -> Operation[str]:
     return f"it has stopped ({row.error}): set it again" if row.error else ""
 
 
-def trigger_recurring(actor: str, name: str) -> Operation[str]:
-    """Enqueue a job of a recurring job now, and return its id. Raises `RecurringNotFound`."""
+@dataclass(frozen=True, slots=True)
+class Triggered:
+    """The job of a trigger. If it is not new, it holds the unique key of the recurring job."""
+
+    job_id: str
+    is_new: bool
+
+    @property
+    def warnings(self) -> tuple[str, ...]:
+        why = f"no job was enqueued, because job {self.job_id} holds the unique key of this recurring job"
+        return () if self.is_new else (why,)
+
+
+def trigger_recurring(actor: str, name: str) -> Operation[Triggered]:
+    """Enqueue a job of a recurring job now. Raises `RecurringNotFound`."""
     kinds.RECURRING.checked([name])
-    change = _submit(kinds.RECURRING, name, TriggerRecurring(name))
-    return audited(change, actor, f"Trigger: recurring job {name}", page_of(kinds.RECURRING, name))
+    what = f"Trigger: recurring job {name}"
+    return audited(_trigger(name), actor, what, page_of(kinds.RECURRING, name), lambda made: made.is_new)
+
+
+def _trigger(name: str) -> Operation[Triggered]:
+    """The store replies with a job id in both cases, but counts only the jobs that it creates."""
+    found = yield QueryRequest("recurring:get", {"id": name}, "linearizable")
+    job_id = yield from _submit(kinds.RECURRING, name, TriggerRecurring(name))
+    if found is None or not (before := RecurringRow.of(found)).unique_key:
+        return Triggered(job_id, True)
+    after = yield from find_recurring(name)
+    return Triggered(job_id, after is None or after.fired != before.fired)
 
 
 def remove_recurring(actor: str, name: str) -> Operation[ChangeResult]:

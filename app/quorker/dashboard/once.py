@@ -11,7 +11,9 @@ does the following for each submission:
 4. It calls the view. If the view refuses the form, the id may be used again.
 
 A repeated or stale submission leads to the page of the thing, which says that nothing was changed.
-The lock and the counter are in the cluster, so all dashboards share them.
+The lock and the counter are in the cluster, so all dashboards share them. A nearly full disk
+accepts neither, and operators must still be able to delete jobs. Only step 3 and a lock of this
+process apply then. That suffices, because such a disk accepts only changes that are safe to repeat.
 """
 
 from __future__ import annotations
@@ -20,8 +22,10 @@ import re
 import secrets
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from typing import Final, TypeAlias
 
+import trio
 from starlette.datastructures import URL
 from starlette.responses import RedirectResponse, Response
 
@@ -35,7 +39,7 @@ from quorker.dashboard.proxies import root_of
 from quorker.dashboard.routing import SiteRequest, View
 from quorker.dashboard.shown_states import digest
 from quorker.errors import LockTimeout
-from quorker_core.errors import InvalidInput, NotApplied, QuorkerError, Rejected, Unknown
+from quorker_core.errors import InvalidInput, NotApplied, OutOfSpace, QuorkerError, Rejected, Unknown
 from quorker_core.jobs.commands.catalogue import IncrementCounter
 from quorker_transport.clock import wall_ms
 
@@ -46,6 +50,7 @@ KEY_PREFIX: Final = "quorker:form:"
 FORM_ID: Final = re.compile("([0-9]{1,15})-[0-9a-f]{32}")
 FORM_LIFETIME_MS: Final = DAY_MS
 REMEMBERED_MS: Final = 2 * FORM_LIFETIME_MS  # It is longer, because the clocks of dashboards may differ.
+PROBE_SECONDS: Final = 1.0
 LOCK_WAIT_SECONDS: Final = 30.0
 NOTICES: Final = {
     "repeated": "This form had already been sent, so nothing was changed this time. Here is the current state.",
@@ -67,35 +72,41 @@ def once(view: View, page_of: PageOf, read_state: ReadState | None, bytes_max: i
     `parts.once`. It is None if the page shows no state, or if the view compares the state itself.
     """
 
-    async def is_current(request: SiteRequest, form: Form) -> bool:
-        if read_state is None or "shown" not in form:
-            return True
-        await request.run(reads.clock("linearizable"))  # The connected member catches up.
-        state = await read_state(request, form)
-        return form["shown"] == await request.sources.compute(lambda: digest(state))
+    async def apply_if_current(request: SiteRequest, form: Form) -> Response | None:
+        if read_state is not None and "shown" in form:
+            await request.run(reads.clock("linearizable"))  # The connected member catches up.
+            state = await read_state(request, form)
+            if form["shown"] != await request.sources.compute(lambda: digest(state)):
+                return None
+        return await view(request)
 
     async def submit(request: SiteRequest) -> Response:
         form = await read_form(request, bytes_max)
         page = page_of(request, form)
+        stale = partial(_unchanged, request, page, "stale")
         if _has_expired(form["form_id"]):
-            return _unchanged(request, page, "stale")
+            return stale()
         key = KEY_PREFIX + form["form_id"]
         await request.sources.require_majority()
-        async with _locked(request, page):
-            if await request.run(_count(key, 1)) > 1:
-                return _unchanged(request, page, "repeated")
-            try:
-                is_stale = not await is_current(request, form)
-                response = _unchanged(request, page, "stale") if is_stale else await view(request)
-            except QuorkerError as error:
-                if not isinstance(error, Unknown):
-                    await _forget(request, key)
-                raise
-            if is_stale or response.status_code >= 400:
-                await _forget(request, key)
-            return response
+        is_disk_full = await request.run(_is_disk_full(key))
+        async with request.sources.page_locks.setdefault(page, trio.Lock()):
+            if is_disk_full:
+                return await apply_if_current(request, form) or stale()
+            async with _locked(request, page):
+                if await request.run(_count(key, 1)) > 1:
+                    return _unchanged(request, page, "repeated")
+                return await _forgetting_refusal(request, key, apply_if_current(request, form)) or stale()
 
     return submit
+
+
+def _is_disk_full(key: str) -> Operation[bool]:
+    """Return whether the cluster refuses counters and locks for lack of disk space."""
+    try:
+        yield SubmitOne(IncrementCounter(key, 0, REMEMBERED_MS), PROBE_SECONDS)
+    except (NotApplied, Unknown) as error:  # A slow cluster gets more time in the next steps.
+        return isinstance(error, OutOfSpace)
+    return False
 
 
 def _has_expired(form_id: str) -> bool:
@@ -139,10 +150,22 @@ def _count(key: str, delta: int) -> Operation[int]:
         ) from None
 
 
-async def _forget(request: SiteRequest, key: str) -> None:
-    """Let a form that has changed nothing be sent again. If that fails, the user has to reload."""
-    with suppress(QuorkerError):
-        await request.run(_count(key, -1))
+async def _forgetting_refusal(
+    request: SiteRequest, key: str, change: Awaitable[Response | None]
+) -> Response | None:
+    """Run a change. If it is refused or stale, its form does not count as sent."""
+    is_refused = False
+    try:
+        response = await change
+        is_refused = response is None or response.status_code >= 400
+        return response
+    except QuorkerError as error:
+        is_refused = not isinstance(error, Unknown)
+        raise
+    finally:
+        if is_refused:
+            with suppress(QuorkerError):  # The user then has to reload the page.
+                await request.run(_count(key, -1))
 
 
 def _unchanged(request: SiteRequest, page: str, why: str) -> Response:

@@ -16,6 +16,7 @@ from urllib.parse import quote, urlencode
 import trio
 
 from quorker.application import App
+from quorker.dashboard.once import new_form_id
 from quorker.members.loopback_addresses import free_addresses
 from quorker_core.errors import EXIT_NO_QUORUM
 from quorker_jepsen_like.commands import Ran
@@ -184,7 +185,14 @@ class Operator:
         path = re.sub(r"{(\w+)}", lambda found: quote(str(values.pop(found[1])), safe=""), pattern)
         path += f"?{urlencode(values)}" if values else ""
         server = server or await self._dashboard_address()
-        send = partial(self.browser.send, server, method, path, _encoded(path, body), headers or {})
+        send = partial(
+            self.browser.send,
+            server,
+            method,
+            path,
+            b"" if method == "GET" else _encoded(path, body),
+            headers or {},
+        )
 
         async def attempt() -> Answer | None:
             answer = await trio.to_thread.run_sync(send, abandon_on_cancel=True)
@@ -240,9 +248,11 @@ class Operator:
 
 
 def _encoded(path: str, body: Any) -> bytes:
-    if body is None or isinstance(body, bytes):
-        return body or b""
-    return (json.dumps(body) if path.startswith("/api/") else urlencode(body)).encode()
+    if isinstance(body, bytes):
+        return body
+    if path.startswith("/api/"):
+        return b"" if body is None else json.dumps(body).encode()
+    return urlencode({"form_id": new_form_id(), **(body or {})}).encode()
 
 
 def _fail(why: str) -> None:

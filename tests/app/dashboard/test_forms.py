@@ -12,11 +12,12 @@ from starlette.testclient import TestClient
 
 from quorker.contrib.flask import dashboard
 from quorker.dashboard import asgi, forms
+from tests.support.dashboard_login import fresh_form
 
 pytestmark = pytest.mark.slow
 
 OWN = {"Sec-Fetch-Site": "same-origin"}
-FORM = {"args": "[8]", "kwargs": '{"name": "a+b&c"}'}
+FORM = fresh_form(args="[8]", kwargs='{"name": "a+b&c"}')
 EDITED = (8,), {"name": "a+b&c"}
 UNCHANGED = (7,), {"name": "Ada"}
 
@@ -114,6 +115,7 @@ from django.conf import settings
 from django.test import Client
 from django.urls import include, path
 
+from quorker.dashboard.once import new_form_id
 from quorker import App
 from quorker.contrib.django_dashboard import dashboard
 
@@ -154,7 +156,7 @@ def main():
             result = refund.enqueue(7, cents=990)
             answer = Client().post(
                 f"/quorker/jobs/{result.id}/edit",
-                urlencode({"args": "[8]", "kwargs": '{"cents": 99}'}),
+                urlencode({"form_id": new_form_id(), "args": "[8]", "kwargs": '{"cents": 99}'}),
                 content_type="application/x-www-form-urlencoded",
                 headers={"Sec-Fetch-Site": "same-origin", "X-Reader": reader},
             )

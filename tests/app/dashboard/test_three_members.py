@@ -8,6 +8,7 @@ import pytest
 from quorker.dashboard import asgi, sources
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
 from quorker_jepsen_like.waiting import poll
+from tests.support.dashboard_login import Browser
 from tests.support.local_cluster import local_cluster
 
 
@@ -37,7 +38,7 @@ async def test_mounted_dashboard_asks_the_leader_with_the_secret_of_its_app(tmp_
         leader, (follower, _) = await cluster.wait_followers()
         client = shop.connect(follower.address, cluster="shop", secret=secret)
         web = httpx2.ASGITransport(asgi(shop, allow=lambda _: "administer"))
-        async with client, httpx2.AsyncClient(transport=web, base_url="http://127.0.0.1") as browser:
+        async with client, Browser(transport=web, base_url="http://127.0.0.1") as browser:
             shown = see((await browser.get("/cluster")).text).text
             assert f"as member {leader.node_id} sees it" in shown
 

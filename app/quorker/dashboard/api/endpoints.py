@@ -186,7 +186,7 @@ ENDPOINTS: Final = (
              "Read the recurring jobs.", PAGE),
     *_pausing("/recurring/{recurring_id}", "Recurring", kinds.RECURRING),
     ApiRoute("POST /recurring/{recurring_id}/trigger", "triggerRecurring", resources.trigger, "Enqueued",
-             "Enqueue a job of a recurring job now.", status=201),
+             "Enqueue a job of a recurring job now. If a job holds its unique key, return that job with a warning.", status=201),
     ApiRoute("DELETE /recurring/{recurring_id}", "removeRecurring", resources.remove_recurring, "Changed",
              "Remove a recurring job, but not the jobs that it has enqueued."),
     ApiRoute("GET /batches", "readBatches", resources.batches, "Batches", "Read the batches.", PAGE),

@@ -133,8 +133,9 @@ async def resume(kind: Kind, request: SiteRequest) -> object:
 
 
 async def trigger(request: SiteRequest) -> object:
-    job_id = await request.run(changes.trigger_recurring(request.actor, request.path_params["recurring_id"]))
-    return responses.EnqueuedResponse(id=job_id)
+    made = await request.run(changes.trigger_recurring(request.actor, request.path_params["recurring_id"]))
+    notes = {"warnings": made.warnings} if made.warnings else {}
+    return responses.EnqueuedResponse(id=made.job_id, **notes)
 
 
 async def remove_recurring(request: SiteRequest) -> object:

@@ -15,8 +15,8 @@ from starlette.responses import Response
 from quorker.admin import changes, reads
 from quorker.admin.search import time_limit
 from quorker.admin.text import count_text, row_call
-from quorker.dashboard.once import once
 from quorker.dashboard.forms import Form, whole_number
+from quorker.dashboard.once import once
 from quorker.dashboard.pages.jobs import SEARCH_SECONDS
 from quorker.dashboard.pages.rendering import address, page, redirect
 from quorker.dashboard.routing import SiteRequest, route

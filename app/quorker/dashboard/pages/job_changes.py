@@ -162,6 +162,8 @@ async def confirm_many(request: SiteRequest) -> Response:
     text = request.parameter("q").strip()
     await request.sources.require_majority()
     at = await current_moment(request.connection, "linearizable")
+    if "all" not in request.query_params:  # The user has ticked the jobs as the list showed them.
+        at = read_moment(request.parameter("at")) or at
     render = partial(
         page, request, "change_many.html", action=action, name=request.path_params["action"], at=at, q=text
     )

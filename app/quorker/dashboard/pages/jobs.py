@@ -17,7 +17,14 @@ from quorker.admin import kinds, reads, steps
 from quorker.admin.editing import why_not
 from quorker.admin.retries import retry_page
 from quorker.admin.search import MatchCounts, reached_wt, search_page, time_limit
-from quorker.admin.search_language import current_search, search_in_errors, states_text, value_of, with_term
+from quorker.admin.search_language import (
+    current_moment,
+    read_search,
+    search_in_errors,
+    states_text,
+    value_of,
+    with_term,
+)
 from quorker.dashboard.job_actions import ACTIONS, RESULTS, actions_for
 from quorker.dashboard.pages.rendering import ROWS, page, redirect
 from quorker.dashboard.pages.steps import TimeAxis, last_try_wt, skipped_signals
@@ -76,7 +83,8 @@ async def search(request: SiteRequest) -> Response:
         return redirect(request, f"/jobs/{text}")
     render = partial(page, request, "jobs.html", q=text, after=after, in_errors=search_in_errors(text))
     try:
-        wanted = await current_search(request.connection, text)
+        at = await current_moment(request.connection)
+        wanted = read_search(text, at.now_wt)
         rows, following = await request.run(
             search_page(wanted, JOBS_PER_PAGE, after, is_over=time_limit(SEARCH_SECONDS))
         )
@@ -98,6 +106,7 @@ async def search(request: SiteRequest) -> Response:
     has_stopped_early = bool(following) and len(rows) < JOBS_PER_PAGE
     return await render(
         error="",
+        at=at,
         with_term=with_term,
         rows=rows,
         next=following,
@@ -141,9 +150,12 @@ def _only_term(text: str, name: str, value: str) -> str:
 
 async def retries(request: SiteRequest) -> Response:
     """Show the jobs that wait for another attempt: their groups, and a page of them."""
+    at = await current_moment(request.connection)
     rows = await request.run(retry_page(JOBS_PER_PAGE, request.parameter("start")))
     groups = await request.sources.retries.get(None)
-    return await page(request, "retries.html", rows=rows, retries=groups, actions=actions_for(SCHEDULED))
+    return await page(
+        request, "retries.html", at=at, rows=rows, retries=groups, actions=actions_for(SCHEDULED)
+    )
 
 
 async def show(request: SiteRequest) -> Response:

@@ -21,8 +21,8 @@ from quorker.admin.members import (
     unused_id,
 )
 from quorker.admin.text import duration_text
-from quorker.dashboard.once import once
 from quorker.dashboard.forms import Form, read_form, read_node
+from quorker.dashboard.once import once
 from quorker.dashboard.pages.quorum import STEPS, comparison, preview, quorum_of
 from quorker.dashboard.pages.rendering import page, redirect
 from quorker.dashboard.routing import SiteRequest, route
@@ -89,7 +89,13 @@ async def confirm(request: SiteRequest) -> Response:
     node = read_node(
         request.parameter("member", str(await unused_id(request.connection, seen)) if name == "add" else "")
     )
-    return await page(request, "member_change.html", members=_members(seen), now=quorum_of(seen), step=preview(seen, name, node))
+    return await page(
+        request,
+        "member_change.html",
+        members=_members(seen),
+        now=quorum_of(seen),
+        step=preview(seen, name, node),
+    )
 
 
 async def change(request: SiteRequest) -> Response:

@@ -83,14 +83,17 @@ async def show(request: SiteRequest) -> Response:
         suspended_remedy=changes.SUSPENDED_REMEDY,
         details=await _details(request, chosen, now_wt) if chosen else None,
         result=_result(request, chosen),
+        result_job=request.parameter("job"),
     )
 
 
 async def trigger(request: SiteRequest) -> Response:
     """Enqueue a job now. Raises `RecurringNotFound`."""
     name = (await read_form(request))["name"]
-    await request.run(changes.trigger_recurring(request.actor, name))
-    return redirect(request, "/recurring", name=name, done="trigger")
+    made = await request.run(changes.trigger_recurring(request.actor, name))
+    return redirect(
+        request, "/recurring", name=name, done="trigger" if made.is_new else "held", job=made.job_id
+    )
 
 
 async def confirm_removal(request: SiteRequest) -> Response:
@@ -116,6 +119,8 @@ def _result(request: SiteRequest, chosen: RecurringRow | None) -> str:
     done = request.parameter("done")
     if chosen is None:
         return "Removed. Jobs that it has enqueued stay." if done == "remove" else ""
+    if done == "held":
+        return f"No job was enqueued, because another job holds the unique key of {chosen.id}."
     if done == "trigger":
         return f"{chosen.id} has enqueued a job. Its next runs stay as they are."
     if done == "pause" and not chosen.paused and chosen.suspended:

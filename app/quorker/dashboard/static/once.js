@@ -8,8 +8,9 @@ document.addEventListener("click", (event) => {
   if (event.detail > 1 && event.target.closest("button")?.form?.elements.form_id) event.preventDefault();
 });
 
+/** Keys and some pointers do not count their clicks. */
 document.addEventListener("submit", (event) => {
-  if (!event.target.elements.form_id) return;
+  if (!event.target.elements.form_id || event.target.querySelector("textarea, input:not([type=hidden])")) return;
   const address = event.target.getAttribute("action");
   const button = `${address} ${event.submitter?.value} ${event.submitter?.textContent}`;
   const [lastButton, lastAt] = JSON.parse(sessionStorage.getItem("quorker-sent") ?? "[]");

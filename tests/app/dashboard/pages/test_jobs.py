@@ -104,7 +104,7 @@ async def test_text_of_jobs_is_escaped(shop, open_dashboard, see):
             answer = await browser.get(path, params={"q": HOSTILE} if path == "/" else None)
             page = see(answer.text)
             scripts = {attrs.get("src") for tag, attrs in page.tags if tag == "script"}
-            assert scripts == {"/static/live.js", "/static/complete.js"}
+            assert scripts == {"/static/once.js", "/static/live.js", "/static/complete.js"}
             assert "img" not in {tag for tag, _ in page.tags}
             assert not [name for _, attrs in page.tags for name in attrs if name.startswith("on")]
             assert "\u202e" not in answer.text

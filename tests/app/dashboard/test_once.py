@@ -20,6 +20,7 @@ from quorker.dashboard.site import ROUTES
 from quorker_jepsen_like.waiting import poll
 from tests.app.dashboard.conftest import Seen
 from tests.support.dashboard_login import fresh_form
+from tests.support.local_cluster import local_cluster
 
 pytestmark = pytest.mark.trio
 
@@ -265,6 +266,35 @@ async def test_run_now_says_when_a_unique_key_prevents_a_new_job(shop, open_two)
         by_api = (await site.first.post("/api/v1/recurring/slow/trigger")).json()
         assert (by_api["id"], by_api["warnings"][0][:19]) == (job_id, "no job was enqueued")
         assert await site.count_changes() == before
+
+
+@pytest.mark.slow
+async def test_dashboards_of_different_members_apply_a_form_once(tmp_path, open_dashboard_of):
+    async with local_cluster(tmp_path) as cluster:
+        leader, (follower, other) = await cluster.wait_followers()
+        async with open_dashboard_of(leader.address) as first, open_dashboard_of(follower.address) as second:
+            answers = []
+
+            async def click(browser, form):
+                browser.headers["Sec-Fetch-Site"] = "same-origin"
+                address, fields = form
+                answers.append((await browser.post(address, data=fields)).headers["location"])
+
+            async def outcomes(*forms):
+                answers.clear()
+                async with trio.open_nursery() as nursery:
+                    for browser, form in zip((first, second), forms, strict=True):
+                        nursery.start_soon(click, browser, form)
+                return sorted(each.partition("unchanged=")[2] for each in answers)
+
+            where = "/tenants/rule?name=acme", "/tenants/rule"
+            for weight in ("2", "3", "4"):
+                tabs = [await opened(first, *where, weight=weight) for _ in range(2)]
+                assert await outcomes(*tabs) == ["", "stale"]
+            lead = await opened(second, f"/cluster/lead?member={follower.node_id}", "/cluster/lead")
+            remove = await opened(second, f"/cluster/remove?member={other.node_id}", "/cluster/remove")
+            assert await outcomes(remove, remove) == ["", "repeated"]
+            assert await outcomes(lead, lead) == ["stale", "stale"]
 
 
 @pytest.mark.slow

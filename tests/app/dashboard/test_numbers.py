@@ -12,7 +12,7 @@ from quorker import NO_RETRY, JobFailed, Limit, Retry, current_job
 from quorker.admin import history, reads
 from quorker.admin.members import MemberReport, change_member, member_rows, unused_id
 from quorker.cli.options import ClientOptions
-from quorker.dashboard.pages import batches
+from quorker.dashboard.pages import batches, rendering
 from quorker.dashboard.pages.members import bars, end_of, leaderships
 from quorker.dashboard.sources import Sources
 from quorker_core.errors import NotApplied
@@ -231,6 +231,13 @@ async def test_queue_says_that_its_only_worker_is_paused(shop, open_embedded, re
         assert re.search(r"1 \(1 paused\) .*Its worker is paused", await read(browser, "/queues"))
 
 
+@pytest.mark.trio
+async def test_error_of_the_rule_form_names_the_field_by_its_label(open_embedded, see):
+    async with open_embedded() as (browser, _):
+        answer = await browser.post("/tenants/rule?name=acme", data={"waiting_max": "0"})
+        assert '"Jobs that may wait" is 0: must be' in see(answer.text).text
+
+
 # Members
 
 
@@ -351,3 +358,15 @@ async def test_counts_in_a_browser_lead_to_their_jobs(shop, parse, open_dashboar
         await page.visit(f"{browser.base_url}/")
         assert await page.run(shows("at least 2 succeeded, 0 failed"))
         assert page.errors == []
+
+
+@pytest.mark.slow
+@pytest.mark.trio
+async def test_user_who_may_only_read_gets_no_button_in_a_form(open_dashboard, open_chromium, monkeypatch):
+    monkeypatch.setattr(rendering, "may_act", lambda _: False)
+    async with open_dashboard(workers=0) as browser, open_chromium() as page:
+        await page.visit(f"{browser.base_url}/queues")
+        assert not await page.run(shows("Your role"))
+        await page.visit(f"{browser.base_url}/queues/pause?name=mail")
+        assert await page.run(shows("Your role may not change anything"))
+        assert not await page.run("document.querySelector('.ask button').checkVisibility()")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Final
@@ -75,8 +76,16 @@ async def change(kind: Kind, request: SiteRequest) -> Response:
         settings = {each: argument(text) for each, text in texts.items() if text}
         await request.run(rules.set_rule(request.actor, kind, name, settings))
     except InvalidInput as error:
-        return await show_form(kind, request, form, str(error))
+        return await show_form(kind, request, form, _with_label(str(error)))
     return redirect(request, kind.path, name=name, done="set")
+
+
+def _with_label(message: str) -> str:
+    """Replace the name of a setting at the start of an error with the label of its field."""
+    found = re.fullmatch(r"(\w+)=(.*?): \w+: (.*)", message)
+    if not found or found[1] not in LABELS:
+        return message
+    return f'"{LABELS[found[1]]}" is {found[2]}: {found[3]}'
 
 
 async def reset(kind: Kind, request: SiteRequest) -> Response:

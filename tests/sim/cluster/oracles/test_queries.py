@@ -2,7 +2,15 @@
 
 import pytest
 
-from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob, SetRule, StartOptions
+from quorker_core.jobs.commands.catalogue import (
+    DeleteJob,
+    EnqueueJobs,
+    NewJob,
+    RestoreJob,
+    SetRule,
+    StartOptions,
+)
+from quorker_core.jobs.queries import activity
 from quorker_core.jobs.queries.catalogue import QUERIES
 from quorker_sim.cluster.oracles.queries import Having, Survey, difference
 from quorker_sim.world.randomness import Stream
@@ -26,6 +34,23 @@ def test_oracle_rejects_a_query_result_that_does_not_match_the_store(monkeypatch
     monkeypatch.setitem(QUERIES, name, QUERIES[name]._replace(answer=lambda *_: wrong))
     with pytest.raises(Violation, match=f"queries match the records.*{name}"):
         Survey(lone.store, Stream(1)).check(None)
+
+
+def test_oracle_rejects_activity_that_counts_a_restored_job(monkeypatch):
+    lone = LoneStore(careful=False)
+    lone.enqueue(NewJob("task"), NewJob("task"))
+    for job_id in [*lone.store.jobs]:
+        lone.do(DeleteJob(job_id))
+        lone.do(RestoreJob(job_id))
+
+    def survey():
+        for seed in range(10):
+            Survey(lone.store, Stream(seed)).check(None)
+
+    survey()
+    monkeypatch.setattr(activity, "RESTORED", "another reason")
+    with pytest.raises(Violation, match=r"queries match the records.*activity"):
+        survey()
 
 
 def test_mismatch_in_a_query_result_is_reported_with_its_field():

@@ -37,9 +37,10 @@ function clockNote(errorMs) {
 
 /** Return the lines beside a member, each with its class. */
 function notesOf(member) {
+  const runs = member.runs.length > 2 ? [member.runs[0], `and ${member.runs.length - 1} more jobs`] : member.runs;
   return [
     [member.role, "role"],
-    ...member.runs.slice(0, 2).map((text) => [text, "runs"]),
+    ...runs.map((text) => [text, "runs"]),
     ...(member.is_stalled ? [["disk stalled", "trouble"]] : []),
     ...(Math.abs(member.clock_error_ms) >= 100 ? [[clockNote(member.clock_error_ms), "trouble"]] : []),
   ];

@@ -9,31 +9,33 @@ const TAKEN_OVER = "You have taken over, so the lesson has stopped. Keep playing
 
 /** Return the label of the lesson's main button. `following` is the next lesson, if there is one. */
 function nextLabel(lesson, following) {
+  if (lesson.is_running) return "Continue";
   if (lesson.outcome === "held") return "Switch the safeguard off";
   if (lesson.outcome === "broken") return following ? `Next: ${following.title}` : "Go to free play";
   return lesson.button;
 }
 
-function showLesson({ lesson, setup }, following) {
+function showLesson({ lesson, setup }, following, isPlaying) {
   const step = lesson.outcome ? `The guarantee ${lesson.outcome === "held" ? "held" : "broke"}` : `Step ${lesson.position + 1} of ${lesson.steps}`;
+  const isWatching = lesson.is_running && isPlaying;
   setText(byId("title"), lesson.title);
   setText(byId("position"), lesson.is_guided ? step : "");
   setText(byId("text"), lesson.is_guided ? lesson.text : TAKEN_OVER);
-  setText(byId("next"), lesson.is_running ? "Watch the cluster…" : nextLabel(lesson, following));
+  setText(byId("next"), isWatching ? "Watch the cluster…" : nextLabel(lesson, following));
   setText(byId("safeguard-state"), setup.mutant ? "Safeguard off:" : "Safeguard on:");
   setText(byId("safeguard-text"), lesson.safeguard);
-  byId("next").setAttribute("aria-disabled", lesson.is_running);
+  byId("next").setAttribute("aria-disabled", isWatching);
   byId("next").hidden = !lesson.is_guided;
   byId("safeguard").checked = !setup.mutant;
 }
 
-export function showIntro(view, following) {
+export function showIntro(view, following, isPlaying) {
   const { lesson, scenario, setup, notes } = view;
   setText(byId("notes"), notes.join("\n"));
   byId("notes").hidden = !notes.length;
   byId("guide").hidden = !lesson;
   byId("intro").dataset.outcome = lesson?.is_guided ? lesson.outcome : "";
-  if (lesson) return showLesson(view, following);
+  if (lesson) return showLesson(view, following, isPlaying);
   setText(byId("title"), scenario ? scenario.name : "Break a cluster");
   setText(byId("position"), setup.mutant ? `with the bug ${setup.mutant}` : "");
   setText(byId("text"), scenario ? scenario.description : FREE_PLAY);

@@ -1,5 +1,6 @@
 // Connects the page to `PlaygroundPage` of quorker_sim.experiments.playground.page, which runs in Pyodide.
 // Python decides everything. This file keeps the real time, and passes on clicks and keys.
+import { keepBookmark, resumingRequest } from "./bookmarks.js";
 import { ClusterDrawing } from "./cluster.js";
 import { byId, html, redraw, setText } from "./dom.js";
 import { showIntro } from "./intro.js";
@@ -7,6 +8,7 @@ import { showTables, timeText } from "./tables.js";
 
 const FRAME_MS_MAX = 100; // a slow device plays more slowly, instead of skipping ahead
 const PREVIEWS_PER_ELECTION = 20;
+const BOOKMARK_MS = 400; // browsers limit how often a page may change its history
 const actionButtons = [...document.querySelectorAll("[data-verbs]")];
 
 const page = await loadPage();
@@ -17,11 +19,28 @@ let previews = []; // earlier views, which show at once while the visitor drags 
 let selected = 1;
 let chosen; // the number of a message
 let isPlaying = false;
+let shownHash; // differs from the address after a navigation, until its event has come
+let isBookmarkOld = false;
+let isAddressOld = false;
+
+/** Pyodide streams its WebAssembly, which fails unless the server names the right media type. It
+ * then only logs the error, and never finishes loading. So read the bytes, and report any error. */
+function loadWithoutStreaming(loadPyodide) {
+  return new Promise((resolve, reject) => {
+    WebAssembly.instantiateStreaming = (response, imports) => {
+      const bytes = Promise.resolve(response).then((each) => each.arrayBuffer());
+      const loaded = bytes.then((each) => WebAssembly.instantiate(each, imports));
+      loaded.catch(reject);
+      return loaded;
+    };
+    loadPyodide().then(resolve, reject);
+  });
+}
 
 async function loadPage() {
   try {
     const { loadPyodide } = await import("./runtime/pyodide.mjs");
-    const [python, packages] = await Promise.all([loadPyodide(), fetch("runtime/packages.zip")]);
+    const [python, packages] = await Promise.all([loadWithoutStreaming(loadPyodide), fetch("runtime/packages.zip")]);
     python.unpackArchive(await packages.arrayBuffer(), "zip");
     return python.pyimport("quorker_sim.experiments.playground.page").PlaygroundPage();
   } catch (error) {
@@ -45,11 +64,21 @@ function ask(...request) {
   view = answer.view;
   if (view.session !== before?.session) beginSession();
   if (view.is_over || (view.lesson?.outcome && !before?.lesson?.outcome && view.lesson.is_guided)) isPlaying = false;
-  if (request[0] === "act" || view.lesson) previews = previews.filter((each) => each.now_ms < wantedMs());
+  const changedMs = ["act", "drop"].includes(request[0]) ? answer.result : null;
+  if (changedMs != null) noteAction(changedMs);
+  if (view.lesson) previews = previews.filter((each) => each.now_ms < wantedMs());
+  isBookmarkOld = !answer.error;
   const isNew = !previews.length || view.now_ms >= previews.at(-1).now_ms + view.election_ms / PREVIEWS_PER_ELECTION;
   if (isNew && !isBehind()) previews.push(view);
   show(view);
   return answer.result;
+}
+
+/** Forget the history that an action has replaced. An action that completes a lesson's step starts it. */
+function noteAction(changedMs) {
+  previews = previews.filter((each) => each.now_ms < changedMs);
+  isAddressOld = true;
+  if (view.lesson?.is_guided && view.lesson.is_running) isPlaying = true;
 }
 
 // A rewind runs the session again from its start. Python does that in small parts, one in each frame.
@@ -69,7 +98,8 @@ function beginSession() {
   drawing = new ClusterDrawing(byId("cluster"), view, select, toggleLink, choose);
   previews = [];
   selected = 1;
-  isPlaying = !view.lesson && !view.now_ms && !matchMedia("(prefers-reduced-motion: reduce)").matches;
+  markMenu();
+  isPlaying = !view.lesson && !wantedMs() && !matchMedia("(prefers-reduced-motion: reduce)").matches;
 }
 
 // ---------------------------------------------------------------------- showing
@@ -101,7 +131,7 @@ function showMessages({ messages, is_over, lesson }, isStill) {
 function show(wanted) {
   const isReplaying = wanted === view && isBehind();
   const shown = (isReplaying && previewAt(view.goal_ms)) || wanted;
-  showIntro(shown, followingLesson());
+  showIntro(shown, followingLesson(), isPlaying);
   showTables(shown);
   const isStopped = shown.is_over || shown.is_waiting || isReplaying;
   drawing.show(shown, selected, showMessages(shown, isStopped || !isPlaying));
@@ -145,6 +175,7 @@ function toggleLink(position) {
 
 function setPlaying(wanted) {
   isPlaying = wanted && !view.is_over;
+  isBookmarkOld = true;
   show(view);
 }
 
@@ -154,10 +185,15 @@ function pauseAnd(...request) {
 }
 
 let lastFrameMs = 0;
+let lastBookmarkMs = 0;
 function frame(nowMs) {
   const elapsedMs = Math.min(FRAME_MS_MAX, nowMs - lastFrameMs);
   lastFrameMs = nowMs;
   requestAnimationFrame(frame);
+  if (isBookmarkOld && nowMs - lastBookmarkMs >= BOOKMARK_MS) {
+    lastBookmarkMs = nowMs;
+    remember();
+  }
   if (byId("timeline").matches(":active")) return; // the visitor is choosing another time
   if (isBehind()) ask("catch_up");
   else if (isPlaying && !view.is_waiting) ask("play", elapsedMs * byId("speed").value);
@@ -178,8 +214,8 @@ byId("timeline").oninput = ({ target }) => {
 
 const KEYS = { p: "#play", ".": "#step", ",": "#back", d: "#drop", e: "[data-verbs=enqueue]", h: "[data-verbs=heal-all]" };
 document.onkeydown = (event) => {
-  if (event.ctrlKey || event.metaKey || event.altKey || event.target.closest("dialog, select")) return;
-  if (/^[1-9]$/.test(event.key)) select(Number(event.key));
+  if (event.ctrlKey || event.metaKey || event.altKey || event.target.closest("dialog")) return;
+  if (/^[1-9]$/.test(event.key) && !event.target.closest("select")) select(Number(event.key));
   else if (event.key.toLowerCase() in KEYS) document.querySelector(KEYS[event.key.toLowerCase()]).click();
 };
 onresize = () => show(view);
@@ -194,7 +230,7 @@ onunhandledrejection = ({ reason }) => showFailure(reason); // A file is loaded 
 
 // ---------------------------------------------------------------------- lessons and sessions
 
-const lessonName = () => location.hash.match(/^#lesson=(.*)/)?.[1];
+const lessonName = () => view.lesson?.name;
 
 function followingLesson() {
   return menu.lessons[menu.lessons.findIndex(({ name }) => name === lessonName()) + 1];
@@ -202,37 +238,60 @@ function followingLesson() {
 
 function markMenu() {
   for (const link of document.querySelectorAll("nav a")) {
-    link.ariaCurrent = link.hash === (location.hash || "#play") ? "page" : null;
+    link.ariaCurrent = link.hash === (view.lesson ? `#lesson=${lessonName()}` : "#play") ? "page" : null;
     if (link.ariaCurrent) link.closest("nav").scrollLeft = link.offsetLeft - 100;
   }
 }
 
-function openAddress() {
-  const code = location.hash.match(/^#session=(.*)/)?.[1];
-  if (lessonName()) ask("start_lesson", lessonName());
-  else if (code) ask("open_link", code);
-  else ask("start");
-  markMenu();
+/** Keep the session for a reload and for Back. The address does not follow the running time,
+ * because browsers list each address in their history. */
+function remember() {
+  if (location.hash !== shownHash) return;
+  const { address, request } = JSON.parse(page.answer('["bookmark"]')).result;
+  const isPaused = !isPlaying && wantedMs() > 0;
+  keepBookmark(request, isAddressOld || isPaused ? address : location.href);
+  shownHash = location.hash;
+  isBookmarkOld = false;
+  isAddressOld = false;
 }
 
-/** Begin a session that has no address of its own. */
+function requestOfAddress() {
+  const [, kind, value] = location.hash.match(/^#(lesson|session)=(.*)/) ?? [];
+  if (!kind) return ["start"];
+  return [kind === "lesson" ? "start_lesson" : "open_link", value];
+}
+
+function openAddress() {
+  shownHash = location.hash;
+  isAddressOld = false;
+  ask(...(resumingRequest() ?? requestOfAddress()));
+}
+
+/** Begin a session in the place of the current one. */
 function startOwn(...request) {
   byId("setup").close();
   ask(...request);
   if (!byId("error").hidden) return;
-  history.replaceState(null, "", "#own");
-  markMenu();
+  isAddressOld = true;
+  remember();
 }
+
+document.querySelector("nav").onclick = ({ target }) => {
+  const link = target.closest("a");
+  if (!link) return;
+  remember();
+  if (link.hash === location.hash) ask(...requestOfAddress()); // The browser reports no change.
+};
 
 byId("next").onclick = () => {
   const { outcome } = view.lesson;
-  if (outcome === "held") return ask("start_lesson", lessonName(), false);
+  if (outcome === "held") return startOwn("start_lesson", lessonName(), false);
   if (outcome === "broken") return location.assign(followingLesson() ? `#lesson=${followingLesson().name}` : "#play");
   isPlaying = true;
   ask("next_step");
 };
-byId("again").onclick = openAddress;
-byId("safeguard").onchange = ({ target }) => ask("start_lesson", lessonName(), target.checked);
+byId("again").onclick = () => startOwn("start_lesson", lessonName());
+byId("safeguard").onchange = ({ target }) => startOwn("start_lesson", lessonName(), target.checked);
 
 byId("open-setup").onclick = () => byId("setup").showModal();
 byId("cluster-form").onsubmit = () => startOwn("start", byId("seed").valueAsNumber, Number(byId("size").value), byId("mutant").value);

@@ -1,5 +1,5 @@
 // Shows the logs, the jobs and the events.
-import { byId, html, redraw } from "./dom.js";
+import { byId, html, redraw, setText } from "./dom.js";
 
 const TERM_COLORS = 4;
 const HEAD_PX = 72; // the widths of the logs' first column, and at least of each other column
@@ -9,9 +9,10 @@ export const timeText = (ms, view) => `${(ms / 1000).toFixed(view.election_ms < 
 
 function logCell(entry, index) {
   if (!entry) return html("td");
-  const state = entry.is_committed ? "committed" : "not committed";
+  const unknown = entry.is_committed && !entry.is_known;
+  const state = entry.is_committed ? `committed${unknown ? ", but this member does not know that" : ""}` : "not committed";
   const title = `Entry ${index}${entry.term && ` of term ${entry.term}`} ${entry.text}, and is ${state}`;
-  const classes = `entry term-${entry.term % TERM_COLORS} ${entry.is_committed ? "committed" : ""}`;
+  const classes = `entry term-${entry.term % TERM_COLORS} ${entry.is_committed ? "committed" : ""} ${unknown ? "unknown" : ""}`;
   const mark = entry.mark ? html("b", {}, entry.mark) : "";
   return html("td", { title }, html("span", { class: classes }, html("small", {}, entry.term), mark));
 }
@@ -29,6 +30,7 @@ function logRows({ first, logs, columns }) {
 
 function leaseCell(job) {
   if (job.lease_ms === undefined) return html("td");
+  if (job.is_lease_paused) return html("td", { class: "lease dim" }, "paused: no leader");
   const share = job.lease_ms / job.lease_max_ms;
   const bar = html("span", { class: share < 0.4 ? "bar low" : "bar" }, html("i", { style: `width: ${100 * share}%` }));
   return html("td", { class: "lease" }, bar, `${(job.lease_ms / 1000).toFixed(1)} s`);
@@ -55,5 +57,6 @@ export function showTables(view) {
   const columns = Math.min(logs[0].length, Math.max(6, Math.floor((byId("logs").clientWidth - HEAD_PX) / COLUMN_PX)));
   redraw(byId("logs"), { first: view.first_index, logs, columns }, logRows);
   redraw(byId("jobs"), view.jobs, jobRows);
+  setText(byId("left-out"), view.jobs_left_out ? `; ${view.jobs_left_out} older not shown` : "");
   redraw(byId("events"), view.events, (events) => eventRows(events, view));
 }

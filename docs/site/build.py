@@ -35,6 +35,8 @@ INDEX_TERMS = DOCS / "site/index_terms.toml"
 PLAYGROUND = run_path(str(DOCS / "make_playground.py"))
 NO_PLAYGROUND = "**This site was built without the npm package Pyodide, which the playground needs.**"
 NOT_SEARCHED = ("project/CHANGELOG.md", "internals/")
+GLOSSARY = "reference/glossary.md"
+DEFINITION = re.compile(r"^\| (?!Term \|)(.+?) \| (.+) \|$", re.MULTILINE)
 FRAME = re.compile(r"<!-- frame: (\S+) -->")
 ZENSICAL = [sys.executable, "-m", "zensical"]
 BUILD = [*ZENSICAL, "build", "--clean", "--strict"]
@@ -43,6 +45,8 @@ BUILD = [*ZENSICAL, "build", "--clean", "--strict"]
 def page_for_theme(name: str, markdown: str, navigation: list[str]) -> str:
     """Add frames, scripts and front matter. Only the pages of the navigation can be searched."""
     settings = [] if name in navigation and not name.startswith(NOT_SEARCHED) else ["search: {exclude: true}"]
+    if name == GLOSSARY:
+        markdown = DEFINITION.sub(r'| <span id="\1">\1</span> | \2 |', markdown)
     if MERMAID.exists() and "```mermaid" in markdown:
         markdown += f'\n\n<script src="{"../" * name.count("/")}site/mermaid.js"></script>\n'
     if name == "simulate/playground.md":
@@ -56,9 +60,13 @@ def page_for_theme(name: str, markdown: str, navigation: list[str]) -> str:
     return "\n".join(["---", *settings, "---", markdown]) if settings else markdown
 
 
+def pages_of_navigation() -> list[str]:
+    return re.findall(r"[\w./-]+\.md$", (ROOT / "mkdocs.yml").read_text(), re.MULTILINE)
+
+
 def write_pages() -> None:
     """Write only the pages that have changed, so that the server builds only these again."""
-    navigation = re.findall(r"[\w./-]+\.md$", (ROOT / "mkdocs.yml").read_text(), re.MULTILINE)
+    navigation = pages_of_navigation()
     for name, markdown in all_pages().items():
         file, text = PAGES / name, page_for_theme(name, markdown, navigation)
         if not file.exists() or file.read_text(encoding="utf-8") != text:
@@ -86,11 +94,27 @@ def terms_by_location(file: Path) -> dict[str, str]:
     }
 
 
-def add_search(source: Path, index_terms: Path) -> None:
+def named_entries(pages: dict[str, str], navigation: list[str]) -> list[dict[str, str]]:
+    """Return what the search finds only by its name: each term of the glossary, and each page of
+    the navigation whose text is not searched."""
+    entries = []
+    for term, meaning in DEFINITION.findall(pages.get(GLOSSARY, "")):
+        text = re.sub(r"\]\(.*?\)|[\[`*]", "", meaning)
+        location = f"{GLOSSARY.removesuffix('.md')}.html#{term}"
+        entries.append({"id": location, "title": term, "text": text, "path": "Glossary"})
+    for name in navigation:
+        if name.startswith(NOT_SEARCHED):
+            title = pages[name].partition("\n")[0].removeprefix("# ")
+            entries.append({"id": f"{name.removesuffix('.md')}.html", "title": title, "text": "", "path": ""})
+    return entries
+
+
+def add_search(source: Path, index_terms: Path, entries: list[dict[str, str]]) -> None:
     (source / "theme/partials").mkdir(parents=True)
     if all(library.exists() for library in SEARCH_LIBRARIES.values()):
         shutil.copy(DOCS / "site/search.html", source / "theme/partials")
         (source / "pages/site/index_terms.json").write_text(json.dumps(terms_by_location(index_terms)))
+        (source / "pages/site/named_entries.json").write_text(json.dumps(entries))
         for name, library in SEARCH_LIBRARIES.items():
             shutil.copy(library, source / "pages/site" / name)
 
@@ -109,7 +133,7 @@ def main() -> None:
     address = parser.parse_args().serve
     shutil.rmtree(SOURCE, ignore_errors=True)
     write_other_files()
-    add_search(SOURCE, INDEX_TERMS)
+    add_search(SOURCE, INDEX_TERMS, named_entries(all_pages(), pages_of_navigation()))
     write_pages()
     if address:
         serve(address)

@@ -3,6 +3,7 @@
 // The theme's own search finds only sections that contain every word of the query, and knows no
 // word forms. So it cannot answer a question such as "how do I rerun failed jobs?".
 // A section is also found by its index terms, the readers' own words in index_terms.toml.
+// A query that is just a term of the glossary, or the title of an internal page, also lists that entry.
 import MiniSearch from "./minisearch.js";
 import { stemmer } from "./stemmer.js";
 
@@ -28,7 +29,8 @@ const textOf = (html) => new DOMParser().parseFromString(html.replaceAll("><", "
 const fetchJson = async (path) => (await fetch(new URL(path, SITE))).json();
 
 async function loadIndex() {
-  const [{ items }, indexTerms] = await Promise.all(["search.json", "site/index_terms.json"].map(fetchJson));
+  const files = ["search.json", "site/index_terms.json", "site/named_entries.json"];
+  const [{ items }, indexTerms, entries] = await Promise.all(files.map(fetchJson));
   const sections = items.map(({ location, title, text, path }) => ({
     id: location,
     title: textOf(title),
@@ -44,15 +46,16 @@ async function loadIndex() {
     processTerm: termOf,
   });
   loaded.addAll(sections);
-  return loaded;
+  return { loaded, entries };
 }
+
+const isKnown = (loaded, words) => loaded.search(words, { combineWith: "AND" }).length > 0;
 
 /** Return "time zone" for "timezone", if the manual has only the two words. */
 function splitCompound(loaded, word) {
-  const isKnown = (words) => loaded.search(words, { combineWith: "AND" }).length > 0;
-  if (isKnown(word)) return word;
+  if (isKnown(loaded, word)) return word;
   const cuts = [...word].map((_, at) => [word.slice(0, at), word.slice(at)]).slice(3, -2);
-  return cuts.find((parts) => parts.every(termOf) && isKnown(parts.join(" ")))?.join(" ") ?? word;
+  return cuts.find((parts) => parts.every(termOf) && isKnown(loaded, parts.join(" ")))?.join(" ") ?? word;
 }
 
 /** Readers who ask a question look for a guide, and most often for a section that has index terms. */
@@ -61,15 +64,31 @@ function weightOf(location, { indexTerms }) {
   return indexTerms ? 1 : 0.6;
 }
 
+function findByName(entries, typed) {
+  const termsOf = (text) => wordsOf(text).map(termOf).filter(Boolean);
+  const terms = termsOf(typed);
+  const named = entries.filter(({ title }) => title.split(", ").some((name) => terms.length && termsOf(name).join() === terms.join()));
+  return named.map((entry) => ({ ...entry, terms }));
+}
+
 function find(loaded, typed) {
   const query = wordsOf(typed).map((word) => splitCompound(loaded, word)).join(" ");
+  const isHalfTyped = !isKnown(loaded, wordsOf(query).at(-1) ?? "");
   const options = {
     boost: { title: 2, indexTerms: 2, page: 0.5 },
     boostDocument: (location, _, section) => weightOf(location, section),
-    prefix: (term, position, terms) => position === terms.length - 1 && term.length > 2, // it may be half typed
+    prefix: (term, position, terms) => isHalfTyped && position === terms.length - 1 && term.length > 2,
   };
   const found = loaded.search(query, options);
   return found.length ? found : loaded.search(query, { ...options, fuzzy: 0.25 });
+}
+
+/** A section with the word in its heading goes before the word's definition, unless the reader asks "what". */
+function resultsFor({ loaded, entries }, typed) {
+  const found = find(loaded, typed);
+  const isInHeading = Object.values(found[0]?.match ?? {}).some((fields) => fields.includes("title"));
+  found.splice(isInHeading && !/^\s*what\b/i.test(typed) ? 1 : 0, 0, ...findByName(entries, typed));
+  return found;
 }
 
 function element(tag, ...children) {
@@ -96,7 +115,7 @@ function rowOf(result) {
 }
 
 async function showResults() {
-  const results = find(await index, input.value).slice(0, RESULTS_MAX);
+  const results = resultsFor(await index, input.value).slice(0, RESULTS_MAX);
   list.replaceChildren(...results.map(rowOf));
   status.textContent = input.value.trim() && !results.length ? "No page has these words." : "";
 }

@@ -7,15 +7,17 @@ import re
 import subprocess
 import sys
 import zlib
-from itertools import pairwise
+from itertools import pairwise, permutations
 from pathlib import Path
 from random import Random
 
 import pytest
 
 from quorker_sim import run
+from quorker_sim.cases.blame import guarantee_of
 from quorker_sim.cases.oracle_names import LOSSES
 from quorker_sim.cases.scenario import parse
+from quorker_sim.cases.untested import misses
 from quorker_sim.experiments.playground import Playground
 from quorker_sim.experiments.playground.controls import SENTENCES
 from quorker_sim.experiments.playground.lessons import LESSONS
@@ -74,7 +76,6 @@ def random_session(seed):
 
 
 @pytest.mark.parametrize("seed", range(3))
-@pytest.mark.filterwarnings("ignore:chaos. .* started after its end")  # An export ends while jobs wait.
 def test_random_playground_session_keeps_the_guarantees_and_can_be_replayed(seed):
     page = random_session(seed)
     view, playground = ask(page, "play", 100), page.playground
@@ -224,6 +225,23 @@ def test_logs_of_the_members_are_displayed_aligned_by_index():
     assert view["members"][0]["log"][-1] is None
 
 
+def test_running_jobs_are_shown_however_many_wait_and_an_export_gives_all_their_time():
+    page = PlaygroundPage()
+    ask(page, "play", 9_000)
+    for _ in range(50):
+        page.act("enqueue", 1)
+    view = ask(page, "play", 4_000)
+    running = {text.split()[1][:-1] for member in view["members"] for text in member["runs"]}
+    assert running
+    assert running <= {job["name"] for job in view["jobs"] if "lease_ms" in job}
+    assert len(view["jobs"]) + view["jobs_left_out"] == 50
+
+    export = page.export()
+    scenario = parse(export["text"])
+    assert export["command"] == "quorker sim replay playground.toml"
+    assert misses(scenario, [run(scenario.case).check().report]) == []
+
+
 # ---------------------------------------------------------------------- scenarios and links
 
 
@@ -307,7 +325,7 @@ print(*{name.partition(".")[0] for name in sys.modules} - known, end="")
 ENDINGS = {
     "election": ("Member {second} would not vote for member {first}.", "leader completeness", "Lost"),
     "partition": ("Job A has succeeded.", "leader completeness", "Lost"),
-    "lease": ("The store refuses the result of job B: token 2 is out of date.", "witness [C1]", "Succeeded"),
+    "lease": ("The store refuses the result of job B: token 2 is out of date.", "fenced [T4]", "Succeeded"),
     "clock": ("Job A has succeeded.", "leases last [T2]", "Enqueued"),
     "power-cut": ("Job A has succeeded.", "leader completeness", "Lost"),
 }
@@ -346,6 +364,8 @@ def test_lesson_without_its_safeguard_breaks_a_guarantee_and_so_does_its_exporte
     _, oracle, state = ENDINGS[name]
     assert (view["lesson"]["outcome"], view["jobs"][-1]["state"]) == ("broken", state)
     assert page.playground.violation.oracle == oracle
+    assert guarantee_of(oracle)
+    assert view["violation"].startswith("This guarantee is broken")
     assert told(page.playground)[-2] == LOSSES[oracle]
     assert_plain("\n".join(told(page.playground)))
     assert page.export()["command"].endswith(f"--mutant {LESSONS[name].mutant}")
@@ -361,3 +381,65 @@ def test_lesson_can_be_rewound_and_a_user_action_ends_its_guided_mode():
     ask(page, "play", 30_000)
     assert picture(play_to_the_end(page)) == picture(end)
     assert not ask(page, "act", "kill", 1)["lesson"]["is_guided"]
+
+
+def marks_of_a(view):
+    cells = [cell for member in view["members"] for cell in member["log"] if cell and cell["mark"] == "A"]
+    return [(cell["is_committed"], cell["is_known"]) for cell in cells]
+
+
+def test_power_cut_leaves_an_entry_committed_although_no_member_knows_it():
+    view = ask(PlaygroundPage(), "start_lesson", "power-cut", True, 3)
+    assert marks_of_a(view) == 3 * [(True, False)]
+    assert view["jobs"][0]["is_lease_paused"]
+
+
+def test_entry_of_an_isolated_leader_is_not_committed_although_another_with_its_index_is():
+    assert marks_of_a(ask(PlaygroundPage(), "start_lesson", "partition", True, 3)) == [(False, False)]
+
+
+def test_table_shows_the_worker_and_the_token_whose_result_was_accepted():
+    page = PlaygroundPage()
+    job = ask(page, "start_lesson", "lease", False, 5)["jobs"][-1]
+    assert (job["state"], job["worker"], job["token"]) == ("Succeeded", page.guide.cast["holder"], 2)
+
+
+def play_by_hand(page, *actions):
+    for action in actions:
+        verb, *names = action.split()
+        view = ask(page, "act", verb, *(page.guide.cast[name] for name in names))
+        assert view["lesson"]["is_guided"], action
+    return view
+
+
+@pytest.mark.parametrize("name", LESSONS)
+@pytest.mark.parametrize("order", [1, -1])
+def test_doing_what_a_lesson_says_by_hand_takes_the_course_of_its_buttons(name, order):
+    page = PlaygroundPage()
+    ask(page, "start_lesson", name)
+    for step in LESSONS[name].steps:
+        view = play_by_hand(page, *step.actions[::order]) if step.actions else ask(page, "next_step")
+        assert view["lesson"]["is_running"]
+        view = ask(page, "play", 30_000)
+    assert view["lesson"]["outcome"] == "held"
+    assert picture(view) == picture(ask(PlaygroundPage(), "start_lesson", name, True, 99))
+
+
+@pytest.mark.parametrize(
+    "actions", [*permutations(["cut leader first", "cut second leader", "enqueue first"], 2)]
+)
+def test_button_completes_a_step_that_was_begun_by_hand(actions):
+    page = PlaygroundPage()
+    ask(page, "start_lesson", "partition", True, 1)
+    assert play_by_hand(page, *actions)["is_waiting"]
+    ask(page, "next_step")
+    expected = ask(PlaygroundPage(), "start_lesson", "partition", True, 2)
+    assert picture(ask(page, "play", 30_000)) == picture(expected)
+
+
+def test_action_that_a_waiting_step_does_not_ask_for_ends_the_lesson():
+    page = PlaygroundPage()
+    ask(page, "start_lesson", "election", True, 1)
+    play_by_hand(page, "enqueue leader")
+    assert not ask(page, "act", "enqueue", 1)["lesson"]["is_guided"]
+    assert page.bookmark()["address"] == f"#session={page.link()}"

@@ -12,10 +12,8 @@ from urllib.parse import unquote
 import pytest
 
 from quorker_sim import run
-from quorker_sim.cases.blame import guarantee_of
 from quorker_sim.cases.scenario import parse
 from quorker_sim.experiments.playground.lessons import LESSONS
-from quorker_sim.verification.mutants.catalogue import MUTANTS
 
 DOCS = Path(__file__).parents[3] / "docs"
 BUILDER = runpy.run_path(str(DOCS / "make_playground.py"))
@@ -94,9 +92,7 @@ async def test_each_lesson_plays_with_and_without_its_safeguard_on_a_phone_scree
             assert await text(page, "#verdict") == "All guarantees hold."
             await click(page, "#safeguard")
             assert await play_to_the_end(page) == "broken"
-            is_internal = not any(map(guarantee_of, MUTANTS[lesson.mutant].oracles))
-            verdict = "This internal check fails" if is_internal else "This guarantee is broken"
-            assert (await text(page, "#verdict")).startswith(verdict)
+            assert (await text(page, "#verdict")).startswith("This guarantee is broken")
             assert await page.run("document.documentElement.scrollWidth") == 390
             await click(page, "#next")
         await page.wait_for("title.textContent == 'Break a cluster'")
@@ -104,7 +100,6 @@ async def test_each_lesson_plays_with_and_without_its_safeguard_on_a_phone_scree
 
 
 @pytest.mark.slow
-@pytest.mark.filterwarnings("ignore:chaos. .* started after its end")  # An export ends while jobs wait.
 async def test_session_played_with_mouse_and_keyboard_can_be_shared_and_exported(address, open_chromium):
     async with open_chromium() as page:
         await load(page, address)
@@ -196,3 +191,85 @@ async def test_scenario_plays_and_every_error_of_a_file_shows(address, open_chro
         await page.run("File.prototype.text = () => Promise.reject(new Error('unreadable'))")
         await choose_file(page, LEADER_IS_CUT_OFF)
         assert "unreadable" in await text(page, "#error")
+
+
+async def reload(page):
+    await page.run("window.isOld = true; location.reload()")
+    await page.wait_for("!window.isOld && document.readyState == 'complete'")
+    await page.run("import('./playground.js').then(() => speed.add(new Option('fast', 30, true, true)))")
+
+
+async def slide(page, at_ms, event):
+    await page.run(f"timeline.value = {at_ms}; timeline.dispatchEvent(new Event('{event}'))")
+    await page.wait_for("now.textContent.endsWith(' s')")
+
+
+async def play_until(page, at_ms):
+    await page.press("p")
+    await page.wait_for(f"timeline.valueAsNumber >= {at_ms}")
+    await page.press("p")
+
+
+async def test_slider_forgets_what_a_drop_has_undone_and_the_session_survives_a_reload_and_back(
+    address, open_chromium
+):
+    async with open_chromium() as page:
+        await load(page, address)
+        await page.run("speed.value = 10; speed.focus()")  # The keys work in this menu too.
+        await play_until(page, 12_000)
+        await slide(page, 7_000, "input")
+        assert await text(page, "#headline") == "Member 2 leads term 2."
+        await slide(page, 5_100, "change")
+        while await page.run("message.value"):
+            await page.press("d")
+            await page.wait_for("now.textContent.endsWith(' s')")
+        await play_until(page, 12_000)
+        for event in ("input", "change"):
+            await slide(page, 7_000, event)
+            assert (await text(page, "#headline")).startswith("There is no leader")
+
+        await page.press("e")
+        events = await text(page, "#events")
+        await click(page, "#open-share")
+        await page.wait_for("location.href == link.value")
+        await reload(page)
+        is_resumed = f"now.textContent == '7.0 s' && events.textContent == {json.dumps(events)}"
+        await page.wait_for(is_resumed)
+        await click(page, "#lessons a")
+        await page.wait_for("title.textContent == 'An election'")
+        await page.run("history.back()")
+        await page.wait_for(is_resumed)
+        assert page.errors == []
+
+
+async def test_lesson_goes_on_after_actions_by_hand_a_rewind_and_a_reload(address, open_chromium):
+    async with open_chromium() as page:
+        await load(page, f"{address}#lesson=election")
+        await click(page, "#next")
+        await page.wait_for("position.textContent == 'Step 2 of 4'")
+        await click(page, "[data-verbs~=isolate]")
+        await page.press("e")
+        await page.wait_for("position.textContent == 'Step 3 of 4'")
+        await click(page, "#back")
+        assert await text(page, "#next") == "Continue"
+        await click(page, "#next")
+        await page.wait_for("next.textContent == 'Kill member 2' && history.state.at(-1) == 2")
+        await reload(page)
+        assert await text(page, "#position") == "Step 3 of 4"
+        await click(page, "#next")
+        await page.wait_for("position.textContent == 'Step 4 of 4'")
+        titles = await page.run("[...logs.querySelectorAll('td:has(.unknown b)')].map(each => each.title)")
+        assert titles[0].endswith("job A, and is committed, but this member does not know that")
+
+        await page.press("e")
+        assert (await text(page, "#text")).startswith("You have taken over")
+        await click(page, "#lessons a")
+        await page.wait_for("position.textContent == 'Step 1 of 4'")
+        assert page.errors == []
+
+
+async def test_page_says_so_if_python_cannot_be_loaded(address, tmp_path, open_chromium):
+    (tmp_path / "page/runtime/pyodide.asm.wasm").write_text("damaged")
+    async with open_chromium() as page:
+        await page.visit(address)
+        await page.wait_for("loading.textContent.startsWith('Python could not be loaded')")

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace
-from functools import partial
 from typing import Final, NamedTuple
 
 from quorker_sim.cases.case import HOUR_MS, HOUR_NS, Fault, FaultKind, Op, OpKind
@@ -50,6 +49,14 @@ class Damage(NamedTuple):
     peer: int = 0
 
 
+class Effect(NamedTuple):
+    """Describes one part of an action. Different actions can have equal parts: to isolate a member
+    is to cut each of its links."""
+
+    function: Callable[..., None]
+    arguments: tuple[object, ...]
+
+
 class Controls:
     """Performs the visitor's actions on one cluster. `case` has all actions so far, and `instants`
     has their times."""
@@ -61,8 +68,8 @@ class Controls:
         self._kernel = cluster.world.kernel
         self._lasting: dict[Damage, Fault] = {}
 
-    def effects(self, verb: str, member: int = 0, peer: int = 0) -> list[Callable[[], None]]:
-        """Return the functions that perform an action. There are none if it is impossible now."""
+    def effects(self, verb: str, member: int = 0, peer: int = 0) -> list[Effect]:
+        """Return what an action consists of. That is nothing if the action is impossible now."""
         nodes = self._cluster.nodes
         if verb == "power-cut":
             return [effect for each in nodes for effect in self.effects("kill", each)]
@@ -78,7 +85,7 @@ class Controls:
         has_jobs = self.case.jobs is not None
         is_active = is_up and not is_frozen
         effects = {
-            "enqueue": [lambda: self._enqueue(member)] if self._has_worker(member) else [],
+            "enqueue": [Effect(self._enqueue, (member,))] if self._has_worker(member) else [],
             "kill": self._begin(crash) + self._end(pause) if is_up else [],
             "restart": self._end(crash),
             "freeze": self._begin(pause) if is_active else [],
@@ -87,7 +94,7 @@ class Controls:
             "reconnect": self._end(*links),
             "cut": self._begin(*link),
             "heal": self._end(*link),
-            "drop": [lambda: self._drop(member, peer)] if link else [],
+            "drop": [Effect(self._drop, (member, peer))] if link else [],
             "stall": self._begin(stall),
             "unstall": self._end(stall),
             "clock-ahead": self._once(K.WALL_JUMP, member, HOUR_MS) if has_jobs else [],
@@ -108,14 +115,17 @@ class Controls:
         client = self._cluster.clients.get(member) if isinstance(self._cluster, JobsCluster) else None
         return client is not None and client.home is not None and client.alive and not client.paused
 
-    def _begin(self, *damages: Damage) -> list[Callable[[], None]]:
-        return [partial(self._begin_one, each) for each in damages if each not in self._lasting]
+    def _begin(self, *damages: Damage) -> list[Effect]:
+        return [Effect(self._begin_one, (each,)) for each in damages if each not in self._lasting]
 
-    def _end(self, *damages: Damage) -> list[Callable[[], None]]:
-        return [partial(self._end_one, each) for each in damages if each in self._lasting]
+    def _end(self, *damages: Damage) -> list[Effect]:
+        return [Effect(self._end_one, (each,)) for each in damages if each in self._lasting]
 
-    def _once(self, kind: FaultKind, member: int, amount: int = 0) -> list[Callable[[], None]]:
-        return [lambda: self._strike(Fault(self._instant(), kind, 0, node=member, amount=amount))]
+    def _once(self, kind: FaultKind, member: int, amount: int = 0) -> list[Effect]:
+        return [Effect(self._strike_once, (kind, member, amount))]
+
+    def _strike_once(self, kind: FaultKind, member: int, amount: int) -> None:
+        self._strike(Fault(self._instant(), kind, 0, node=member, amount=amount))
 
     def _begin_one(self, damage: Damage) -> None:
         fault = Fault(self._instant(), damage.kind, NEVER_NS, node=damage.node, peer=damage.peer)

@@ -1,6 +1,8 @@
 """Leads a visitor through the steps of one lesson.
 
 Time stands still between two steps, so a lesson runs the same way however slowly it is read.
+The visitor may also perform the actions of a step by hand, in any order or in parts. They are then
+replaced by those of the lesson, so that its later texts stay true.
 """
 
 from __future__ import annotations
@@ -9,7 +11,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from quorker_sim.cluster.members.host import leader_of
-from quorker_sim.experiments.playground.session import Playground
+from quorker_sim.experiments.playground.controls import Effect
+from quorker_sim.experiments.playground.session import Playground, VisitorAction
 from quorker_sim.experiments.views import NodeView, view_of
 from quorker_sim.stories.narration.jobs import ShownJob
 
@@ -47,16 +50,18 @@ class Lesson:
 
 class Guide:
     """Plays a lesson. `position` is the index of the current step, which is either running
-    (`is_running`) or waiting for the visitor."""
+    (`is_running`) or waiting for the visitor. The lesson begins at the step `position`."""
 
-    def __init__(self, lesson: Lesson, *, is_safe: bool = True) -> None:
+    def __init__(self, lesson: Lesson, *, is_safe: bool = True, position: int = 0) -> None:
         self.lesson = lesson
         self.playground = Playground(lesson.seed, mutant="" if is_safe else lesson.mutant)
         self.cast: dict[str, int] = {}
         self.position = 0
         self.is_running = False
         self._begun_ms: list[int] = []  # when each step of the lesson began
-        while not is_safe and self.position < lesson.decisive and not self.is_over:
+        self._by_hand: list[VisitorAction] = []  # what the visitor has done of the waiting step
+        self._effects_by_hand: set[Effect] = set()
+        while self.position < position and not self.is_over:
             self.begin_step()
             self.advance(self.playground.end_ms)
 
@@ -68,10 +73,47 @@ class Guide:
         if self.is_running or self.is_over:
             return
         self._begun_ms.append(self.playground.now_ms)
-        for action in self.lesson.steps[self.position].actions:
-            verb, _, name = action.partition(" ")
-            self.playground.act(verb, self.cast.get(name, 0))
+        planned = self._planned()
+        if not self._by_hand:
+            for action in planned:
+                self.playground.act(action.verb, action.member)
+        elif self._by_hand != planned:
+            self.playground.repeat_with([*self.playground.actions[: -len(self._by_hand)], *planned])
+        self._run_step()
+
+    def act_by_hand(self, verb: str, member: int, peer: int) -> bool:
+        """Perform an action if the waiting step asks for it, and return whether it does. A job is
+        enqueued through the member that the lesson needs."""
+        if self.is_running or self.is_over:
+            return False
+        if verb == "enqueue":
+            member = next((each.member for each in self._planned() if each.verb == verb), member)
+        effects = set(self.playground.controls.effects(verb, member, peer))
+        if not effects or not effects <= self._missing_effects():
+            return False
+        self.playground.act(verb, member, peer)
+        self._by_hand.append(self.playground.actions[-1])
+        self._effects_by_hand |= effects
+        if not self._missing_effects():
+            self.begin_step()
+        return True
+
+    def _planned(self) -> list[VisitorAction]:
+        """Return the actions of the current step."""
+        words = (action.partition(" ") for action in self.lesson.steps[self.position].actions)
+        return [
+            VisitorAction(self.playground.now_ms, verb, self.cast.get(name, 0)) for verb, _, name in words
+        ]
+
+    def _missing_effects(self) -> set[Effect]:
+        effects_of = self.playground.controls.effects
+        planned = {effect for each in self._planned() for effect in effects_of(each.verb, each.member)}
+        return planned - self._effects_by_hand
+
+    def _run_step(self) -> None:
         self.is_running = True
+        self._by_hand = []
+        self._effects_by_hand = set()
 
     def advance(self, ms: int, until: Callable[[], object] = lambda: False) -> None:
         """Let time pass like `Playground.advance`, but at most to the end of the running step."""
@@ -82,7 +124,7 @@ class Guide:
         """Go back into the step that was running at an earlier time."""
         self._begun_ms = [begun_ms for begun_ms in self._begun_ms if begun_ms <= at_ms]
         self.position = len(self._begun_ms) - 1
-        self.is_running = True
+        self._run_step()
         self.playground.actions = [each for each in self.playground.actions if each.at_ms <= at_ms]
         self.playground.seek(at_ms)
 

@@ -36,7 +36,7 @@ ELECTION: Final = Lesson(
         ),
         GuideStep(
             "Member {leader} leads. Its heartbeats refill the timers of the others, so nobody starts another "
-            "election. Now let one follower fall behind: cut off member {first}, and enqueue a job.",
+            "election. Now let one follower fall behind: cut off member {first}, and give member {leader} a job.",
             "Isolate member {first} and enqueue a job",
             ("isolate first", "enqueue leader"),
             lambda now: _has_job(now, "second"),

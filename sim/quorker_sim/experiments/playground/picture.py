@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import lru_cache
-from itertools import combinations
+from itertools import combinations, takewhile
 from typing import Any, Final, TypeAlias
 
 from quorker_core.jobs.commands import catalogue as c
@@ -53,12 +53,14 @@ def picture_of(cluster: AnyPhases, narration: Narration, can: Can) -> Data:
     views = [view_of(host) for host in cluster.nodes.values()]
     first = max(2, max(view.last_index for view in views) - COLUMNS + 1)
     flights = list(narration.in_flight.values())[-ROWS:]
+    committed = _committed_from(first, narration)
+    rows = _shown_jobs(narration.board.rows)
     return {
         "headline": _headline(cluster, views),
         "members": [
             _member(cluster.nodes[view.id], view, now_ns)
             | {
-                "log": [_cell(view, index, narration) for index in range(first, first + COLUMNS)],
+                "log": [_cell(view, index, narration, committed) for index in range(first, first + COLUMNS)],
                 "runs": _running(cluster.nodes[view.id], narration),
                 "can": [verb for verb in SENTENCES if can(verb, view.id)],
             }
@@ -76,12 +78,24 @@ def picture_of(cluster: AnyPhases, narration: Narration, can: Can) -> Data:
         "messages": [
             _message(event, now_ns, network.knobs.median_ns, narration.board.names) for event in flights
         ],
-        "jobs": [_job(row, cluster, narration, views) for row in narration.board.rows[-ROWS:]],
+        "jobs": [_job(row, cluster, narration, views) for row in rows],
+        "jobs_left_out": len(narration.board.rows) - len(rows),
         "events": [
             {"at_ns": sentence.at_ns, "text": narration.written(sentence.text), "tone": sentence.tone}
             for sentence in narration.sentences[-ROWS:]
         ],
     }
+
+
+def _committed_from(first: int, narration: Narration) -> set[tuple[int, int]]:
+    """Return the index and the term of each entry from `first` on that a leader has committed."""
+    newest_first = (each.entry for each in reversed(narration.facts.committed))
+    return {(each.index, each.term) for each in takewhile(lambda each: each.index >= first, newest_first)}
+
+
+def _shown_jobs(rows: list[ShownJob]) -> list[ShownJob]:
+    """Return the newest jobs, and every older job that is running."""
+    return [row for row in rows[:-ROWS] if row.session] + rows[-ROWS:]
 
 
 def _headline(cluster: AnyPhases, views: list[NodeView]) -> str:
@@ -120,7 +134,7 @@ def _member(host: MemberHost, view: NodeView, now_ns: int) -> Data:
 def _state(host: MemberHost, view: NodeView) -> str:
     """Return Raft's variables of a member in words."""
     vote = f"Voted for member {view.voted_for}" if view.voted_for else "Has not voted"
-    state = f"{vote} in term {view.term}. Committed up to index {view.commit_index}."
+    state = f"{vote} in term {view.term}. Knows of commits up to index {view.commit_index}."
     if host.raft is None or host.raft.leader != host.id or not host.raft.peers:
         return state
     matches = (f"member {peer} up to {host.raft.progress[peer].match_index}" for peer in host.raft.peers)
@@ -135,15 +149,24 @@ def _running(host: MemberHost, narration: Narration) -> list[str]:
     return [f"job {board.names.job(grant.job_id)}, token {board.token(grant.token)}" for grant in grants]
 
 
-def _cell(view: NodeView, index: int, narration: Narration) -> Data | None:
-    """Describe the entry at one index of a member's log, if the log reaches that far."""
+def _cell(view: NodeView, index: int, narration: Narration, committed: set[tuple[int, int]]) -> Data | None:
+    """Describe the entry at one index of a member's log, if the log reaches that far. A member
+    learns of a commit later than the leader, and forgets it in a crash."""
     if index > view.last_index:
         return None
     if not view.log or index < view.log[0].index:
-        return {"term": "", "is_committed": True, "mark": "", "text": "is in a snapshot"}
+        return {"term": "", "is_committed": True, "is_known": True, "mark": "", "text": "is in a snapshot"}
     entry = view.log[index - view.log[0].index]
     mark, text = _contents(entry, narration)
-    return {"term": entry.term, "is_committed": index <= view.commit_index, "mark": mark, "text": text}
+    is_known = index <= view.commit_index
+    is_committed = is_known or (index, entry.term) in committed
+    return {
+        "term": entry.term,
+        "is_committed": is_committed,
+        "is_known": is_known,
+        "mark": mark,
+        "text": text,
+    }
 
 
 def _contents(entry: Entry, narration: Narration) -> tuple[str, str]:
@@ -204,6 +227,7 @@ def _job(row: ShownJob, cluster: AnyPhases, narration: Narration, views: list[No
     if session := store.sessions.get(row.session):
         log_time = max(store.lt, _log_time(leader))
         job |= {"lease_ms": max(0, session.expires_lt - log_time), "lease_max_ms": session.ttl_ms}
+        job["is_lease_paused"] = leader is None
     return job
 
 

@@ -33,6 +33,7 @@ EVENTS_MAX: Final = 200_000
 """A session ends after this much simulated time or this many events, which all stay in memory."""
 ACTIONS_MAX: Final = 1_000
 TICKS_PER_ELECTION: Final = 100
+RECOVERY_ELECTIONS: Final = 10
 NO_REAL_STACK: Final = "The browser cannot run the real stack; for real = true, use `quorker sim run`"
 
 
@@ -183,16 +184,22 @@ class Playground:
     def enqueue(self, member: int) -> None:
         self.act("enqueue", member)
 
-    def drop(self, number: int) -> None:
-        """Lose the message in flight whose event has this number.
+    def drop(self, number: int) -> int:
+        """Lose the message in flight whose event has this number. Return the time from which the
+        session differs.
 
         The network decides the fate of a message when it is sent. So the whole run is repeated,
         with the link cut at that instant. Other messages of that instant on the link are lost too.
         """
         sent = self.narration.in_flight[number]
         drop = VisitorAction(max(0, sent.at_ns // MS - 1), "drop", *ends_of(sent))
+        self.repeat_with(sorted([*self.actions[: self._performed], drop], key=lambda action: action.at_ms))
+        return drop.at_ms
+
+    def repeat_with(self, actions: list[VisitorAction]) -> None:
+        """Run the session again up to now, with other actions."""
         now_ms = self.now_ms
-        self.actions = sorted([*self.actions[: self._performed], drop], key=lambda action: action.at_ms)
+        self.actions = actions
         self._start()
         self.seek(now_ms)
 
@@ -207,7 +214,7 @@ class Playground:
             if effects := self.controls.effects(verb, member, peer):
                 self.narration.tell(SENTENCES[verb].format(member=member, peer=peer), "action")
                 for effect in effects:
-                    effect()
+                    effect.function(*effect.arguments)
                 self._run_to(self.controls.instants[-1])
 
     # ------------------------------------------------------------------ results
@@ -221,5 +228,16 @@ class Playground:
         end_ns = (self.now_ms + 1) * MS
         case = self.controls.case
         ops = by_time(op for op in case.ops if op.at_ns < end_ns)
-        case = replace(case, chaos_ns=end_ns, plan=by_time(self.controls.plan_until(end_ns)), ops=ops)
+        plan = by_time(self.controls.plan_until(end_ns))
+        case = replace(case, chaos_ns=end_ns + self._backlog_ms() * MS, plan=plan, ops=ops)
         return dump(Scenario("playground", case, "A session in the playground."))
+
+    def _backlog_ms(self) -> int:
+        """Return enough time for a healed cluster to start all unfinished jobs. The simulator skips
+        the work of a job that starts after `chaos`."""
+        jobs = self.case.jobs
+        unfinished = sum(row.state != "Succeeded" for row in self.narration.board.rows)
+        if jobs is None or not jobs.reliable or not unfinished:
+            return 0
+        recovery_ms = RECOVERY_ELECTIONS * self.case.raft.election_ms + jobs.ttl_ms
+        return recovery_ms + unfinished * jobs.work_ms

@@ -79,6 +79,7 @@ class Narration:
         self.sentences: list[Sentence] = []
         self.in_flight: dict[int, StoryEvent] = {}  # messages between members, by their event number
         story.facts.hosts = {f"c{number}": host for number, host in enumerate(case.hosts_of_clients, 1)}
+        self.facts = story.facts
         self.ledger = Ledger(story.facts)
         self.board = JobBoard(story.facts, self.ledger, self._say)
         counters = {op.counter for op in case.ops if op.counter}

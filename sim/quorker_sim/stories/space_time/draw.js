@@ -391,6 +391,7 @@ function drawMarks(brush, scene) {
 // What concerns everybody goes across all lanes.
 function drawPhases(brush, { view, story }) {
   const phase = story.kindOf["phase"];
+  let taken = -Infinity;
   brush.strokeStyle = brush.fillStyle = cssColour("--faint");
   brush.lineWidth = 1;
   for (let event = 0; event < story.count; event++) {
@@ -399,7 +400,10 @@ function drawPhases(brush, { view, story }) {
     drawAcross(brush, view, x, [2, 3]);
     brush.textBaseline = "middle";
     const room = brush.measureText(story.events.text[event]).width + 10;
-    brush.fillText(story.events.text[event], x + room < view.width ? x + 5 : x + 5 - room, 11);
+    const left = x + room < view.width ? x + 5 : Math.max(GUTTER, x + 5 - room);
+    if (left < taken || x > view.width) continue;
+    taken = left + room;
+    brush.fillText(story.events.text[event], left, PHASE_ROW / 2);
   }
 }
 

@@ -160,6 +160,10 @@ function listenToLanes() {
     look(pointer);
     act.select(scene.hoveredEvent >= 0 ? scene.hoveredEvent : scene.hovered ? scene.hovered.sent : -1, false);
   });
+  lanes.addEventListener("pointercancel", () => { // A finger has begun to scroll.
+    last = null;
+    lanes.classList.remove("dragging");
+  });
   lanes.addEventListener("pointerleave", () => {
     scene.hovered = null; scene.hoveredEvent = -1;
     $("hint").hidden = true;
@@ -190,9 +194,10 @@ function searchFor(words) {
   scene.matches = [];
   scene.match = -1;
   if (wanted) {
+    const told = new Set(story.sentences.filter(({ text }) => text.toLowerCase().includes(wanted)).map(({ event }) => event));
     for (let event = 0; event < story.count; event++) {
       const text = `#${event + 1} ${describe(scene, event).text} ${story.kinds[story.events.kind[event]]}`.toLowerCase();
-      if (text.includes(wanted) || story.trace[event].toLowerCase().includes(wanted)) scene.matches.push(event);
+      if (told.has(event) || text.includes(wanted) || story.trace[event].toLowerCase().includes(wanted)) scene.matches.push(event);
     }
   }
   $("found").textContent = wanted ? `${scene.matches.length.toLocaleString("en")} found` : "";
@@ -202,7 +207,7 @@ function searchFor(words) {
 function nextMatch(step) {
   const count = scene.matches.length;
   if (!count) return;
-  scene.match = (scene.match + step + count) % count;
+  scene.match = scene.match < 0 && step < 0 ? count - 1 : (scene.match + step + count) % count;
   $("found").textContent = `${(scene.match + 1).toLocaleString("en")} of ${count.toLocaleString("en")}`;
   act.select(scene.matches[scene.match], true);
 }
@@ -240,6 +245,8 @@ function listenToControls() {
     if (key.key === "Escape") { $("search").value = ""; searchFor(""); $("search").blur(); }
   });
   $("fit").addEventListener("click", () => { fit(view); repaint(); });
+  $("zoom-in").addEventListener("click", () => { KEYS["+"](); repaint(); });
+  $("zoom-out").addEventListener("click", () => { KEYS["-"](); repaint(); });
   $("detail").addEventListener("click", changeDetail);
   $("scale").addEventListener("click", changeScale);
   $("theme").addEventListener("click", () => setTheme(!looks.dark));
@@ -275,7 +282,9 @@ view.width = $("scroll").clientWidth;
 listenToLanes();
 listenToOverview();
 listenToControls();
-setTheme(window.matchMedia("(prefers-color-scheme: dark)").matches);
+const darkScheme = window.matchMedia("(prefers-color-scheme: dark)");
+darkScheme.onchange = () => setTheme(darkScheme.matches);
+setTheme(darkScheme.matches);
 showDetails(scene, act);
 // A violation that a check of the whole run has found is far from its causes, so it opens with the summary.
 if (story.violation >= 0 && !["run", "nemesis"].includes(story.lanes[story.events.lane[story.violation]])) showViolation();

@@ -32,7 +32,12 @@ function showDetails(scene, act) {
     return;
   }
   const event = scene.selected, said = describe(scene, event), details = scene.story.events.details[event];
-  panel.append(element("div", { className: "what" }, said.text), element("div", { className: "where" }, said.where));
+  const back = element("button", { className: "back" }, "← the story");
+  back.addEventListener("click", () => {
+    act.select(-1, false);
+    panel.querySelector(`[data-event="${event}"]`)?.focus();
+  });
+  panel.append(back, element("div", { className: "what" }, said.text), element("div", { className: "where" }, said.where));
   const { sentences, kinds, events } = scene.story;
   if (sentences.length && kinds[events.kind[event]] === "violation") panel.append(element("h2", {}, "What happened"), outlineOf(scene.story, sentences, act));
   else for (const each of sentences) if (each.event === event && each.text !== said.text) panel.append(element("div", {}, each.text));
@@ -51,7 +56,21 @@ function showDetails(scene, act) {
 }
 
 function laneKey({ lanes }) {
-  return `The lane n1 is member 1, and d1 is its disk.${lanes.includes("c1") ? " The lane c1 is worker 1, which tables call client 1." : ""}`;
+  return `The lane n1 is member 1${lanes.includes("d1") ? ", and d1 is its disk" : ""}.${lanes.includes("c1") ? " The lane c1 is worker 1, which tables call client 1." : ""}`;
+}
+
+// A row answers to a click and to Enter. The choice replaces the row, so the focus moves to the new details.
+function onChoice(row, choose) {
+  row.tabIndex = 0;
+  row.addEventListener("click", () => {
+    choose();
+    document.querySelector("#details .back").focus();
+  });
+  row.addEventListener("keydown", (key) => {
+    if (key.key !== "Enter") return;
+    key.preventDefault();
+    row.click();
+  });
 }
 
 function outlineOf(story, steps, act) {
@@ -59,7 +78,8 @@ function outlineOf(story, steps, act) {
   for (const { event, text } of steps) {
     const when = element("b", {}, `${Math.round(story.events.at[event] / 1e6).toLocaleString("en")} ms `);
     const row = element("li", { className: event === story.violation ? "broken" : "" }, when, text);
-    row.addEventListener("click", () => act.visit(event));
+    row.dataset.event = event;
+    onChoice(row, () => act.visit(event));
     list.append(row);
   }
   return list;
@@ -76,7 +96,7 @@ function stepsOf(scene, events, act) {
   for (const event of events) {
     const { text } = describe(scene, event);
     const row = element("li", {}, element("b", {}, `#${event + 1} `), text);
-    row.addEventListener("click", () => act.select(event, true));
+    onChoice(row, () => act.select(event, true));
     list.append(row);
   }
   return list;

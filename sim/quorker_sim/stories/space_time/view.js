@@ -5,6 +5,7 @@ const GUTTER = 92;
 const RIGHT = 14;
 const LANE_HEIGHTS = { nemesis: 28, client: 40, member: 84, disk: 24, log: 44, other: 24 };
 const CLIENT_CROWDED = 28;
+const PHASE_ROW = 18; // above the lanes, for the names of the phases
 const FAULT_ROW = 12;
 const FAULT_ROWS_MAX = 8;
 
@@ -118,10 +119,10 @@ function layLanes(view, room) {
   const crowded = shown.filter((lane) => lane.kind === "client").length > 4;
   const heights = { ...LANE_HEIGHTS, nemesis: 8 + FAULT_ROW * Math.min(FAULT_ROWS_MAX, Math.max(2, view.story.faultRows)) };
   if (crowded) heights.client = CLIENT_CROWDED;
-  const least = shown.reduce((sum, lane) => sum + heights[lane.kind], 14);
+  const least = shown.reduce((sum, lane) => sum + heights[lane.kind], PHASE_ROW + 8);
   const members = shown.filter((lane) => lane.kind === "member").length;
   const spare = members ? Math.min(90, Math.max(0, room - least) / members) : 0;
-  let top = 6;
+  let top = PHASE_ROW;
   view.lanes = new Array(view.story.lanes.length).fill(null);
   for (const lane of shown) {
     lane.top = top;

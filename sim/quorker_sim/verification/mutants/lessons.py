@@ -64,7 +64,7 @@ SAFEGUARDS: Final = (
         oracles=(*FORGOTTEN, "liveness"), budget=30, known="Raft 5.3"),
     bug("expired-workers-complete-jobs", "A completion is accepted with the token of an expired session.",
         around(KernelStore, "_answer", _accept_from_ended_session),
-        oracles=("witness [C1]",), budget=10, case=_frozen_past_its_lease),
+        oracles=("fenced [T4]",), budget=10, case=_frozen_past_its_lease),
     bug("leases-follow-the-wall-clock", "Leases are measured with the wall clock, while no oracle times the log.",
         instead(LogClock, "stamp", stamp_with_wall_time),
         before(JobOracles, "_judge_time", _stop_judging_time),

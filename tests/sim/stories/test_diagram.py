@@ -379,10 +379,16 @@ def test_pointer_wheel_keys_and_legend_work(jobs: Story, tmp_path: Path) -> None
     }
 
 
+@pytest.fixture
+def story() -> Story:
+    return run("frozen-worker").story
+
+
 @pytest.mark.slow
 @pytest.mark.trio
-async def test_story_can_be_read_and_searched_on_a_phone(tmp_path: Path, open_chromium: Any) -> None:
-    story = run("frozen-worker").story
+async def test_story_can_be_read_and_searched_on_a_phone(
+    story: Story, tmp_path: Path, open_chromium: Any
+) -> None:
     file = tmp_path / "story.html"
     file.write_text(page_of(story, "frozen-worker"), encoding="utf-8")
     async with open_chromium(width=390) as page:
@@ -400,7 +406,7 @@ async def test_story_can_be_read_and_searched_on_a_phone(tmp_path: Path, open_ch
 
         await page.run("document.querySelector('.back').click()")
         row = await page.run("document.activeElement.textContent")
-        assert "is leased to" in row
+        assert await page.run("document.activeElement.dataset.event == scene.matches.at(-1)")
         await page.press("Enter")
         assert "causal past" in await page.run("$('details').textContent")
         await page.press("Enter")

@@ -7,6 +7,7 @@ to a delete mentions none of this, so the continuations are read before the dele
 
 from __future__ import annotations
 
+import re
 from collections import deque
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
@@ -32,6 +33,15 @@ class ContinuationCounts:
     def __add__(self, other: ContinuationCounts) -> ContinuationCounts:
         is_complete = self.is_complete and other.is_complete
         return ContinuationCounts(self.deleted + other.deleted, self.started + other.started, is_complete)
+
+    def __str__(self) -> str:
+        return f"{self.deleted}-{self.started}{'' if self.is_complete else '-more'}"
+
+    @classmethod
+    def read(cls, text: str) -> ContinuationCounts:
+        """Parse the result of `str`. Any other text stands for no continuations."""
+        found = re.fullmatch("([0-9]{1,15})-([0-9]{1,15})(-more)?", text)
+        return cls(int(found[1]), int(found[2]), not found[3]) if found else cls()
 
     def text(self, *, is_done: bool = False) -> str:
         """Return text such as `also deletes 3 continuations`, or "" if no other job changes."""

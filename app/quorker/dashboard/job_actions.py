@@ -42,7 +42,8 @@ ACTIONS: Final[Mapping[str, JobButton]] = {
         tuple([state for state in ENDED_STATES if state != DELETED]),
         "Deleted.",
         "You can restore or requeue a deleted job until it expires. "
-        "A job that had succeeded can only be requeued.",
+        "A job that had succeeded can only be requeued. "
+        "A durable job does not undo its steps, and its unfinished children are cancelled unless its task keeps them.",
     ),
 }
 RESULTS: Final = {

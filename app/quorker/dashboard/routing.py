@@ -97,6 +97,13 @@ def status_of(error: Exception) -> int:
     return next((status for kind, status, _ in ERRORS if isinstance(error, kind)), 503)
 
 
+def message_of(error: Exception) -> str:
+    """Return the text of an error for a page, without the code of a refusal."""
+    if isinstance(error, Rejected) and " " in error.detail:
+        return str(error).removeprefix(f"{error.reason}: ")
+    return str(error)
+
+
 @dataclass(frozen=True, slots=True)
 class Quota:
     """Limits how many long requests of one kind a dashboard serves at a time."""

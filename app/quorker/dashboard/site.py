@@ -32,7 +32,7 @@ from quorker.dashboard.pages import (
     workers,
 )
 from quorker.dashboard.pages.rendering import bare_page, redirect
-from quorker.dashboard.routing import SiteRequest, route, status_of
+from quorker.dashboard.routing import SiteRequest, message_of, route, status_of
 from quorker.dashboard.shared_answers import SharedAnswers
 from quorker.dashboard.sources import Sources
 from quorker_core.errors import QuorkerError, Rejected
@@ -92,11 +92,10 @@ def _login_routes(access: Access) -> list[Route]:
 
 
 async def _error_page(request: Request, error: Exception) -> Response:
-    if not isinstance(error, HTTPException):
-        text = await SiteRequest(request.scope).sources.explain(error)
-        if isinstance(error, Rejected) and " " in error.detail:  # The reason is a word for programs.
-            text = text.removeprefix(f"{error.reason}: ")
-        error = HTTPException(status_of(error), text)
+    if isinstance(error, Rejected):
+        error = HTTPException(status_of(error), message_of(error))
+    elif not isinstance(error, HTTPException):
+        error = HTTPException(status_of(error), await SiteRequest(request.scope).sources.explain(error))
     title = TITLES.get(error.status_code, "Refused")
     recovers = error.status_code == 503 and request.method == "GET"
     response = await bare_page(

@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from quorker import NO_RETRY, JobFailed, current_job
-from quorker.admin import continuations, history, reads, rules
+from quorker.admin import bulk, continuations, history, reads, rules
 from quorker.cli import main
 from quorker_core.jobs.schedules.commands import SuspendRecurring
 from quorker_jepsen_like.waiting import poll
@@ -140,6 +140,14 @@ async def test_command_line_names_the_continuations_of_deleted_jobs(shop, open_c
         assert "2 jobs (also deleted 4 continuations)" in await cluster.run("audit")
 
 
+async def test_api_names_the_continuations_of_a_bulk_delete(shop, open_cluster):
+    async with open_cluster() as cluster:
+        await chains(shop, 2)
+        answer = await cluster.browser.post("/api/v1/jobs/delete", json={"q": "state:failed", "at_most": 2})
+        assert answer.json()["changed"] == 2
+        assert answer.json()["warnings"] == ["this call also deleted 4 continuations"]
+
+
 async def test_purge_names_continuations_and_admits_an_incomplete_count(shop, open_cluster, monkeypatch):
     welcome = shop.tasks["welcome"]
     async with open_cluster() as cluster:
@@ -148,6 +156,57 @@ async def test_purge_names_continuations_and_admits_an_incomplete_count(shop, op
         assert "which also deletes 3 continuations" in await cluster.run("queue purge idle", 2)
         monkeypatch.setattr(continuations, "EXAMINED_MAX", 2)
         assert "which also deletes at least 2 continuations" in await cluster.run("queue purge idle", 2)
+
+
+async def submit(cluster, html, **fields):
+    """Send the form of a page as a browser would, and return the next page."""
+    tags = Seen(html[html.index('<form class="ask"') :].partition("</form>")[0]).tags
+    data = {attrs["name"]: attrs.get("value", "") for tag, attrs in tags if tag == "input"}
+    own = {"Sec-Fetch-Site": "same-origin"}
+    answer = await cluster.browser.post(tags[0][1]["action"], data=data | fields, headers=own)
+    if answer.is_redirect:
+        answer = await cluster.browser.get(answer.headers["location"])
+    return Seen(answer.text)
+
+
+async def test_pages_name_the_continuations_of_deleted_jobs_in_all_steps(shop, open_cluster, monkeypatch):
+    monkeypatch.setattr(bulk, "STEP_SECONDS", 0)
+    monkeypatch.setattr(bulk, "ROWS_AT_A_TIME", 1)
+    async with open_cluster() as cluster:
+        first, *_ = await chains(shop, 3)
+        asked = (await cluster.browser.get(f"/jobs/{first.id}/delete")).text
+        assert "This also deletes 2 continuations." in asked
+        assert "Deleted. That also deleted 2 continuations." in (await submit(cluster, asked)).text
+        asked = (await cluster.browser.get("/jobs/*/delete?all=on&q=state:failed")).text
+        assert "This also deletes 4 continuations." in asked
+        done = await submit(cluster, asked)
+        assert "Deleted 1 of 2 jobs That also deleted 2 continuations." in done.text
+        while "Continue" in done.text:
+            done = await submit(cluster, done.html)
+        assert "Deleted 2 jobs That also deleted 4 continuations." in done.text
+
+
+async def test_selected_continuation_counts_once_and_not_as_changed_meanwhile(shop, open_cluster):
+    welcome = shop.tasks["welcome"]
+    async with open_cluster() as cluster:
+        parent = await welcome.using(queue="idle").aenqueue(1)
+        child = await welcome.using(after=parent).aenqueue(2)
+        asked = (await cluster.browser.get(f"/jobs/*/cancel?id={parent.id}&id={child.id}")).text
+        done = (await submit(cluster, asked)).text
+        assert "Cancelled 2 jobs" in done
+        assert "meanwhile" not in done
+        assert "continuation" not in asked + done
+
+
+async def test_confirmation_leaves_out_selected_jobs_that_cannot_change(shop, open_cluster):
+    async with open_cluster() as cluster:
+        ended = await failed(await shop.tasks["receipt"].aenqueue(1))
+        later = await shop.tasks["welcome"].using(delay="1h").aenqueue(1)
+        assert "Nothing to delete" in await cluster.text(f"/jobs/*/delete?id={later.id}")
+        asked = (await cluster.browser.get(f"/jobs/*/delete?id={ended.id}&id={later.id}")).text
+        assert "Delete 1 job Those that you selected, without 1 job whose state" in Seen(asked).text
+        done = (await submit(cluster, asked)).text
+        assert ("Deleted 1 job" in done, "meanwhile" in done) == (True, False)
 
 
 # Settings ---------------------------------------------------------------------------------------
@@ -205,3 +264,67 @@ async def test_command_line_lists_the_defaults_of_tenants_and_removes_one_settin
         await cluster.run("limit reset export --only rate")
         assert (await cluster.run("limit rules")).split()[-5:] == ["export", "2", "-", "-", "no"]
         assert "name concurrency, rate" in await cluster.run("limit reset export --only weight", 2)
+
+
+async def test_rule_form_keeps_a_burst_and_removes_a_cleared_setting(shop, open_cluster):
+    async def change(**fields):
+        shown = await submit(cluster, (await cluster.browser.get("/limits/rule?name=export")).text, **fields)
+        return shown.text, await reads.run(cluster.connection, rules.own_settings(rules.LIMIT, "export"))
+
+    async with open_cluster() as cluster:
+        await cluster.run("limit set export --concurrency 3 --rate 2/s --burst 5")
+        assert (await change(rate="1/s"))[1] == {"concurrency": 3, "rate": "1/s", "burst": 5}
+        assert "No setting was changed" in (await change())[0]
+        assert '"Jobs that may run at a time" is 0: must be' in (await change(concurrency="0"))[0]
+        assert (await change(concurrency="", burst="4"))[1] == {"rate": "1/s", "burst": 4}
+        assert (await change(concurrency="2", rate=""))[1] == {"concurrency": 2}
+        asked = (await cluster.browser.get("/limits/reset?name=export")).text
+        assert "Jobs that may run at a time: 2" in Seen(asked).text
+        assert "The rule is removed" in (await submit(cluster, asked)).text
+        await shop.tenants.aset("*", concurrency=2)
+        assert "* defaults" in await cluster.text("/tenants")
+
+
+async def test_forms_of_settings_come_back_with_the_error_and_the_values(open_cluster):
+    async with open_cluster() as cluster:
+        form = (await cluster.browser.get("/store")).text
+        refused = await submit(cluster, form, max_jobs="2,000,000", succeeded_ttl_ms="30")
+        assert "add a unit, as in 30s, 30h or 30d" in refused.text
+        assert "now 2000000 " in (await submit(cluster, refused.html, succeeded_ttl_ms="30d")).text
+        own = {"Sec-Fetch-Site": "same-origin"}
+        for path, fields in {
+            "/store/history": {"max_bytes": "2,5"},
+            "/store/history/rule": {"scope": "task", "name": "ping", "keep_ms": "30"},
+            "/cluster/add": {"member": "1", "address": "127.0.0.1:1"},
+        }.items():
+            answer = await cluster.browser.post(path, data=fields, headers=own)
+            assert answer.status_code in (400, 409)
+            assert all(f'value="{value}"' in answer.text for value in fields.values())
+            assert (f'action="{path}"' in answer.text, "/audit" in Seen(answer.text).links()) == (True, True)
+
+
+async def test_browser_confirms_a_delete_with_continuations_and_a_limit_that_deletes(
+    shop, open_cluster, open_chromium
+):
+    async def wait_for(text):
+        await page.wait_for(
+            f"document.readyState == 'complete' && document.body.innerText.includes({text!r})"
+        )
+
+    async def click(selector, then):
+        await page.run(f"document.querySelector({selector!r}).click()")
+        await wait_for(then)
+
+    async with open_cluster() as cluster, open_chromium() as page:
+        await chains(shop, 3)
+        await page.visit(f"{cluster.browser.base_url}/jobs/*/delete?all=on&q=state:failed")
+        await wait_for("This also deletes 6 continuations")
+        await click(".ask button", "That also deleted 6 continuations")
+
+        await fill_history(shop, cluster)
+        await page.visit(f"{cluster.browser.base_url}/store/history")
+        await page.run("document.getElementById('max_bytes').value = 0")
+        await click(".ask button", "All of them are deleted at once")
+        assert await jobs_on_disk(cluster) > 0
+        await click(".ask button", "no finished jobs on disk")
+        assert page.errors == []

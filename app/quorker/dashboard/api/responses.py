@@ -73,6 +73,7 @@ class ChangedManyResponse(ReplyRow):
     left_alone: Annotated[int, "Jobs that changed meanwhile, or cannot be restored."]
     error: Annotated[str, "Why it stopped early, or empty."]
     next: Annotated[str, "`after` of the next call, empty at the end."]
+    warnings: Annotated[Sequence[str], "What a delete did to the continuations of these jobs."] = ()
 
 
 class StoreResponse(ReplyRow):

@@ -7,25 +7,26 @@ Each form carries all that the next step needs, so the dashboard keeps no state 
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Final
 
 from starlette.exceptions import HTTPException
 from starlette.responses import Response
 
-from quorker.admin import bulk, changes, kinds, reads
+from quorker.admin import bulk, changes, continuations, kinds, reads
 from quorker.admin.changes import REQUEUE, RESTORE
+from quorker.admin.continuations import ContinuationCounts
 from quorker.admin.editing import StoredArguments, edit_job, not_editable, why_not
 from quorker.admin.parsing import Json, exact_json
-from quorker.admin.search import count_jobs, time_limit
+from quorker.admin.search import JobSearch, count_jobs, time_limit
 from quorker.admin.search_language import current_moment, read_moment, read_search
 from quorker.admin.text import json_text
 from quorker.dashboard.forms import Form, read_form, whole_number
 from quorker.dashboard.job_actions import ACTIONS, JobButton
 from quorker.dashboard.once import once
 from quorker.dashboard.pages.rendering import address, bare_page, page, redirect
-from quorker.dashboard.routing import SiteRequest, route, status_of
+from quorker.dashboard.routing import SiteRequest, message_of, route, status_of
 from quorker.dashboard.shown_states import job_state
 from quorker.values.payload import PAYLOAD_BYTES_MAX
 from quorker.values.printable import printable
@@ -58,7 +59,18 @@ async def confirm_one(request: SiteRequest) -> Response:
     """Ask for confirmation before a job is cancelled or deleted."""
     action = _action(request)
     job = await request.run(reads.job(request.path_params["job_id"]))
-    return await page(request, "confirm.html", job=job, action=action, name=request.path_params["action"])
+    others = await _continuations_of(request, action, [job.id])
+    return await page(
+        request, "confirm.html", job=job, action=action, name=request.path_params["action"], others=others
+    )
+
+
+async def _continuations_of(
+    request: SiteRequest, action: JobButton, ids: Sequence[str]
+) -> ContinuationCounts:
+    return (
+        await request.run(continuations.count_for_jobs(ids)) if action.verb.deletes else ContinuationCounts()
+    )
 
 
 async def change_one(request: SiteRequest) -> Response:
@@ -71,7 +83,8 @@ async def change_one(request: SiteRequest) -> Response:
     if action.verb is RESTORE and result.ending == "skipped":
         raise Rejected("wrong_state", f"job {job_id} was not restored: {result.why}")
     done = request.path_params["action"] if result.ending == "changed" else "unchanged"
-    return redirect(request, f"/jobs/{job_id}", done=done)
+    others = bulk.continuations_of([result])
+    return redirect(request, f"/jobs/{job_id}", done=done, others=others if others.text() else None)
 
 
 # Editing ----------------------------------------------------------------------------------------
@@ -107,7 +120,7 @@ async def show_editor(
         job=job,
         texts=texts,
         inexact=inexact,
-        error=str(error or ""),
+        error=message_of(error) if error else "",
         has_ended=job.state in ENDED,
     )
 
@@ -167,10 +180,19 @@ async def confirm_many(request: SiteRequest) -> Response:
     render = partial(
         page, request, "change_many.html", action=action, name=request.path_params["action"], at=at, q=text
     )
-    if "all" not in request.query_params:
-        ids = kinds.JOB.checked(request.query_params.getlist("id"))
-        return await render(ids=" ".join(ids), count=len(ids), choices={}, is_complete=True, retrying=False)
     listed = read_search(text, at.now_wt)
+    if "all" not in request.query_params:
+        selected = kinds.JOB.checked(request.query_params.getlist("id"))
+        ids = await _changeable_ids(request, action, listed, selected)
+        return await render(
+            ids=" ".join(ids),
+            count=len(ids),
+            left_out=len(set(selected)) - len(ids),
+            others=await _continuations_of(request, action, ids),
+            choices={},
+            is_complete=True,
+            retrying=False,
+        )
     needs_state = not listed.states and not action.verb.states
     search = listed if needs_state else bulk.changeable(listed, action.verb, action.states, at)
     found = await request.run(count_jobs(search, is_over=time_limit(COUNT_SECONDS)))
@@ -179,9 +201,27 @@ async def confirm_many(request: SiteRequest) -> Response:
         for state, count in found.by["state"].most_common()
         if needs_state and state in action.states
     }
+    others = ContinuationCounts()
+    if action.verb.deletes and not needs_state:
+        others = await request.run(continuations.count_for_search(search, found.total))
+        others += ContinuationCounts(is_complete=found.is_complete)
     return await render(
-        ids="", count=found.total, choices=choices, is_complete=found.is_complete, retrying=listed.retrying
+        ids="",
+        count=found.total,
+        left_out=0,
+        others=others,
+        choices=choices,
+        is_complete=found.is_complete,
+        retrying=listed.retrying,
     )
+
+
+async def _changeable_ids(
+    request: SiteRequest, action: JobButton, search: JobSearch, selected: Sequence[str]
+) -> list[str]:
+    """Return the selected jobs that are in a state which the action changes."""
+    states = bulk.states_to_change(search, action.verb, action.states)
+    return [each for each in dict.fromkeys(selected) if await request.run(reads.job_state(each)) in states]
 
 
 async def change_many(request: SiteRequest) -> Response:
@@ -220,6 +260,7 @@ async def change_many(request: SiteRequest) -> Response:
         count=count,
         changed=changed + step.changed,
         left_alone=left_alone + step.left_alone,
+        others=ContinuationCounts.read(form.get("others", "")) + step.continuations,
         ids=" ".join(step.failed) if ids else "",
     )
 

@@ -14,6 +14,7 @@ from typing import Final
 from starlette.responses import Response
 
 from quorker.admin import kinds, reads, steps
+from quorker.admin.continuations import ContinuationCounts
 from quorker.admin.editing import why_not
 from quorker.admin.retries import retry_page
 from quorker.admin.search import MatchCounts, reached_wt, search_page, time_limit
@@ -185,13 +186,20 @@ async def show(request: SiteRequest) -> Response:
         skipped=skipped_signals(recorded.steps.items),
         has_ended=job.state in ENDED,
         is_editable=not recorded.total and not await request.sources.compute(partial(why_not, job)),
-        result=RESULTS.get(request.parameter("done"), ""),
+        result=_result(request),
         steps=phases_of(job.history, job.deliveries),
         parts_of=parts_of,
         continuations_max=CONTINUATIONS_MAX,
         alike=alike,
         others=others,
     )
+
+
+def _result(request: SiteRequest) -> str:
+    """Return the message about the change that led to the page of a job, or ""."""
+    result = RESULTS.get(request.parameter("done"), "")
+    others = ContinuationCounts.read(request.parameter("others")).text(is_done=True)
+    return f"{result} That {others}." if result and others else result
 
 
 def is_searchable(error_type: str) -> bool:

@@ -25,7 +25,8 @@ from quorker.dashboard.forms import Form, read_form, read_node
 from quorker.dashboard.once import once
 from quorker.dashboard.pages.quorum import STEPS, comparison, preview, quorum_of
 from quorker.dashboard.pages.rendering import page, redirect
-from quorker.dashboard.routing import SiteRequest, route
+from quorker.dashboard.routing import SiteRequest, message_of, route, status_of
+from quorker_core.errors import InvalidInput, QuorkerError, Rejected
 from quorker_core.member.changes import MemberChange
 from quorker_core.raft.effects import Role
 from quorker_transport.clock import wall_ms
@@ -81,9 +82,11 @@ async def show(request: SiteRequest) -> Response:
     )
 
 
-async def confirm(request: SiteRequest) -> Response:
+async def confirm(
+    request: SiteRequest, entered: Mapping[str, str] | None = None, error: QuorkerError | None = None
+) -> Response:
     """Show the confirmation page of a membership change, with the quorum before and after the
-    change."""
+    change. After a failed submission, show it again with the `entered` values and the `error`."""
     name = _step_name(request)
     seen = leaders_status(await request.sources.reports.get(None), await request.connection.status())
     node = read_node(
@@ -92,6 +95,9 @@ async def confirm(request: SiteRequest) -> Response:
     return await page(
         request,
         "member_change.html",
+        200 if error is None else status_of(error),
+        entered=entered or {},
+        error=message_of(error) if error else "",
         members=_members(seen),
         now=quorum_of(seen),
         step=preview(seen, name, node),
@@ -102,9 +108,14 @@ async def change(request: SiteRequest) -> Response:
     """Change the membership. Raises `Rejected` with the leader's reason."""
     name = _step_name(request)
     form = await read_form(request)
-    wanted = MemberChange(STEPS[name], read_node(form["member"]), form.get("address", "").strip())
-    await request.sources.require_majority()
-    await change_member(request.connection, request.actor, wanted)
+    try:
+        wanted = MemberChange(STEPS[name], read_node(form["member"]), form.get("address", "").strip())
+        await request.sources.require_majority()
+        await change_member(request.connection, request.actor, wanted)
+    except (InvalidInput, Rejected) as error:
+        if name != "add":  # Only that form has fields to correct.
+            raise
+        return await confirm(request, form, error)
     return redirect(request, "/cluster", done=name, member=wanted.node_id)
 
 

@@ -26,7 +26,7 @@ LABELS: Final = {
     "concurrency": "Jobs that may run at a time",
     "waiting_max": "Jobs that may wait",
     "rate": "Rate, such as 10/s or 1/30s",
-    "burst": "Jobs that the new rate lets start at once",
+    "burst": "Jobs that the rate lets start at once",
 }
 
 
@@ -35,7 +35,7 @@ async def tenants(request: SiteRequest) -> Response:
     if name := request.parameter("name"):
         rows = Page((await request.run(rules.tenant(name)),), "")
     else:
-        rows = await request.run(rules.tenants(ROWS, request.parameter("start")))
+        rows = await request.run(rules.tenants_and_defaults(ROWS, request.parameter("start")))
     result = await result_of(request, rules.TENANT)
     return await page(request, "tenants.html", rows=rows, name=name, result=result, with_term=with_term)
 
@@ -68,13 +68,14 @@ async def show_form(
 
 
 async def change(kind: Kind, request: SiteRequest) -> Response:
-    """Change the settings whose fields are filled in."""
+    """Change the settings whose fields differ from the rule, and remove those that were cleared."""
     form = await read_form(request)
     name = _name(request, form)
-    texts = {each: form.get(each, "").strip() for each in rules.SETTINGS[kind]}
     try:
+        texts = _changed_texts(kind, form, await request.run(rules.own_settings(kind, name)))
         settings = {each: argument(text) for each, text in texts.items() if text}
-        await request.run(rules.set_rule(request.actor, kind, name, settings))
+        removed = [each for each in rules.REMOVABLE[kind] if texts.get(each) == ""]
+        await request.run(rules.set_rule(request.actor, kind, name, settings, removed))
     except InvalidInput as error:
         return await show_form(kind, request, form, _with_label(str(error)))
     return redirect(request, kind.path, name=name, done="set")
@@ -86,6 +87,25 @@ def _with_label(message: str) -> str:
     if not found or found[1] not in LABELS:
         return message
     return f'"{LABELS[found[1]]}" is {found[2]}: {found[3]}'
+
+
+def _changed_texts(kind: Kind, form: Form, current: Mapping[str, object]) -> dict[str, str]:
+    """Return the fields that the user has changed. A rate and its burst can only be set together.
+    Raises `InvalidInput` if nothing was changed."""
+    texts = {each: form[each].strip() for each in rules.SETTINGS[kind] if each in form}
+    changed = {each: text for each, text in texts.items() if text != str(current.get(each, ""))}
+    if not changed:
+        raise InvalidInput("no setting was changed: fill in, change or clear a field")
+    if texts.get("rate") and changed.keys() & {"rate", "burst"}:
+        changed |= {"rate": texts["rate"], "burst": texts.get("burst", "")}
+    return changed
+
+
+async def confirm_reset(kind: Kind, request: SiteRequest) -> Response:
+    """Ask for confirmation before a rule is removed, and list its settings."""
+    name = request.parameter("name")
+    current = await request.run(rules.own_settings(kind, name))
+    return await page(request, "remove_rule.html", kind=kind, name=name, labels=LABELS, current=current)
 
 
 async def reset(kind: Kind, request: SiteRequest) -> Response:
@@ -114,5 +134,8 @@ ROUTES: Final = (
         route(f"{kind.path}/rule", get=partial(show_form, kind), post=_once(change, kind))
         for kind in rules.SETTINGS
     ),
-    *(route(f"{kind.path}/reset", post=_once(reset, kind)) for kind in rules.SETTINGS),
+    *(
+        route(f"{kind.path}/reset", get=partial(confirm_reset, kind), post=_once(reset, kind))
+        for kind in rules.SETTINGS
+    ),
 )

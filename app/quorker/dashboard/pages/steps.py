@@ -19,7 +19,7 @@ from quorker.dashboard.forms import Form, read_form
 from quorker.dashboard.once import once
 from quorker.dashboard.pages.job_changes import job_page, read_job_state
 from quorker.dashboard.pages.rendering import page, redirect
-from quorker.dashboard.routing import SiteRequest, route, status_of
+from quorker.dashboard.routing import SiteRequest, message_of, route, status_of
 from quorker.dashboard.shown_states import signal_state
 from quorker_core.errors import InvalidInput, QuorkerError, Rejected
 
@@ -105,7 +105,7 @@ async def show_signal(
         job=await request.run(reads.job(request.path_params["job_id"])),
         signals=await _read_signal_state(request, Form()),
         entered={"name": request.parameter("name"), "value": "", **(entered or {})},
-        error=str(error or ""),
+        error=message_of(error) if error else "",
     )
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final, Literal
@@ -20,6 +21,7 @@ from quorker_core.errors import InvalidInput
 from quorker_core.member.findings import HISTORY_GAP
 
 MIB: Final = 2**20
+GROUPED_DIGITS: Final = re.compile("[0-9]{1,3}(,[0-9]{3})+")
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,11 +42,18 @@ class LimitField:
         """Convert the text of the form field to the store's unit: milliseconds, bytes or a count.
         Raises `InvalidInput`."""
         if self.unit == "duration":
-            return milliseconds(text, repr(self.label))
-        number = whole_number(text, 9)
+            return self._parse_duration(text)
+        number = whole_number(text.replace(",", "") if GROUPED_DIGITS.fullmatch(text) else text, 9)
         if number is None or number < self.lowest:
             raise InvalidInput(f"{self.label!r} is {shortened(text, 40)!r}: give {self.lowest} to 999999999")
         return number * MIB if self.unit == "MiB" else number
+
+    def _parse_duration(self, text: str) -> int:
+        """Refuse a number without a unit, because the user may mean the unit that is shown."""
+        duration_ms = milliseconds(text, repr(self.label))
+        if duration_ms and not text[-1].isalpha():
+            raise InvalidInput(f"{self.label!r} is {text!r}: add a unit, as in {text}s, {text}h or {text}d")
+        return duration_ms
 
 
 def filled_in(form: Mapping[str, str], fields: Mapping[str, LimitField]) -> dict[str, int]:
@@ -65,17 +74,44 @@ FIELDS: Final = {
 }
 
 
-async def show(request: SiteRequest) -> Response:
-    """Show how full the store is, and its limits."""
+async def _ask(
+    request: SiteRequest, loss: str, fields: Mapping[str, LimitField], back: str, state: object
+) -> Response:
+    """Ask for confirmation of a form whose limits delete jobs. `back` is the path of its page."""
+    entered = await read_form(request)
+    return await page(
+        request, "confirm_loss.html", loss=loss, fields=fields, entered=entered, back=back, state=state
+    )
+
+
+async def show(request: SiteRequest, entered: Mapping[str, str] | None = None, error: str = "") -> Response:
+    """Show how full the store is, and its limits. After a failed submission, show the form again
+    with the `entered` values and the `error`."""
     limits = await request.run(reads.store_limits())
     result = "The limits are changed." if request.parameter("done") else ""
-    return await page(request, "store.html", limits=limits, state=limits, fields=FIELDS, result=result)
+    return await page(
+        request,
+        "store.html",
+        400 if error else 200,
+        limits=limits,
+        state=limits,
+        fields=FIELDS,
+        result=result,
+        entered=entered or {},
+        error=error,
+    )
 
 
 async def change(request: SiteRequest) -> Response:
     """Change the limits whose fields are filled in."""
-    limits = filled_in(await read_form(request), FIELDS)
-    await request.run(changes.set_store_limits(request.actor, limits))
+    form = await read_form(request)
+    try:
+        limits = filled_in(form, FIELDS)
+        if "confirmed" not in form and (loss := await request.run(changes.store_limits_loss(limits))):
+            return await _ask(request, loss, FIELDS, "/store", await _read_limits(request, form))
+        await request.run(changes.set_store_limits(request.actor, limits))
+    except InvalidInput as error:
+        return await show(request, form, str(error))
     return redirect(request, "/store", done="set")
 
 
@@ -101,13 +137,21 @@ RESULTS: Final = {
 }
 
 
-async def show_history(request: SiteRequest) -> Response:
+async def show_history(
+    request: SiteRequest, entered: Mapping[str, str] | None = None, error: str = ""
+) -> Response:
     """Show the page about the history of finished jobs: its size on one member, the jobs that any
-    member lacks (gaps), its limits and its retention rules."""
+    member lacks (gaps), its limits and its retention rules. After a failed submission, show the
+    form again with the `entered` values and the `error`."""
+    is_rule = entered is not None and "scope" in entered
     limits = await request.run(history.status())
     return await page(
         request,
         "history.html",
+        400 if error else 200,
+        entered={} if is_rule else entered or {},
+        entered_rule=entered if is_rule else {},
+        error=error,
         limits=limits,
         state=history_state(limits),
         gaps=[each for each in await request.sources.findings.get(None) if each.code == HISTORY_GAP.code],
@@ -120,17 +164,32 @@ async def show_history(request: SiteRequest) -> Response:
 
 async def set_history_limits(request: SiteRequest) -> Response:
     """Change the limits whose fields are filled in."""
-    await request.run(
-        history.set_limits(request.actor, **filled_in(await read_form(request), HISTORY_FIELDS))
-    )
+    form = await read_form(request)
+    try:
+        limits = filled_in(form, HISTORY_FIELDS)
+        if "confirmed" not in form and (
+            loss := await request.run(history.limit_loss(limits.get("max_bytes")))
+        ):
+            return await _ask(request, loss, HISTORY_FIELDS, history.PATH, await _read_history(request, form))
+        await request.run(history.set_limits(request.actor, **limits))
+    except InvalidInput as error:
+        return await show_history(request, form, str(error))
     return redirect(request, history.PATH, done="limits")
 
 
 async def set_rule(request: SiteRequest) -> Response:
     """Change the retention of a queue or task."""
     form = await read_form(request)
-    limits = filled_in(form, RULE_FIELDS)
-    await request.run(history.set_retention(request.actor, form["scope"], form["name"].strip(), **limits))
+    scope = form["scope"]
+    name = form["name"].strip()
+    try:
+        limits = filled_in(form, RULE_FIELDS)
+        find_loss = history.limit_loss(limits.get("max_bytes"), f"{scope} {name}")
+        if "confirmed" not in form and (loss := await request.run(find_loss)):
+            return await _ask(request, loss, RULE_FIELDS, history.PATH, await _read_history(request, form))
+        await request.run(history.set_retention(request.actor, scope, name, **limits))
+    except InvalidInput as error:
+        return await show_history(request, form, str(error))
     return redirect(request, history.PATH, done="rule")
 
 
@@ -148,17 +207,19 @@ async def forget_gaps(request: SiteRequest) -> Response:
     return redirect(request, history.PATH, done="gaps")
 
 
-def _history_form(view: View) -> View:
-    async def read_state(request: SiteRequest, _: Form) -> object:
-        return history_state(await request.run(history.status()))
+async def _read_history(request: SiteRequest, _: Form) -> object:
+    return history_state(await request.run(history.status()))
 
-    return once(view, lambda *_: history.PATH, read_state)
+
+def _history_form(view: View) -> View:
+    return once(view, lambda *_: history.PATH, _read_history)
 
 
 ROUTES: Final = (
     route("/store", get=show, post=once(change, lambda *_: "/store", _read_limits)),
     route(history.PATH, get=show_history, post=_history_form(set_history_limits)),
-    route(f"{history.PATH}/rule", post=_history_form(set_rule)),
+    # The answer to a refused rule has this address, from which the page updates itself.
+    route(f"{history.PATH}/rule", get=show_history, post=_history_form(set_rule)),
     route(f"{history.PATH}/reset", post=_history_form(remove_rule)),
     route(f"{history.PATH}/forget-gaps", post=_history_form(forget_gaps)),
 )

@@ -6,7 +6,7 @@ from pathlib import Path
 import httpx2
 
 from quorker.dashboard.guard import Access
-from quorker.dashboard.once import new_form_id
+from quorker_jepsen_like.dashboard_forms import hidden_fields, page_of_form
 
 ACCESS = Access("the token of the tests")
 """The dashboards of the fixtures have this token, and their browsers are logged in."""
@@ -33,15 +33,24 @@ def read_page(printed, path):
         return browser.get(path).raise_for_status()
 
 
-def fresh_form(**fields):
-    """Return the fields of a form with a new id."""
-    return {"form_id": new_form_id(), **fields}
+def send_form(browser, address, headers=None, **fields):
+    """Open the page of a form with a synchronous client, and send the form."""
+    page = browser.get(page_of_form(address, fields), headers=headers)
+    return browser.post(address, data=hidden_fields(page.text) | fields, headers=headers)
+
+
+async def fresh_form(browser, address, headers=None, **fields):
+    """Open the page of a form, and return the fields to send."""
+    page = await browser.get(page_of_form(address, fields), headers=headers)
+    return hidden_fields(page.text) | fields
 
 
 class Browser(httpx2.AsyncClient):
-    """Sends each form with a new id, as if its page had just been loaded."""
+    """Opens the page of each form before it sends the form."""
 
     async def post(self, url, **options):
-        if "/api/" not in str(url) and not options.keys() & {"content", "files", "json"}:
-            options["data"] = fresh_form(**options.get("data") or {})
+        is_form = not re.search("/api/|/login|/logout|/cluster/backup", str(url))
+        if is_form and not options.keys() & {"content", "files", "json"}:
+            fields = options.get("data") or {}
+            options["data"] = await fresh_form(self, str(url), options.get("headers"), **fields)
         return await super().post(url, **options)

@@ -12,7 +12,7 @@ from typing import Final, Literal, TypeAlias
 from urllib.parse import urlencode
 
 from quorker import batches, jobs
-from quorker.admin import continuations, kinds, reads
+from quorker.admin import audit, continuations, kinds, reads
 from quorker.admin.continuations import Continuations
 from quorker.admin.kinds import Kind
 from quorker.admin.text import count_text
@@ -44,6 +44,8 @@ from quorker_core.packing import Decoded
 
 States: TypeAlias = tuple[str, ...]
 Ending: TypeAlias = Literal["changed", "unchanged", "skipped", "failed"]
+TRIGGER: Final = "Trigger: recurring job"
+RECENT_AUDIT_ENTRIES: Final = 200
 SUSPENDED_REMEDY: Final = "start a member or a worker whose code declares it, or remove the schedule"
 
 
@@ -233,8 +235,16 @@ class Triggered:
 def trigger_recurring(actor: str, name: str) -> Operation[Triggered]:
     """Enqueue a job of a recurring job now. Raises `RecurringNotFound`."""
     kinds.RECURRING.checked([name])
-    what = f"Trigger: recurring job {name}"
+    what = f"{TRIGGER} {name}"
     return audited(_trigger(name), actor, what, page_of(kinds.RECURRING, name), lambda made: made.is_new)
+
+
+def last_trigger_wt(name: str) -> Operation[int]:
+    """Return when a user last triggered a recurring job, or 0 if no recent audit entry says so. The
+    store itself does not tell triggers from the runs of the schedule."""
+    recent = yield from audit.entries(RECENT_AUDIT_ENTRIES, routine=False)
+    page = page_of(kinds.RECURRING, name)
+    return next((each.at_wt for each in recent if each.path == page and each.what.startswith(TRIGGER)), 0)
 
 
 def _trigger(name: str) -> Operation[Triggered]:

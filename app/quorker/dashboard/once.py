@@ -72,11 +72,11 @@ def once(view: View, page_of: PageOf, read_state: ReadState | None, bytes_max: i
     `parts.once`. It is None if the page shows no state, or if the view compares the state itself.
     """
 
-    async def apply_if_current(request: SiteRequest, form: Form) -> Response | None:
-        if read_state is not None and "shown" in form:
+    async def apply_if_current(request: SiteRequest, form: Form, shown: str) -> Response | None:
+        if read_state is not None:
             await request.run(reads.clock("linearizable"))  # The connected member catches up.
             state = await read_state(request, form)
-            if form["shown"] != await request.sources.compute(lambda: digest(state)):
+            if shown != await request.sources.compute(lambda: digest(state)):
                 return None
         return await view(request)
 
@@ -87,15 +87,17 @@ def once(view: View, page_of: PageOf, read_state: ReadState | None, bytes_max: i
         if _has_expired(form["form_id"]):
             return stale()
         key = KEY_PREFIX + form["form_id"]
+        shown = form["shown"]
         await request.sources.require_majority()
         is_disk_full = await request.run(_is_disk_full(key))
         async with request.sources.page_locks.setdefault(page, trio.Lock()):
             if is_disk_full:
-                return await apply_if_current(request, form) or stale()
+                return await apply_if_current(request, form, shown) or stale()
             async with _locked(request, page):
                 if await request.run(_count(key, 1)) > 1:
                     return _unchanged(request, page, "repeated")
-                return await _forgetting_refusal(request, key, apply_if_current(request, form)) or stale()
+                change = apply_if_current(request, form, shown)
+                return await _forgetting_refusal(request, key, change) or stale()
 
     return submit
 

@@ -46,10 +46,10 @@ def pause_state(row: QueueRow | RecurringRow | WorkerRow | None) -> object:
     return (row.paused_wt, row.reason) if row is not None and row.paused else None
 
 
-def recurring_state(row: RecurringRow, action: str) -> object:
-    """Return the definition of a recurring job, and for "Run now" also its number of jobs."""
-    definition = row.task, shown_values(row), row.queue, row.cron, row.zone, row.every_ms
-    return (definition, row.fired) if action == "trigger" else definition
+def recurring_state(row: RecurringRow, triggered_wt: int = 0) -> object:
+    """Return the definition of a recurring job. "Run now" also depends on `triggered_wt`, when a
+    user last triggered it, but not on the runs that the schedule has started by itself."""
+    return row.task, shown_values(row), row.queue, row.cron, row.zone, row.every_ms, triggered_wt
 
 
 def history_state(status: HistoryStatusRow) -> object:

@@ -8,7 +8,6 @@ import secrets
 import shlex
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
-from functools import partial
 from pathlib import Path
 from typing import Any, Final, TypeAlias
 from urllib.parse import quote, urlencode
@@ -16,10 +15,10 @@ from urllib.parse import quote, urlencode
 import trio
 
 from quorker.application import App
-from quorker.dashboard.once import new_form_id
 from quorker.members.loopback_addresses import free_addresses
 from quorker_core.errors import EXIT_NO_QUORUM
 from quorker_jepsen_like.commands import Ran
+from quorker_jepsen_like.dashboard_forms import hidden_fields, page_of_form
 from quorker_jepsen_like.rehearsal.aging import Past, check_member
 from quorker_jepsen_like.rehearsal.browser import Answer, Browser
 from quorker_jepsen_like.rehearsal.cluster import SecuredCluster
@@ -185,14 +184,14 @@ class Operator:
         path = re.sub(r"{(\w+)}", lambda found: quote(str(values.pop(found[1])), safe=""), pattern)
         path += f"?{urlencode(values)}" if values else ""
         server = server or await self._dashboard_address()
-        send = partial(
-            self.browser.send,
-            server,
-            method,
-            path,
-            b"" if method == "GET" else _encoded(path, body),
-            headers or {},
-        )
+
+        def send() -> Answer:
+            if method == "GET" or path.startswith("/api/") or isinstance(body, bytes):
+                return self.browser.send(server, method, path, _encoded(body), headers or {})
+            fields = body or {}
+            page = self.browser.send(server, "GET", page_of_form(path, fields), b"", headers or {})
+            form = urlencode(hidden_fields(page.text) | fields).encode()
+            return self.browser.send(server, method, path, form, headers or {})
 
         async def attempt() -> Answer | None:
             answer = await trio.to_thread.run_sync(send, abandon_on_cancel=True)
@@ -247,12 +246,10 @@ class Operator:
         await eventually(is_so, f"the finding {code} {'appears' if is_reported else 'ends'}")
 
 
-def _encoded(path: str, body: Any) -> bytes:
-    if isinstance(body, bytes):
-        return body
-    if path.startswith("/api/"):
-        return b"" if body is None else json.dumps(body).encode()
-    return urlencode({"form_id": new_form_id(), **(body or {})}).encode()
+def _encoded(body: Any) -> bytes:
+    if body is None or isinstance(body, bytes):
+        return body or b""
+    return json.dumps(body).encode()
 
 
 def _fail(why: str) -> None:

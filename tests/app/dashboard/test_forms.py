@@ -12,12 +12,13 @@ from starlette.testclient import TestClient
 
 from quorker.contrib.flask import dashboard
 from quorker.dashboard import asgi, forms
-from tests.support.dashboard_login import fresh_form
+from quorker_jepsen_like.dashboard_forms import hidden_fields
+from tests.support.dashboard_login import send_form
 
 pytestmark = pytest.mark.slow
 
 OWN = {"Sec-Fetch-Site": "same-origin"}
-FORM = fresh_form(args="[8]", kwargs='{"name": "a+b&c"}')
+FORM = {"args": "[8]", "kwargs": '{"name": "a+b&c"}'}
 EDITED = (8,), {"name": "a+b&c"}
 UNCHANGED = (7,), {"name": "Ada"}
 
@@ -54,7 +55,9 @@ def test_flask_hooks_may_read_the_body_before_the_dashboard(shop, tmp_path, read
     with shop.node(tmp_path, profile="fast", workers=0):
         job = shop.tasks["welcome"].enqueue(7, name="Ada")
         browser = web.test_client()
-        answer = browser.post(f"/quorker/jobs/{job.id}/edit", data=FORM, headers=OWN, buffered=True)
+        editor = f"/quorker/jobs/{job.id}/edit"
+        form = hidden_fields(browser.get(editor, buffered=True).text) | FORM
+        answer = browser.post(editor, data=form, headers=OWN, buffered=True)
         assert (answer.status_code, arguments(shop)) == ((303, EDITED) if works else (400, UNCHANGED))
         answer = browser.post(  # this is what `curl -d` sends
             f"/quorker/api/v1/jobs/{job.id}/edit",
@@ -101,7 +104,7 @@ def test_asgi_middleware_may_read_the_body_before_the_dashboard(
     web.mount("/quorker", asgi(shop, allow=lambda request: "act"))
     with TestClient(middleware(web), follow_redirects=False) as browser:
         job = shop.tasks["welcome"].enqueue(7, name="Ada")
-        answer = browser.post(f"/quorker/jobs/{job.id}/edit", data=FORM, headers=OWN)
+        answer = send_form(browser, f"/quorker/jobs/{job.id}/edit", OWN, **FORM)
         assert (answer.status_code, arguments(shop)) == (status, EDITED if status == 303 else UNCHANGED)
         assert status == 303 or "middleware" in answer.text
 
@@ -115,9 +118,9 @@ from django.conf import settings
 from django.test import Client
 from django.urls import include, path
 
-from quorker.dashboard.once import new_form_id
 from quorker import App
 from quorker.contrib.django_dashboard import dashboard
+from quorker_jepsen_like.dashboard_forms import hidden_fields
 
 app = App("shop")
 urlpatterns = [path("quorker/", include(dashboard(app, allow=lambda request: "act")))]
@@ -154,9 +157,11 @@ def main():
     with app.node("data", profile="fast", workers=0):
         for reader in READERS:
             result = refund.enqueue(7, cents=990)
+            page = Client().get(f"/quorker/jobs/{result.id}/edit", headers={"X-Reader": "body"})
+            hidden = hidden_fields(page.getvalue().decode())
             answer = Client().post(
                 f"/quorker/jobs/{result.id}/edit",
-                urlencode({"form_id": new_form_id(), "args": "[8]", "kwargs": '{"cents": 99}'}),
+                urlencode({**hidden, "args": "[8]", "kwargs": '{"cents": 99}'}),
                 content_type="application/x-www-form-urlencoded",
                 headers={"Sec-Fetch-Site": "same-origin", "X-Reader": reader},
             )

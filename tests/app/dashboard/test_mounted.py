@@ -17,7 +17,7 @@ from starlette.testclient import TestClient
 from quorker.contrib import django_dashboard, flask
 from quorker.dashboard import asgi
 from quorker_core.errors import ConfigurationError, InvalidInput
-from tests.support.dashboard_login import fresh_form
+from tests.support.dashboard_login import send_form
 
 pytestmark = pytest.mark.slow
 
@@ -55,7 +55,7 @@ def test_pages_use_the_connection_of_the_app(shop, mount, see, backend):
                 assert browser.get(address).status_code == 200
         shown = see(browser.get(f"/jobs-of-shop/jobs/{job.id}").text)
         assert "welcome(42)" in shown.text
-        answer = browser.post(f"/jobs-of-shop/jobs/{job.id}/cancel", data=fresh_form(), headers=OWN)
+        answer = send_form(browser, f"/jobs-of-shop/jobs/{job.id}/cancel", OWN)
         assert answer.headers["location"] == f"/jobs-of-shop/jobs/{job.id}?done=cancel"
         assert browser.portal.call(job.astate) == "Deleted"
         assert "Survives no loss" in see(browser.get("/jobs-of-shop/cluster").text).text
@@ -79,7 +79,7 @@ def test_allow_function_decides_who_may_read_and_who_may_change_jobs(shop, mount
         actor = {"x-role": "act", **OWN}
         assert "Cancel" in see(browser.get(path, headers=actor).text).text
         assert browser.post(f"{path}/cancel", headers={"x-role": "act"}).status_code == 403
-        assert browser.post(f"{path}/cancel", data=fresh_form(), headers=actor).status_code == 303
+        assert send_form(browser, f"{path}/cancel", actor).status_code == 303
         assert browser.portal.call(job.astate) == "Deleted"
 
 
@@ -95,9 +95,7 @@ def test_only_administrators_change_the_members(mount, see):
             headers = {"x-role": role, **OWN}
             shown = see(browser.get("/jobs-of-shop/cluster", headers=headers).text).links()
             assert any("/cluster/add" in link for link in shown) is (role == "administer")
-            removed = browser.post(
-                "/jobs-of-shop/cluster/remove", data=fresh_form(member="1"), headers=headers
-            )
+            removed = send_form(browser, "/jobs-of-shop/cluster/remove", headers, member="1")
             assert (removed.status_code, text in see(removed.text).text) == (status, True)
             removed = browser.delete("/jobs-of-shop/api/v1/cluster/members/1", headers=headers)
             assert (removed.status_code, text in removed.json()["error"]["message"]) == (status, True)
@@ -150,7 +148,7 @@ def test_example_of_the_guide_runs(tmp_path, monkeypatch):
         for user, read, changed in (("", 403, 403), ("clerk", 200, 403), ("admin", 200, 303)):
             headers = {"x-user": user, **OWN}
             assert browser.get("/quorker/", headers=headers).status_code == read
-            answer = browser.post("/quorker/queues/pause", data=fresh_form(name="mail"), headers=headers)
+            answer = send_form(browser, "/quorker/queues/pause", headers, name="mail")
             assert answer.status_code == changed
 
 

@@ -19,7 +19,6 @@ from quorker.dashboard import asgi, once
 from quorker.dashboard.site import ROUTES
 from quorker_jepsen_like.waiting import poll
 from tests.app.dashboard.conftest import Seen
-from tests.support.dashboard_login import fresh_form
 from tests.support.local_cluster import local_cluster
 
 pytestmark = pytest.mark.trio
@@ -154,7 +153,7 @@ def open_two(shop, tmp_path):
     return opening
 
 
-async def test_every_changing_route_has_a_case_and_refuses_a_form_without_an_id(open_two):
+async def test_every_changing_route_has_a_case_and_refuses_a_form_without_its_id_or_state(open_two):
     assert CASES.keys() | NEED_ANOTHER_CLUSTER == CHANGING
     async with open_two() as site:
         before = await site.count_changes()
@@ -163,7 +162,9 @@ async def test_every_changing_route_has_a_case_and_refuses_a_form_without_an_id(
             fields = {"name": "nightly", "q": "", "ids": ""}
             answer = await site.first.post(path, data=fields)
             assert (answer.status_code, "form_id" in answer.text) == (400, True), route
-            old = await site.first.post(path, data={**fields, "form_id": f"1-{'0' * 32}"})
+            answer = await site.first.post(path, data={**fields, "form_id": once.new_form_id()})
+            assert (answer.status_code, "shown" in answer.text) == (400, True), route
+            old = await site.first.post(path, data={**fields, "form_id": f"1-{'0' * 32}", "shown": ""})
             assert old.headers["location"].endswith("unchanged=stale"), route
         assert await site.count_changes() == before
 
@@ -174,7 +175,8 @@ async def test_form_applies_once_after_a_double_click_back_and_a_second_tab(open
     case = CASES[route]
     async with open_two() as site:
         if route == "/workers/resume":
-            await site.first.post("/workers/pause", data=fresh_form(name=site.names["worker"]))
+            page = f"/workers/pause?name={site.names['worker']}"
+            await send(site.first, await opened(site.first, page, "/workers/pause"))
         where = case.page.format(**site.names), (case.action or route).format(**site.names)
         form = await opened(site.first, *where, **case.typed)
         other_tab = await opened(site.second, *where, **case.typed)
@@ -231,7 +233,7 @@ async def test_job_that_starts_to_wait_in_another_state_can_still_be_cancelled(s
         page = f"/jobs/{job.id}/cancel"
         form = await opened(site.first, page, page)
         await shop.queues.apause("default")
-        await site.second.post(f"/jobs/{job.id}/run", data=fresh_form())
+        await send(site.second, await opened(site.second, f"/jobs/{job.id}", f"/jobs/{job.id}/run"))
         assert await job.astate() == "Enqueued"
         assert "Cancelled." in await send(site.first, form)
 
@@ -242,7 +244,7 @@ async def test_ticked_job_that_ran_again_since_the_list_was_shown_is_left_alone(
         job = shop.job(site.names["failed"])
         listed = Seen((await site.first.get("/jobs?q=task:receipt")).text)
         fields = {each["name"]: each["value"] for _, each in listed.tags if each.get("type") == "hidden"}
-        await site.second.post(f"/jobs/{job.id}/requeue", data=fresh_form())
+        await send(site.second, await opened(site.second, f"/jobs/{job.id}", f"/jobs/{job.id}/requeue"))
         await until_state(job, "Failed")
         before = await site.count_changes()
         path = f"/jobs/*/{action}"
@@ -266,6 +268,41 @@ async def test_run_now_says_when_a_unique_key_prevents_a_new_job(shop, open_two)
         by_api = (await site.first.post("/api/v1/recurring/slow/trigger")).json()
         assert (by_api["id"], by_api["warnings"][0][:19]) == (job_id, "no job was enqueued")
         assert await site.count_changes() == before
+
+
+async def test_run_now_works_after_the_schedule_has_fired_by_itself(shop, open_two):
+    async def count_jobs():
+        return len(await shop.monitoring.ajobs(queue="idle"))
+
+    async def has_fired():
+        return await count_jobs() > before or None
+
+    async with open_two() as site:
+        await shop.schedules.aset("often", shop.tasks["welcome"].using(queue="idle").call(1), every="1s")
+        where = "/recurring?name=often", "/recurring/trigger"
+        form, other_tab = [await opened(site.first, *where) for _ in range(2)]
+        before = await count_jobs()
+        await poll(has_fired, "the schedule fires")
+        await site.second.post("/api/v1/recurring/nightly/trigger")
+        assert "often has enqueued a job" in await send(site.first, form)
+        assert STALE in await send(site.second, other_tab)
+        assert "often has enqueued a job" in await send(site.second, await opened(site.second, *where))
+
+
+async def test_confirmation_of_a_limit_that_deletes_jobs_applies_once(open_two):
+    async def confirmation(browser):
+        address, fields = await opened(browser, "/store", "/store", max_jobs="2")
+        return form_on((await browser.post(address, data=fields)).text, "/store")
+
+    async with open_two() as site:
+        before = await site.count_changes()
+        form = await confirmation(site.first)
+        other_tab = await confirmation(site.second)
+        assert await site.count_changes() == before
+        assert "The limits are changed" in await send(site.first, form)
+        assert REPEATED in await send(site.first, form)
+        assert STALE in await send(site.second, other_tab)
+        assert await site.count_changes() == before + 1
 
 
 @pytest.mark.slow

@@ -111,9 +111,9 @@ async def test_dashboard_works_behind_nginx_with_tls_and_a_prefix(open_dashboard
             while job_id.encode() not in received:
                 received += await events.extensions["network_stream"].read(4096, timeout=60)
         assert created.headers["location"] == f"/jobs/api/v1/jobs/{job_id}"
-        cancelled = await browser.post(
-            f"/jobs/jobs/{job_id}/cancel", data=fresh_form(), headers=origin, follow_redirects=True
-        )
+        cancel = f"/jobs/jobs/{job_id}/cancel"
+        form = await fresh_form(browser, cancel)
+        cancelled = await browser.post(cancel, data=form, headers=origin, follow_redirects=True)
         assert "Cancelled." in cancelled.text
         await browser.post("/jobs/logout", headers=origin)
         assert (await browser.get("/jobs/")).headers["location"] == "/jobs/login"

@@ -16,7 +16,7 @@ from flask import Flask
 from quorker.contrib.flask import dashboard
 from quorker.members.loopback_addresses import free_addresses
 from quorker_jepsen_like.waiting import until
-from tests.support.dashboard_login import fresh_form
+from tests.support.dashboard_login import send_form
 
 GUIDE = Path(__file__).resolve().parents[3] / "docs/operate/dashboard.md"
 FILE = re.compile(r"^```python\n# ([\w/]+\.py)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
@@ -129,7 +129,7 @@ def test_pages_and_api_work_when_mounted_in_flask_or_django(browser, see):
         assert "retry: 1000" in next(chunks)
         job_id = browser.post("/quorker/api/v1/jobs", json=body).json()["id"]
         assert job_id in next(chunks)
-    answer = browser.post(f"/quorker/jobs/{job_id}/cancel", data=fresh_form())
+    answer = send_form(browser, f"/quorker/jobs/{job_id}/cancel")
     assert answer.headers["location"] == f"/quorker/jobs/{job_id}?done=cancel"
     assert job_id in browser.get("/quorker/api/v1/jobs.csv").text
     other_site = browser.post(f"/quorker/jobs/{job_id}/requeue", headers={"Sec-Fetch-Site": "cross-site"})

@@ -57,6 +57,7 @@ class Details:
     next_runs_wt: Sequence[int]
     warning: tuple[datetime, str] | None
     bars: Sequence[RunBar]
+    triggered_wt: int
 
 
 async def show(request: SiteRequest) -> Response:
@@ -111,8 +112,13 @@ async def remove(request: SiteRequest) -> Response:
     return redirect(request, "/recurring", name=name, done="remove")
 
 
-async def _read_state(action: str, request: SiteRequest, form: Form) -> object:
-    return recurring_state(await request.run(reads.recurring_job(form["name"])), action)
+async def _read_state(request: SiteRequest, form: Form) -> object:
+    return recurring_state(await request.run(reads.recurring_job(form["name"])))
+
+
+async def _read_trigger_state(request: SiteRequest, form: Form) -> object:
+    row = await request.run(reads.recurring_job(form["name"]))
+    return recurring_state(row, await request.run(changes.last_trigger_wt(row.id)))
 
 
 def _result(request: SiteRequest, chosen: RecurringRow | None) -> str:
@@ -131,7 +137,8 @@ def _result(request: SiteRequest, chosen: RecurringRow | None) -> str:
 async def _details(request: SiteRequest, row: RecurringRow, now_wt: int) -> Details:
     jobs, _ = await request.run(search_page(JobSearch(task=row.task), LAST_JOBS))
     next_runs_wt = [round(slot.timestamp() * 1000) for slot in coming_slots(row, NEXT_RUNS, now_wt)]
-    return Details(mistakes(row.cron), next_runs_wt, clock_warning(row, now_wt), _runs(jobs))
+    triggered_wt = await request.run(changes.last_trigger_wt(row.id))
+    return Details(mistakes(row.cron), next_runs_wt, clock_warning(row, now_wt), _runs(jobs), triggered_wt)
 
 
 def _runs(jobs: Sequence[JobSummaryRow]) -> list[RunBar]:
@@ -224,13 +231,11 @@ def _effect(row: RecurringRow, at_wt: int, forward_ms: int) -> str:
 
 ROUTES: Final = (
     route("/recurring", get=show),
-    route(
-        "/recurring/trigger", post=once(trigger, RECURRING_PAUSING.page_of, partial(_read_state, "trigger"))
-    ),
+    route("/recurring/trigger", post=once(trigger, RECURRING_PAUSING.page_of, _read_trigger_state)),
     route(
         "/recurring/remove",
         get=confirm_removal,
-        post=once(remove, RECURRING_PAUSING.page_of, partial(_read_state, "remove")),
+        post=once(remove, RECURRING_PAUSING.page_of, _read_state),
     ),
     *RECURRING_PAUSING.routes(),
 )

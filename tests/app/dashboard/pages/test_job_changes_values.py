@@ -4,6 +4,7 @@ import html
 import re
 from datetime import UTC, datetime
 from decimal import Decimal
+from urllib.parse import urlencode
 
 import msgpack
 import pytest
@@ -13,7 +14,7 @@ from dramatiq import Message
 
 from quorker import Limit
 from quorker.contrib.dramatiq import QuorkerBroker
-from quorker.dashboard.once import new_form_id
+from tests.support.dashboard_login import fresh_form
 
 pytestmark = [pytest.mark.slow, pytest.mark.trio]
 OWN = {"Sec-Fetch-Site": "same-origin"}
@@ -146,8 +147,9 @@ async def test_missing_or_ambiguous_input_changes_nothing(shop, anything, open_d
             ("", b"args=[18446744073709551616]&kwargs={}", "64 bits"),
             ("/api/v1", b'{"args": [8], "kwargs": {"cents": 1, "cents": 2}}', "twice"),
         ):
-            form_id = b"" if path else f"form_id={new_form_id()}&".encode()
-            answer = await browser.post(f"{path}/jobs/{job.id}/edit", content=form_id + body, headers=OWN)
+            form = await fresh_form(browser, f"/jobs/{job.id}/edit")
+            hidden = b"" if path else f"{urlencode(form)}&".encode()
+            answer = await browser.post(f"{path}/jobs/{job.id}/edit", content=hidden + body, headers=OWN)
             assert (answer.status_code, text in answer.text) == (400, True), body
         assert await stored(shop, job) == repr(([7], {"cents": 990}))
         await browser.post(f"/api/v1/jobs/{job.id}/edit", json={"args": [], "kwargs": {}})

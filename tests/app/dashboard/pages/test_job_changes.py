@@ -37,7 +37,7 @@ async def test_cancelling_and_deleting_ask_first(shop, open_dashboard, see, pres
 async def test_invalid_requests_to_change_a_job_or_queue_get_an_error_page(shop, open_dashboard, see):
     async with open_dashboard(workers=0) as browser:
         for path, fields, status, text in (
-            ("/jobs/nothing/requeue", {}, 404, "there is no job nothing"),
+            ("/jobs/nothing/requeue", {}, 404, "no job nothing in this cluster"),
             ("/jobs/nothing/explode", {}, 404, "Not Found"),
             ("/queues/pause", {"name": "two words"}, 400, "'two words'"),
             ("/queues/pause", {"name": "mail", "reason": "x" * 2000}, 400, "reason"),

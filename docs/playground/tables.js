@@ -30,7 +30,7 @@ function logRows({ first, logs, columns }) {
 
 function leaseCell(job) {
   if (job.lease_ms === undefined) return html("td");
-  if (job.is_lease_paused) return html("td", { class: "lease dim" }, "paused: no leader");
+  if (job.is_lease_paused) return html("td", { class: "lease dim" }, "paused");
   const share = job.lease_ms / job.lease_max_ms;
   const bar = html("span", { class: share < 0.4 ? "bar low" : "bar" }, html("i", { style: `width: ${100 * share}%` }));
   return html("td", { class: "lease" }, bar, `${(job.lease_ms / 1000).toFixed(1)} s`);

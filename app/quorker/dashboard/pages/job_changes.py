@@ -51,6 +51,8 @@ def job_page(request: SiteRequest, _: Form) -> str:
 
 async def read_job_state(request: SiteRequest, _: Form, action: str = "") -> object:
     """Return the current state of a job for `action`, or else for the action in the path."""
+    if not action:
+        _action(request)  # An unknown action is not found, whatever the state is.
     job = await request.run(reads.job(request.path_params["job_id"]))
     return await request.sources.compute(partial(job_state, job, action or request.path_params["action"]))
 

@@ -41,7 +41,7 @@ async def test_invalid_requests_to_change_a_job_or_queue_get_an_error_page(shop,
             ("/jobs/nothing/explode", {}, 404, "Not Found"),
             ("/queues/pause", {"name": "two words"}, 400, "'two words'"),
             ("/queues/pause", {"name": "mail", "reason": "x" * 2000}, 400, "reason"),
-            ("/queues/pause", {"name": "x" * 20_000}, 413, "more than 16384 bytes"),
+            ("/queues/pause", {"name": "mail", "reason": "x" * 20_000}, 413, "more than 16384 bytes"),
         ):
             answer = await browser.post(path, data=fields, headers=OWN)
             assert (answer.status_code, text in see(answer.text).text) == (status, True), answer.text

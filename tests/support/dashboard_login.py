@@ -33,13 +33,13 @@ def read_page(printed, path):
         return browser.get(path).raise_for_status()
 
 
-def send_form(browser, address, headers=None, **fields):
+def send_form(browser, address, headers=None, /, **fields):
     """Open the page of a form with a synchronous client, and send the form."""
     page = browser.get(page_of_form(address, fields), headers=headers)
     return browser.post(address, data=hidden_fields(page.text) | fields, headers=headers)
 
 
-async def fresh_form(browser, address, headers=None, **fields):
+async def fresh_form(browser, address, headers=None, /, **fields):
     """Open the page of a form, and return the fields to send."""
     page = await browser.get(page_of_form(address, fields), headers=headers)
     return hidden_fields(page.text) | fields

@@ -87,11 +87,12 @@ class SecretFields:
             return value
         if self._secret is not None:
             return secret_like(self._secret, value, self._name)
-        if isinstance(value, dict) and self._maps:
+        kind: type = value.__class__
+        if issubclass(kind, dict) and self._maps:
             return self._hiding_in_map(value)
-        if value.__class__ is list and self._lists:
+        if kind is list and self._lists:
             return self._hiding_in_list(value)
-        if value.__class__ not in self._classes:
+        if kind not in self._classes:
             raise uncertain_field(self._name)
         return value
 

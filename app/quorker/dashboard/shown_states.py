@@ -8,7 +8,7 @@ changing the meaning of the form, such as the length of a queue.
 from __future__ import annotations
 
 import hashlib
-from typing import Final
+from typing import Any, Final
 
 from quorker.admin.rows import WorkerRow
 from quorker.admin.steps import RecordedSteps
@@ -57,5 +57,7 @@ def history_state(status: HistoryStatusRow) -> object:
     return status.max_bytes, status.memory_jobs, sorted(map(json_text, status.rules))
 
 
-STATES: Final = {each.__name__: each for each in (digest, job_state, pause_state, recurring_state)}
+STATES: Final[dict[str, Any]] = {
+    each.__name__: each for each in (digest, job_state, pause_state, recurring_state)
+}
 """The functions that templates call."""

@@ -134,5 +134,5 @@ def _abort(why: str) -> None:
 
 ROUTES: Final = (
     route("/cluster/backup", get=show, post=download),
-    route("/restore/resume", get=confirm_resume, post=once(resume, lambda *_: "/queues", None)),
+    route("/restore/resume", get=confirm_resume, post=once(resume, lambda _request, _form: "/queues", None)),
 )

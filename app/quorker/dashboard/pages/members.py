@@ -309,5 +309,7 @@ def bars(led: Sequence[Leadership], now_wt: int, ended_wt: int | None) -> list[L
 
 ROUTES: Final = (
     route("/cluster", get=show),
-    route("/cluster/{step}", get=confirm, post=once(change, lambda *_: "/cluster", _read_members)),
+    route(
+        "/cluster/{step}", get=confirm, post=once(change, lambda _request, _form: "/cluster", _read_members)
+    ),
 )

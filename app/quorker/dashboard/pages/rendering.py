@@ -113,9 +113,9 @@ GLOBALS: Final[dict[str, Any]] = {
         texts.skipping_text,
         shown_keys,
     )
-} | {"states": STATES, "q": "", "result": "", "stale": ""}
+} | {"states": STATES, "q": "", "result": "", "stale": "", **shown_states.STATES}
 TEMPLATES.filters.update(FILTERS)
-TEMPLATES.globals.update(GLOBALS | shown_states.STATES)
+TEMPLATES.globals.update(GLOBALS)
 
 
 def address(root: str, path: str, **query: object) -> str:

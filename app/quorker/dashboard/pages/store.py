@@ -212,11 +212,11 @@ async def _read_history(request: SiteRequest, _: Form) -> object:
 
 
 def _history_form(view: View) -> View:
-    return once(view, lambda *_: history.PATH, _read_history)
+    return once(view, lambda _request, _form: history.PATH, _read_history)
 
 
 ROUTES: Final = (
-    route("/store", get=show, post=once(change, lambda *_: "/store", _read_limits)),
+    route("/store", get=show, post=once(change, lambda _request, _form: "/store", _read_limits)),
     route(history.PATH, get=show_history, post=_history_form(set_history_limits)),
     # The answer to a refused rule has this address, from which the page updates itself.
     route(f"{history.PATH}/rule", get=show_history, post=_history_form(set_rule)),

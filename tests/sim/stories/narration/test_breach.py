@@ -70,7 +70,6 @@ SHARED = {
     "leader completeness": "vote-for-the-longest-log",
     "one holder [J3]": "granted-jobs-stay-in-the-queue",
     "one vote": "a-pre-vote-frees-the-vote",
-    "real time [C1]": "numbers-are-used-again",
 }
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from itertools import count
 from typing import Any, Final
 
 from quorker_sim.cases.case import (
@@ -46,7 +47,7 @@ from quorker_sim.cases.fault_rules import mask_of_all, why_idle
 from quorker_sim.cases.fault_table import HOUR_MS, YEAR_MS
 from quorker_sim.cases.limits import obstacle
 from quorker_sim.cases.numbered_ops import op_from_number
-from quorker_sim.cases.store_moves import store_case
+from quorker_sim.cases.store_moves import partner_of, store_case
 from quorker_sim.world.randomness import MILLION, Stream
 from quorker_sim.world.units import MS
 
@@ -132,6 +133,12 @@ def store_alone(focus: str) -> Callable[[int], Case]:
 
     store.__name__ = f"store with {focus}"
     return store
+
+
+def steps_with_tenants(seed: int) -> Case:
+    """Return a case of the store's fuzzer that combines durable jobs with tenants."""
+    paired = (each for each in count(1000 * seed) if partner_of(each, "steps") == "tenants")
+    return store_case(next(paired), STORE.ops_max, "steps")
 
 
 def on_files(seed: int) -> Case:

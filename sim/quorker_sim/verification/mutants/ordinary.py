@@ -59,7 +59,7 @@ from quorker_sim.cluster.oracles.general.copies import CONTINUES, DRAINED, SAME_
 from quorker_sim.cluster.oracles.prompt.members import ANSWERS
 from quorker_sim.cluster.oracles.prompt.raft import ELECTIONS, REPLICATION, REQUESTS
 from quorker_sim.cluster.oracles.prompt.sessions import RETRIES
-from quorker_sim.verification.mutants.cases import FILES_TRIO, bursting, store_alone
+from quorker_sim.verification.mutants.cases import FILES_TRIO, bursting, steps_with_tenants, store_alone
 from quorker_sim.verification.mutants.jobs import FENCED
 from quorker_sim.verification.mutants.mutant import (
     COMMAND_HANDLERS,
@@ -263,7 +263,7 @@ COMBINATIONS: Final = (
         oracles=("store invariant", "entries make sense", CONTINUES), case=store_alone("steps"), known="quorker 0.3.0"),
     bug("wake-ups-widen-the-quota", "A running store has a wider quota than one that is loaded from its snapshot.",
         keeping(step_lifecycle, "note_wake_up", "at_level", always(LEVEL_5)),
-        oracles=(CONTINUES, "replicas are equal [C5]", "rules hold at once [F5]"), budget=100, case=store_alone("steps"), known="quorker 0.3.0"),
+        oracles=(CONTINUES, "replicas are equal [C5]", "rules hold at once [F5]"), budget=100, case=steps_with_tenants, known="quorker 0.3.0"),
     bug("debounced-calls-overtake", "A debounced call merges into a job that is ahead of earlier calls of its key.",
         instead(debounce, "would_overtake", always(answer=False)),
         oracles=(IN_ORDER, "in the order of its key [F3]", "one job per key", *MODEL), budget=20, case=features,

@@ -250,10 +250,19 @@ def test_story_has_the_election_of_a_blamed_leader():
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["real-fetch-outlives-its-limit", "real-timeout-hides-a-stale-fetch"])
 def test_story_has_the_earlier_fetch_of_the_holder(name):
-    violation, story, lines = failure_of(name)
-    [token] = (story.names.token(value) for kind, value in violation.subjects if kind == "token")
-    fetches = rf"(?s)(Worker \d) fetches job .*\1 fetches job \w+ with token {token}\."
-    assert re.search(fetches, "\n".join(lines)), lines
+    """The bug can also strike in a holder's first fetch, so this looks at several failures."""
+
+    def tells_two_fetches(seed):
+        story = Story()
+        with planted(MUTANTS[name]):
+            report, narration = narrated(MUTANTS[name].case(seed), story)
+        if report.violation is None:
+            return False
+        [token] = (story.names.token(value) for kind, value in report.violation.subjects if kind == "token")
+        fetches = rf"(?s)(Worker \d) fetches job .*\1 fetches job \w+ with token {token}\."
+        return re.search(fetches, "\n".join(failure_lines(story, report, narration)))
+
+    assert any(map(tells_two_fetches, range(MUTANTS[name].budget)))
 
 
 def test_story_says_that_a_worker_dies_with_its_member():

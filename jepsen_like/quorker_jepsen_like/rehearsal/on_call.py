@@ -9,7 +9,7 @@ import shlex
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias, cast
 from urllib.parse import quote, urlencode
 
 import trio
@@ -188,7 +188,7 @@ class Operator:
         def send() -> Answer:
             if method == "GET" or path.startswith("/api/") or isinstance(body, bytes):
                 return self.browser.send(server, method, path, _encoded(body), headers or {})
-            fields = body or {}
+            fields = cast("dict[str, object]", body or {})
             page = self.browser.send(server, "GET", page_of_form(path, fields), b"", headers or {})
             form = urlencode(hidden_fields(page.text) | fields).encode()
             return self.browser.send(server, method, path, form, headers or {})

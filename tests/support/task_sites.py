@@ -55,7 +55,9 @@ class Injector(trio.abc.Instrument):
 
     descends = True
 
-    def __init__(self, site):
+    def __init__(self, site, spared=()):
+        """A task is left alone if one of the sites in `spared` has started it through `site`."""
+        self._spared = spared
         self.site, self.seen, self.struck = site, set(), trio.Event()
         self._tasks, self._is_armed = [], False
 
@@ -73,6 +75,8 @@ class Injector(trio.abc.Instrument):
                     return
                 self.seen.add(site)
                 self._tasks += [task] * (site == self.site)
+                if site in self._spared and task in self._tasks:
+                    self._tasks.remove(task)
 
     def after_task_step(self, task):
         if self._aims_at(task):

@@ -23,6 +23,7 @@ from quorker_core.raft.messages import NodeId
 from quorker_transport.loggers import get_logger
 from quorker_transport.network.peers import PeerLinks
 from quorker_transport.network.stream import PROGRESS_SECONDS, FrameStream
+from quorker_transport.side_work import SideWork
 
 log = get_logger("quorker.transport.peers")
 
@@ -47,6 +48,7 @@ class PeerProbes:
         self._stream_from = stream_from
         self._has_transfer = has_transfer
         self._start = start
+        self._probing = SideWork("a probe of another member", log)
         self._probed = set[FrameStream]()
         self._replaced_at: dict[NodeId, float] = {}
 
@@ -61,6 +63,11 @@ class PeerProbes:
             self._start(partial(self._probe, peer, stream))
 
     async def _probe(self, peer: NodeId, stream: FrameStream) -> None:
+        with self._probing:
+            await self._ping_until_answered(peer, stream)
+        self._probed.remove(stream)
+
+    async def _ping_until_answered(self, peer: NodeId, stream: FrameStream) -> None:
         """Ping the peer until it answers, or until the connection ends or may be replaced."""
         while stream is self._links.stream_to(peer):
             since = trio.current_time() - PROGRESS_SECONDS
@@ -74,7 +81,6 @@ class PeerProbes:
                 self._replaced_at[peer] = trio.current_time()
                 stream.close()
                 break
-        self._probed.remove(stream)
 
     def _may_replace(self, peer: NodeId, since: float) -> bool:
         incoming = self._stream_from(peer)

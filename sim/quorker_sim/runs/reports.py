@@ -169,6 +169,7 @@ def report_of_real(cluster: RealStack) -> RunReport:
         committed=committed,
         sometimes=sometimes,
         missed=_missed(case, site.begun, sometimes),
+        unchecked=dict(sorted(site.unchecked.items())),
     )
 
 

@@ -3,6 +3,9 @@
 The head is a flat msgpack array of the message's numbers, in the order of its fields. The rest is
 a snapshot's configuration, or the entries as one flat array `[term, index, kind, data, term, ...]`,
 which is encoded once for all followers.
+
+Most appends carry one plain entry of the leader's term, so the head already says all about it. From
+protocol version 4, the rest of such a message is only the entry's data.
 """
 
 from __future__ import annotations
@@ -16,6 +19,7 @@ from quorker_core import packing
 from quorker_core.errors import ProtocolError
 from quorker_core.packing import Decoded
 from quorker_core.raft.messages import (
+    NORMAL,
     AppendEntries,
     AppendResponse,
     ConfState,
@@ -52,6 +56,8 @@ _NO_ENTRIES: Final = pack(())
 _APPEND: Final = 1
 _PROPOSAL: Final = 2
 _SNAPSHOT: Final = 3
+_APPEND_ONE: Final = 15
+_PROTO_OF_APPEND_ONE: Final = 4
 _PLAIN: Final[dict[int, type[Message]]] = {
     4: AppendResponse,
     5: Heartbeat,
@@ -93,11 +99,16 @@ class RaftEncoder:
         self._entries: tuple[Entry, ...] = ()
         self._packed = _NO_ENTRIES
 
-    def encode(self, message: Message) -> bytes:
+    def encode(self, message: Message, proto: int = 0) -> bytes:
+        """Encode a message for a connection with this protocol version, or by default for any."""
         if type(message) is AppendEntries:  # a `match` would take longer than the encoding
-            kind = _APPEND
             head = packing.new_packer().pack(_APPEND_FIELDS(message))
-            rest = self._pack_entries(message.entries)
+            if proto >= _PROTO_OF_APPEND_ONE and _has_one_plain_entry(message):
+                kind = _APPEND_ONE
+                rest = message.entries[0].data
+            else:
+                kind = _APPEND
+                rest = self._pack_entries(message.entries)
         elif type(message) is ForwardProposal:
             head = pack((message.sender, message.to, message.term))
             kind = _PROPOSAL
@@ -123,6 +134,14 @@ class RaftEncoder:
         return self._packed
 
 
+def _has_one_plain_entry(message: AppendEntries) -> bool:
+    if len(message.entries) != 1:
+        return False
+    entry = message.entries[0]
+    is_next = entry.index == message.previous_index + 1
+    return is_next and entry.term == message.term and entry.kind is NORMAL
+
+
 def _pack_entries(entries: tuple[Entry, ...]) -> bytes:
     flat: list[object] = []
     for entry in entries:
@@ -139,6 +158,8 @@ def decode(payload: Data) -> Message:
     end = 2 + payload[1]
     head = _unpack_short(payload[2:end])
     rest = payload[end:]
+    if kind == _APPEND_ONE:
+        return _append_one(head, rest)
     if kind == _APPEND:
         return _append(head, rest)
     if kind == _PROPOSAL:
@@ -170,6 +191,16 @@ def _append(head: list[Decoded], rest: Data) -> AppendEntries:
         entries[0].index != previous_index + 1 or entries[-1].index != previous_index + len(entries)
     ):
         raise ProtocolError("appended entries are not contiguous")
+    return AppendEntries(
+        sender, to, term, previous_index, previous_term, entries, commit_index, session, flight
+    )
+
+
+def _append_one(head: list[Decoded], data: Data) -> AppendEntries:
+    sender, to, term, previous_index, previous_term, commit_index, session, flight = _ints(head, 8)
+    if previous_index == INT_MAX:
+        raise ProtocolError("an entry has a field out of range")
+    entries = (Entry(term, previous_index + 1, bytes(data)),)
     return AppendEntries(
         sender, to, term, previous_index, previous_term, entries, commit_index, session, flight
     )

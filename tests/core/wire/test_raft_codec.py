@@ -22,6 +22,7 @@ from quorker_core.raft.messages import (
     SnapshotMeta,
 )
 from quorker_core.wire import raft_codec
+from quorker_core.wire.handshake import PROTO_MAX, PROTO_MIN
 from quorker_core.wire.raft_codec import RaftEncoder, decode
 from quorker_core.wire.records import INT_MAX, pack
 from tests.support.wire_corpus import BOMBS
@@ -69,11 +70,27 @@ ENTRIES = tuple(Entry(3, 11 + place, b"data%d" % place) for place in range(4))
 APPEND = AppendEntries(1, 2, 3, 10, 3, ENTRIES, 9, 5)
 
 
-@given(MESSAGES)
-def test_every_message_survives_encoding_and_decoding(message: Message) -> None:
-    data = RaftEncoder().encode(message)
+@given(MESSAGES, st.integers(PROTO_MIN, PROTO_MAX))
+def test_every_message_survives_encoding_and_decoding(message: Message, proto: int) -> None:
+    data = RaftEncoder().encode(message, proto)
     assert decode(data) == message
     assert decode(memoryview(data)) == message
+
+
+@pytest.mark.parametrize("term", [2, 3])
+@pytest.mark.parametrize("kind", EntryKind)
+def test_only_a_plain_entry_of_the_leaders_term_is_sent_as_bare_data(term: int, kind: EntryKind) -> None:
+    message = AppendEntries(1, 2, 3, 10, 2, (Entry(term, 11, b"data", kind),), 9, 5)
+    short, long = RaftEncoder().encode(message, 4), RaftEncoder().encode(message, 3)
+    assert decode(memoryview(short)) == decode(long) == message
+    assert long[0] == 1  # the only kind of append that 0.11.0 knows
+    assert len(long) - len(short) == (6 if term == 3 and kind is EntryKind.NORMAL else 0)
+
+
+def test_bare_entry_beyond_the_last_index_is_refused() -> None:
+    head = pack((1, 2, 3, INT_MAX, 3, 9, 5, 6))
+    with pytest.raises(ProtocolError, match="out of range"):
+        decode(bytes((15, len(head))) + head + b"data")
 
 
 def test_every_message_of_raft_has_its_own_kind() -> None:
@@ -180,7 +197,7 @@ def test_malformed_configurations_are_refused(value: object) -> None:
         raft_codec.unpack_conf_state(data)
 
 
-@pytest.mark.parametrize("kind", [0, 15, 255])
+@pytest.mark.parametrize("kind", [0, 16, 255])
 def test_unknown_kind_is_refused(kind: int) -> None:
     with pytest.raises(ProtocolError, match="unknown"):
         decode(bytes((kind, 1)) + pack(()))

@@ -99,7 +99,7 @@ REAL_CLIENTS: Final = (
         keeping("quorker.worker.backlog.PrefetchRun", "cut_short", "following", lambda jobs: jobs.copy()),
         oracles=("started once", "exception"), case=trials.prefetch_runs),
     bug("real-members-keep-dropped-connections", "Members without a leader wait 15 seconds before they dial each other again.",
-        instead(PROBES, "probe_all", always(None)), 
+        instead(PROBES, "probe_all", always(None)),
         oracles=SPARED, budget=3, case=trials.all_members_dropped, known="quorker 0.11.0"),
     bug("real-leader-keeps-a-dropped-connection", "A member does not test its connection to a peer that has dialled it again.",
         instead(HANDLER, "on_peer_connected", lambda handler, peer: handler._node.links.kick(peer)),

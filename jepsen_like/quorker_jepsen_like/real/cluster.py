@@ -56,6 +56,7 @@ class LinkedCluster(ProcessCluster):
         self.forgetful: set[int] = set()
         self.damaged: set[int] = set()
         self.config: dict[str, object] = {}
+        self.leases: dict[int, float] = {}  # in seconds, by member
         self.knobs: JobsKnobs | None = None
         self.stopwatch = Stopwatch()
         self._held: Counter[int] = Counter()
@@ -92,7 +93,8 @@ class LinkedCluster(ProcessCluster):
     def environment(self, node: int) -> Mapping[str, str]:
         routes = self.routes(self.links.seen_by(node, self.all_addresses[node]))
         devices = {"seed": f"{self._seed} {node}", "address": self.all_addresses[node], "routes": routes}
-        settings = {"controls": str(self.controls[node].path), "devices": devices, "config": self.config}
+        config = {**self.config, "lease": self.leases[node]} if node in self.leases else self.config
+        settings = {"controls": str(self.controls[node].path), "devices": devices, "config": config}
         if self.knobs and node in self.working:
             settings["agent"] = str(self.agent_path(node))
         return {**super().environment(node), SETTINGS: json.dumps(settings)}

@@ -11,7 +11,7 @@ from quorker_jepsen_like.real.cluster import LinkedCluster
 from quorker_jepsen_like.real.machine import Controls
 from quorker_jepsen_like.real.workers import separate_workers
 from quorker_sim.cases.case import Case
-from quorker_sim.cases.real_stack import profile_of, timing_of
+from quorker_sim.cases.real_stack import member_lease_ms_of, profile_of, timing_of
 from quorker_transport.client.client import open_client
 
 C = TypeVar("C", bound=LinkedCluster)
@@ -24,7 +24,7 @@ def configured(cluster: C, case: Case) -> C:
         timing = timing_of(case)
         cluster.knobs = case.jobs
         cluster.config["profile"] = profile_of(case)
-        cluster.config["lease"] = timing.session_ttl_ms / 1000
+        cluster.leases = {node: member_lease_ms_of(case, node) / 1000 for node in case.nodes}
         cluster.config["election_timeout"] = timing.election_ms / 1000
     if workers or cluster.knobs:
         cluster.working = set(range(1, workers.start))

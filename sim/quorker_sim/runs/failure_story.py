@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from quorker_sim.cases.blame import verdict_lines
-from quorker_sim.cases.case import RunReport
+from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.cases.scenario import Scenario
 from quorker_sim.runs.narrated import told
 from quorker_sim.stories.narration.summary import Told
@@ -14,12 +16,12 @@ def without_story(report: RunReport, *reason: str) -> Told:
     return Told(report, "", [*reason])
 
 
-def retold(report: RunReport) -> Told:
+def retold(report: RunReport, repeat: Callable[[Scenario, Case], Told] = told) -> Told:
     """Repeat a failed run for its story. The caller plants its bug, if it had one."""
     violation = report.violation
     if violation is None or isinstance(violation, Hang):
         return without_story(report)
-    again = told(Scenario("", report.case), report.case)
+    again = repeat(Scenario("", report.case), report.case)
     if again.report.violation is None or again.report.violation.oracle != violation.oracle:
         return without_story(
             report, "The run has no story, because it ended differently when it was repeated."

@@ -8,7 +8,7 @@ from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.cases.scenario import Scenario
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.stories.narration.sentences import Narration
-from quorker_sim.stories.narration.summary import Told, narrate, tell
+from quorker_sim.stories.narration.summary import Narrated, Told, narrate, tell
 from quorker_sim.stories.story import Story
 
 
@@ -28,10 +28,5 @@ def told(
 ) -> Told:
     """Run a case of a scenario, and tell it. See `outline` for `remedy`."""
     story = Story()
-    return tell(
-        scenario, case, story, run_case(case, story=story, on_progress=on_progress), remedy, full=full
-    )
-
-
-def summary(scenario: Scenario, case: Case, remedy: str = "", *, full: bool = False) -> list[str]:
-    return told(scenario, case, remedy, full=full).lines
+    report = run_case(case, story=story, on_progress=on_progress)
+    return tell(scenario, Narrated(story, report, narrate(case, story, report)), remedy, full=full)

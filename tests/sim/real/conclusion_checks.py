@@ -14,7 +14,6 @@ from unittest.mock import patch
 from quorker_sim.cases.scenario import parse
 from quorker_sim.experiments.experiment import recorded_run
 from quorker_sim.real.forecast.ending import Ending
-from quorker_sim.stories.narration.summary import tell
 
 CONTINUED_MS = 60_000
 ENDLESS_MS = 600_000  # Two of the longest leases, and all work, take less.
@@ -41,10 +40,7 @@ class Checked(NamedTuple):
 def checked(file):
     """Run a file, and check all that is said about the run."""
     with continuing() as ends, recorded_run(parse(file)) as result:
-        recording = result.recording
-    told = tell(result.scenario, result.case, recording, result.report, "", full=False)
-    result.story = recording  # The tables and the text need no further simulation.
-    story = "\n".join(told.lines)
+        story = result.tell()
     if result.violation:
         return Checked("", [f"alarm: {result.violation}"], story)
     (end,) = ends

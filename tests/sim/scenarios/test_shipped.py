@@ -13,7 +13,7 @@ from quorker_sim import run
 from quorker_sim.cases.doubts import unstruck
 from quorker_sim.cases.scenario import Expect, ExpectedOutcome, dump, judge, load, parse, shipped, unreached
 from quorker_sim.runs.cluster import run_case
-from quorker_sim.runs.narrated import summary
+from quorker_sim.runs.narrated import told
 from quorker_sim.verification.mutants.catalogue import MUTANTS, mutant_named
 from quorker_sim.verification.mutants.hunt import overlooked, run_with
 from quorker_sim.verification.mutants.mutant import planted
@@ -63,7 +63,7 @@ def test_a_scenario_finds_the_planted_bug_that_it_names(path: Path) -> None:
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
 def test_story_of_a_scenario_fits_on_one_screen_in_plain_words(path: Path) -> None:
     scenario = load(path)
-    lines = summary(scenario, scenario.case)
+    lines = told(scenario, scenario.case).lines
     text = "\n".join(lines)
     assert 5 <= len(lines) <= 42
     assert_plain(text)

@@ -27,7 +27,7 @@ from tests.sim.cases.test_deployments import file
 from tests.sim.real.test_forecasts import at
 
 LEASES = [HeldLease("job A", 1, 1, 2), HeldLease("job A", 2, 10, 18)]
-FORECAST = Conclusions(acknowledged=5, starts=1, outage=1, leases=LEASES, end=20)
+FORECAST = Conclusions(acknowledged=5, starts=1, outage=1, leases=LEASES, end=20, states={"Succeeded": 1})
 SHOWN_BY = dict(
     zip(FORMER_FAULTS, ("killed-worker", "dead-member-is-replaced", "deploy-during-jobs"), strict=True)
 )
@@ -40,6 +40,8 @@ SHOWN_BY = dict(
         ({"acknowledged": 4, "starts": 2}, ["Calls acknowledged", "Starts of processes"]),
         ({"outage": math.inf}, ["Longest outage"]),
         ({"leases": [LEASES[0], HeldLease("job A", 2, 3, 18)]}, ["Leases begin at"]),
+        ({"states": {"Quarantined": 1}}, ["Final states of the jobs"]),
+        ({"states": None}, []),
         ({"end": 18}, ["Leases end at"]),
         ({"leases": LEASES[:1]}, ["Runs of each job, fetch and lock", "Leases begin at", "Leases end at"]),
     ],
@@ -117,6 +119,14 @@ def test_dead_worker_is_not_struck_as_the_holder():
     real = run_deployment(parse(file(jobs, *kills, members=1, workers=2, slots=1, lease="5s")), 0, print).real
     assert len(real.leases) == 2
     assert all(lease.ended < lease.began + 8 for lease in real.leases)
+
+
+@pytest.mark.slow
+def test_final_states_of_real_jobs_are_compared():
+    lines = at(1, "enqueue"), at(1.5, "enqueue", work="8s"), at(3, "kill", worker=1)
+    outcome = run_deployment(parse(file(*lines, members=1, lease="5s", max_lost=1)), 0, print)
+    both = "1 Quarantined, 1 Succeeded"
+    assert ("Final states of the jobs", both, both, True) in outcome.comparison.rows
 
 
 @pytest.mark.slow

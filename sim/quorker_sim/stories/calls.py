@@ -27,7 +27,8 @@ KINDS_TOLD: Final = 2  # Calls of more kinds are summed up together.
 @dataclass(slots=True)
 class CallRecord:
     """Holds one call. A failed call had no effect, and a skipped one was planned but never made.
-    `lane` is the client, or the member that was asked in a run without clients."""
+    `lane` is the client, or the member that was asked in a run without clients. `jobs` has the keys
+    in `Facts.orders` of the jobs that the call asks for, or the id of an offered job."""
 
     lane: str
     kind: str
@@ -36,6 +37,7 @@ class CallRecord:
     returned_ns: int | None = None
     outcome: str = UNKNOWN
     result: str = "no answer"
+    jobs: tuple[bytes | str, ...] = ()
 
     def end(self, now_ns: int, outcome: str, result: str) -> None:
         self.returned_ns = now_ns

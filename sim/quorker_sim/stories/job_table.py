@@ -1,4 +1,5 @@
-"""Accounts for every job of a run: how it ended, how often it ran and why, and how long it waited.
+"""Accounts for every job of a run: which call made it, how often it ran and why, how long it
+waited, and when and how it ended.
 
 A run of a job counts when a process begins it. A grant that no process has used is no run.
 """
@@ -7,9 +8,13 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
+from statistics import median
 from typing import Final, NamedTuple
 
+from quorker_core.jobs.commands.new_job import NewJob
+from quorker_sim.stories.calls import UNKNOWN, CallRecord
 from quorker_sim.stories.events import EventKind
+from quorker_sim.stories.facts import name_in
 from quorker_sim.stories.ledger import KEEPING, Ending, Lease, Ledger
 from quorker_sim.stories.story import Story
 from quorker_sim.world.phrases import counted, format_duration, listed
@@ -25,7 +30,8 @@ REQUEUED: Final = "the job was requeued"
 
 
 class JobRecord(NamedTuple):
-    """Describes one job. `reasons` says why each run after the first was needed."""
+    """Describes one job. `reasons` says why each run after the first was needed. `call` is the
+    position of its call in the story's calls. For a job without one, `called_ns` is its commit."""
 
     id: str
     name: str
@@ -33,6 +39,16 @@ class JobRecord(NamedTuple):
     ready_ns: int | None
     starts_ns: list[int]
     reasons: list[str]
+    workers: list[int]
+    spec: NewJob
+    call: int | None
+    called_ns: int
+    stored_ns: int
+    ended_ns: int | None
+
+    @property
+    def latency_ns(self) -> int | None:
+        return None if self.ended_ns is None else self.ended_ns - self.called_ns
 
     @property
     def wait_ns(self) -> int | None:
@@ -51,18 +67,34 @@ def job_records(story: Story, ledger: Ledger) -> list[JobRecord]:
         if lease.kind == "fetch" or (lease.kind == "job" and lease.token in begun_ns):
             runs[lease.subject].append(lease)
     probes = story.facts.probe_jobs
-    return [
-        JobRecord(
+    calls = {key: position for position, call in enumerate(story.calls) for key in call.jobs}
+
+    def record(job_id: str) -> JobRecord:
+        stored_ns, spec = ledger.created[job_id]
+        call = calls.get(job_id, calls.get(name_in(spec.args)))
+        return JobRecord(
             job_id,
             story.names.job(job_id),
-            state,
+            ledger.states[job_id],
             ledger.ready_ns.get(job_id),
             [begun_ns.get(lease.token, lease.from_ns) for lease in runs[job_id]],
             [_why_repeated(lease) for lease in runs[job_id][:-1]],
+            workers=[ledger.worker(lease.session) for lease in runs[job_id]],
+            spec=spec,
+            call=call,
+            called_ns=stored_ns if call is None else story.calls[call].called_ns,
+            stored_ns=stored_ns,
+            ended_ns=ledger.ended_ns.get(job_id),
         )
-        for job_id, state in ledger.states.items()
-        if job_id not in probes
-    ]
+
+    return [record(job_id) for job_id in ledger.states if job_id not in probes]
+
+
+def by_task(jobs: Sequence[JobRecord]) -> dict[str, list[JobRecord]]:
+    tasks = defaultdict[str, list[JobRecord]](list)
+    for job in jobs:
+        tasks[job.spec.task].append(job)
+    return dict(sorted(tasks.items()))
 
 
 def _why_repeated(lease: Lease) -> str:
@@ -83,6 +115,41 @@ def job_summary(jobs: Sequence[JobRecord]) -> Iterator[str]:
     yield f"Of {counted(len(jobs), 'job')}, none is lost: {ends}."
     yield from _repeats([job for job in jobs if job.reasons])
     yield f"  {' '.join(_waits(jobs))}"
+
+
+def latencies(jobs: Sequence[JobRecord]) -> Iterator[str]:
+    """Yield a line for each task, with the time from the call of a job to its end. The line counts
+    the jobs without an end, because they may take longer than all others."""
+    tasks = by_task(jobs)
+    for task, of_task in tasks.items():
+        name = f" of {task}" if len(tasks) > 1 else ""
+        ended = [job for job in of_task if job.ended_ns is not None]
+        if not ended:
+            yield f"  No job{name} has ended."
+            continue
+        start = "commit" if all(job.call is None for job in ended) else "call"
+        slowest = max(ended, key=lambda job: job.latency_ns or 0)
+        longest = format_duration(slowest.latency_ns or 0)
+        if len(ended) == 1:
+            line = f"  From the {start} to the end, job {slowest.name}{name} took {longest}."
+        else:
+            middle = format_duration(round(median(job.latency_ns or 0 for job in ended)))
+            line = f"  From the {start} to the end, {len(ended)} jobs{name} took a median of {middle}"
+            line += f", and at most {longest} (job {slowest.name})."
+        if unended := len(of_task) - len(ended):
+            line += f" {counted(unended, 'other job has', 'other jobs have')} not ended."
+        yield line
+
+
+def unknown_calls(calls: Sequence[CallRecord], jobs: Sequence[JobRecord]) -> Iterator[str]:
+    """Yield how many of the enqueues with an unknown outcome have made a job."""
+    unknown = {position for position, call in enumerate(calls) if call.outcome == UNKNOWN and call.jobs}
+    made = len(unknown & {job.call for job in jobs})
+    if len(unknown) == 1:
+        yield f"The enqueue with an unknown outcome made {'a' if made else 'no'} job."
+    elif unknown:
+        share = {0: "none", len(unknown): "each"}.get(made, made)
+        yield f"Of the {len(unknown)} enqueues with an unknown outcome, {share} made a job."
 
 
 def _waits(jobs: Sequence[JobRecord]) -> Iterator[str]:

@@ -18,7 +18,8 @@ Key: TypeAlias = tuple[str, str, str]
 @dataclass(slots=True)
 class StorySpan:
     """Describes a period in a story, begun by the event `number`. A span of the kind "life" is a
-    member's time in one role of one term."""
+    member's time in one role of one term. One of the kind "stopping" lasts from a SIGTERM to the
+    end of the process."""
 
     kind: str
     lane: str
@@ -64,7 +65,7 @@ class _Spans:
                     self._begin("life", event, text=role, term=term)
             case EventKind.CRASH:
                 writes = [key for key in self._lasting if key[:2] == ("write", f"d{lane[1:]}")]
-                for key in (("life", lane, ""), ("frozen", lane, ""), *writes):
+                for key in (("life", lane, ""), ("frozen", lane, ""), ("stopping", lane, ""), *writes):
                     self._end(key, event.at_ns)
                 self._begin("down", event)
             case EventKind.PAUSE:
@@ -82,6 +83,8 @@ class _Spans:
             case EventKind.FAULT:  # a fault without an end event lasts for its duration
                 span = self._begin("fault", event, event.number, _label(event))
                 span.to_ns = event.at_ns + int(str(details.get("for_ns", self._end_ns)))
+                if details.get("word") == "sigterm":
+                    self._begin_stopping(event)
             case EventKind.FAULT_END:
                 self._end(("fault", lane, str(details["began"])), event.at_ns)
             case EventKind.PHASE:
@@ -103,6 +106,10 @@ class _Spans:
         span = StorySpan(kind, event.lane, event.at_ns, event.at_ns, event.number, text, term)
         self._lasting[key] = span
         return span
+
+    def _begin_stopping(self, sigterm: StoryEvent) -> None:
+        for lane in struck_by(sigterm):
+            self._begin("stopping", sigterm.changed(lane=lane))
 
     def _end(self, key: Key, at_ns: int) -> None:
         span = self._lasting.pop(key, None)
@@ -128,6 +135,12 @@ def host_of(fault: StoryEvent) -> str:
     """Return the member or host that a fault strikes, or "" if it has no single target."""
     node = fault.details.get("node")
     return str(fault.details.get("host", f"n{node}" if node else ""))
+
+
+def struck_by(fault: StoryEvent) -> list[str]:
+    """Return the lanes of the targets of a fault, as far as they are known."""
+    struck = fault.details.get("struck")
+    return struck if isinstance(struck, list) else [*filter(None, [host_of(fault)])]
 
 
 def _held(event: StoryEvent) -> str:

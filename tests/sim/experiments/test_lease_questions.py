@@ -184,10 +184,13 @@ def test_timeline_has_the_sentences_and_names_of_the_story():
 
 
 @pytest.mark.slow
-def test_pictures_use_the_names_of_the_story_or_say_how_they_map():
+def test_pictures_use_the_names_of_the_story():
     (axes,) = frozen().plot_lease("A").figure.axes
     shown = [label.get_text() for label in axes.texts]
     assert shown[0].endswith(": job A")
     assert {"worker 1", "worker 2", "token 1", "token 2"} <= {*shown}
-    keys = [each().figure.texts[0].get_text() for each in (frozen().plot_members, frozen().plot_calls)]
-    assert keys == ["In the story, n1 is member 1.", "In the story, c1 is worker 1."]
+    for picture in (frozen().plot_members(), frozen().plot_logs(), frozen().plot_calls()):
+        words = " ".join(label.get_text() for label in picture.figure.axes[0].texts)
+        assert re.search(r"(member|worker) 1", words)
+        assert not re.search(r"\b[nc]\d\b", words)
+        assert not picture.figure.texts

@@ -51,6 +51,46 @@ def test_numbers_of_the_summary_agree_with_the_tables():
     assert float(told[1]) == pytest.approx(last["wait_ms"] / 1000, rel=0.01)
 
 
+def test_each_job_has_its_call_its_attempts_and_its_end():
+    lines = (
+        at(0.5, "write"),
+        at(1, "enqueue", work="2s", priority=3),
+        at(1.5, "offer"),
+        at(2, "kill", worker=1),
+    )
+    result = run(file(*lines, members=1, workers=2, lease="5s"))
+    job, offered = result.jobs()
+    assert [result.calls()[each["call"]]["kind"] for each in (job, offered)] == ["enqueue", "offer"]
+    assert (job["task"], job["priority"], job["called_ms"], job["outcome"]) == ("task", 3, 1000, "ok")
+    assert job["workers"] == [each["client"] for each in result.leases()] == [1, 2]
+    assert job["ended_ms"] == pytest.approx(job["starts_ms"][1] + 2000, abs=10)
+    assert job["latency_ms"] == pytest.approx(job["ended_ms"] - 1000)
+    assert (offered["ended_ms"], offered["latency_ms"]) == (None, None)
+    assert re.search(
+        r"From the call to the end, job A took [\d.]+ s\. 1 other job has not ended", result.tell()
+    )
+
+
+def test_latency_counts_from_the_call_although_an_outage_delays_the_commit():
+    result = run(file(at(1, "kill", member=1, for_="5s"), at(2, "enqueue", every="1s", times=3), members=1))
+    first, middle, _ = sorted(result.jobs(), key=lambda job: job["called_ms"])
+    assert first["latency_ms"] > 4000
+    told = re.search(r"3 jobs took a median of ([\d.]+) s, and at most ([\d.]+) s \(job A\)", result.tell())
+    assert [float(each) * 1000 for each in told.groups()] == pytest.approx(
+        [middle["latency_ms"], first["latency_ms"]], rel=0.01
+    )
+
+
+def test_summary_counts_the_unknown_calls_that_made_a_job():
+    """The frozen member reads the first call when it wakes, but loses power before the second."""
+    calls = at(2, "enqueue", wait_for="500ms", every="4s", times=2)
+    stalls = [at(start, "freeze", member=1, for_="900ms") for start in (1.9, 5.9)]
+    result = run(file(at(1, "write"), calls, *stalls, at(6.7, "power-cut", member=1, for_="1s"), members=1))
+    assert [each["outcome"] for each in result.calls("enqueue")] == ["unknown", "unknown"]
+    assert [(each["call"], each["outcome"]) for each in result.jobs()] == [(1, "unknown")]
+    assert "Of the 2 enqueues with an unknown outcome, 1 made a job." in result.tell()
+
+
 def test_delay_is_no_wait():
     (job,) = run(file(at(1, "enqueue", delay="3s"))).jobs()
     assert job["starts_ms"][0] > 4_000

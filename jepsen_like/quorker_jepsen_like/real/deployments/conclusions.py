@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from quorker_jepsen_like.report import HeldLease
@@ -33,13 +33,15 @@ TIMES_SHOWN: Final = 6
 
 
 class Conclusions(NamedTuple):
-    """Holds what a run shows, until its work has ended. Times are seconds since time zero."""
+    """Holds what a run shows, until its work has ended. Times are seconds since time zero.
+    `states` counts the jobs in each state at the end, and is None if no leader answered then."""
 
     acknowledged: int
     starts: int  # of processes
     outage: float
     leases: Sequence[HeldLease]
     end: float
+    states: Mapping[str, int] | None = None
 
     @classmethod
     def of(
@@ -70,7 +72,10 @@ def conclusions_of(run: Run) -> Conclusions:
         HeldLease(each["story_what"], each["client"], each["from_ms"] / 1000, each["to_ms"] / 1000)
         for each in run.leases()
     ]
-    return Conclusions.of(story.calls, starts, leases, story.events[-1].at_ns / SECOND)
+    states = Counter(job["state"] for job in run.jobs() if job["state"])
+    return Conclusions.of(story.calls, starts, leases, story.events[-1].at_ns / SECOND)._replace(
+        states=states
+    )
 
 
 class Tolerance(NamedTuple):
@@ -104,6 +109,8 @@ def findings(simulated: Conclusions, real: Conclusions, tolerance: Tolerance) ->
         ("Runs of each job, fetch and lock", simulated.runs, real.runs),
     ):
         yield Finding(name, _counts(one), _counts(other), one == other)
+    agrees = real.states is None or real.states == simulated.states
+    yield Finding("Final states of the jobs", _states(simulated.states), _states(real.states), agrees)
     yield _of_times("Longest outage", [simulated.outage], [real.outage], tolerance.outage)
     both = (simulated, real)
     starts = (sorted(lease.began for lease in each.leases) for each in both)
@@ -112,6 +119,12 @@ def findings(simulated: Conclusions, real: Conclusions, tolerance: Tolerance) ->
         sorted(lease.ended if lease.ended < each.end else math.inf for lease in each.leases) for each in both
     )
     yield _of_times("Leases end at", next(ends), next(ends), tolerance.lease)
+
+
+def _states(states: Mapping[str, int] | None) -> str:
+    if states is None:
+        return "unknown, because no leader answers"
+    return ", ".join(f"{count} {state}" for state, count in sorted(states.items())) or "none"
 
 
 def _counts(counts: Sequence[int]) -> str:

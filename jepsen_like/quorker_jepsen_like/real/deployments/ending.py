@@ -42,13 +42,15 @@ class Left(NamedTuple):
 
 
 class ObservedEnding:
-    """Watches the processes, the store, the calls of `workload` and the changes of the members."""
+    """Watches the processes, the store, the calls of `workload` and the changes of the members.
+    `states` has the newest count of the jobs in each state, or None if no leader has answered."""
 
     def __init__(
         self, cluster: DeploymentCluster, workload: ScriptedWorkload, are_changed: trio.Event
     ) -> None:
         self._cluster = cluster
         self._workload = workload
+        self.states: Mapping[str, int] | None = None
         self._record = workload.record
         self._are_changed = are_changed
         self._case = cluster.case
@@ -63,7 +65,8 @@ class ObservedEnding:
             while True:
                 await trio.sleep(POLL_SECONDS)
                 in_processes = [*self._in_processes()]  # first, because a call may still add a job
-                left = [*self._in_store(await self._states()), *in_processes]
+                self.states = await self._states()
+                left = [*self._in_store(self.states), *in_processes]
                 if not left:
                     return ALL_ENDED
                 # What was seen before is no progress, as when leaders come and go.

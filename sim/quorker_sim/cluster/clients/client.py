@@ -229,7 +229,7 @@ class SimClient(SessionClient, EnqueuingClient):
         now = self.now_ms
         real_time = self.oracles.real_time
         floor = real_time.newest
-        record = self.recorder.begin(type(command).__name__)
+        record = self.recorder.begin_command(command)
 
         def resolved(value: Decoded, error: QuorkerError | None) -> None:
             record(value, error)

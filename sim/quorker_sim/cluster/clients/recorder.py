@@ -11,11 +11,13 @@ from functools import partial
 from typing import TypeAlias
 
 from quorker_core.errors import NotApplied, QuorkerError, Rejected
+from quorker_core.jobs.commands import catalogue as c
 from quorker_core.packing import Decoded
 from quorker_core.session_terms import Resolve
 from quorker_sim.cluster.oracles.job_checks import Order
 from quorker_sim.stories.calls import FAILED, OK, UNKNOWN
 from quorker_sim.stories.events import EventKind
+from quorker_sim.stories.facts import name_in
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.words import format_answer, format_value
 
@@ -62,20 +64,30 @@ class CallRecorder:
         if self._story is not None and not self._is_dead():
             self._story.facts.given_up.add(token)
 
-    def begin(self, request: str, kind: str = "") -> Resolve:
+    def begin_command(self, command: c.Command) -> Resolve:
+        """Like `begin`, for a command, which may ask for jobs."""
+        request = type(command).__name__
+        if isinstance(command, c.EnqueueJobs | c.EnqueueUnique | c.EnqueueFollowUps):
+            return self.begin(request, jobs=tuple(name_in(job.args) for job in command.jobs))
+        return self.begin(request)
+
+    def begin(self, request: str, kind: str = "", jobs: tuple[bytes, ...] = ()) -> Resolve:
         """Record that a request is sent, and return the function that records its answer. `kind`
-        replaces that of the current operation."""
+        replaces that of the current operation. See `CallRecord` for `jobs`."""
         story = self._story
         kind = str(kind) or self._kind
         if story is None or not kind:
             return unrecorded
         call = story.call(self._lane, kind, request)
+        call.jobs = jobs
 
         def on_answer(value: Decoded, error: QuorkerError | None) -> None:
             if self._is_dead() or call.returned_ns is not None:
                 return
             if error is None:
                 call.end(story.now(), OK, format_value(value))
+                if request == c.CreateJob.__name__:
+                    call.jobs = (value,)
             else:
                 call.end(
                     story.now(), FAILED if isinstance(error, NotApplied | Rejected) else UNKNOWN, str(error)

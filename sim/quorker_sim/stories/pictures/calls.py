@@ -77,17 +77,18 @@ def draw_calls(
 def _calls(story: Story, last_ns: int, kind: str) -> list[_Row]:
     events = [each for each in story.events if "call" in each.details and kind in ("", each.details["call"])]
     if not events:  # The calls of a scenario's operations are no events.
-        return [_operation(call, last_ns) for call in made(story.calls) if kind in ("", call.kind)]
+        return [_operation(story, call, last_ns) for call in made(story.calls) if kind in ("", call.kind)]
     returns = {event.details["began"]: event for event in events if "outcome" in event.details}
     return [
         _call(event, returns.get(event.number), last_ns) for event in events if "outcome" not in event.details
     ]
 
 
-def _operation(call: CallRecord, last_ns: int) -> _Row:
+def _operation(story: Story, call: CallRecord, last_ns: int) -> _Row:
     to_ns = last_ns if call.returned_ns is None else call.returned_ns
     result = format_duration(to_ns - call.called_ns) if call.outcome == OK else call.result
-    return _Row(call.called_ns, 0, to_ns, call.outcome, f"{call.lane} {call.kind}", result)
+    caller = "no leader" if call.lane == "n0" else c.process_name(story, call.lane)
+    return _Row(call.called_ns, 0, to_ns, call.outcome, f"{caller}: {call.kind}", result)
 
 
 def _call(begin: StoryEvent, end: StoryEvent | None, last_ns: int) -> _Row:

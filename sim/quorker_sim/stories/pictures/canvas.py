@@ -4,7 +4,7 @@ markup."""
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from importlib import import_module
 from io import BytesIO
@@ -12,11 +12,11 @@ from pathlib import Path
 from typing import Any, Final, TypeAlias
 
 from quorker_core.errors import InvalidInput
-from quorker_sim.stories.events import EventKind, StoryEvent
-from quorker_sim.stories.spans import StorySpan, host_of
+from quorker_sim.stories.events import EventKind, StoryEvent, is_process
+from quorker_sim.stories.spans import StorySpan, struck_by
 from quorker_sim.stories.story import Story
 from quorker_sim.world.phrases import LONG_RUN_NS
-from quorker_sim.world.units import MS
+from quorker_sim.world.units import MS, SECOND
 
 Drawing: TypeAlias = Any
 """A figure or its axes. The annotations of matplotlib are incomplete."""
@@ -26,6 +26,8 @@ DPI: Final = 96
 FONT: Final = 9
 CHAR_INCHES: Final = 0.072  # the average width of a character
 LABEL_CHARS_MAX: Final = 110
+IN_SECONDS_NS: Final = 5 * SECOND  # A shorter time axis has milliseconds.
+TARGETS_MAX: Final = 4  # that the label of a fault names
 LANES: Final = {"n": "member", "c": "worker"}
 FORMATS: Final = (".png", ".svg", ".pdf")
 INK = "#22272e"
@@ -85,7 +87,8 @@ def time_axis(axes: Drawing, begin_ns: int, end_ns: int) -> float:
     """Make x the time in milliseconds, and return how many of them a character is wide."""
     axes.set_xlim(begin_ns / MS, end_ns / MS)
     axes.xaxis.set_major_locator(import_module("matplotlib.ticker").MaxNLocator(8, steps=(1, 2, 5, 10)))
-    axes.xaxis.set_major_formatter(_seconds_text if end_ns >= LONG_RUN_NS else "{x:,.10g} ms")
+    is_long = end_ns >= LONG_RUN_NS or end_ns - begin_ns >= IN_SECONDS_NS
+    axes.xaxis.set_major_formatter(_seconds_text if is_long else "{x:,.10g} ms")
     axes.spines["bottom"].set(visible=True, color=GREY)
     axes.tick_params(colors=GREY, labelsize=FONT)
     return (end_ns - begin_ns) / MS / WIDTH * CHAR_INCHES
@@ -124,14 +127,16 @@ def arrow(axes: Drawing, start: tuple[float, float], end: tuple[float, float], c
     axes.annotate("", end, start, arrowprops=style, zorder=5)
 
 
-def legend(axes: Drawing, *, below_points: float = 22) -> None:
+def legend(axes: Drawing, *, below_points: float = 22, columns: int = 6) -> None:
     """List everything that was drawn with a `label`, below the axes."""
     handles, labels = axes.get_legend_handles_labels()
     unique = dict(zip(labels, handles, strict=True))
-    below = -below_points / 72 / axes.figure.get_figheight()
+    below = -below_points / 72 / axes.figure.get_figheight() / axes.get_position().height
     style = {"frameon": False, "fontsize": FONT, "labelcolor": INK, "borderpad": 0, "borderaxespad": 0}
     if unique:
-        axes.legend(unique.values(), unique, loc="upper left", bbox_to_anchor=(0, below), ncols=6, **style)
+        place = {"loc": "upper left", "bbox_to_anchor": (0, below)}
+        for text in axes.legend(unique.values(), unique, ncols=columns, **place, **style).texts:
+            text.set_parse_math(False)  # A label may be the name of a task.
 
 
 def name_lanes(figure: Drawing, client_lane: str) -> None:
@@ -173,13 +178,47 @@ def violation_in(story: Story) -> StoryEvent | None:
     return next((event for event in reversed(story.events) if event.kind is EventKind.VIOLATION), None)
 
 
-def faults_among(story: Story, spans: Iterable[StorySpan]) -> Iterator[StorySpan]:
-    """Yield the faults that had an effect, with short names. A picture shows their duration."""
+def checked_end(story: Story, begin_ns: int, end_ns: int | None) -> int:
+    """Return the last instant of a picture. Raises `InvalidInput` for times outside the run."""
+    last_ns = story.events[-1].at_ns
+    end_ns = max(last_ns, 1) if end_ns is None else end_ns
+    if begin_ns >= end_ns or begin_ns > last_ns:
+        raise InvalidInput(
+            f"nothing happens from {ms_text(begin_ns)} to {ms_text(end_ns)}: "
+            f"choose a time within the run, which ends at {ms_text(last_ns)}"
+        )
+    return end_ns
+
+
+def within(spans: Iterable[StorySpan], begin_ns: int, end_ns: int) -> list[StorySpan]:
+    """Return the part of each span that lies between two instants."""
+    return [
+        replace(span, from_ns=max(span.from_ns, begin_ns), to_ns=min(span.to_ns, end_ns))
+        for span in spans
+        if span.from_ns <= end_ns and span.to_ns > begin_ns
+    ]
+
+
+def process_name(story: Story, lane: str) -> str:
+    """Return what a scenario's story calls a lane. Other runs keep the names of their lanes."""
+    if not story.ledger or not is_process(lane):
+        return lane
+    return "the client" if lane == story.client_lane else f"{LANES[lane[0]]} {lane[1:]}"
+
+
+def faults_among(story: Story, spans: Sequence[StorySpan]) -> Iterator[StorySpan]:
+    """Yield the faults that had an effect, with short names. A picture shows their duration, which
+    for a SIGTERM includes the time that the process needs to shut down."""
     for span in spans:
-        details = story[span.number].details
-        if span.kind == "fault" and "missed" not in details:
-            kind = "crash" if details["fault"] == "trap" else details.get("word", details["fault"])
-            yield replace(span, text=f"{kind} {host_of(story[span.number])}".rstrip())
+        event = story[span.number]
+        if span.kind != "fault" or "missed" in event.details:
+            continue
+        details = event.details
+        kind = "crash" if details["fault"] == "trap" else details.get("word", details["fault"])
+        names = [process_name(story, lane) for lane in struck_by(event)]
+        targets = ", ".join(names) if len(names) <= TARGETS_MAX else f"{len(names)} processes"
+        stopped_ns = [each.to_ns for each in spans if each.kind == "stopping" and each.number == span.number]
+        yield replace(span, text=f"{kind} {targets}".rstrip(), to_ns=max([span.to_ns, *stopped_ns]))
 
 
 def members_in(story: Story) -> list[str]:

@@ -10,7 +10,7 @@ from typing import Final
 
 from quorker_core.errors import InvalidInput
 from quorker_sim.cases.fault_words import FaultStart
-from quorker_sim.stories.ledger import Lease, Ledger
+from quorker_sim.stories.ledger import Lease, Ledger, Report
 from quorker_sim.stories.pictures import canvas as c
 from quorker_sim.stories.pictures.faults import draw_faults, fault_rows
 from quorker_sim.stories.spans import StorySpan, host_of, spans_of
@@ -23,7 +23,13 @@ from quorker_sim.world.units import MS
 LEASES_MAX: Final = 8
 TOKEN_DIGITS: Final = 6
 FAULT_ROW: Final = 0.22  # as a share of the row of a lease
-TROUBLES: Final = ("frozen", "down")
+TROUBLES: Final = ("frozen", "stopping", "down")
+GIVING_UP: Final = {
+    "release": "gives the job back",
+    "requeue": "requeues the job",
+    "failure": "attempt fails",
+}
+"""Names the reports with which a holder ends its lease on a job that is not done."""
 
 
 def _leases_of(story: Story, ledger: Ledger, wanted: str | None) -> list[Lease]:
@@ -118,9 +124,7 @@ def _faults_within(story: Story, faults: Sequence[StorySpan], window: tuple[int,
 
 def _process_name(story: Story, part: Text) -> str | None:
     """Return what a scenario's story calls a lane, or None to keep the text."""
-    if part.tag is not Tag.LANE or not story.ledger or part[0] not in c.LANES:
-        return None
-    return "the client" if part == story.client_lane else f"{c.LANES[part[0]]} {part[1:]}"
+    return c.process_name(story, part) if part.tag is Tag.LANE else None
 
 
 def _troubles(story: Story, spans: Sequence[StorySpan], lane: str) -> Iterator[StorySpan]:
@@ -159,13 +163,19 @@ def _draw_reports(axes: c.Drawing, lease: Lease, y: float, char_ms: float) -> No
     reports = [each for each in lease.reports if each not in renewals]
     for report, following in zip(reports, [*reports[1:], None], strict=False):
         x = report.at_ns / MS
-        color = c.RED if report.refusal else c.GREEN
-        refusal = report.refusal.replace("_", " ")
-        text = f"{report.what} refused: {refusal}" if refusal else f"{report.what} accepted"
-        marker = "X" if report.refusal else "o"
+        marker, color, text = _look_of(lease, report)
         axes.plot([x], [y], marker, color=color, markersize=12, markeredgecolor="white", zorder=6)
         if following is None or (following.at_ns / MS - x) / char_ms > len(text) + 6:
             c.write(axes, x, y, text, (10, 0), color=color, weight="bold")
+
+
+def _look_of(lease: Lease, report: Report) -> tuple[str, str, str]:
+    """Return the marker, the color and the label of a report. Only success is green."""
+    if report.refusal:
+        return "X", c.RED, f"{report.what} refused: {report.refusal.replace('_', ' ')}"
+    if lease.kind != "lock" and report.what in GIVING_UP:
+        return "v", c.AMBER, GIVING_UP[report.what]
+    return "o", c.GREEN, f"{report.what} accepted"
 
 
 def _draw_span(

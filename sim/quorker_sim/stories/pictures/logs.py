@@ -23,7 +23,7 @@ HEADING: Final = 1.3  # the rows between the logs of two instants
 
 @dataclass(frozen=True, slots=True)
 class _Log:
-    lane: str
+    name: str
     state: str
     terms: list[int]
     commit_index: int
@@ -92,7 +92,7 @@ def _log_at(story: Story, spans: Sequence[StorySpan], lane: str, at_ns: int) -> 
         if span.kind == "life" or span.to_ns > span.from_ns
     ]
     state = f"{begun[-1].text}, term {begun[-1].term}" if begun and begun[-1].kind == "life" else "down"
-    return _Log(lane, state, *story.facts.log_at(int(lane[1:]), at_ns))
+    return _Log(c.process_name(story, lane), state, *story.facts.log_at(int(lane[1:]), at_ns))
 
 
 def _first_shown(logs: Sequence[_Log], longest: int) -> int:
@@ -110,7 +110,7 @@ def _draw_log(axes: c.Drawing, log: _Log, y: float, shown: range) -> None:
         style["color"] = c.RED
     elif "leader" in log.state:
         style["weight"] = "bold"
-    c.write_left(axes, y, f"{log.state}   {log.lane}", **style)
+    c.write_left(axes, y, f"{log.state}   {log.name}", **style)
     entries = list(zip(shown, log.terms[shown.start - 1 :], strict=False))
     edges = [c.term_color(term) if term else c.GREY for _, term in entries]
     faces = [

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import replace
 from typing import Final
 
-from quorker_core.errors import InvalidInput
-from quorker_sim.stories.events import EventKind, StoryEvent
+from quorker_sim.stories.events import EventKind, StoryEvent, Trait
 from quorker_sim.stories.pictures import canvas as c
 from quorker_sim.stories.pictures.faults import draw_faults, fault_rows
 from quorker_sim.stories.spans import StorySpan, spans_of
@@ -27,28 +25,19 @@ def draw_members(
     """Draw the time from `begin_ns` to `end_ns`, and return the axes."""
     lanes = c.members_in(story)
     last_ns = story.events[-1].at_ns
-    end_ns = max(last_ns, 1) if end_ns is None else end_ns
-    if begin_ns >= end_ns or begin_ns > last_ns:
-        raise InvalidInput(
-            f"nothing happens from {c.ms_text(begin_ns)} to {c.ms_text(end_ns)}: "
-            f"choose a time within the run, which ends at {c.ms_text(last_ns)}"
-        )
-    spans = [
-        replace(span, from_ns=max(span.from_ns, begin_ns), to_ns=min(span.to_ns, end_ns))
-        for span in spans_of(story)
-        if span.from_ns <= end_ns and span.to_ns > begin_ns
-    ]
-    faults = fault_rows(c.faults_among(story, spans), end_ns - begin_ns)
+    end_ns = c.checked_end(story, begin_ns, end_ns)
+    spans = spans_of(story)
+    faults = fault_rows(c.within(c.faults_among(story, spans), begin_ns, end_ns), end_ns - begin_ns)
     top = FAULT_ROW * len(faults)
     rows = {lane: top + position + 0.5 for position, lane in enumerate(lanes)}
     axes = c.axes_of(figure, title, top + len(lanes), 0.9 if messages else 0.6)
     char_ms = c.time_axis(axes, begin_ns, end_ns)
     draw_faults(axes, faults, FAULT_ROW)
     for lane, y in rows.items():
-        c.write_left(axes, y, lane, weight="bold")
+        c.write_left(axes, y, c.process_name(story, lane), weight="bold")
         if not story.facts.log_changes:  # Users' hosts have no roles.
             c.box(axes, begin_ns / MS, min(end_ns, last_ns) / MS, y, BAR, color=c.PALE, label="running")
-    for span in spans:
+    for span in c.within(spans, begin_ns, end_ns):
         if span.lane in rows and span.to_ns > span.from_ns:
             _draw_span(axes, span, rows[span.lane], char_ms)
     events = [event for event in story.events if begin_ns <= event.at_ns <= end_ns]
@@ -87,11 +76,16 @@ def _draw_events(axes: c.Drawing, events: list[StoryEvent], rows: Mapping[str, f
         axes.plot(times, heights, "|", color=c.INK, markersize=4, label="commits an entry")
     for event in events:
         if event.kind is EventKind.CRASH and event.lane in rows and event.at_ns < events[-1].at_ns:
-            style = {"color": c.RED, "markeredgewidth": 2, "zorder": 6, "label": "crash"}
-            axes.plot([event.at_ns / MS], [rows[event.lane]], "x", **style)
+            marker, label = ("s", "shuts down") if _is_orderly(event) else ("x", "crash")
+            style = {"color": c.RED, "markeredgewidth": 2, "zorder": 6, "label": label}
+            axes.plot([event.at_ns / MS], [rows[event.lane]], marker, **style)
         elif event.kind is EventKind.VIOLATION:
             style = {"color": c.RED, "linewidth": 3, "clip_on": False, "label": "a guarantee breaks"}
             axes.vlines(event.at_ns / MS, min(rows.values()) - 0.4, max(rows.values()) + 0.4, **style)
+
+
+def _is_orderly(end: StoryEvent) -> bool:
+    return Trait.EXIT in end.traits and Trait.DEATH not in end.traits
 
 
 def _draw_messages(axes: c.Drawing, events: list[StoryEvent], rows: Mapping[str, float]) -> None:

@@ -6,6 +6,7 @@ from quorker_sim.cases.units import instant_ns
 from quorker_sim.stories.pictures.calls import draw_calls
 from quorker_sim.stories.pictures.canvas import Picture, name_lanes
 from quorker_sim.stories.pictures.explanation import draw_explanation
+from quorker_sim.stories.pictures.jobs import draw_jobs
 from quorker_sim.stories.pictures.lease import draw_lease
 from quorker_sim.stories.pictures.logs import draw_logs
 from quorker_sim.stories.pictures.members import draw_members
@@ -19,7 +20,7 @@ class Pictures(Questions):
     An instant is a text such as "430ms", or a number of nanoseconds. Each method raises
     `InvalidInput` if the run has nothing that the picture could show.
 
-    Pictures and the timeline use the story's names for jobs and tokens, such as job A and token 1.
+    The pictures of a scenario use the story's names, such as member 1, job A and token 1.
     """
 
     def plot_members(
@@ -35,7 +36,7 @@ class Pictures(Questions):
         picture = Picture(f"members of {self.title}")
         end_ns = None if end is None else instant_ns(end)
         draw_members(picture.figure, self.story, self.title, instant_ns(begin), end_ns, messages=messages)
-        return self._finished(picture)
+        return picture
 
     def plot_logs(self, *instants: str | int, first: int | None = None) -> Picture:
         """Draw the members' logs side by side, 28 entries wide. A member that is down shows the log
@@ -48,7 +49,21 @@ class Pictures(Questions):
         """
         picture = Picture(f"logs of {self.title}")
         draw_logs(picture.figure, self.story, self.title, [*map(instant_ns, instants)], first)
-        return self._finished(picture)
+        return picture
+
+    def plot_jobs(self, begin: str | int = 0, end: str | int | None = None) -> Picture:
+        """Draw a scenario's backlog of jobs over time, and below it the time from the call of each
+        job to its end. The faults are shaded.
+
+        Args:
+            begin: The first instant.
+            end: The last instant. The default is the end of the run.
+        """
+        jobs = self._jobs()
+        picture = Picture(f"jobs of {self.title}")
+        end_ns = None if end is None else instant_ns(end)
+        draw_jobs(picture.figure, self.story, jobs, self.title, instant_ns(begin), end_ns)
+        return picture
 
     def plot_lease(self, job_id: str | None = None) -> Picture:
         """Draw which workers held a job, its fetch or a lock with which token, for how long they
@@ -61,7 +76,7 @@ class Pictures(Questions):
         """
         picture = Picture(f"leases of {self.title}")
         draw_lease(picture.figure, self.story, self.title, job_id)
-        return self._finished(picture)
+        return picture
 
     def plot_torn_write(self, number: int = 1) -> Picture:
         """Draw a write to the log of which a power cut kept only some sectors. The run needs
@@ -72,7 +87,7 @@ class Pictures(Questions):
         """
         picture = Picture(f"torn write of {self.title}")
         draw_torn_write(picture.figure, self.story, self.title, number)
-        return self._finished(picture)
+        return picture
 
     def plot_calls(self, begin: str | int = 0, end: str | int | None = None, *, kind: str = "") -> Picture:
         """Draw each call of the clients with its result, each fault, and each line of
@@ -87,7 +102,7 @@ class Pictures(Questions):
         picture = Picture(f"calls of {self.title}")
         end_ns = None if end is None else instant_ns(end)
         draw_calls(picture.figure, self.story, self.title, instant_ns(begin), end_ns, kind=kind)
-        return self._finished(picture)
+        return picture
 
     def plot_explanation(self, limit: int = 40) -> Picture:
         """Draw the events that led to the violation, as a sequence diagram. Each session of
@@ -98,9 +113,6 @@ class Pictures(Questions):
         """
         picture = Picture(f"explanation of {self.title}")
         draw_explanation(picture.figure, self.story, f"{self.title}: what led to the violation", limit)
-        return self._finished(picture)
-
-    def _finished(self, picture: Picture) -> Picture:
         if self.story.sentences:
             name_lanes(picture.figure, self.story.client_lane)
         return picture

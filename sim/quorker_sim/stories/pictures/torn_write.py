@@ -37,7 +37,7 @@ def draw_torn_write(figure: c.Drawing, story: Story, title: str, number: int) ->
     left = sectors.start * SECTOR_BYTES
     right = sectors.stop * SECTOR_BYTES
     records = [record for record in _records(torn) if record.end > left and record.start < right]
-    heading = f"{title}: the log file of n{torn.member} at {c.ms_text(torn.at_ns)}"
+    heading = f"{title}: the log file of member {torn.member} at {c.ms_text(torn.at_ns)}"
     last_index, caption = _recovery(story, torn)
     stages = [[each for each in records if not each.is_new], records, records]
     if last_index is not None:
@@ -86,11 +86,11 @@ def _recovery(story: Story, torn: TornWrite) -> tuple[int | None, str]:
     later = (event for event in story.events if event.lane == lane and event.at_ns >= torn.at_ns)
     start = next((event for event in later if event.kind is EventKind.START), None)
     if start is None:
-        return None, f"The run ends before {lane} starts again."
+        return None, f"The run ends before member {torn.member} starts again."
     last_index = len(story.facts.log_at(torn.member, start.at_ns)[0])
     return (
         last_index,
-        f"{lane} starts at {c.ms_text(start.at_ns)}, with a log that ends at entry {last_index}.",
+        f"Member {torn.member} starts at {c.ms_text(start.at_ns)}, with a log that ends at entry {last_index}.",
     )
 
 

@@ -235,8 +235,8 @@ def test_ledger_follows_real_members_through_their_history_and_a_restore():
 
 def test_calls_of_one_kind_are_drawn_alone():
     finished = ran(READS, real=False)
-    assert [text for text in drawn(finished.plot_calls(kind="increment")) if text[0] == "c"] == [
-        "c2 increment"
+    assert [text for text in drawn(finished.plot_calls(kind="increment")) if text.startswith("worker")] == [
+        "worker 2: increment"
     ]
     with pytest.raises(InvalidInput, match="no call of the kind 'fetch'"):
         finished.plot_calls(kind="fetch")

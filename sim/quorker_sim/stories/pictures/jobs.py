@@ -1,0 +1,111 @@
+"""Draws the backlog of jobs over time, and below it each job's time from the call to the end.
+
+Each series is one artist of matplotlib, so that many jobs cost little more than few.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from itertools import accumulate, cycle
+from typing import Final
+
+from quorker_core.errors import InvalidInput
+from quorker_core.jobs.records.lifecycle import SUCCEEDED
+from quorker_sim.stories.job_table import JobRecord, by_task
+from quorker_sim.stories.pictures import canvas as c
+from quorker_sim.stories.pictures.faults import draw_faults, fault_rows
+from quorker_sim.stories.spans import spans_of
+from quorker_sim.stories.story import Story
+from quorker_sim.world.units import MS, SECOND
+
+PANEL_INCHES: Final = 1.6
+GAP_INCHES: Final = 0.4  # between the panels, for the legend of the upper one
+FAULT_INCHES: Final = 0.22
+STAGES: Final = {"leased to a worker": c.BLUE, "waiting": "#d9a441", "called, but not yet stored": c.GREY}
+TASK_COLORS: Final = (c.BLUE, "#d9730d", "#0f766e", "#7c4dab", "#b83280", "#8a5a2b")
+FEW_JOBS: Final = 300  # More jobs get smaller dots.
+Period = tuple[int, int | None]
+"""Has the start of a period, and its end unless it lasts to the end of the run."""
+
+
+def draw_jobs(
+    figure: c.Drawing, story: Story, jobs: Sequence[JobRecord], title: str, begin_ns: int, end_ns: int | None
+) -> None:
+    """Draw the time from `begin_ns` to `end_ns`."""
+    if not jobs:
+        raise InvalidInput("this run has no jobs to draw: add an `enqueue` to its `[[ops]]`")
+    end_ns = c.checked_end(story, begin_ns, end_ns)
+    faults = c.within(c.faults_among(story, spans_of(story)), begin_ns, end_ns)
+    rows = fault_rows(faults, end_ns - begin_ns)
+    top = FAULT_INCHES * len(rows) + 0.08
+    height = top + 2 * PANEL_INCHES + GAP_INCHES
+    frame = c.axes_of(figure, f"{title}: the jobs", height, 1)
+    c.time_axis(frame, begin_ns, end_ns)
+    draw_faults(frame, rows, FAULT_INCHES)
+    for span in faults:  # The edge keeps a short fault visible.
+        frame.axvspan(span.from_ns / MS, span.to_ns / MS, color=c.tint(c.RED, 0.08), linewidth=1, zorder=0)
+    backlog = _panel(frame, (PANEL_INCHES + GAP_INCHES) / height, "jobs that have\nnot ended")
+    _draw_backlog(backlog, story, jobs)
+    latency = _panel(frame, 0, "seconds from the\ncall to the end")
+    _draw_latencies(latency, [job for job in jobs if begin_ns <= job.called_ns <= end_ns], story)
+    c.legend(backlog, below_points=4)
+    c.legend(latency, columns=4)
+
+
+def _panel(frame: c.Drawing, bottom: float, name: str) -> c.Drawing:
+    """Return transparent axes that lie on the frame, and have its times."""
+    figure = frame.figure
+    axes = figure.add_axes((0, bottom, 1, PANEL_INCHES / figure.get_figheight()), facecolor="none")
+    axes.set(xlim=frame.get_xlim(), xticks=[])
+    axes.set_ylabel(name, color=c.INK, size=c.FONT)
+    axes.spines[:].set_color(c.GREY)
+    axes.spines[["top", "right"]].set_visible(False)
+    axes.tick_params(colors=c.GREY, labelsize=c.FONT)
+    return axes
+
+
+def _draw_backlog(axes: c.Drawing, story: Story, jobs: Sequence[JobRecord]) -> None:
+    """Draw the stages on top of each other. The periods of each stage include those below it."""
+    assert story.ledger is not None
+    ids = {job.id for job in jobs}
+    leases = (each for each in story.ledger.leases.values() if each.kind != "lock" and each.subject in ids)
+    stages: list[list[Period]] = [
+        [(lease.from_ns, lease.to_ns) for lease in leases],
+        [(job.stored_ns, job.ended_ns) for job in jobs],
+        [(job.called_ns, job.ended_ns) for job in jobs],
+    ]
+    for depth, ((label, color), periods) in enumerate(zip(STAGES.items(), stages, strict=True)):
+        times, counts = _open_periods(periods, story.events[-1].at_ns)
+        axes.fill_between(times, counts, step="post", color=color, linewidth=0, label=label, zorder=-depth)
+    axes.set_ylim(bottom=0)
+    axes.locator_params(axis="y", integer=True, nbins=5)
+
+
+def _open_periods(periods: Sequence[Period], last_ns: int) -> tuple[list[float], list[int]]:
+    """Return the milliseconds at which the number of open periods changes, and the new numbers."""
+    changes = Counter(from_ns for from_ns, _ in periods)
+    changes.subtract(to_ns for _, to_ns in periods if to_ns is not None)
+    times = sorted({*changes, last_ns})
+    return [at_ns / MS for at_ns in times], [*accumulate(changes[at_ns] for at_ns in times)]
+
+
+def _draw_latencies(axes: c.Drawing, jobs: Sequence[JobRecord], story: Story) -> None:
+    """Draw a mark for each job at the time of its call. An unended job has its time so far."""
+    last_ns = story.events[-1].at_ns
+    size = 5 if len(jobs) <= FEW_JOBS else 2
+    tasks = by_task(jobs)
+    for (task, of_task), color in zip(tasks.items(), cycle(TASK_COLORS)):
+        outcomes = {
+            ("o", "succeeded"): [job for job in of_task if job.state == SUCCEEDED],
+            ("x", "given up"): [job for job in of_task if job.ended_ns and job.state != SUCCEEDED],
+            ("^", "not ended, so far"): [job for job in of_task if not job.ended_ns],
+        }
+        for (marker, outcome), some in outcomes.items():
+            if some:
+                calls = [job.called_ns / MS for job in some]
+                seconds = [((job.ended_ns or last_ns) - job.called_ns) / SECOND for job in some]
+                label = f"{c.printable(task, 30)}: {outcome}" if len(tasks) > 1 else outcome
+                axes.plot(calls, seconds, marker, color=color, markersize=size, clip_on=False, label=label)
+    axes.set_ylim(0, 1.05 * axes.get_ylim()[1])
+    axes.locator_params(axis="y", nbins=5)

@@ -529,6 +529,8 @@ RULES: Final[Mapping[FaultKind, FaultRule]] = {
         lasts=False,
         members=2,
     ),
+    K.FAILING_TASK: FaultRule("a task fails", "a task fails for {time}", on=On(0), unit=MILLISECONDS),
+    K.CRASHING_TASK: FaultRule("a task crashes", "a task crashes for {time}", on=On(0), unit=MILLISECONDS),
 }
 
 

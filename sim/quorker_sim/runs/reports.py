@@ -15,6 +15,7 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.raft.core import Raft
 from quorker_sim.cases.blame import breach_label, verdict_lines
 from quorker_sim.cases.case import Case, RunReport
+from quorker_sim.cases.deployments.task_calls import AppRefused
 from quorker_sim.cases.oracle_names import consequences_of
 from quorker_sim.cases.simulation_files import import_variable
 from quorker_sim.cluster.oracles.checks import FIRST
@@ -60,8 +61,9 @@ def violation_in(run: Callable[[], None], case: Case, story: Story | None) -> Vi
 
 def raise_callers_error(error: BaseException) -> None:
     """Raise an error that says nothing about the run: a warning that the caller has made an error,
-    or one that a signal handler has raised. trio and simpy may have wrapped the latter."""
-    if isinstance(error, Warning):
+    a refusal of a scenario's App, or an error that a signal handler has raised. trio and simpy may
+    have wrapped the last."""
+    if isinstance(error, Warning | AppRefused):
         raise error
     numbers = range(1, signal.NSIG)  # On Windows, `signal.Signals` also has 0, which `getsignal` refuses.
     handlers = [getattr(signal.getsignal(number), "__code__", None) for number in numbers]

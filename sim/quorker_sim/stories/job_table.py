@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from quorker_core.jobs.commands.new_job import NewJob
 from quorker_sim.stories.calls import UNKNOWN, CallRecord
 from quorker_sim.stories.events import EventKind
-from quorker_sim.stories.facts import name_in
+from quorker_sim.stories.facts import name_of
 from quorker_sim.stories.ledger import KEEPING, Ending, Lease, Ledger
 from quorker_sim.stories.story import Story
 from quorker_sim.world.phrases import counted, format_duration, listed
@@ -71,7 +71,7 @@ def job_records(story: Story, ledger: Ledger) -> list[JobRecord]:
 
     def record(job_id: str) -> JobRecord:
         stored_ns, spec = ledger.created[job_id]
-        call = calls.get(job_id, calls.get(name_in(spec.args)))
+        call = calls.get(job_id, calls.get(name_of(spec)))
         return JobRecord(
             job_id,
             story.names.job(job_id),

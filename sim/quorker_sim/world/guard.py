@@ -20,6 +20,7 @@ from contextlib import ExitStack, suppress
 from contextvars import ContextVar
 from functools import partial, reduce, wraps
 from inspect import getattr_static
+from itertools import takewhile
 from types import FrameType
 from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 from weakref import WeakSet
@@ -72,7 +73,8 @@ class Guard:
     `allows` says whether an effect is allowed. `culprit` returns the name of the simulated code
     that calls, or "" for other code. `refuse` gets that name and the effect, and returns the error
     of the run. The first such error is kept in `refusal`, so the code cannot swallow it.
-    So is a typo that the code catches and logs, unless its class is in `expected`.
+    So is a typo that the code catches and logs, unless its class is in `expected`. The frames
+    that `is_own` accepts are guarded in full, even while they are imported.
     """
 
     def __init__(
@@ -81,12 +83,14 @@ class Guard:
         culprit: Callable[[], str],
         refuse: Callable[[str, Effect], Exception],
         expected: Sequence[ExpectedError] = (),
+        is_own: Callable[[FrameType], bool] = lambda _: False,
     ) -> None:
         self.culprit = culprit
         self.refusal: Exception | None = None
         self._allows = allows
         self._refuse = refuse
         self._expected = expected
+        self._is_own = is_own
 
     def run(self, call: Callable[[], T]) -> T:
         """Make the call under guard, and raise the refusal instead of its outcome."""
@@ -108,7 +112,9 @@ class Guard:
             return
         modules = {*_calling_modules()}
         is_logging = any(module.partition(".")[0] in LOGGERS for module in modules)
-        if is_logging or (IMPORTER in modules and effect.address is None):
+        of_others = takewhile(lambda frame: not self._is_own(frame), guarded_frames())
+        is_importing = any(frame.f_globals.get("__name__") == IMPORTER for frame in of_others)
+        if is_logging or (is_importing and effect.address is None):
             return
         self.refusal = self.refusal or self._refuse(name, effect)
         raise Stopped(f"{name} was kept from {effect}")

@@ -51,6 +51,7 @@ def test_defaults_are_those_of_production(profile):
 @pytest.mark.parametrize("word", [*FAULTS, *CHANGES, *OPS])
 def test_each_word_is_read_and_saved_and_runs_on_real_processes(word):
     keys = ["member", *FAULTS[word].keys] if word in FAULTS else CHANGES[word].keys if word in CHANGES else ()
+    keys = () if "task" in keys else keys  # These faults strike all workers by default.
     scenario = parse(file({"kind": word, **{key: NEEDED[key] for key in keys if key in NEEDED}}, **ZONES))
     assert scenario.case.plan or scenario.case.ops
     assert parse(dump(scenario)).case == scenario.case
@@ -132,7 +133,8 @@ def test_mistake_is_refused_with_its_remedy(table, error):
 def test_keys_shows_the_vocabulary_and_the_rest_on_request(capsys):
     assert main(["sim", "keys"]) == 0
     lines = capsys.readouterr().out.splitlines()
-    assert len(lines) <= 80
+    words = sum(map(len, (CLUSTER, FAULTS, CHANGES, OPS, FAULT_KEYS, OP_KEYS)))
+    assert len(lines) <= words + 25, "each word has one line"
     assert {*CLUSTER, *FAULTS, *CHANGES, *OPS, *FAULT_KEYS, *OP_KEYS} <= {
         line.partition(" ")[0] for line in lines
     }

@@ -22,8 +22,8 @@ from quorker_core.errors import InvalidInput, Unknown
 from quorker_sim import Host, Hosts, Linearizable, Oracle, Simulation, SimulationWarning, Workload
 from quorker_sim.cases.case import ClockKnobs, CustomStep, Fault, FaultKind
 from quorker_sim.cluster.disks.crash_states import ForgetfulFileSystem
-from quorker_sim.framework.host_randomness import replacing
 from quorker_sim.stories.events import EventKind
+from quorker_sim.world.host_randomness import replacing
 from quorker_sim.world.units import MS
 from tests.support.function_hosts import with_functions
 

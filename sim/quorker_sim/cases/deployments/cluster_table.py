@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from dataclasses import replace
+from datetime import UTC, datetime
 from itertools import combinations, cycle, islice
 from typing import Final
 
@@ -17,6 +20,7 @@ from quorker_sim.cases.case import (
     NetworkKnobs,
     RaftKnobs,
     RoundTrip,
+    TaskWork,
 )
 from quorker_sim.cases.deployments.values import Values, table_at
 from quorker_sim.cases.deployments.vocabulary import CLUSTER, Key
@@ -27,6 +31,7 @@ WORKERS_MAX: Final = 15
 ROUND_TRIP_MAX_NS: Final = 10 * SECOND
 LOCAL_NETWORK: Final = NetworkKnobs(median_ns=250 * US)
 FAST_DISK: Final = DiskKnobs("constant", 100 * US)  # `slow-disk` multiplies this time.
+YEARS: Final = range(2024, 2100)
 RECOVERY_NS: Final = 30 * SECOND
 
 
@@ -50,11 +55,39 @@ class ClusterTable:
             jobs=self._jobs(workers, profile),
             real=True,
             timing=profile,
-            deployment=DeploymentKnobs(values.number("leader", 1, members)),
+            deployment=self._knobs(members),
         )
         self.members = [f"n{node}" for node in self.case.nodes]
         *self.workers, self.client = self.case.hosts_of_clients
         self.zones = self._zones()
+
+    def _knobs(self, members: int) -> DeploymentKnobs:
+        values = self._values
+        knobs = DeploymentKnobs(
+            values.number("leader", 1, members), until_ms=values.ms("until", 1) if "until" in values else 0
+        )
+        if "app" not in values:
+            for key in (each for each in ("work", "clock") if each in values):
+                values.refuse(key, 'needs an App; add app = "tasks:app"')
+            return knobs
+        module, _, name = (app := str(values["app"])).partition(":")
+        if not all(part.isidentifier() for part in (*module.split("."), name)):
+            values.refuse("app", 'must be MODULE:NAME, such as "tasks:app" for `app` in tasks.py')
+        where = f"{values.where}.work"
+        table = table_at(values.given.get("work", {}), where)
+        times = Values(table, where, dict.fromkeys(table, Key(None, "")))
+        work = tuple(TaskWork(task, times.ms(task)) for task in table)
+        return replace(knobs, app=app, work=work, clock_wt=self._clock_wt())
+
+    def _clock_wt(self) -> int:
+        with suppress(ValueError):
+            instant = datetime.fromisoformat(str(self._values["clock"]))
+            if instant.tzinfo and instant.astimezone(UTC).year in YEARS:
+                return round(instant.timestamp() * 1000)
+        return self._values.refuse(
+            "clock",
+            f'must be a time with a zone in the years {YEARS[0]} to {YEARS[-1]}, such as "2030-01-01T08:59:50Z"',
+        )
 
     def _election_ms(self, profile: Profile) -> int:
         if "election_timeout" not in self._values:

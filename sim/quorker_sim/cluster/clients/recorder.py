@@ -17,7 +17,7 @@ from quorker_core.session_terms import Resolve
 from quorker_sim.cluster.oracles.job_checks import Order
 from quorker_sim.stories.calls import FAILED, OK, UNKNOWN
 from quorker_sim.stories.events import EventKind
-from quorker_sim.stories.facts import name_in
+from quorker_sim.stories.facts import name_of
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.words import format_answer, format_value
 
@@ -68,7 +68,7 @@ class CallRecorder:
         """Like `begin`, for a command, which may ask for jobs."""
         request = type(command).__name__
         if isinstance(command, c.EnqueueJobs | c.EnqueueUnique | c.EnqueueFollowUps):
-            return self.begin(request, jobs=tuple(name_in(job.args) for job in command.jobs))
+            return self.begin(request, jobs=tuple(name_of(job) for job in command.jobs))
         return self.begin(request)
 
     def begin(self, request: str, kind: str = "", jobs: tuple[bytes, ...] = ()) -> Resolve:

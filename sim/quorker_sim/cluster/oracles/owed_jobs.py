@@ -22,7 +22,8 @@ class OwedJobs:
     """Finds the jobs that must still run. `foreign` has the jobs that calls of the storage API have
     moved."""
 
-    def __init__(self, store: JobStore, foreign: Container[str]) -> None:
+    def __init__(self, store: JobStore, foreign: Container[str], queues: Container[str] = QUEUES) -> None:
+        self._queues = queues
         self._store = store
         self._foreign = foreign
         self._path: list[str] = []  # the chain of waiting jobs that is being followed
@@ -48,7 +49,7 @@ class OwedJobs:
     def _waits_for_another(self, job: Job) -> bool:
         if job.state != "Awaiting":
             return job.state == "Enqueued" and (
-                job.spec.queue not in QUEUES or self._waits_for_a_fetch(job) or self._is_held(job)
+                job.spec.queue not in self._queues or self._waits_for_a_fetch(job) or self._is_held(job)
             )
         if job.is_parked:
             return any(

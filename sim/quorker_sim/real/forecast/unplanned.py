@@ -6,7 +6,7 @@ of the simulator does to them. It takes from a fault only its times and whom it 
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from quorker_sim.cases.case import FaultKind, OpKind
@@ -29,7 +29,10 @@ class Life(NamedTuple):
 class UnplannedEvents:
     """Watches the machines from time zero on."""
 
-    def __init__(self, deployment: Deployment, faults: Sequence[PlannedFault]) -> None:
+    def __init__(
+        self, deployment: Deployment, faults: Sequence[PlannedFault], crashed: Container[Process]
+    ) -> None:
+        self._crashed = crashed  # by a job, as a `crashing-task` says
         self._deployment = deployment
         self._site = deployment.site
         self._faults = faults
@@ -77,7 +80,14 @@ class UnplannedEvents:
             (op.kind, f"n{op.node}") == (change, name) and op.at_ns <= now_ns for op in self._site.case.ops
         )
         is_refused = before.is_running and self._deployment.computers[name].cannot_rejoin
-        return is_shutting_down or is_refused or is_changed or self._is_struck(name, *OF_LIFE, K.FILE_FULL)
+        is_crashed = before.process in self._crashed or self._deployment.processes.get(name) in self._crashed
+        return (
+            is_crashed
+            or is_shutting_down
+            or is_refused
+            or is_changed
+            or self._is_struck(name, *OF_LIFE, K.FILE_FULL)
+        )
 
     def _is_struck(self, name: str, *kinds: FaultKind) -> bool:
         now_ns = self._site.run_ns()

@@ -26,7 +26,7 @@ def row_of(kind):
 
 
 def test_page_has_the_row_of_each_fault():
-    table = HEAD + "".join(map(row_of, FaultKind))
+    table = HEAD + "".join(row_of(kind) for kind in FaultKind if RULES[kind].on)
     expected, count = re.subn(re.escape(HEAD) + r"(\|.*\n)*", lambda _: table, PAGE.read_text())
     if os.environ.get("QUORKER_REWRITE"):
         PAGE.write_text(expected)

@@ -1,0 +1,107 @@
+"""Reads what a file says about the tasks of its App. A case keeps each call as JSON.
+
+Nothing here imports the App, so reading a file runs none of the user's code.
+"""
+
+from __future__ import annotations
+
+import json
+from datetime import date, datetime, time
+from typing import Any, Final, NamedTuple
+
+from quorker_core.errors import InvalidInput
+from quorker_sim.cases.deployments.values import Values, table_at
+
+BUILT_IN_TASK: Final = "task"
+COUNTER: Final = "$n"
+OF_DATES: Final[dict[str, Any]] = {"$datetime": datetime, "$date": date, "$time": time}
+OWN_KEYS: Final = {"delay": "delay", "priority": "priority", "enqueue_timeout": "wait_for"}
+"""Maps the options of `using` for which an `enqueue` has a key to that key."""
+NEED_HANDLES: Final = ("after", "on", "batch", "enqueue_on_commit")
+
+
+class AppRefused(InvalidInput):
+    """Says that a file does not fit its App, or that the App would reach the real machine. It may
+    end a run that has begun, and is no violation."""
+
+
+class TaskCall(NamedTuple):
+    """Names a task, its arguments and the options of `using`. `where` is its line in the file."""
+
+    task: str
+    args: list[Any]
+    kwargs: dict[str, Any]
+    using: dict[str, Any]
+    where: str
+
+    def words(self) -> str:
+        """Return the name of the task, and its arguments if there are any."""
+        given = [*map(repr, self.args), *(f"{name}={value!r}" for name, value in self.kwargs.items())]
+        return f"{self.task}({', '.join(given)})" if given else self.task
+
+    def encoded(self) -> str:
+        return json.dumps(self, default=_date_as_table)
+
+    @classmethod
+    def of(cls, encoded: str) -> TaskCall:
+        """Decode a call. "" stands for the built-in task. Raises `InvalidInput`."""
+        try:
+            call = cls(*json.loads(encoded, object_hook=_table_as_date)) if encoded else BUILT_IN_CALL
+        except (ValueError, TypeError):
+            call = None
+        if call is None or [*map(type, call)] != [str, list, dict, dict, str]:
+            raise InvalidInput(f"call: {encoded!r:.80} is damaged; save the run again from its file")
+        return call
+
+
+BUILT_IN_CALL: Final = TaskCall(BUILT_IN_TASK, [], {}, {}, "enqueue")
+
+
+def _date_as_table(value: object) -> dict[str, str]:
+    for key, kind in OF_DATES.items():
+        if isinstance(value, kind):
+            return {key: value.isoformat()}
+    raise TypeError(f"has {value!r:.40}, which a TOML file cannot have")
+
+
+def _table_as_date(table: dict[str, Any]) -> object:
+    key = next(iter(table), "")
+    return OF_DATES[key].fromisoformat(table[key]) if key in OF_DATES else table
+
+
+def call_in(values: Values, number: int, *, has_app: bool) -> str:
+    """Return the encoded call of a line, or "" for the built-in task. `number` counts the
+    repetitions of the line."""
+    if not has_app:
+        for key in (each for each in ("task", "args", "using") if each in values):
+            values.refuse(key, 'needs an App; add app = "tasks:app" to [cluster]')
+        return ""
+    if not isinstance(task := values["task"], str):
+        values.refuse("task", "must be the name of a task, in quotes")
+    given = _counted(values.given.get("args", []), number)
+    if not isinstance(given, list | dict):
+        values.refuse("args", "must be a list of arguments, or a table of them by name")
+    using = _counted(table_at(values.given.get("using", {}), f"{values.where}.using"), number)
+    for option in using:
+        if option in NEED_HANDLES:
+            values.refuse("using", f"has {option!r}, which needs running code; use Simulation(app) for that")
+        if OWN_KEYS.get(option, "") in values:
+            values.refuse("using", f"has {option!r}, and the line has `{OWN_KEYS[option]}`; leave one out")
+    if "priority" in values:
+        using["priority"] = values["priority"]
+    args, kwargs = ([], given) if isinstance(given, dict) else (given, {})
+    try:
+        return TaskCall(task, args, kwargs, using, values.where).encoded()
+    except TypeError as error:
+        raise InvalidInput(f"{values.where}: {error}") from None
+
+
+def _counted(value: Any, number: int) -> Any:
+    """Return a copy with the number in place of each "$n"."""
+    if isinstance(value, dict):
+        return {key: _counted(each, number) for key, each in value.items()}
+    if isinstance(value, list):
+        return [_counted(each, number) for each in value]
+    if isinstance(value, str):
+        return number if value == COUNTER else value.replace(COUNTER, str(number))
+    return value

@@ -1,0 +1,192 @@
+"""Enqueues and runs the jobs of a deployment, for the user's App and for the built-in one."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator
+from contextlib import asynccontextmanager
+from typing import Final
+
+import trio
+
+from quorker.admin.declared_schedules import declaring
+from quorker.application import App
+from quorker.tasks import RegisteredTask
+from quorker.values.failure import Failure
+from quorker.worker.backlog import GrantedJob, PrefetchRun
+from quorker.worker.children import Done
+from quorker_core.errors import QuorkerError
+from quorker_core.jobs.commands import catalogue as c
+from quorker_core.jobs.queries.blockers import job_blockers
+from quorker_core.jobs.records.jobs import Job
+from quorker_core.jobs.records.lifecycle import ENQUEUED, SCHEDULED
+from quorker_core.jobs.schedules.commands import SLOT_HEADER
+from quorker_core.jobs.store import JobStore
+from quorker_core.packing import Decoded
+from quorker_sim.cases.case import Fault, Op, OpKind
+from quorker_sim.cases.deployments.faults import RETRIES_AWAITED_MS, planned_ns
+from quorker_sim.cases.deployments.task_calls import AppRefused
+from quorker_sim.cluster.oracles.job_checks import Order
+from quorker_sim.real.commands import PATIENCE_MS, CommandWorkload, RealClient
+from quorker_sim.real.deployment import Deployment
+from quorker_sim.real.devices import Process
+from quorker_sim.real.forecast.declarations import RESTART_SECONDS, Declarations, WorkerCrash
+from quorker_sim.real.worker import RESULT, TaskRunner
+from quorker_sim.stories.events import Note, Trait
+from quorker_sim.world.text import fill, job_id
+from quorker_sim.world.units import MS
+from quorker_transport.client.client import Client
+from quorker_transport.member.node import Node
+
+CRASH: Final = Trait.EXIT | Trait.DEATH
+
+
+class ScenarioRunner(TaskRunner):
+    """Lets each attempt take its time, and then end as the file says."""
+
+    workload: ScenarioWorkload
+
+    @property
+    def app(self) -> App:
+        return self.workload.declarations.app
+
+    @property
+    def queues(self) -> tuple[str, ...]:
+        return self.app.task_queues
+
+    @asynccontextmanager
+    async def working(self, tasks: trio.Nursery) -> AsyncGenerator[None]:
+        async with super().working(tasks):
+            if self.app.declared and not self.process.site.is_calm:
+                tasks.start_soon(self._declare)
+            yield
+
+    async def _declare(self) -> None:
+        await self.workload.clocks_are_set.wait()
+        async with declaring(self.app, self._connection):
+            await self.workload.story_has_ended.wait()
+
+    async def run(self, task: RegisteredTask, job: GrantedJob, run: PrefetchRun | None, /) -> Done | Failure:
+        process = self.process
+        grant = job.grant
+        declarations = self.workload.declarations
+        work_ms, fault = 0, None
+        if not process.site.is_calm:
+            work_ms, fault = declarations.plan_of(grant, self.workload.faults_of(process.name))
+        async with self.attempt(grant):
+            seconds = self.work_seconds(work_ms / 1000)
+            self._recorder.on_work(grant.token, round(seconds * 1000 * MS))
+            await trio.sleep(seconds)
+            try:
+                failure = (
+                    declarations.failure_by(fault, grant) if fault and not process.site.is_calm else None
+                )
+            except WorkerCrash:
+                await self.workload.crash(process, grant.job_id)
+        if failure is not None:
+            return failure
+        self._checks.returned.add(grant.job_id)
+        return Done(RESULT)
+
+
+class ScenarioClient(RealClient):
+    """Makes the job of each `enqueue` as its task does."""
+
+    runner = ScenarioRunner
+    holder: ScenarioRunner
+
+    def enqueue(self, op: Op) -> Order:
+        if op.kind is not OpKind.ENQUEUE:
+            return super().enqueue(op)
+        self._ordered += 1
+        name = f"job {self.id}.{self.incarnation}.{self._ordered}"
+        job, seconds = self.holder.workload.declarations.new_job(op, name)
+        order = Order(shared=bool(job.unique_key), brief=bool(job.retention_ms), work_ms=op.work_ms)
+        self.oracles.orders[name.encode()] = order
+
+        def on_answer(value: Decoded, error: QuorkerError | None) -> None:
+            self.on_enqueued((order,), value[0] if job.unique_key and value else value, error)
+
+        kind = c.EnqueueUnique if job.unique_key else c.EnqueueJobs
+        self.submit(kind((job,)), round(seconds * 1000), on_answer)
+        return order
+
+
+class ScenarioWorkload(CommandWorkload):
+    """Holds what the clients of a deployment share. `task_faults` has the faults of tasks that
+    last, each with its workers. `refusal` is why the App has ended the run."""
+
+    def __init__(self, deployment: Deployment, declarations: Declarations) -> None:
+        super().__init__(deployment)
+        self.declarations = declarations
+        self.clocks_are_set = trio.Event()
+        self.story_has_ended = trio.Event()
+        self.task_faults: list[tuple[Fault, list[str]]] = []
+        self.crashed: set[Process] = set()  # by a job
+        self.refusal: AppRefused | None = None
+        self._deployment = deployment
+        self._site = deployment.site
+        self._planned_ms = planned_ns(self._case) // MS
+
+    def new_client(self, number: int, process: Process, cluster: Client | Node) -> RealClient:
+        client = ScenarioClient(number, process, cluster, self._checks)
+        client.holder.workload = self
+        return client
+
+    def perform(self, op: Op) -> None:
+        try:
+            super().perform(op)
+        except AppRefused as refusal:
+            self.refusal = refusal
+            self._site.end()
+
+    def faults_of(self, name: str) -> list[Fault]:
+        return [fault for fault, names in self.task_faults if name in names]
+
+    async def crash(self, process: Process, job: str) -> None:
+        """End the process that runs a job, and with it the caller."""
+        if not process.is_dead:
+            self.crashed.add(process)
+            process.restart_seconds = RESTART_SECONDS
+            process.kill(Note(fill("is crashed by {}", job_id(job)), CRASH))
+        await trio.sleep_forever()
+
+    # ------------------------------------------------------------------ the end
+
+    def is_beyond_story(self, job: Job) -> bool:
+        """Return whether the story does not wait for a job: that of a slot after the last line, or
+        one whose retry is far away. Otherwise many stories would never end."""
+        last_wt = (
+            self._deployment.computers["n1"].clock.epoch_ms + self._site.origin_ns // MS + self._planned_ms
+        )
+        slot = dict(job.spec.headers).get(SLOT_HEADER)
+        if slot is not None and int(slot) > last_wt:
+            return True
+        return job.state == SCHEDULED and job.failures > 0 and job.due_wt > last_wt + RETRIES_AWAITED_MS
+
+    def unfinished(self, store: JobStore) -> dict[str, str]:
+        left_out = (
+            () if self._site.is_calm else {job.id for job in store.jobs.values() if self.is_beyond_story(job)}
+        )
+        return self._checks.jobs.unfinished(store, self.declarations.app.task_queues, left_out)
+
+    def waits_for_rate(self, store: JobStore) -> list[str]:
+        """Return the unfinished jobs that a rate limit holds back."""
+        limited = (each for each, state in self.unfinished(store).items() if state == ENQUEUED)
+        limited = (each for each in limited if (start := store.jobs[each].spec.start) and start.rate)
+        return [
+            each for each in limited if any(row.code == "rate" for row in job_blockers(store, each) or ())
+        ]
+
+    def latest_wt(self) -> int:
+        """The final checks set the clocks ahead only when no schedule would fire for that."""
+        store = self._deployment.log.store
+        if self._site.is_calm and store.recurring:
+            return 0
+        return max([super().latest_wt(), *(store.jobs[each].due_wt for each in self.unfinished(store))])
+
+    def missing(self, store: JobStore) -> str:
+        """Also delete the jobs behind a rate limit, which no clock can hasten."""
+        if (missing := super().missing(store)) and not self._owed_to_clients():
+            for each in self.waits_for_rate(store):
+                self.clients[1].submit(c.DeleteJob(each), PATIENCE_MS)
+        return missing

@@ -37,7 +37,8 @@ def breach_label(oracle: str) -> str:
 def breach_words(report: RunReport) -> str:
     """Return the words that complete "this run". A user's simulation has its own oracles."""
     if (violation := report.violation) is None:
-        return "keeps every guarantee"
+        labels = dict.fromkeys(breach_label(each.violation.oracle) for each in report.lessons)
+        return f"{' and '.join(labels)}, as expected" if labels else "keeps every guarantee"
     if report.case.simulation:
         return f"breaks {violation}"
     return f"{breach_label(violation.oracle)}: {violation.detail}"

@@ -75,7 +75,8 @@ class FaultRule:
 
 
 K = FaultKind
-EVERYWHERE: Final = ~On(0)
+NOWHERE: Final = On(0)  # Only a deployment has such a fault, and `deployments.vocabulary` describes it.
+EVERYWHERE: Final = ~NOWHERE
 RULES: Final[Mapping[FaultKind, FaultRule]] = {
     K.CRASH: FaultRule(
         "the process dies, and starts again after `for`",
@@ -529,9 +530,14 @@ RULES: Final[Mapping[FaultKind, FaultRule]] = {
         lasts=False,
         members=2,
     ),
-    K.FAILING_TASK: FaultRule("a task fails", "a task fails for {time}", on=On(0), unit=MILLISECONDS),
-    K.CRASHING_TASK: FaultRule("a task crashes", "a task crashes for {time}", on=On(0), unit=MILLISECONDS),
+    K.FAILING_TASK: FaultRule("a task fails", "a task fails for {time}", on=NOWHERE, unit=MILLISECONDS),
+    K.CRASHING_TASK: FaultRule("a task crashes", "a task crashes for {time}", on=NOWHERE, unit=MILLISECONDS),
+    K.LOSSY_LINK: FaultRule("only in a file with [cluster]", "", on=NOWHERE, unit=FRACTION),
+    K.ADD_WORKER: FaultRule("only in a file with [cluster]", "", on=NOWHERE),
 }
+
+
+KINDS: Final = tuple(kind for kind in FaultKind if RULES[kind].on)  # those of files without `[cluster]`
 
 
 def rule_of(kind: FaultKind) -> FaultRule:
@@ -547,11 +553,11 @@ OTHER_NAMES: Final = {
 
 def advice_on_kind(name: object) -> str:
     """Return the end of an error about an unknown kind: the nearest kinds, or else all kinds."""
-    known = {**{kind.value: (kind,) for kind in RULES}, **OTHER_NAMES}
+    known = {**{kind.value: (kind,) for kind in KINDS}, **OTHER_NAMES}
     close = get_close_matches(str(name).lower(), known, cutoff=0.66)
     if nearest := dict.fromkeys(kind.value for each in close for kind in known[each]):
         return f"did you mean {' or '.join(map(repr, nearest))}? `quorker sim keys --all` lists all kinds"
-    return f"one of: {', '.join(FaultKind)}"
+    return f"one of: {', '.join(KINDS)}"
 
 
 def kinds_on(runs: On) -> tuple[FaultKind, ...]:

@@ -23,7 +23,7 @@ from quorker_sim.cases.deployments.vocabulary import (
     Key,
     Word,
 )
-from quorker_sim.cases.fault_table import rule_of
+from quorker_sim.cases.fault_table import KINDS, rule_of
 from quorker_sim.cases.scenario import Heading
 from quorker_sim.cases.units import WHOLE, Unit
 
@@ -151,7 +151,7 @@ def _default(slot: FieldSpec) -> str:
 
 def _rows_of_words(words: type[Enum]) -> Iterator[tuple[str, ...]]:
     comments = dict(_COMMENT.findall(inspect.getsource(words)))
-    for word in words:
+    for word in KINDS if words is FaultKind else words:
         meaning = rule_of(word).effect if isinstance(word, FaultKind) else comments.get(word.name, "")
         yield str(word.value), _keys_of(word), meaning
 

@@ -14,8 +14,10 @@ from dataclasses import is_dataclass
 from typing import Any, Final, cast
 
 from quorker_core.errors import InvalidInput
-from quorker_sim.cases.case import Fault, FaultKind, Op, OpKind
+from quorker_sim.cases.case import Case, Fault, FaultKind, Op, OpKind
 from quorker_sim.cases.data import slots_of
+from quorker_sim.cases.deployments.faults import OF_RATES
+from quorker_sim.cases.deployments.safeguards import DRIFT_MAX_PPM
 from quorker_sim.cases.fault_table import On, kinds_on
 from quorker_sim.cases.scenario import Heading, Scenario, Seeds
 
@@ -114,8 +116,8 @@ def obstacles(scenario: Scenario) -> dict[str, str]:
     case = scenario.case
     if case.simulation:  # Its other keys belong to that simulation.
         return {"the key simulation": REASONS["simulation"]}
-    if case.deployment:  # Real processes have all its words.
-        return {}
+    if case.deployment:
+        return dict(_of_deployment(case))
     if case.timing:  # A file with [cluster] has other words for all its parts.
         return {"the key timing": REASONS["timing"]}
     possible = {*FAULTS, *OPS, *HONOURED, *LEFT_OUT}
@@ -125,6 +127,21 @@ def obstacles(scenario: Scenario) -> dict[str, str]:
     keys = [key for key in keys_of(scenario) if key not in possible and not key.startswith(of_these)]
     parts: dict[str, Sequence[str]] = {"fault": faults, "operation": ops, "key": keys}
     return {f"the {what} {name}": REASONS.get(name, NOT_BUILT) for what in parts for name in parts[what]}
+
+
+def _of_deployment(case: Case) -> Iterator[tuple[str, str]]:
+    if case.deployment and case.deployment.without:
+        yield "the key without", "production code has no switch for its safeguards"
+    for fault in case.plan:
+        if fault.kind is F.LOSSY_LINK:
+            yield "the fault lossy-link", "the proxies between the processes see TCP's bytes, and no packets"
+        elif fault.kind in OF_RATES and abs(fault.amount) > DRIFT_MAX_PPM:
+            yield (
+                "a rate beyond 0.9 to 1.1",
+                "the runner cannot tell the expected breach from a fault of quorker",
+            )
+        elif fault.kind is F.POWER_CUT and fault.amount:
+            yield "the key torn", "the kernel keeps all that a killed process has written"
 
 
 def require_possible(scenario: Scenario) -> None:

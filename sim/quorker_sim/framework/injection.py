@@ -12,7 +12,7 @@ from quorker_core.errors import InvalidInput
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs
 from quorker_sim.cases.data import Table, as_toml, from_table
 from quorker_sim.cases.doubts import doubts_of_amount
-from quorker_sim.cases.fault_table import OF_CLIENTS, OF_SIDES, advice_on_kind, rule_of
+from quorker_sim.cases.fault_table import KINDS, OF_CLIENTS, OF_SIDES, advice_on_kind, rule_of
 from quorker_sim.cases.limits import check_fault
 from quorker_sim.cases.units import FRACTION, BadValue, duration_ns
 from quorker_sim.framework.evidence import Demands
@@ -24,7 +24,7 @@ Duration: TypeAlias = float | str | timedelta
 
 def fault_kind(name: str) -> FaultKind:
     """Return the built-in fault of this name, or raise `InvalidInput`."""
-    if name not in list(FaultKind):
+    if name not in KINDS:
         raise InvalidInput(f"{name!r} is not a built-in fault; {advice_on_kind(name)}")
     return FaultKind(name)
 

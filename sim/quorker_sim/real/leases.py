@@ -78,7 +78,10 @@ class LeaseChecks:
         self._check_passed_locks(store, outcome)
         self._follow_ends(store, outcome)
         self.situations.on_applied(store, outcome)
-        self.beliefs.check()
+        try:
+            self.beliefs.check()
+        except Violation as violation:  # If it is a lesson, the other checks of this entry go on.
+            self._site.fail(violation)
         self._check_overdue(store)
         if self.holders:
             self._local_deadlines.on_applied(store, outcome)

@@ -8,16 +8,22 @@ Until then the process is frozen, what it has sent since the sync is held back, 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TypeVar
+from contextlib import suppress
+from typing import Final, TypeVar
 
 import trio
 
+from quorker_core.disk.identity import IDENT, decode_identity
+from quorker_core.errors import CorruptionError
 from quorker_sim.cases.real_stack import blocking_sync_ns
+from quorker_sim.cluster.disks.crash_states import Image
 from quorker_sim.real.devices import Computer, Process, Site
 from quorker_sim.stories.events import EventKind, Note
+from quorker_sim.stories.facts import sectors_of_log
 from quorker_transport.machine import REAL, running_on
 
 T = TypeVar("T")
+TEARS_MAX: Final = 32  # the states after a crash among which a torn one is chosen
 
 
 class MemberProcess(Process):
@@ -29,6 +35,7 @@ class MemberProcess(Process):
         self.guest: Process | None = None  # runs a user's App in this process
         self._is_beside_loop = False
         self._synced_at = 0.0
+        self.must_tear = False  # whether a crash tears the write that is not synced yet
 
     @property
     def has_slow_disk(self) -> bool:
@@ -45,6 +52,26 @@ class MemberProcess(Process):
         super().kill(how)
         if self.guest is not None:
             self.guest.kill(how)
+
+    def has_large_write(self) -> bool:
+        """Return whether a crash could tear a write to the log now."""
+        return len(sectors_of_log(self.files.unsynced(), self.files.image())[0]) > 1
+
+    def _image_after_crash(self) -> Image:
+        image = super()._image_after_crash()
+        story = self.site.trace.story
+        if not (self.must_tear or story) or self.site.is_over:
+            return image
+        unsynced = self.files.unsynced()
+        if self.must_tear:
+            images = self.files.crash_images(TEARS_MAX, self.draw.getrandbits(32))
+            torn = [each for each in images if all(sectors_of_log(unsynced, each))]
+            image = self.draw.choice(torn or [image])
+        if story is not None and all(sectors_of_log(unsynced, image)):
+            with suppress(CorruptionError):
+                identity = decode_identity(image.get(IDENT) or b"", IDENT)
+                story.facts.on_disk_crashed(int(self.name[1:]), identity.dir_uuid, unsynced, image)
+        return image
 
     def perf_counter(self) -> float:
         return max(self.site.seconds(), self._synced_at)
@@ -66,6 +93,9 @@ class MemberProcess(Process):
 
     def _before_file_call(self, operation: str, path: str) -> None:
         super()._before_file_call(operation, path)
+        if operation == "fdatasync" and not self.is_dead:
+            for act in self.site.before_sync:
+                act(self)
         if operation == "fdatasync" and self.has_slow_disk and not self.is_dead:
             self.slow_syncs += 1
             if not (self._is_in_thread or self._is_beside_loop):

@@ -171,6 +171,7 @@ def report_of_real(cluster: RealStack) -> RunReport:
         committed=committed,
         sometimes=sometimes,
         missed=_missed(case, site.begun, sometimes),
+        lessons=tuple(site.lessons.found.values()),
         unchecked=dict(sorted(site.unchecked.items())),
     )
 

@@ -26,7 +26,7 @@ from quorker_sim.cases.scenario import dump, load, parse, shipped
 from quorker_sim.experiments.playground.page import PlaygroundPage
 
 ZONES = {"zones": ["a", "b", "b"], "workers": 2}
-NEEDED = {"delay": "10ms", "by": "-3s", "member": 2}
+NEEDED = {"delay": "10ms", "by": "-3s", "member": 2, "rate": 0.95, "share": 0.2}
 
 
 def file(*lines, **cluster):
@@ -55,7 +55,67 @@ def test_each_word_is_read_and_saved_and_runs_on_real_processes(word):
     scenario = parse(file({"kind": word, **{key: NEEDED[key] for key in keys if key in NEEDED}}, **ZONES))
     assert scenario.case.plan or scenario.case.ops
     assert parse(dump(scenario)).case == scenario.case
-    assert (obstacles(scenario), left_out(scenario)) == ({}, [])
+    refused = ["the fault lossy-link"] if word == "lossy-link" else []
+    assert ([*obstacles(scenario)], left_out(scenario)) == (refused, [])
+
+
+@pytest.mark.parametrize(
+    ("scenario", "part"),
+    [
+        (file(without=["fsync"]), "the key without"),
+        (file({"kind": "power-cut", "torn": True}), "the key torn"),
+        (file({"kind": "clock-rate", "worker": 1, "rate": 0.8}), "a rate beyond 0.9 to 1.1"),
+    ],
+)
+def test_real_processes_refuse_what_only_the_simulator_can_do(scenario, part):
+    assert [*obstacles(parse(scenario))] == [part]
+    assert parse(dump(parse(scenario))).case == parse(scenario).case
+
+
+@pytest.mark.parametrize(
+    ("scenario", "problem"),
+    [
+        (file(without="fsync"), "without: 'fsync' must be a list with some of: pre-vote"),
+        (file(without=["prevote"]), "unknown word 'prevote'; did you mean 'pre-vote'"),
+        (file({"kind": "clock-rate", "member": 1, "rate": "20%"}), "'20%' must be a number from 0.5 to 2"),
+        (file({"kind": "clock-rate", "member": 1, "rate": 1}), "rate: 1 would change no clock"),
+        (file({"kind": "lossy-link", "member": 1, "share": 30}), "30 must be a number from 0.001 to 0.5"),
+        (file({"kind": "power-cut", "worker": 1, "torn": True}), "only members have a log"),
+        (file({"kind": "damaged-disk", "worker": 1}), "strikes only members"),
+        (
+            file({"kind": "damaged-disk", "member": 1}, {"kind": "lost-disk", "member": 2}),
+            "one member in a file",
+        ),
+        (file({"kind": "add-worker"}, embedded=True), "leave `embedded` out"),
+        (file({"kind": "add-worker"}, workers=15), "would add worker 16"),
+    ],
+)
+def test_bad_use_of_a_word_for_teaching_is_refused(scenario, problem):
+    with pytest.raises(InvalidInput, match=problem):
+        parse(scenario)
+
+
+def test_added_worker_gets_the_next_number_and_its_zone_and_the_client_stays_last():
+    added, cut = {"kind": "add-worker", "zone": "b"}, {"kind": "partition", "zone": "b"}
+    case = case_of(added, cut, {"kind": "write"}, zones=["a", "b", "b"])
+    assert [fault.group for fault in case.plan] == [("c2",), ("n2", "n3", "c2")]
+    assert case.ops[0].node == 3
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        {"kind": "kill", "target": "leader"},
+        {"kind": "lossy-link", "share": 0.1},
+        {"kind": "deaf", "member": 1},
+        {"kind": "enqueue", "work": "1s"},
+        {"kind": "write"},
+    ],
+)
+def test_file_that_lacks_the_table_but_uses_its_words_is_told_to_add_it(line):
+    lines = {key: value for key, value in file(line).items() if key != "cluster"}
+    with pytest.raises(InvalidInput, match=r"add a line `\[cluster\]`"):
+        parse(lines)
 
 
 @pytest.mark.parametrize(("kind", "word"), WORDS_FOR_KINDS.items())

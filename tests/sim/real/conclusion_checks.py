@@ -86,7 +86,8 @@ def of_ending(file, result, end):
     if NO_MAJORITY in end.words and commits_after(result, end.at_ms):
         yield f"the members still commit after “{end.words}”"
     if not re.search(
-        f"{NO_MAJORITY}|, and (no|it is cut off)|with (slow links|a slow disk|a full disk)", end.words
+        f"{NO_MAJORITY}|, and (no|it is cut off)|after that breach|with (slow links|lossy links|a slow disk|a full disk)",
+        end.words,
     ):
         yield f"“{end.words}” names no cause"
 

@@ -6,6 +6,7 @@ depends only on its number, so that a campaign can name it.
 """
 
 from quorker_core.version import VERSION
+from quorker_sim.cases.deployments.safeguards import SAFEGUARDS
 from quorker_sim.cases.deployments.vocabulary import CHANGES, FAULTS, OPS
 from quorker_sim.world.randomness import Stream
 
@@ -18,9 +19,17 @@ SETTINGS = {
     "lease": ("5s", "6s", "30s", "2m"),
     "shutdown_timeout": ("1s", "2s"),
     "max_lost": (1, 2),
+    "without": tuple([name] for name in SAFEGUARDS),
 }
 ROUND_TRIPS = ("10ms", "80ms", "450ms", "1200ms")
-AMOUNTS = {"delay": ("20ms", "150ms", "700ms", "3s"), "by": ("-30s", "3s", "10m")}
+AMOUNTS = {
+    "delay": ("20ms", "150ms", "700ms", "3s"),
+    "by": ("-30s", "3s", "10m"),
+    "rate": (0.5, 0.75, 0.9, 1.1, 1.4, 2),
+    "share": (0.02, 0.2, 0.5),
+    "torn": (False, True),
+}
+OF_DATA = ("lost-disk", "damaged-disk")
 COMMON = ("kill", "sigterm", "partition", "partition", "partition", "replace-member")
 OPTIONS_OF_CALLS = {
     "work": ("1s", "4s", "8s", "15s"),
@@ -62,11 +71,17 @@ class Drawing:
         times_ms = sorted(
             self.pick(range(1000, 1000 * LAST_SECOND, 500)) for _ in range(self.pick((1, 2, 3, 4)))
         )
+        plan = [{"at": f"{at_ms}ms", **self.line()} for at_ms in times_ms]
+        bursts = [
+            {"at": line["at"], "kind": "write", "every": "0s", "times": 40}
+            for line in plan
+            if line.get("torn")
+        ]
         return {
             "found": {"version": VERSION},  # It is not handwritten, so a fault may miss without a warning.
             "cluster": cluster,
-            "plan": [{"at": f"{at_ms}ms", **self.line()} for at_ms in times_ms],
-            "ops": [*self.ops()],
+            "plan": plan,
+            "ops": [*self.ops(), *bursts],
         }
 
     def cluster(self):
@@ -90,7 +105,9 @@ class Drawing:
     def line(self):
         words = [*FAULTS, *CHANGES, *COMMON]
         if not self.may_lose_disk:
-            words.remove("lost-disk")
+            words = [word for word in words if word not in OF_DATA]
+        if self.is_embedded:
+            words.remove("add-worker")
         if len(self.members) == 1:
             words = [
                 word for word in words if word not in ("deaf", "mute", "remove-member", "replace-member")
@@ -104,6 +121,9 @@ class Drawing:
 
     def change(self, word):
         keys = {}
+        if word == "add-worker":
+            self.workers = range(1, len(self.workers) + 2)
+            return {"zone": self.pick(self.zones)} if self.zones else {}
         if word != "add-member":
             keys["member"] = self.pick(self.members)
             self.members.remove(keys["member"])
@@ -122,13 +142,15 @@ class Drawing:
             keys["from"] = self.pick(self.other_sides(keys))
         if not self.is_one_in(2):
             keys["for"] = self.pick(("1s", "3s", "14s"))
-        if word == "lost-disk":
+        if keys.get("torn") and ("worker" in keys or keys.get("target") in ("holder", "workers")):
+            del keys["torn"]
+        if word in OF_DATA:
             self.may_lose_disk = False
         return keys
 
     def target(self, word):
         targets = [{"target": "leader"}, {"member": self.pick(self.members)}, {"target": "follower"}]
-        if word == "lost-disk":
+        if word in OF_DATA:
             return self.pick(targets)
         if len(self.members) > 2:
             targets.append({"member": self.members[-2:]})

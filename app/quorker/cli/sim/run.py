@@ -42,9 +42,10 @@ from quorker.cli.values import check_range, option
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_sim.cases.arguments import ArgumentKind, require_kind
 from quorker_sim.cases.blame import breach_words
-from quorker_sim.cases.case import Case, FaultKind, OpKind, Point
+from quorker_sim.cases.case import Case, OpKind, Point
 from quorker_sim.cases.doubts import doubts_of_forecast
 from quorker_sim.cases.expansion import PROFILES
+from quorker_sim.cases.fault_table import KINDS
 from quorker_sim.cases.keys import NOTES, Section, deployment_sections, sections
 from quorker_sim.cases.limits import check_case, checked_seed
 from quorker_sim.cases.nearby import SCHEDULES
@@ -287,7 +288,7 @@ def ls(
                 name: {"runs": not found, "obstacles": found} for name, found in hindered.items()
             },
             "profiles": {name: asdict(profile) for name, profile in PROFILES.items()},
-            "faults": list(map(str, FaultKind)),
+            "faults": list(map(str, KINDS)),
             "operations": list(map(str, OpKind)),
             "points": list(map(str, Point)),
             "oracles": ORACLES,
@@ -313,7 +314,7 @@ def ls(
     print_table(("ORACLE", "CHECKS"), [(plain_name(name), checks) for name, checks in ORACLES.items()])
     print()
     print(f"profiles:   {', '.join(PROFILES)}")
-    print(f"faults:     {', '.join(FaultKind)}")
+    print(f"faults:     {', '.join(KINDS)}")
     print(f"operations: {', '.join(OpKind)}")
     print(f"points:     {', '.join(Point)}")
     print()

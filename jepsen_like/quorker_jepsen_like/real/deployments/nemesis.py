@@ -15,6 +15,7 @@ from quorker.demo.ledger import Execution
 from quorker_core.errors import OperationError, Rejected
 from quorker_core.member.changes import Action, MemberChange
 from quorker_jepsen_like.real.deployments.cluster import DeploymentCluster
+from quorker_jepsen_like.real.disks import DataDirectory
 from quorker_jepsen_like.real.workers import job_holder
 from quorker_jepsen_like.report import NO_EFFECT, Injected
 from quorker_jepsen_like.waiting import poll
@@ -30,7 +31,9 @@ from quorker_sim.cases.deployments.faults import (
 )
 from quorker_sim.cases.deployments.vocabulary import WORDS
 from quorker_sim.cases.real_stack import OF_MEMBERSHIP
+from quorker_sim.cluster.faults.damage import LOG, rot
 from quorker_sim.real.operator import POLL_SECONDS, TEMPORARY
+from quorker_sim.world.randomness import mix
 from quorker_sim.world.units import SECOND
 from quorker_transport.client.client import open_client
 
@@ -52,7 +55,8 @@ class DeploymentNemesis:
         self._case = cluster.case
         self._holds = holds
         self._of_disks: list[tuple[str, Fault]] = []  # the faults of disks that last now
-        self._joined = {f"n{node}": trio.Event() for node in cluster.case.nodes[cluster.case.voters :]}
+        self._drifts = Counter[str]()  # for each process, the faults of its clock rate that last now
+        self._joined = {name: trio.Event() for name in cluster.case.process_names}
 
     def _record(self, word: str, names: Sequence[str], *, is_missed: bool) -> list[Injected]:
         (self.missed if is_missed else self.struck)[word] += 1
@@ -76,6 +80,10 @@ class DeploymentNemesis:
     async def strike(self, fault: Fault, began: float) -> None:
         """Perform a fault. It also ends when this task is cancelled."""
         due = began + fault.at_ns / SECOND
+        if fault.kind is K.ADD_WORKER:
+            await trio.sleep_until(due)
+            await self._add_worker(fault.group[0])
+            return
         end = due + fault.for_ns / SECOND
         struck = await self._targets(fault, due)
         is_optional = has_other_targets(fault, self._case, self._cluster.exists)
@@ -90,6 +98,12 @@ class DeploymentNemesis:
             undo.callback(_end, entries)
             await self._begin(fault, struck, undo)
             await trio.sleep_until(end if struck else -math.inf)
+
+    async def _add_worker(self, name: str) -> None:
+        self._cluster.not_added.discard(name)
+        _end(self._record("add-worker", [name], is_missed=False))
+        await self._cluster.start_process(name)
+        self._joined[name].set()
 
     def _future_members(self, fault: Fault) -> list[str]:
         return [name for name in later_members(fault, self._case) if not self._joined[name].is_set()]
@@ -146,6 +160,13 @@ class DeploymentNemesis:
                 await cluster.kill_process(name)
                 shutil.rmtree(cluster.data_path(int(name[1:])))
                 cluster.forgetful.add(int(name[1:]))
+            case K.FILE_ROT:
+                await cluster.kill_process(name)
+                rot(DataDirectory(cluster.data_path(int(name[1:]))), mix(self._case.seed), LOG)
+            case K.CLOCK_RATE | K.CLIENT_CLOCK_RATE:
+                self._drifts[name] += 1
+                cluster.controls_of(name).set_rate(fault.amount)
+                undo.callback(self._end_drift, name)
             case K.PAUSE | K.CLIENT_PAUSE:
                 undo.enter_context(cluster.frozen(name))
             case K.CLOCK_WRONG_FOR_GOOD:
@@ -160,6 +181,11 @@ class DeploymentNemesis:
                 undo.callback(self._of_disks.remove, (name, fault))
             case _:
                 pass  # It strikes only links.
+
+    def _end_drift(self, name: str) -> None:
+        self._drifts[name] -= 1
+        if not self._drifts[name]:
+            self._cluster.controls_of(name).set_rate(0)
 
     def _release(self, name: str) -> None:
         self._cluster.held_down[name] -= 1

@@ -21,7 +21,9 @@ from quorker_sim.cases.case import (
     RaftKnobs,
     RoundTrip,
     TaskWork,
+    with_jobs,
 )
+from quorker_sim.cases.deployments.safeguards import SAFEGUARDS
 from quorker_sim.cases.deployments.values import Values, table_at
 from quorker_sim.cases.deployments.vocabulary import CLUSTER, Key
 from quorker_sim.cases.units import is_list
@@ -64,7 +66,9 @@ class ClusterTable:
     def _knobs(self, members: int) -> DeploymentKnobs:
         values = self._values
         knobs = DeploymentKnobs(
-            values.number("leader", 1, members), until_ms=values.ms("until", 1) if "until" in values else 0
+            values.number("leader", 1, members),
+            without=values.words("without", SAFEGUARDS),
+            until_ms=values.ms("until", 1) if "until" in values else 0,
         )
         if "app" not in values:
             for key in (each for each in ("work", "clock") if each in values):
@@ -88,6 +92,18 @@ class ClusterTable:
             "clock",
             f'must be a time with a zone in the years {YEARS[0]} to {YEARS[-1]}, such as "2030-01-01T08:59:50Z"',
         )
+
+    def add_worker(self, line: Values, zone: str | None) -> str:
+        """Return the name of one more worker. The client keeps the last number."""
+        if self._values.flag("embedded"):
+            line.refuse("kind", "needs workers with processes of their own; leave `embedded` out")
+        if len(self.workers) == WORKERS_MAX:
+            line.refuse("kind", f"would add worker {WORKERS_MAX + 1}, and a file may have {WORKERS_MAX}")
+        self.case = with_jobs(self.case, clients=len(self.workers) + 2)
+        *self.workers, self.client = self.case.hosts_of_clients
+        if zone:
+            self.zones |= {self.client: self.zones[self.workers[-1]], self.workers[-1]: zone}
+        return self.workers[-1]
 
     def _election_ms(self, profile: Profile) -> int:
         if "election_timeout" not in self._values:

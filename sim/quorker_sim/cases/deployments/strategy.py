@@ -23,7 +23,7 @@ def deployments(draw: st.DrawFn, faults_max: int = 2) -> File:
     No job ends just when a fault begins, so real processes should come to the same conclusions.
     """
     cluster = draw(_clusters())
-    words = [word for word in (*FAULTS, *CHANGES) if cluster["members"] > 1 or word in _OF_ONE_MEMBER]
+    words = [word for word in _WORDS if cluster["members"] > 1 or word in _OF_ONE_MEMBER]
     words += ["kill", "kill", "sigterm", "sigterm"]  # These are the most common.
     chosen = draw(st.lists(st.sampled_from(words), min_size=min(1, faults_max), max_size=faults_max))
     # A file may lose one disk, and a change names a member that still exists.
@@ -46,6 +46,9 @@ def deployments(draw: st.DrawFn, faults_max: int = 2) -> File:
     }
 
 
+_LEFT_OUT: Final = ("lossy-link", "damaged-disk", "clock-rate", "add-worker", "failing-task", "crashing-task")
+"""Real processes refuse a lossy link. The other words need an App, or are rare in small files."""
+_WORDS: Final = [word for word in (*FAULTS, *CHANGES) if word not in _LEFT_OUT]
 _ONCE: Final = {"lost-disk", *CHANGES}
 _OF_ONE_MEMBER: Final = FAULTS.keys() - {"deaf", "mute", "lost-disk"} | {"add-member"}
 
@@ -93,7 +96,7 @@ def _line(draw: st.DrawFn, word: str, cluster: File) -> File:
     line |= {
         key: draw(st.sampled_from(AMOUNTS[key]))
         for key in fault.keys
-        if key != "from" or cluster["members"] > 1
+        if key in AMOUNTS and (key != "from" or cluster["members"] > 1)
     }
     seconds = draw(st.sampled_from((1, 3, 14, None)))
     return line | ({"for": f"{seconds}s"} if seconds else {})

@@ -11,6 +11,7 @@ from quorker_sim.cases.case import HOUR_NS
 from quorker_sim.cases.data import Table
 from quorker_sim.cases.deployments.vocabulary import Key
 from quorker_sim.cases.units import MILLISECONDS, BadValue, duration_ns, duration_text, is_list
+from quorker_sim.world.randomness import MILLION
 from quorker_sim.world.units import MS
 
 NAME_CHARS_MAX: Final = 40
@@ -66,6 +67,21 @@ class Values:
                 key, f"must name {what} from 1 to {len(known)}" if known else f"names no {what} that exist"
             )
         return sorted(set(cast("list[int]", items)))
+
+    def ppm(self, key: str, low: float, high: float) -> int:
+        """Return a number with a fraction, in millionths."""
+        value = self[key]
+        if not isinstance(value, int | float) or isinstance(value, bool) or not low <= value <= high:
+            self.refuse(key, f"must be a number from {low:g} to {high:g}")
+        return round(value * MILLION)
+
+    def words(self, key: str, known: Collection[str]) -> tuple[str, ...]:
+        if not is_list(value := self[key]):
+            self.refuse(key, f"must be a list with some of: {', '.join(known)}")
+        for word in value:
+            if not isinstance(word, str) or word not in known:
+                self.refuse(key, f"has the unknown word {word!r}; {advice(word, known)}")
+        return tuple(word for word in known if word in value)
 
     def flag(self, key: str) -> bool:
         if not isinstance(value := self[key], bool):

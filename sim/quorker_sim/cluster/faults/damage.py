@@ -238,9 +238,9 @@ class FilesAtRest(Protocol):
 # Each function returns a description of the damage that it did, or "".
 
 
-def rot(fs: FilesAtRest, word: int) -> str:
+def rot(fs: FilesAtRest, word: int, folder: str = "") -> str:
     """Flip one bit in data that is proven to be durable."""
-    sizes = proven(fs)
+    sizes = proven(fs, folder)
     if not sizes:
         return ""
     path = _pick(sizes, word)

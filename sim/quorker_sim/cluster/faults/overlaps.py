@@ -8,6 +8,7 @@ from functools import partial
 from typing import Final
 
 from quorker_sim.cases.case import Case, FaultKind
+from quorker_sim.cases.deployments.faults import OF_RATES
 from quorker_sim.cases.doubts import OF_SWITCHES
 
 K = FaultKind
@@ -30,8 +31,10 @@ class Overlaps:
 
     def __init__(self, case: Case) -> None:
         self._kinds: Container[FaultKind] = ()
-        if case.simulation or case.deployment:
+        if case.simulation:
             self._kinds = ON_REAL_STACK if case.real else OF_SWITCHES
+        if case.deployment:
+            self._kinds = ON_REAL_STACK | {*OF_RATES}
         self._open = Counter[object]()
         self._held: dict[object, list[Callable[[], None]]] = {}
 

@@ -102,7 +102,10 @@ class Beliefs:
             )
         self._begun.add(token)
         others = self._held.setdefault(what, {})
-        for other in others.values():
+        earlier = [*others.values()]
+        others[token] = Belief(holder, token, self._world.run_ns(), may_overlap)
+        self._tell(EventKind.HOLD, "holds {} with {}", what, others[token])
+        for other in earlier:
             if any(each.paused or each.waking for each in (other.holder, holder)):
                 self._world.note("overlap with a frozen holder")
             elif other.token != token and not (may_overlap or other.may_overlap):
@@ -112,8 +115,6 @@ class Beliefs:
                     f"but c{other.holder.id} has held it with token {other.token} since {format_instant(other.since_ns)} and has not stopped",
                     token=(token, other.token),
                 )
-        others[token] = Belief(holder, token, self._world.run_ns(), may_overlap)
-        self._tell(EventKind.HOLD, "holds {} with {}", what, others[token])
 
     def let_go(self, what: str, token: int) -> None:
         if belief := self._remove(what, token) or self._unaware.pop((what, token), None):

@@ -10,7 +10,7 @@ from collections.abc import Container, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from quorker_sim.cases.case import FaultKind, OpKind
-from quorker_sim.cases.deployments.faults import OF_FREEZES, OF_LIFE, OF_LINKS
+from quorker_sim.cases.deployments.faults import OF_FREEZES, OF_LIFE, OF_LINKS, OF_RATES
 from quorker_sim.real.deployment import Deployment
 from quorker_sim.real.devices import Process
 from quorker_sim.real.forecast.faults import PlannedFault
@@ -56,6 +56,12 @@ class UnplannedEvents:
                 yield name, "starts" if before.is_dead else "stops"
             if computer.clock.wall_offset_ms and not self._is_struck(name, K.CLOCK_WRONG_FOR_GOOD):
                 yield name, "has a wrong clock"
+            if computer.clock.rate_ppm and not self._is_struck(name, *OF_RATES):
+                yield name, "has a clock that drifts"
+        for one, other in site.losses:
+            is_planned = self._is_struck(one, K.LOSSY_LINK) or self._is_struck(other, K.LOSSY_LINK)
+            if all(map(self._deployment.exists, (one, other))) and not is_planned:
+                yield one, f"loses packets to {other}"
         for process in site.frozen:
             if not process.is_syncing and not self._is_struck(process.name, *OF_FREEZES):
                 yield process.name, "is frozen"
@@ -86,7 +92,7 @@ class UnplannedEvents:
             or is_shutting_down
             or is_refused
             or is_changed
-            or self._is_struck(name, *OF_LIFE, K.FILE_FULL)
+            or self._is_struck(name, *OF_LIFE, K.FILE_FULL, K.ADD_WORKER)
         )
 
     def _is_struck(self, name: str, *kinds: FaultKind) -> bool:

@@ -257,7 +257,7 @@ class Narration:
         elif event.kind is EventKind.FAULT:
             self._committed_at[event.number] = self.ledger.position
             if self._case.real and (
-                event.details["fault"] in KILLS or event.details.get("word") == "lost-disk"
+                event.details["fault"] in KILLS or event.details.get("word") in ("lost-disk", "damaged-disk")
             ):
                 self._kills.update(dict.fromkeys(map(str, event.values(Tag.LANE) or self._roles), event))
             self._say(Text(event.words, "."), "action")

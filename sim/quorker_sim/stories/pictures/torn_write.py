@@ -60,8 +60,8 @@ def _chosen(story: Story, number: int) -> TornWrite:
     found = story.facts.torn_writes
     if not found:
         raise InvalidInput(
-            "this run has no torn write to draw. One needs `files = true` under [disk] without `real`, and a "
-            'power cut in a write of several sectors. Try other seeds, or the scenario "torn-writes"'
+            "this run has no torn write to draw. With [cluster], give a power-cut `torn = true`. A test case "
+            'needs `files = true` under [disk], and the right seed: try the scenario "torn-writes"'
         )
     if type(number) is not int or not 1 <= number <= len(found):
         raise InvalidInput(f"number is {number!r}: this run has the torn writes 1 to {len(found)}")
@@ -87,7 +87,13 @@ def _recovery(story: Story, torn: TornWrite) -> tuple[int | None, str]:
     start = next((event for event in later if event.kind is EventKind.START), None)
     if start is None:
         return None, f"The run ends before member {torn.member} starts again."
-    last_index = len(story.facts.log_at(torn.member, start.at_ns)[0])
+    # A real member has read its disk only when it takes its first role.
+    opened = (
+        start
+        if start.details.get("term")
+        else next((each for each in later if each.kind is EventKind.ROLE), start)
+    )
+    last_index = len(story.facts.log_at(torn.member, opened.at_ns)[0])
     return (
         last_index,
         f"Member {torn.member} starts at {c.ms_text(start.at_ns)}, with a log that ends at entry {last_index}.",

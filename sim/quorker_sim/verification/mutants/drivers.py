@@ -14,7 +14,6 @@ from quorker_core.errors import NotApplied
 from quorker_core.jobs.commands.batch import decode_group
 from quorker_core.jobs.commands.catalogue import Command, EnqueueJobs, JobGrant, KeepAlive
 from quorker_core.jobs.commands.outcome import OK, ApplyResult
-from quorker_core.jobs.records.level import Level
 from quorker_core.member import deliveries, entry_work
 from quorker_core.member.effects import Refused
 from quorker_core.member.entry_work import GroupPart
@@ -23,7 +22,6 @@ from quorker_core.member.member import Member
 from quorker_core.member.reads import Freshness, Waits
 from quorker_core.member.replica import Replica
 from quorker_core.member.snapshot_plan import SnapshotPlan
-from quorker_core.packing import packb, unpackb
 from quorker_core.raft.effects import DropReason, RoleChanged
 from quorker_core.raft.messages import Entry, Heartbeat, NodeId, VoteResponse
 from quorker_core.running_jobs import RunningJobs
@@ -34,6 +32,7 @@ from quorker_core.wire.raft_codec import RaftEncoder
 from quorker_core.wire.requests import ProposeRefused
 from quorker_sim.cluster.clients.client import SimClient
 from quorker_sim.cluster.clients.session_client import SessionClient
+from quorker_sim.cluster.faults.safeguards import send_as_new, stamp_with_wall_time
 from quorker_sim.cluster.members.member_node import MemberNode
 from quorker_sim.cluster.network.connection import SimConnection
 from quorker_sim.cluster.network.links import LinkConnection, Network
@@ -53,7 +52,6 @@ from quorker_sim.verification.mutants.mutant import (
     keeping,
 )
 from quorker_sim.verification.mutants.raft import OFFERED_BEHIND_A_SNAPSHOT
-from quorker_sim.world.clock import EPOCH_MS
 from quorker_sim.world.kernel import Callback
 
 OVERLAP: Final = ("no overlap [T3]",)
@@ -220,11 +218,6 @@ REPLICA: Final = (
 # ---------------------------------------------------------------------- time
 
 
-def stamp_with_wall_time(clock: LogClock, _: int, wall_ms: int, __: Level) -> tuple[int, int]:
-    clock.wt = max(clock.wt, wall_ms)
-    return max(0, clock.wt - EPOCH_MS), clock.wt
-
-
 def _note_arrival(replica: Replica, _: object) -> None:
     vars(replica.store).setdefault("arrived_ms", replica.now_ms)
 
@@ -316,18 +309,6 @@ def _refuse_all_copies(refuse: Original, session: ClientSession, seqs: Iterable[
     refuse(session, seqs, *rest)
 
 
-def _send_as_new(session: ClientSession, seqs: Iterable[int]) -> None:
-    for pending in [session._outstanding[seq] for seq in list(seqs) if seq in session._outstanding]:
-        if pending.first_sent_ms >= 0 and pending not in session._unsent:
-            _, command = unpackb(pending.body)
-            del session._outstanding[pending.seq]
-            pending.seq = session._next_seq
-            pending.body = packb((pending.seq, command))
-            session._next_seq += 1
-            session._outstanding[pending.seq] = pending
-            session._unsent.append(pending)
-
-
 def _repeat_unknown(session: ClientSession, reason: str) -> None:
     if session.state is not SessionState.LOST:
         session.state = SessionState.LOST
@@ -397,7 +378,7 @@ CLIENT: Final = (
         instead(client_session, "Unknown", NotApplied),
         oracles=DISHONEST, budget=40, case=cases.cut_off, known="Hangfire.Raft during a loss of quorum"),
     bug("repeats-are-new-commands", "A request is repeated as a new one.",
-        instead(ClientSession, "_send_again", _send_as_new),
+        instead(ClientSession, "_send_again", send_as_new),
         oracles=(*ONCE, "answers have a place [C1]"), budget=40, case=cases.busy,
         known="Hangfire.Raft: a retry has a command id of its own"),
     bug("new-sessions-repeat-what-is-unknown", "A new session repeats unanswered requests of the last one.",

@@ -19,11 +19,11 @@ from quorker_core.packing import Decoded
 from quorker_core.raft import quorum
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind
 from quorker_sim.cluster.disks.disk import SimDisk
+from quorker_sim.cluster.faults.safeguards import stamp_with_wall_time
 from quorker_sim.cluster.oracles.checks import Oracles
 from quorker_sim.cluster.oracles.job_checks import JobOracles
 from quorker_sim.verification.mutants import cases
 from quorker_sim.verification.mutants.disks import FORGOTTEN
-from quorker_sim.verification.mutants.drivers import stamp_with_wall_time
 from quorker_sim.verification.mutants.mutant import after, always, around, before, bug, instead
 from quorker_sim.world.units import MS, SECOND
 

@@ -25,6 +25,7 @@ from quorker_sim.cases.client_trials import roaming_readers
 from quorker_sim.cases.expansion import LEASES, REAL, expand, expand_plain
 from quorker_sim.cases.lease_situations import ROUND, Held, Trouble, situation_of
 from quorker_sim.cluster.disks.crash_states import ForgetfulFileSystem
+from quorker_sim.cluster.faults.safeguards import write_without_sync
 from quorker_sim.verification.mutants.drivers import WRONG_ANSWER, repeat_former_answer
 from quorker_sim.verification.mutants.mutant import (
     COMMAND_HANDLERS,
@@ -216,11 +217,6 @@ def _after_the_backup(backup: JobStore, *_: object) -> restore.Position:
     return restore.Position(backup.epoch, backup.applied_index + 1)
 
 
-def _write_without_sync(write: Original, writer: Argument) -> object:
-    with patch.object(writer.disk._files, "fdatasync", always(None)):
-        return write(writer)
-
-
 def _write_behind(writer: Argument, *_: object) -> None:
     write = writer.disk.write
     kept = list[Persist]()
@@ -250,11 +246,11 @@ def _keep_last_success(reports: Reports) -> None:
 # fmt: off
 REAL_STACK: Final = (
     bug("real-driver-skips-fsync", "The driver reports writes as durable without an fsync.",
-        around(WRITER, "write", _write_without_sync), oracles=FORGOTTEN, case=real),
+        around(WRITER, "write", write_without_sync), oracles=FORGOTTEN, case=real),
     bug("real-driver-writes-behind", "The driver reports new entries as durable, but writes them only with the next ones.",
         after(WRITER, "__init__", _write_behind), oracles=FORGOTTEN, case=real_power_cuts),
     bug("real-log-stays-in-the-page-cache", "The driver skips the fsync, and a crash loses all that is not synced.",
-        around(WRITER, "write", _write_without_sync),
+        around(WRITER, "write", write_without_sync),
         around(ForgetfulFileSystem, "crash_images", lambda images, files, limit, seed: [next(images(files, limit, seed))]),
         oracles=FORGOTTEN, case=real),
     bug("real-driver-sends-no-snapshot", "The driver drops the snapshots that followers need.",

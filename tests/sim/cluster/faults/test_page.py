@@ -1,11 +1,14 @@
-"""The table of docs/reference/faults.md is generated. `QUORKER_REWRITE=1` rewrites it."""
+"""The tables of docs/reference/faults.md are generated. `QUORKER_REWRITE=1` rewrites them."""
 
 import os
 import re
 from pathlib import Path
 
-from quorker_sim.cases.case import FaultKind
-from quorker_sim.cases.fault_table import RULES, On
+import pytest
+
+from quorker_sim.cases.deployments.safeguards import SAFEGUARDS
+from quorker_sim.cases.deployments.vocabulary import CHANGES, FAULTS
+from quorker_sim.cases.fault_table import KINDS, RULES, On
 from quorker_sim.cases.units import WHOLE
 
 PAGE = Path(__file__).parents[4] / "docs/reference/faults.md"
@@ -25,9 +28,34 @@ def row_of(kind):
     )
 
 
-def test_page_has_the_row_of_each_fault():
-    table = HEAD + "".join(row_of(kind) for kind in FaultKind if RULES[kind].on)
-    expected, count = re.subn(re.escape(HEAD) + r"(\|.*\n)*", lambda _: table, PAGE.read_text())
+def rows_of_cluster():
+    for name, word in {**FAULTS, **CHANGES}.items():
+        strikes = "" if name in CHANGES else "members and workers" if word.of_workers else "members"
+        keys = ", ".join(f"`{key}`" for key in word.keys)
+        yield f"| `{name}` | {sentence(word.meaning)} | {strikes} | {keys} |\n"
+
+
+def rows_of_safeguards():
+    for name, safeguard in SAFEGUARDS.items():
+        yield f"| `{name}` | {sentence(safeguard.meaning)} |\n"
+
+
+def sentence(text):
+    return f"{text[0].upper()}{text[1:]}."
+
+
+@pytest.mark.parametrize(
+    ("head", "rows"),
+    [
+        (HEAD, [*map(row_of, KINDS)]),
+        ("| `kind` | Effect | Strikes | Further keys |\n|---|---|---|---|\n", [*rows_of_cluster()]),
+        ("| Safeguard | What it does |\n|---|---|\n", [*rows_of_safeguards()]),
+    ],
+    ids=["test cases", "cluster", "safeguards"],
+)
+def test_page_has_the_row_of_each_word(head, rows):
+    table = head + "".join(rows)
+    expected, count = re.subn(re.escape(head) + r"(\|.*\n)*", lambda _: table, PAGE.read_text())
     if os.environ.get("QUORKER_REWRITE"):
         PAGE.write_text(expected)
     assert (count, PAGE.read_text()) == (1, expected)

@@ -1,0 +1,35 @@
+"""Tells the breaches that a file has asked for from those that fail its run."""
+
+from __future__ import annotations
+
+from quorker_sim.cases.case import Case, Lesson
+from quorker_sim.cases.deployments.safeguards import SAFEGUARDS, Safeguard
+from quorker_sim.world.violation import Violation
+
+
+class Lessons:
+    """Collects the first breach for each thing that a run lacks."""
+
+    def __init__(self, case: Case) -> None:
+        without = case.deployment.without if case.deployment else ()
+        self.found: dict[Safeguard, Lesson] = {}
+        self._lacking = {SAFEGUARDS[name]: f"the cluster runs without {name}" for name in without}
+
+    def expect(self, lacking: Safeguard, because: str) -> None:
+        self._lacking.setdefault(lacking, because)
+
+    @property
+    def have_lost_the_model(self) -> bool:
+        return any(each.unchecked for each in self.found)
+
+    def explain(self, violation: Violation, at_ns: int | None) -> bool:
+        """Return whether the file has asked for this breach, and keep it if it is a first one."""
+        oracle = violation.oracle
+        may_follow = at_ns is not None or self.have_lost_the_model  # The final checks end all faults.
+        if any(oracle in each.oracles or (may_follow and oracle in each.consequences) for each in self.found):
+            return True
+        for lacking, because in self._lacking.items():
+            if oracle in lacking.oracles:
+                self.found[lacking] = Lesson(violation, at_ns, because, lacking.unchecked)
+                return True
+        return False

@@ -13,10 +13,12 @@ from typing import Final, TypeVar
 
 import trio
 
+from quorker_core.disk.filesystem import SECTOR_BYTES
 from quorker_core.disk.identity import IDENT, decode_identity
 from quorker_core.errors import CorruptionError
 from quorker_sim.cases.real_stack import blocking_sync_ns
 from quorker_sim.cluster.disks.crash_states import Image
+from quorker_sim.cluster.faults.damage import LOG
 from quorker_sim.real.devices import Computer, Process, Site
 from quorker_sim.stories.events import EventKind, Note
 from quorker_sim.stories.facts import sectors_of_log
@@ -54,8 +56,9 @@ class MemberProcess(Process):
             self.guest.kill(how)
 
     def has_large_write(self) -> bool:
-        """Return whether a crash could tear a write to the log now."""
-        return len(sectors_of_log(self.files.unsynced(), self.files.image())[0]) > 1
+        """Return whether the log has an unsynced write that is longer than a sector."""
+        logs = (contents for path, contents in self.files.unsynced().items() if path.startswith(LOG))
+        return any(len(new.rstrip(b"\0")) - len(old.rstrip(b"\0")) > SECTOR_BYTES for old, new in logs)
 
     def _image_after_crash(self) -> Image:
         image = super()._image_after_crash()

@@ -43,14 +43,14 @@ def checked(file):
         story = result.tell()
     if result.violation:
         return Checked("", [f"alarm: {result.violation}"], story)
-    (end,) = ends
+    (end,) = ends or [None]  # With `until`, the file says when the story ends.
     problems = [
-        *(f"ending: {each}" for each in of_ending(file, result, end)),
+        *(f"ending: {each}" for each in (of_ending(file, result, end) if end else ())),
         *(f"summary: {each}" for each in of_jobs(result, story)),
         *(f"summary: {each}" for each in of_calls(result, story)),
         *(f"partition: {each}" for each in of_zones(file, result)),
     ]
-    return Checked(end.words, problems, story)
+    return Checked(end.words if end else "until", problems, story)
 
 
 # ---------------------------------------------------------------------- the ending

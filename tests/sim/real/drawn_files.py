@@ -28,7 +28,12 @@ AMOUNTS = {
     "rate": (0.5, 0.75, 0.9, 1.1, 1.4, 2),
     "share": (0.02, 0.2, 0.5),
     "torn": (False, True),
+    "error": ("TimeoutError", "ValueError"),
 }
+APP = "tests.sim.real.drawn_app:app"
+TASKS = ("pay", "call_partner", "mail", "convert", "book")
+OF_TASKS = ("failing-task", "crashing-task")
+CLOCKS = ("2030-01-01T08:59:55Z", "2021-06-01T00:00:20+02:00")
 OF_DATA = ("lost-disk", "damaged-disk")
 COMMON = ("kill", "sigterm", "partition", "partition", "partition", "replace-member")
 OPTIONS_OF_CALLS = {
@@ -39,6 +44,7 @@ OPTIONS_OF_CALLS = {
     "renew": (False,),
     "then": ("requeue", "forget"),
     "name": ("other",),
+    "using": ({"unique": "order"}, {"tenant": "large"}, {"timeout": 3}),
     "consistency": ("linearizable",),
 }
 
@@ -61,6 +67,8 @@ class Drawing:
         if self.is_one_in(2):
             self.zones = [*self.pick(ZONES[count])]
         self.may_lose_disk = count >= 3
+        self.has_app = self.is_one_in(2)
+        self.main_task = self.pick(TASKS)
         self.is_embedded = len(self.workers) <= count and self.is_one_in(4)
 
     def is_one_in(self, count):
@@ -73,7 +81,7 @@ class Drawing:
         )
         plan = [{"at": f"{at_ms}ms", **self.line()} for at_ms in times_ms]
         bursts = [
-            {"at": line["at"], "kind": "write", "every": "0s", "times": 40}
+            {"at": line["at"], **self.enqueue(), "every": "0s", "times": 8}
             for line in plan
             if line.get("torn")
         ]
@@ -90,6 +98,12 @@ class Drawing:
         for key, values in SETTINGS.items():
             if self.is_one_in(4):
                 cluster[key] = self.pick(values)
+        if self.has_app:
+            cluster |= {"app": APP, "work": {task: self.pick(("1s", "3s")) for task in (*TASKS, "report")}}
+        if self.has_app and self.is_one_in(2):
+            cluster["clock"] = self.pick(CLOCKS)
+        if self.is_one_in(8):
+            cluster["until"] = self.pick(("12s", "30s"))
         if self.is_embedded:
             cluster["embedded"] = True
         if self.zones:
@@ -104,6 +118,7 @@ class Drawing:
 
     def line(self):
         words = [*FAULTS, *CHANGES, *COMMON]
+        words += OF_TASKS if self.has_app else ()
         if not self.may_lose_disk:
             words = [word for word in words if word not in OF_DATA]
         if self.is_embedded:
@@ -136,8 +151,10 @@ class Drawing:
 
     def fault(self, word):
         keys = self.target(word)
-        for key in AMOUNTS.keys() & FAULTS[word].keys:
+        for key in (each for each in FAULTS[word].keys if each in AMOUNTS):
             keys[key] = self.pick(AMOUNTS[key])
+        if word in OF_TASKS and self.has_app:
+            keys |= {"task": self.main_task, **self.pick(({}, {}, {"args": [1]}))}
         if "from" in FAULTS[word].keys and self.is_one_in(2):
             keys["from"] = self.pick(self.other_sides(keys))
         if not self.is_one_in(2):
@@ -149,6 +166,8 @@ class Drawing:
         return keys
 
     def target(self, word):
+        if word in OF_TASKS:
+            return self.pick(({}, {}, {"worker": self.pick(self.workers)}))
         targets = [{"target": "leader"}, {"member": self.pick(self.members)}, {"target": "follower"}]
         if word in OF_DATA:
             return self.pick(targets)
@@ -175,13 +194,17 @@ class Drawing:
 
     # ------------------------------------------------------------------ the calls
 
+    def enqueue(self, task=None):
+        call = {"task": task or self.pick(TASKS), "args": ["$n"]}
+        return {"kind": "enqueue", **(call if self.has_app else {})}
+
     def ops(self):
         """Yield the calls. None is made just when a fault begins."""
         yield {"at": "125ms", "kind": "write", "every": "1s", "times": LAST_SECOND + 3}
         jobs = self.pick((1, 2, 5, 12, 36))
         yield {
             "at": "210ms",
-            "kind": "enqueue",
+            **self.enqueue(self.main_task),
             "work": self.pick(("2s", "8s")),
             "every": "50ms",
             "times": jobs,
@@ -189,7 +212,10 @@ class Drawing:
         for place in range(self.pick((0, 1, 2, 3))):
             word = self.pick([*OPS, "enqueue", "lock"])
             op = {"at": f"{330 + 20 * place + 1000 * self.pick(range(LAST_SECOND + 2))}ms", "kind": word}
-            for key in OPS[word].keys:
+            op |= self.enqueue() if word == "enqueue" else {}
+            for key in (each for each in OPS[word].keys if each in OPTIONS_OF_CALLS):
+                if key == "using" and not self.has_app:
+                    continue
                 if key == "work" or self.is_one_in(3):
                     op[key] = self.pick(OPTIONS_OF_CALLS[key])
             if self.is_one_in(2):

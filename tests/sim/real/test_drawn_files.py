@@ -12,7 +12,7 @@ from tests.sim.real.test_forecasts import at
 
 
 def test_drawn_files_are_valid_and_use_the_whole_vocabulary():
-    files = [*map(drawn_file, range(100))]
+    files = [*map(drawn_file, range(200))]
     lines = [line for each in files for line in (*each["plan"], *each["ops"])]
     assert {line["kind"] for line in lines} == {*FAULTS, *CHANGES, *OPS}
     assert {key for line in lines for key in line} >= {*FAULT_KEYS, *OP_KEYS}

@@ -117,7 +117,7 @@ def test_torn_power_cut_tears_a_write_with_each_seed(seed):
 
 @pytest.mark.parametrize("length", [{}, {"for_": "1s"}])
 def test_torn_power_cut_without_a_large_write_is_not_tested(length):
-    with pytest.raises(NotTested, match="`torn` waits for a write of several sectors"):
+    with pytest.raises(NotTested, match="`torn` waits for a write of over 512 bytes"):
         run(file(at(1, "write"), at(1, "power-cut", torn=True, **length))).check()
 
 

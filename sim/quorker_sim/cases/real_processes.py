@@ -16,7 +16,7 @@ from typing import Any, Final, cast
 from quorker_core.errors import InvalidInput
 from quorker_sim.cases.case import Case, Fault, FaultKind, Op, OpKind
 from quorker_sim.cases.data import slots_of
-from quorker_sim.cases.deployments.faults import OF_RATES
+from quorker_sim.cases.deployments.faults import OF_DATA, OF_RATES, members_at
 from quorker_sim.cases.deployments.safeguards import DRIFT_MAX_PPM
 from quorker_sim.cases.fault_table import On, kinds_on
 from quorker_sim.cases.scenario import Heading, Scenario, Seeds
@@ -140,6 +140,8 @@ def _of_deployment(case: Case) -> Iterator[tuple[str, str]]:
                 "a rate beyond 0.9 to 1.1",
                 "the runner cannot tell the expected breach from a fault of quorker",
             )
+        elif fault.kind in OF_DATA and members_at(case, fault.at_ns) < 3:
+            yield "a lost or damaged disk among fewer than three members", "only a restore could follow"
         elif fault.kind is F.POWER_CUT and fault.amount:
             yield "the key torn", "the kernel keeps all that a killed process has written"
 

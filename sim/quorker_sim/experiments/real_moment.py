@@ -9,16 +9,14 @@ from __future__ import annotations
 
 from unittest.mock import patch
 
-from quorker_core.disk.filesystem import GuardedFileSystem
-from quorker_core.disk.storage_open import is_unused, read_directory, read_identity
-from quorker_core.errors import CorruptionError
 from quorker_core.jobs.store import JobStore
 from quorker_core.raft.messages import HardState, SnapshotMeta
 from quorker_sim.cases.case import Case
-from quorker_sim.cluster.disks.crash_states import ForgetfulFileSystem, Image
+from quorker_sim.cluster.disks.crash_states import Image
 from quorker_sim.cluster.disks.disk import DurableLog
 from quorker_sim.experiments.views import ClusterAtInstant, NodeView, view_of_core, view_of_disk
 from quorker_sim.real.cluster import RealCluster
+from quorker_sim.real.disk_contents import read_disk
 from quorker_sim.real.forecast.run import ForecastCluster
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.units import SECOND
@@ -72,11 +70,9 @@ def _member(cluster: RealCluster, name: str) -> NodeView:
 
 def _disk(image: Image | None) -> DurableLog:
     """Return what a recovery would read from these files, without the contents of the snapshot."""
-    files = GuardedFileSystem(ForgetfulFileSystem(image))
     disk = DurableLog(HardState(), SnapshotMeta(), None)
-    try:
-        if not is_unused(files):
-            disk.become(read_directory(files, read_identity(files)).durable, None)
-    except CorruptionError:
+    if durable := read_disk(image):
+        disk.become(durable, None)
+    else:
         disk.is_damaged = True
     return disk

@@ -189,12 +189,16 @@ class Strike:
         computer = self._process.computer
         if deployment.log.store.epoch and not deployment.log.is_at_all(self._members):
             return
+        voters = deployment.voters()
+        members = dict.fromkeys((*self._members, computer.name))
         deployment.retire(computer.name)
         deployment.wipe(computer, computer.supports)
-        computer.first_members = {int(name[1:]): address_of(int(name[1:])) for name in self._members}
+        computer.first_members = {int(name[1:]): address_of(int(name[1:])) for name in members}
         computer.rejoins_if_empty = self._fault.amount != UNNOTICED
+        computer.rejoins = computer.name not in voters  # Only a voter finds that out by itself.
         computer.harm = Harm(is_replaced=True, must_rejoin=self._known_start() > 0)
         computer.harm.is_unnoticed = not computer.rejoins_if_empty
+        computer.harm.other_voters = len(voters - {computer.name})
         self._undo.callback(deployment.start, computer.name)
 
     def _known_start(self) -> int:

@@ -332,10 +332,13 @@ class Holder:
             return
         del self.tokens[token]
         self._leases.beliefs.let_go(what, token)
+        story = self._site.trace.story
+        if story is not None and not self.process.is_running:
+            story.facts.shut_down.add(token)
         if self._connection.lease_seconds > 0:
             return
         self._site.note(Stake.T3.value)
-        if (story := self._site.trace.story) is not None:
+        if story is not None:
             story.facts.given_up.add(token)
         if self.session_id:  # A lock with a `ttl` outlasts a session that was closed as idle.
             self._on_lost(f"{what} at its local deadline", token=token)

@@ -12,9 +12,10 @@ from statistics import median
 from typing import Final, NamedTuple
 
 from quorker_core.jobs.commands.new_job import NewJob
+from quorker_core.jobs.records.lifecycle import DELETED, SUCCEEDED
 from quorker_sim.stories.calls import UNKNOWN, CallRecord
 from quorker_sim.stories.events import EventKind
-from quorker_sim.stories.facts import name_of
+from quorker_sim.stories.facts import Facts, name_of
 from quorker_sim.stories.ledger import KEEPING, Ending, Lease, Ledger
 from quorker_sim.stories.story import Story
 from quorker_sim.world.phrases import counted, format_duration, listed
@@ -26,7 +27,10 @@ AFTER_ENDINGS: Final = {
     Ending.TAKEN_BACK: "the store took the job back",
 }
 AFTER_REPORTS: Final = {"release": "a worker gave the job back", "failure": "an attempt failed"}
+AFTER_LATE_RENEWAL: Final = "a worker could not renew its lease in time"
+AFTER_SHUTDOWN: Final = "a worker shut down before the job had ended"
 REQUEUED: Final = "the job was requeued"
+LOST: Final = "Lost"  # the state of a job that is on no member's disk, unless it has succeeded or was deleted
 
 
 class JobRecord(NamedTuple):
@@ -45,6 +49,7 @@ class JobRecord(NamedTuple):
     called_ns: int
     stored_ns: int
     ended_ns: int | None
+    early_ns: list[int]  # for each run, how much of a delay was left
 
     @property
     def latency_ns(self) -> int | None:
@@ -52,10 +57,10 @@ class JobRecord(NamedTuple):
 
     @property
     def wait_ns(self) -> int | None:
-        """Return the time until the first start. A wrong clock can start a job before it is due."""
+        """Return the time until the first start. It is negative if the job was not due yet."""
         if not self.starts_ns or self.ready_ns is None:
             return None
-        return max(0, self.starts_ns[0] - self.ready_ns)
+        return -self.early_ns[0] or max(0, self.starts_ns[0] - self.ready_ns)
 
 
 def job_records(story: Story, ledger: Ledger) -> list[JobRecord]:
@@ -67,24 +72,28 @@ def job_records(story: Story, ledger: Ledger) -> list[JobRecord]:
         if lease.kind == "fetch" or (lease.kind == "job" and lease.token in begun_ns):
             runs[lease.subject].append(lease)
     probes = story.facts.probe_jobs
+    surviving = story.facts.surviving_index
     calls = {key: position for position, call in enumerate(story.calls) for key in call.jobs}
 
     def record(job_id: str) -> JobRecord:
         stored_ns, spec = ledger.created[job_id]
         call = calls.get(job_id, calls.get(name_of(spec)))
+        state = ledger.states[job_id]
+        is_gone = surviving is not None and ledger.created_in[job_id] > surviving
         return JobRecord(
             job_id,
             story.names.job(job_id),
-            ledger.states[job_id],
+            LOST if is_gone and state not in (SUCCEEDED, DELETED) else state,
             ledger.ready_ns.get(job_id),
             [begun_ns.get(lease.token, lease.from_ns) for lease in runs[job_id]],
-            [_why_repeated(lease) for lease in runs[job_id][:-1]],
+            [_why_repeated(lease, story.facts) for lease in runs[job_id][:-1]],
             workers=[ledger.worker(lease.session) for lease in runs[job_id]],
             spec=spec,
             call=call,
             called_ns=stored_ns if call is None else story.calls[call].called_ns,
             stored_ns=stored_ns,
             ended_ns=ledger.ended_ns.get(job_id),
+            early_ns=[lease.early_ns for lease in runs[job_id]],
         )
 
     return [record(job_id) for job_id in ledger.states if job_id not in probes]
@@ -97,13 +106,15 @@ def by_task(jobs: Sequence[JobRecord]) -> dict[str, list[JobRecord]]:
     return dict(sorted(tasks.items()))
 
 
-def _why_repeated(lease: Lease) -> str:
+def _why_repeated(lease: Lease, facts: Facts) -> str:
     if lease.ending:
         return AFTER_ENDINGS[lease.ending]
-    for report in lease.reports:
-        if not report.refusal and report.what not in KEEPING:
-            return AFTER_REPORTS.get(report.what, REQUEUED)
-    return REQUEUED
+    report = next((each.what for each in lease.reports if not each.refusal and each.what not in KEEPING), "")
+    if report == "release" and lease.token in facts.given_up:
+        return AFTER_LATE_RENEWAL
+    if report == "release" and lease.token in facts.shut_down:
+        return AFTER_SHUTDOWN
+    return AFTER_REPORTS.get(report, REQUEUED)
 
 
 def job_summary(jobs: Sequence[JobRecord]) -> Iterator[str]:
@@ -111,8 +122,16 @@ def job_summary(jobs: Sequence[JobRecord]) -> Iterator[str]:
     if not jobs:
         return
     states = Counter(job.state or "without a state" for job in jobs)
+    lost = states.pop(LOST, 0)
     ends = listed([f"{count} {state}" for state, count in states.most_common()])
-    yield f"Of {counted(len(jobs), 'job')}, none is lost: {ends}."
+    if lost:
+        others = f" The others: {ends}." if states else ""
+        loss = counted(
+            lost, "is lost, because no member's disk has it", "are lost, because no member's disk has them"
+        )
+        yield f"Of {counted(len(jobs), 'job')}, {loss}.{others}"
+    else:
+        yield f"Of {counted(len(jobs), 'job')}, none is lost: {ends}."
     yield from _repeats([job for job in jobs if job.reasons])
     yield f"  {' '.join(_waits(jobs))}"
 
@@ -153,9 +172,16 @@ def unknown_calls(calls: Sequence[CallRecord], jobs: Sequence[JobRecord]) -> Ite
 
 
 def _waits(jobs: Sequence[JobRecord]) -> Iterator[str]:
-    if started := [job for job in jobs if job.starts_ns]:
-        longest = max(started, key=lambda job: job.wait_ns or 0)
-        yield f"The longest wait for a first start was {format_duration(longest.wait_ns or 0)} (job {longest.name})."
+    started = [job for job in jobs if job.starts_ns]
+    if early := [job for job in started if any(job.early_ns)]:
+        earliest = max(early, key=lambda job: max(job.early_ns))
+        most = format_duration(max(earliest.early_ns))
+        yield f"{counted(len(early), 'job')} started early, by up to {most} (job {earliest.name})."
+    if due := [job for job in started if not job.early_ns[0]]:
+        longest = max(due, key=lambda job: job.wait_ns or 0)
+        wait = format_duration(longest.wait_ns or 0)
+        start = "when it was due" if (longest.ready_ns or 0) > longest.stored_ns else "its commit"
+        yield f"The longest wait for a first start was {wait} (job {longest.name}), counted from {start}."
     if unstarted := len(jobs) - len(started):
         yield f"{counted(unstarted, 'job')} never started."
 

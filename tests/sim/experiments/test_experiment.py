@@ -196,8 +196,11 @@ def test_check_names_a_file_only_if_it_replays_the_run(monkeypatch: pytest.Monke
         r.check()
     with pytest.raises(Violation, match="rs1:"):
         run(replace(r.scenario, case=CASE)).check()
+    untold = run("partition-leader", seed=2)
     monkeypatch.undo()
-    assert r.tell().endswith("it ended differently when it was repeated.")
+    assert r.tell().endswith("<- breaks D1")
+    with pytest.warns(UserWarning, match="this shows another run"):
+        assert untold.tell().endswith("it ended differently when it was repeated.")
 
 
 def test_check_raises_if_an_expected_violation_does_not_happen() -> None:

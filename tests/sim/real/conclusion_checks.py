@@ -136,11 +136,12 @@ def of_jobs(result, story):
     held = (lease["what"].removeprefix("the fetch of ") for lease in result.leases())
     runs = Counter(what for what in held if not what.startswith("lock "))
     yield from differences({job["job"]: job["runs"] for job in jobs}, runs)
-    states = "".join(re.findall(r"none is lost: (.*)\.", story))
+    states = "".join(re.findall(r"(?:none is lost|The others): (.*)\.", story))
     told = {state: int(count) for count, state in re.findall(r"(\d+) (\w+)", states)}
+    told["Lost"] = number_in(story, r"(\d+) (?:is|are) lost")
     yield from differences(told, Counter(job["state"] or "without" for job in jobs))
     told = {
-        "jobs": number_in(story, r"Of (\d+) jobs?, none is lost"),
+        "jobs": number_in(story, r"Of (\d+) jobs?, \w+ (?:is|are) lost"),
         "repeated jobs": number_in(story, r"(\d+) jobs? ran (?:twice|more than once)"),
         "most runs": number_in(story, r"more than once, up to (\d+) times") or 2,
         "jobs without a start": number_in(story, r"(\d+) jobs? never started"),
@@ -152,7 +153,7 @@ def of_jobs(result, story):
         "jobs without a start": len(jobs) - len(runs),
     }
     yield from differences(told, counted)
-    yield from of_longest(story, "for a first start", [job["wait_ms"] for job in jobs])
+    yield from of_longest(story, "for a first start", [max(0, job["wait_ms"] or 0) for job in jobs])
 
 
 def of_calls(result, story):

@@ -88,7 +88,7 @@ def test_one_of_two_members_cannot_rejoin_after_it_loses_its_disk():
     ending, problems, story = checked(file(JOB, at(2, "remove-member", member=3), lost))
     assert problems == [], story
     assert "no majority" in ending
-    assert "without member 2 (lost disk, and too few members to rejoin)" in story
+    assert "without member 2 (lost data, and too few members to rejoin)" in story
 
 
 def test_learner_does_not_count_against_the_majority():

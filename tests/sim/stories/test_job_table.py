@@ -21,7 +21,7 @@ def test_story_counts_the_jobs_that_a_deploy_repeats_and_marks_those_that_it_lea
     result = run(file(jobs(12), DEPLOY, workers=2, shutdown_timeout="1s")).check()
     story = result.tell()
     assert [(each["state"], each["runs"]) for each in result.jobs()] == 12 * [("Succeeded", 2)]
-    assert "12 jobs ran twice, because a worker gave the job back." in story
+    assert "12 jobs ran twice, because a worker shut down before the job had ended." in story
     assert re.search(r"The story follows only job \w and job \w\.", story)
     assert "\n…" in story
     assert story.count("back, so it must run again") == 2
@@ -44,10 +44,15 @@ def test_numbers_of_the_summary_agree_with_the_tables():
         assert job["starts_ms"] == [each["from_ms"] for each in leases]
         assert len(job["reasons"]) + 1 == job["runs"] == len(leases)
     assert [each["runs"] for each in result.jobs()] == [2, 2, 2, 2, 1]
-    assert "4 jobs ran twice: 2 because a lease expired and 2 because a worker gave the job back." in story
+    assert (
+        "4 jobs ran twice: 2 because a lease expired and 2 because a worker shut down before the job had ended."
+        in story
+    )
     last = result.jobs()[-1]
     assert last["wait_ms"] == pytest.approx(last["starts_ms"][0] - result.calls()[-1]["returned_ms"], abs=5)
-    told = re.search(r"The longest wait for a first start was ([\d.]+) s \(job E\)\.", story)
+    told = re.search(
+        r"The longest wait for a first start was ([\d.]+) s \(job E\), counted from its commit\.", story
+    )
     assert float(told[1]) == pytest.approx(last["wait_ms"] / 1000, rel=0.01)
 
 

@@ -17,7 +17,8 @@ from quorker_sim.real.forecast.ending import Ending
 
 CONTINUED_MS = 60_000
 ENDLESS_MS = 600_000  # Two of the longest leases, and all work, take less.
-ALL_ENDED = "all work has ended"
+ALL_ENDED = ("all work has ended", "the work of the file has ended")
+SCHEDULED_TASK = "report"  # Its slots go on after any ending.
 NO_MAJORITY = "no majority"
 UNFINISHED = ("Scheduled", "Enqueued", "Processing")
 OUTCOMES = {"acknowledged": "ok", "failed": "failed", "with an unknown outcome": "unknown"}
@@ -68,7 +69,7 @@ def continuing():
             ends.append(End(now_ms, words))
         if not ends and now_ms > ENDLESS_MS:
             raise AssertionError(f"the run has no ending after {ENDLESS_MS} ms")
-        if ends and (ends[0].words == ALL_ENDED or now_ms > ends[0].at_ms + CONTINUED_MS):
+        if ends and (ends[0].words.startswith(ALL_ENDED) or now_ms > ends[0].at_ms + CONTINUED_MS):
             return ends[0].words
         return ""
 
@@ -77,7 +78,7 @@ def continuing():
 
 
 def of_ending(file, result, end):
-    if end.words == ALL_ENDED:
+    if end.words.startswith(ALL_ENDED):
         yield from unfinished(file, result)
         return
     for at_ms, what in progress(result):
@@ -86,7 +87,7 @@ def of_ending(file, result, end):
     if NO_MAJORITY in end.words and commits_after(result, end.at_ms):
         yield f"the members still commit after “{end.words}”"
     if not re.search(
-        f"{NO_MAJORITY}|, and (no|it is cut off)|after that breach|with (slow links|lossy links|a slow disk|a full disk)",
+        f"{NO_MAJORITY}|, and (no|it is cut off)|after that breach|its ordered key|with (slow links|lossy links|a slow disk|a full disk)",
         end.words,
     ):
         yield f"“{end.words}” names no cause"
@@ -94,7 +95,8 @@ def of_ending(file, result, end):
 
 def progress(result):
     """Yield the time of each step of the work, and the step."""
-    for lease in result.leases():
+    of_slots = {job["job"] for job in result.jobs() if job["task"] == SCHEDULED_TASK}
+    for lease in (each for each in result.leases() if each["what"] not in of_slots):
         yield lease["from_ms"], f"{lease['story_what']} is granted"
     known = set()
     for row in result.table("config"):
@@ -112,9 +114,9 @@ def commits_after(result, at_ms):
 def unfinished(file, result):
     """Yield the work that is left. An offered job that nobody fetches is no work."""
     offers = sum(op.get("times", 1) for op in file["ops"] if op["kind"] == "offer")
-    left = [job for job in result.jobs() if job["state"] in UNFINISHED]
+    left = [job for job in result.jobs() if job["state"] in UNFINISHED and job["task"] != SCHEDULED_TASK]
     if len(left) > offers:
-        yield f"{len(left)} jobs are unfinished after “{ALL_ENDED}”"
+        yield f"{len(left)} jobs are unfinished after “{ALL_ENDED[0]}”"
 
 
 # ---------------------------------------------------------------------- the summary

@@ -99,7 +99,8 @@ def explore(original: Run, plot: Callable[[Run], Picture] = Run.plot_members, **
 
     def show(result: Run, doubts: list[str]) -> None:
         picture.value = plot(result).png()
-        words = f"This run {breach_words(result.report)}" if result.violation else "All guarantees hold."
+        is_broken = result.violation or result.report.lessons
+        words = f"This run {breach_words(result.report)}" if is_broken else "All guarantees hold."
         verdict.value = _verdict_html(words, doubts)
 
     for name, value in start.items():

@@ -128,7 +128,8 @@ def _label(fault: StoryEvent) -> str:
     """Return words for a fault that are short enough for its band in a diagram."""
     if not isinstance(fault.data, FaultStart):
         return fault.text
-    return f"{fault.data.kind} on {host_of(fault)}" if host_of(fault) else fault.data.kind
+    kind = str(fault.details.get("word", fault.data.kind))
+    return f"{kind} on {host_of(fault)}" if host_of(fault) else kind
 
 
 def host_of(fault: StoryEvent) -> str:

@@ -13,6 +13,8 @@ from pathlib import Path
 import tomli_w
 
 from quorker_sim import SimulationWarning
+from quorker_sim.cases.real_processes import obstacles
+from quorker_sim.cases.scenario import parse
 from tests.jepsen_like.forecasts import try_file
 from tests.sim.real.conclusion_checks import checked
 from tests.sim.real.drawn_files import drawn_file
@@ -46,9 +48,11 @@ def main():
     warnings.simplefilter("ignore", SimulationWarning)
     folder = Path(tempfile.mkdtemp(prefix="quorker-conclusions-"))
     verdicts = Counter()
-    for place in range(options.files):
-        number = options.start + place
-        verdict = verdict_of(number, folder, compares=place < options.processes)
+    compared = 0
+    for number in range(options.start, options.start + options.files):
+        compares = compared < options.processes and not obstacles(parse(drawn_file(number)))
+        compared += compares
+        verdict = verdict_of(number, folder, compares=compares)
         print(f"{folder / f'{number}.toml'}: {verdict}", flush=True)
         verdicts[verdict.partition(":")[0]] += 1
     for verdict, count in verdicts.most_common():

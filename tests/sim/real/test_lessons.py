@@ -60,6 +60,8 @@ def test_saved_lesson_passes_on_the_command_line(tmp_path, capsys):
     run(incident("fsync", "fsync")).save_scenario(path := tmp_path / "lesson.toml")
     assert main(["sim", "run", str(path)]) == 0
     assert "As expected, D1 is broken" in capsys.readouterr().out
+    assert main(["sim", "run", str(path), "--output", "json"]) == 0
+    assert "state-machine safety" in capsys.readouterr().out
 
 
 def partition_without(without):

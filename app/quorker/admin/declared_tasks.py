@@ -3,7 +3,7 @@
 The dashboard, the HTTP API and the command line usually run without the app's code. So every worker
 publishes a description of its tasks in a hash of the store when it starts, and the worker that
 started last wins. With it, a search can name a positional argument, and a job that is enqueued by
-name gets the queue, retries and limits of its task.
+name gets the queue, retries and limits of its task. `declared_secrets` adds the secret fields.
 
 A description is data, never code. An option whose key only the app's code can compute is left out
 and listed in `unknown`, so that a request must give that key. Default values of parameters are
@@ -20,6 +20,7 @@ from inspect import Parameter, Signature
 from string import Formatter
 from typing import Final
 
+from quorker.admin.declared_secrets import UNDECLARED, SecretPlaces, places_of
 from quorker.admin.parsing import Json
 from quorker.client.gateway import QueryRequest, SubmitOne
 from quorker.client.operations import Operation
@@ -56,6 +57,7 @@ class DeclaredTask:
     unknown: tuple[str, ...] = ()
     order: Ordered | None = None
     keyless: Mapping[str, Json] = field(default_factory=dict[str, Json])
+    secrets: SecretPlaces = UNDECLARED
 
     def mismatch(self, args: Sequence[object], kwargs: Mapping[str, object]) -> str:
         """Return why the task cannot be called with these arguments, or "" if it can."""
@@ -139,9 +141,9 @@ def _describe(task: RegisteredTask) -> str:
     }
     order = {"order": _to_json(replace(task.options.ordered, key=None))} if task.options.ordered else {}
     keyless = {name: _to_json(value) for name, value in keyless_options(task.options).items()}
-    return json.dumps(
-        {"parameters": parameters, "options": own, "unknown": unknown, "keyless": keyless, **order}
-    )
+    description = {"parameters": parameters, "options": own, "unknown": unknown, "keyless": keyless}
+    secrets = places_of(task.function, task.signature).to_json()
+    return json.dumps({**description, "secrets": secrets, **order})
 
 
 def _parse(name: str, found: Mapping[str, Json]) -> DeclaredTask:
@@ -162,7 +164,8 @@ def _parse(name: str, found: Mapping[str, Json]) -> DeclaredTask:
     settings = JobSettings(**options)
     keyless = {option: _from_json(value) for option, value in found.get("keyless", {}).items()}
     keyless |= keyless_options(settings)  # Earlier releases publish no `keyless`.
-    return DeclaredTask(name, Signature(parameters), settings, unknown, order, keyless)
+    secrets = SecretPlaces.from_json(found["secrets"]) if "secrets" in found else UNDECLARED
+    return DeclaredTask(name, Signature(parameters), settings, unknown, order, keyless, secrets)
 
 
 def _to_json(value: object) -> object:

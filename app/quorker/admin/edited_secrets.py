@@ -4,8 +4,8 @@ The editor shows every secret as the same placeholder, so only its place says wh
 for. A placeholder keeps the stored secret if nothing else could have moved to its place. Otherwise
 it gets no value, and `editing` refuses the edit.
 
-The dashboard does not know the types of a task. It learns which fields are secret from the stored
-arguments, and stores a new value for such a field as a secret too.
+A new value for a field that holds a stored secret is stored as a secret too, even if no worker has
+declared the task. `declared_secrets` covers the fields that hold none.
 """
 
 from __future__ import annotations

@@ -16,11 +16,12 @@ import json
 import operator
 from bisect import bisect_left
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Final, TypeAlias, cast
+from typing import Final, cast
 
 from quorker.admin import kinds, reads
 from quorker.admin.changes import submit_audited
-from quorker.admin.declared_tasks import check_arguments
+from quorker.admin.declared_secrets import UNDECLARED, Position, SecretPlaces, argument_name
+from quorker.admin.declared_tasks import check_arguments, find_task
 from quorker.admin.edited_secrets import (
     SecretFields,
     confusable_keys,
@@ -50,10 +51,6 @@ from quorker_core.jobs.queries.rows import JobDetailRow
 from quorker_core.jobs.records.lifecycle import FAILED, QUARANTINED, WAITING
 from quorker_core.packing import Decoded
 
-Position: TypeAlias = int | str
-"""The index of a positional argument, or the name of a keyword argument."""
-
-
 MESSAGE_FIELDS: Final = frozenset({"args", "kwargs", "message"})
 """The names of the keyword arguments of a job that stores a Celery or Dramatiq message. The real
 arguments are inside `message`; `args` and `kwargs` are only text for display."""
@@ -75,15 +72,15 @@ class StoredArguments:
 
     def inexact_names(self) -> list[str]:
         """Return the names of the arguments that JSON cannot express."""
-        return [_name(position) for position in self._inexact]
+        return [argument_name(position) for position in self._inexact]
 
     def edited(
-        self, args: list[object] | None, kwargs: dict[str, object] | None
+        self, args: list[object] | None, kwargs: dict[str, object] | None, declared: SecretPlaces
     ) -> tuple[list[object], dict[str, object]]:
         """Return the positional and keyword arguments to store after an edit. `args` or `kwargs` is
         None if the request left that field out.
 
-        Raises `InvalidInput` if the edit would lose or corrupt an argument.
+        Raises `InvalidInput` if the edit would lose or corrupt an argument, or show a secret.
         """
         for field, given, stored, empty in (
             ("args", args, self._args, "[]"),
@@ -107,6 +104,10 @@ class StoredArguments:
             for position in positions
         }
         self._require_certain_positions(args, kwargs)
+        for position, shown in _by_position(*without_hidden(args, kwargs, self._hidden_words)).items():
+            if shown is not SHOWN and not self._is_unchanged(position, positions):
+                stored = self._values.get(position)
+                values[position] = declared.in_edited_argument(position, values[position], stored)
         return [values[position] for position in range(len(args))], {name: values[name] for name in kwargs}
 
     def _is_unchanged(self, position: Position, edited: Mapping[Position, object]) -> bool:
@@ -126,10 +127,10 @@ class StoredArguments:
         texts = {self._shown_texts[position] for position in removed if isinstance(position, int)}
         for index, value in enumerate(args):
             if _text(value) in texts:
-                raise uncertain_place(_name(index))
+                raise uncertain_place(argument_name(index))
         for position, value in _by_position(*without_hidden(args, kwargs, self._hidden_words)).items():
             if position not in self._values and value is not SHOWN:
-                raise uncertain_field(_name(position))
+                raise uncertain_field(argument_name(position))
 
     def _value_to_store(
         self, position: Position, edited: Mapping[Position, object], *, is_certain: bool
@@ -138,14 +139,14 @@ class StoredArguments:
         if self._is_unchanged(position, edited):
             return stored
         value = edited[position]
-        name = _name(position)
+        name = argument_name(position)
         if position in self._inexact and isinstance(value, (str, list, dict)):
             raise _inexact_error(position)
         stand_ins = {self._shown_texts[each]: each for each in self._inexact}
         for part in _parts(value) if stand_ins else ():
             if (origin := stand_ins.get(_text(part))) is not None:
                 raise InvalidInput(
-                    f"{name} contains the JSON that is shown for {_name(origin)}, which only stands for the stored "
+                    f"{name} contains the JSON that is shown for {argument_name(origin)}, which only stands for the stored "
                     "value of an argument: leave that argument where it was, or enter the real value"
                 )
         value = _with_marks_of(stored if is_certain else without_secrets(stored, name), value, position)
@@ -165,7 +166,7 @@ def _with_marks_of(stored: Decoded, edited: Decoded, position: Position) -> Deco
     if stored.__class__ not in (dict, Marked) or edited.__class__ is not dict or is_secret(stored):
         return edited
     confusable = confusable_keys(stored, lambda key: _text(jsonable(stored[key])) == _text(edited.get(key)))
-    origins = stored | {key: without_secrets(stored[key], _name(position)) for key in confusable}
+    origins = stored | {key: without_secrets(stored[key], argument_name(position)) for key in confusable}
     entries = {key: _with_marks_of(origins.get(key), each, position) for key, each in edited.items()}
     if not isinstance(stored, Marked):
         return entries
@@ -197,7 +198,7 @@ def _items_with_marks(stored: list[Decoded], edited: list[Decoded], position: Po
 
     def origin(index: int, *, is_certain: bool) -> Decoded:
         each = stored[min(index, len(stored) - 1)]
-        return each if is_certain else without_secrets(each, _name(position))
+        return each if is_certain else without_secrets(each, argument_name(position))
 
     def item(index: int, text: str) -> Decoded:
         if alike := old_places.get(text):
@@ -206,7 +207,7 @@ def _items_with_marks(stored: list[Decoded], edited: list[Decoded], position: Po
                 return stored[found]
             if alike == new_places[text] or len(alike) == len(new_places[text]) == 1:
                 return stored[found]
-            raise uncertain_place(_name(position))
+            raise uncertain_place(argument_name(position))
         if classes[1:]:
             raise _class_error(position, classes[0])
         return _with_marks_of(origin(index, is_certain=is_single_change), edited[index], position)
@@ -223,17 +224,13 @@ def _places_of(texts: list[str]) -> dict[str, list[int]]:
 
 def _class_error(position: Position, name: str) -> InvalidInput:
     return InvalidInput(
-        f"{_name(position)} contains a {name}, which would become another object if it were edited as JSON: "
+        f"{argument_name(position)} contains a {name}, which would become another object if it were edited as JSON: "
         "leave this argument as it is shown, or cancel the job and enqueue a new one"
     )
 
 
 def _by_position(args: Sequence[object], kwargs: Mapping[str, object]) -> dict[Position, object]:
     return dict([*enumerate(args), *kwargs.items()])
-
-
-def _name(position: Position) -> str:
-    return f"args[{position}]" if isinstance(position, int) else position
 
 
 def _text(value: object) -> str:
@@ -254,7 +251,7 @@ def _parts(value: object) -> Iterator[object]:
 
 def _inexact_error(position: Position) -> InvalidInput:
     return InvalidInput(
-        f"{_name(position)} contains a value that JSON cannot express, such as bytes or a key that is not a "
+        f"{argument_name(position)} contains a value that JSON cannot express, such as bytes or a key that is not a "
         "string: leave this argument as it is shown, or cancel the job and enqueue a new one"
     )
 
@@ -294,7 +291,8 @@ def edit_job(
         raise not_editable(job_id, why)
     # This raises if the arguments are nested too deeply.
     encode_call(args or [], kwargs or {}, bytes_max=8 * PAYLOAD_BYTES_MAX)
-    call = StoredArguments(job).edited(args, kwargs)
+    task = yield from find_task(job.task)
+    call = StoredArguments(job).edited(args, kwargs, task.secrets if task else UNDECLARED)
     try:
         packed = encode_call(*map(storable, call), bytes_max=PAYLOAD_BYTES_MAX)
     except BadPayload:

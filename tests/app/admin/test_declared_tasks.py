@@ -6,13 +6,17 @@ import json
 from datetime import timedelta
 
 import pytest
+from pydantic import BaseModel, SecretStr
 
 from quorker import NO_RETRY, InvalidInput, Limit, Rate, Retry
 from quorker.admin.declared_tasks import KEY, check_arguments, find_task, publish
-from quorker.admin.enqueueing import JobRequest, prepare_jobs
-from quorker.admin.reads import run
+from quorker.admin.editing import edit_job
+from quorker.admin.enqueueing import JobRequest, new_job, prepare_jobs
+from quorker.admin.reads import find_job, run
 from quorker.admin.search import search_page
 from quorker.admin.search_language import read_search
+from quorker.values.hidden import shown_values
+from quorker.values.job_arguments import job_arguments
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, SetRangeInHash
 from quorker_core.jobs.commands.new_job import HIDDEN_HEADER
 
@@ -124,3 +128,31 @@ async def test_unreadable_stored_task_description_is_ignored(memory, text):
     connection = memory.connect()
     await connection.submit(SetRangeInHash(KEY, (("charge", text),)))
     assert (await by_name(connection, 1)).queue == "default"
+
+
+class Login(BaseModel):
+    user: str
+    password: SecretStr | None = None
+
+
+async def log_in(login: Login): ...
+
+
+@pytest.mark.parametrize("way", ["by name", "with the app", "edit"])
+async def test_json_for_a_secret_field_reaches_the_task_and_is_not_shown(app, memory, way):
+    task = app.task(log_in)
+    connection = memory.connect()
+    await run(connection, publish(app.tasks))
+    args = [{"user": "ann", "password": "PW-new"}]
+    request = JobRequest(task="log_in", args=args, kwargs={}, options={})
+    jobs = {
+        "by name": (await run(connection, prepare_jobs([request], None)))[0],
+        "with the app": new_job(request, task),
+        "edit": task.new_job(Login(user="ann")),
+    }
+    (job_id,) = await connection.submit(EnqueueJobs((jobs[way],)))
+    if way == "edit":
+        await run(connection, edit_job("ann", job_id, args, {}))
+    row = await run(connection, find_job(job_id))
+    assert "PW-" not in str(shown_values(row))
+    assert job_arguments(log_in, row.args)[0] == [Login(user="ann", password="PW-new")]

@@ -1,9 +1,13 @@
 """An edit never moves, loses or shows a secret."""
 
+import json
+from dataclasses import dataclass
+
 import pytest
-from pydantic import BaseModel, SecretBytes, SecretStr, create_model
+from pydantic import AliasPath, BaseModel, Field, RootModel, Secret, SecretBytes, SecretStr, create_model
 
 from quorker import App
+from quorker.admin.declared_secrets import UNDECLARED, SecretPlaces, places_of
 from quorker.admin.editing import StoredArguments
 from quorker.admin.text import json_text
 from quorker.values.job_arguments import job_arguments
@@ -39,10 +43,13 @@ ANN, BOB, NEW = login("ann"), login("bob"), SecretStr("PW-new")
 A, B = SecretStr("PW-a"), SecretStr("PW-b")
 
 
-def edit(function, stored, args, kwargs=None, hide=()):
+def edit(function, stored, args, kwargs=None, hide=(), declared=None):
     """Return the arguments that the task gets after an edit, which must show no password."""
-    job = App("shop").task(name="edited", hide=hide)(function).new_job(*stored)
-    call = StoredArguments(Row(job)).edited(args, kwargs or {})
+    task = App("shop").task(name="edited", hide=hide)(function)
+    job = task.new_job(*stored)
+    published = json.dumps(places_of(function, task.signature).to_json())
+    declared = declared or SecretPlaces.from_json(json.loads(published))
+    call = StoredArguments(Row(job)).edited(args, kwargs or {}, declared)
     packed = encode_call(*map(storable, call), bytes_max=1 << 20)
     after = StoredArguments(Row(job._replace(args=packed)))
     assert "PW-" not in json_text([after.shown_args, after.shown_kwargs])
@@ -50,14 +57,14 @@ def edit(function, stored, args, kwargs=None, hide=()):
     return [*args, *kwargs.values()]
 
 
-def edit_field(wanted, stored, edited):
+def edit_field(wanted, stored, edited, declared=None):
     """Like `edit`, for the only field of a model."""
     model = create_model("Settings", value=(wanted, ...))
 
     def task(settings): ...
 
     task.__annotations__["settings"] = model
-    (arrived,) = edit(task, [model(value=stored)], [{"value": edited}])
+    (arrived,) = edit(task, [model(value=stored)], [{"value": edited}], declared=declared)
     return arrived.value
 
 
@@ -156,3 +163,88 @@ def test_list_of_logins_follows_the_same_rules_as_an_argument():
 def test_secret_and_hidden_argument_of_one_job_are_both_kept():
     edited = edit(pair, [ANN, BOB, "PW-token"], [shown("anne"), shown("bob"), "<hidden>"], hide=["token"])
     assert edited == [login("anne", "PW-ann"), BOB, "PW-token"]
+
+
+# Fields that hold no secret before the edit -----------------------------------------------------
+
+
+class Tree(BaseModel):
+    child: "Tree | None" = None
+    key: SecretStr | None = Field(None, alias="apiKey")
+
+
+class Nested(BaseModel):
+    key: SecretStr = Field(validation_alias=AliasPath("auth", "key"))
+
+
+class Keys(RootModel[dict[str, SecretStr]]): ...
+
+
+class Account(BaseModel):
+    note: str | None = None
+
+
+class Admin(Account):
+    key: SecretStr | None = None
+
+
+@dataclass
+class Mailbox:
+    key: SecretStr | None = None
+
+
+NOBODY = Login(user="ann", password=None)
+
+
+@pytest.mark.parametrize(
+    ("wanted", "stored", "edited", "expected"),
+    [
+        (SecretStr | None, None, "PW-new", NEW),
+        (SecretBytes | None, None, "PW-new", SecretBytes(b"PW-new")),
+        (Secret[list[str]] | None, None, ["PW-new"], Secret(["PW-new"])),
+        (Login, NOBODY, shown("ann", "PW-ann"), ANN),
+        (Login | None, None, shown("ann", "PW-ann"), ANN),
+        (list[Login], [], [shown("ann", "PW-ann")], [ANN]),
+        (list[SecretStr], [], ["PW-new"], [NEW]),
+        (dict[str, SecretStr], {}, {"a": "PW-new"}, {"a": NEW}),
+        (tuple[str, SecretStr] | None, None, ["ann", "PW-new"], ("ann", NEW)),
+        (Tree, Tree(), {"child": {"apiKey": "PW-new"}}, Tree(child=Tree(apiKey=NEW))),
+        (Nested | None, None, {"auth": {"key": "PW-new"}}, Nested(auth={"key": NEW})),
+        (Keys | None, None, {"a": "PW-new"}, Keys({"a": NEW})),
+        (Mailbox, Mailbox(), {"key": "PW-new"}, Mailbox(NEW)),
+    ],
+)
+def test_value_for_an_empty_secret_field_is_hidden_or_else_refused(wanted, stored, edited, expected):
+    assert edit_field(wanted, stored, edited) == expected
+    with pytest.raises(InvalidInput, match=r"would be shown.*start a worker") as raised:
+        edit_field(wanted, stored, edited, UNDECLARED)
+    assert "PW-" not in str(raised.value)
+
+
+def test_new_argument_has_its_secrets_hidden():
+    assert edit(pair, [ANN], [shown("ann"), shown("bob", "PW-bob")]) == [ANN, BOB]
+    assert edit(pair, [ANN], [shown("ann")], {"second": shown("bob", "PW-bob")}) == [ANN, BOB]
+
+
+def test_secret_field_of_a_subclass_is_hidden_or_else_refused():
+    def task(account: Account): ...
+
+    edited = {"note": "shown", "key": "PW-new"}
+    assert edit(task, [Admin()], [edited]) == [Admin(note="shown", key=NEW)]
+    with pytest.raises(InvalidInput, match="imports its classes"):
+        edit(task, [Admin()], [edited], declared=SecretPlaces.from_json({"classes": ["Account"]}))
+
+
+def test_value_is_refused_where_it_cannot_be_stored_as_a_secret():
+    def task(token: SecretStr | None = None): ...
+
+    with pytest.raises(InvalidInput, match="only some of its types"):
+        edit_field(SecretStr | str | None, None, "PW-new")
+    with pytest.raises(InvalidInput, match="would be shown"):
+        edit(task, [None], ["PW-new"])
+    assert edit(task, [None], ["PW-new"], hide=["token"]) == ["PW-new"]
+
+
+def test_edit_of_an_undeclared_task_may_change_what_is_shown_and_add_plain_arguments():
+    edited = edit(pair, [ANN], [shown("anne"), None, "text"], declared=UNDECLARED)
+    assert edited == [login("anne", "PW-ann"), None, "text"]

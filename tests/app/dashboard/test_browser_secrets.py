@@ -51,6 +51,35 @@ async def test_edit_gives_no_login_another_password_and_shows_no_new_one(shop, o
         assert "PW-" not in (await browser.get("/api/v1/jobs.csv")).text
 
 
+class Mailbox(BaseModel):
+    password: SecretStr | None = None
+
+
+async def test_value_typed_into_a_secret_field_that_was_null_stays_hidden(
+    shop, open_dashboard, open_chromium
+):
+    used = []
+
+    @shop.task(retry=NO_RETRY)
+    async def fetch_mail(mailbox: Mailbox) -> None:
+        used.append(mailbox.password.get_secret_value())
+
+    async with open_dashboard() as browser, open_chromium() as page:
+        job = await fetch_mail.aenqueue(Mailbox())
+        with pytest.raises(JobFailed):
+            await job.aresult(timeout=60)
+        await page.visit(f"{browser.base_url}/jobs/{job.id}/edit")
+        await page.run("""{
+            const area = document.getElementById('args');
+            area.value = area.value.replace('null', '"PW-new"');
+            document.querySelector('[name=requeue]').click();
+        }""")
+        await page.wait_for("document.querySelector('.summary')?.innerText.startsWith('Succeeded')")
+        assert used == ["PW-new"]
+        assert "PW-" not in await page.run("document.documentElement.outerHTML")
+        assert "PW-" not in (await browser.get(f"/api/v1/jobs/{job.id}")).text
+
+
 async def test_export_link_gives_a_table_whose_text_stays_text(shop, open_dashboard, open_chromium):
     async with open_dashboard(workers=0) as browser, open_chromium() as page:
         await shop.tasks["welcome"].using(tags=["2024-01-05"], tenant="1E-5").aenqueue(1, name="a;-b")

@@ -27,6 +27,7 @@ from pydantic import (
 )
 
 from quorker import App, BadPayload, InvalidInput, current_job
+from quorker.admin.declared_tasks import publish
 from quorker.admin.editing import edit_job
 from quorker.client.operations import run_sync
 from quorker.records import result_value
@@ -432,6 +433,7 @@ def test_editing_a_job_keeps_the_classes_of_its_arguments_or_is_refused(wanted, 
     book.__annotations__["outcome"] = wanted
     task = app.task(book)
     with app.testing():
+        run_sync(app, "", publish(app.tasks))
         job = task.enqueue(value)
         refusal = pytest.raises(InvalidInput, match=r"args\[0\] contains a .*, which would become")
         with refusal if expected is None else nullcontext():

@@ -11,6 +11,7 @@ from quorker import JobFailed, Retry
 from quorker.admin import bulk
 from quorker.dashboard.pages import jobs as job_pages
 from quorker_jepsen_like.processes import process_cluster
+from quorker_jepsen_like.waiting import poll
 
 pytestmark = pytest.mark.slow
 
@@ -171,6 +172,58 @@ async def test_browser_continues_a_long_search_without_a_click(
         await page.wait_for("document.querySelectorAll('.jobs tbody tr').length == 2")
         await page.wait_for("!document.querySelector('[data-older]')")
         assert page.errors == []
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize("path", ["jobs", "retries"])
+async def test_live_update_unticks_only_the_job_that_has_changed(shop, open_dashboard, open_chromium, path):
+    receipt = shop.tasks["receipt"].using(retry=Retry(max=2, delays=[3600]))
+    async with open_dashboard() as browser, open_chromium() as page:
+        changed, other = [await receipt.aenqueue(number) for number in range(2)]
+        await page.visit(f"{browser.base_url}/{path}")
+        await page.wait_for("document.querySelectorAll('.why[title*=ValueError]').length == 2")
+        await page.run("pause.click(); document.querySelectorAll('[name=id]').forEach(box => box.click())")
+        await changed.arequeue()
+        await until_attempt_has_failed(browser, changed, 2)
+        await resume_updates(page)
+        assert await page.run("new FormData(document.querySelector('.pick')).getAll('id')") == [other.id]
+        assert page.errors == []
+
+
+@pytest.mark.trio
+async def test_job_that_has_changed_behind_its_held_row_is_left_alone(
+    shop, open_dashboard, open_chromium, monkeypatch
+):
+    monkeypatch.setattr(job_pages, "JOBS_PER_PAGE", 1)
+    receipt = shop.tasks["receipt"]
+    async with open_dashboard() as browser, open_chromium() as page:
+        job = await receipt.aenqueue(1)
+        await until_attempt_has_failed(browser, job, 1)
+        await page.visit(f"{browser.base_url}/jobs")
+        await page.run("pause.click(); document.querySelector('[name=id]').click()")
+        await job.arequeue()
+        await until_attempt_has_failed(browser, job, 2)
+        await until_attempt_has_failed(browser, await receipt.aenqueue(2), 1)
+        await resume_updates(page)
+        await page.run("document.querySelector('.bar [formaction$=delete]').click()")
+        await page.wait_for("document.querySelector('h1')?.innerText == 'Delete 1 job'")
+        await page.run("document.querySelector('.ask button').click()")
+        await page.wait_for("document.querySelector('h1')?.innerText.startsWith('Deleted')")
+        assert await job.astate() == "Failed"
+
+
+async def until_attempt_has_failed(browser, job, number):
+    async def has_failed():
+        shown = (await browser.get(f"/jobs/{job.id}")).text
+        return (f"Attempt {number}" in shown and await job.astate() in ("Failed", "Scheduled")) or None
+
+    await poll(has_failed, f"attempt {number} has failed")
+
+
+async def resume_updates(page):
+    """Resume the live updates, and wait for the first one."""
+    await page.run("document.querySelector('.pick tbody').dataset.old = 1; pause.click()")
+    await page.wait_for("!document.querySelector('.pick tbody').dataset.old")
 
 
 @pytest.mark.trio

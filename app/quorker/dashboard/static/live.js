@@ -54,7 +54,6 @@ function morph(old, fresh) {
   } else if (old.nodeType !== Node.ELEMENT_NODE) {
     old.data = fresh.data;
   } else {
-    if (old.dataset.hold === "") hold(old, fresh);
     for (const { name } of [...old.attributes]) {
       if (!fresh.hasAttribute(name) && name !== "open") old.removeAttribute(name);
     }
@@ -88,12 +87,15 @@ function morphChildren(old, fresh) {
 
 /** New rows wait behind a button, so that nothing moves under the pointer. */
 function hold(old, fresh) {
+  if (!old || !fresh) return;
   const rows = new Map([...fresh.children].map((row) => [row.dataset.key, row]));
   const shown = new Set([...old.children].map((row) => row.dataset.key));
   const count = [...rows.keys()].filter((key) => !shown.has(key)).length;
   if (takesNewRows || !count) return;
   fresh.replaceChildren(...[...old.children].map((row) => rows.get(row.dataset.key) ?? row.cloneNode(true)));
   fresh.dataset.new = count;
+  // A row that the server no longer lists stays as it was, so the list must keep its old moment.
+  if ([...shown].some((key) => !rows.has(key))) fresh.closest("form").elements.at.value = old.closest("form").elements.at.value;
 }
 
 function announceNewRows() {
@@ -119,6 +121,7 @@ async function refresh() {
     const fresh = new DOMParser().parseFromString(await answer.text(), "text/html");
     if (paused) return;
     localise(fresh);
+    hold(document.querySelector('[data-hold=""]'), fresh.querySelector('[data-hold=""]'));
     for (const part of document.querySelectorAll("[data-live]")) {
       const next = fresh.querySelector(`[data-live="${part.dataset.live}"]`);
       if (next && !(keepsContent && part.dataset.live === "content")) morph(part, next);

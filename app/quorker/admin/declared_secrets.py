@@ -273,7 +273,8 @@ class _Graph:
             place.keys = {each.key: self._of(each.hint) for each in fields_of(hint)}
             place.indexes = [*place.keys.values()]
         elif is_typed_dict(kind):
-            place.keys = {key: self._of(each) for key, each in annotations_of(kind).hints.items()}
+            hints = annotations_of(split(hint)[0]).hints
+            place.keys = {key: self._of(each) for key, each in hints.items()}
         elif kind is tuple and Ellipsis not in parts:
             place.indexes = [self._of(each) for each in parts]
         elif parts and issubclass(kind, Mapping):

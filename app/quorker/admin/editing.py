@@ -106,8 +106,8 @@ class StoredArguments:
         self._require_certain_positions(args, kwargs)
         for position, shown in _by_position(*without_hidden(args, kwargs, self._hidden_words)).items():
             if shown is not SHOWN and not self._is_unchanged(position, positions):
-                stored = self._values.get(position)
-                values[position] = declared.in_edited_argument(position, values[position], stored)
+                before = self._values.get(position)
+                values[position] = declared.in_edited_argument(position, values[position], before)
         return [values[position] for position in range(len(args))], {name: values[name] for name in kwargs}
 
     def _is_unchanged(self, position: Position, edited: Mapping[Position, object]) -> bool:

@@ -61,7 +61,7 @@ CASES = {
     "/recurring/remove": Case("/recurring/remove?name=nightly", second_tab="Not found"),
     "/tenants/rule": Case("/tenants/rule?name=acme", typed={"weight": "5"}),
     "/tenants/reset": Case("/tenants/reset?name=acme"),
-    "/limits/rule": Case("/limits/rule", typed={"name": "new", "rate": "5/s"}),
+    "/limits/rule": Case("/limits/rule", typed={"name": "new", "rate": "5/s"}, second_tab="exists already"),
     "/limits/reset": Case("/limits/reset?name=crawl"),
     "/store": Case("/store", typed={"max_lost_deliveries": "11"}),
     "/store/history": Case("/store/history", typed={"memory_jobs": "123456"}),

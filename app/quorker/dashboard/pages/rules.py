@@ -72,7 +72,13 @@ async def change(kind: Kind, request: SiteRequest) -> Response:
     form = await read_form(request)
     name = _name(request, form)
     try:
-        texts = _changed_texts(kind, form, await request.run(rules.own_settings(kind, name)))
+        current = await request.run(rules.own_settings(kind, name))
+        if current and _is_new(request):
+            raise InvalidInput(
+                f"a rule for the {kind.noun} {name!r} exists already: go back and change that rule in the "
+                "list, or enter another name"
+            )
+        texts = _changed_texts(kind, form, current)
         settings = {each: argument(text) for each, text in texts.items() if text}
         removed = [each for each in rules.REMOVABLE[kind] if texts.get(each) == ""]
         await request.run(rules.set_rule(request.actor, kind, name, settings, removed))
@@ -114,12 +120,19 @@ async def reset(kind: Kind, request: SiteRequest) -> Response:
     return redirect(request, kind.path, done="reset")
 
 
+def _is_new(request: SiteRequest) -> bool:
+    """Return whether this is the form "New rule", which shows no existing rule."""
+    return not request.parameter("name")
+
+
 def _name(request: SiteRequest, form: Form) -> str:
     return request.parameter("name") or form["name"].strip()
 
 
 def _once(view: Callable[[Kind, SiteRequest], Awaitable[Response]], kind: Kind) -> View:
     async def read_state(request: SiteRequest, form: Form) -> object:
+        if _is_new(request):
+            return {}
         try:
             return await request.run(rules.own_settings(kind, _name(request, form)))
         except InvalidInput:  # No rule has such a name, and the view says why.

@@ -122,8 +122,11 @@ def add_search(source: Path, index_terms: Path, entries: list[dict[str, str]]) -
 def serve(address: str) -> None:
     with subprocess.Popen([*ZENSICAL, "serve", "--dev-addr", address], cwd=ROOT) as server:
         watched = [DOCS, ROOT / "notebooks", *ROOT.glob("*.md")]
-        for _ in watchfiles.watch(*watched, raise_interrupt=False):
-            write_pages()
+        for changes in watchfiles.watch(*watched, raise_interrupt=False, yield_on_timeout=True):
+            if server.poll() is not None:
+                sys.exit(f"The server has ended. If {address} is in use, pass another address to --serve.")
+            if changes:
+                write_pages()
         server.terminate()
 
 

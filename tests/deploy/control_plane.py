@@ -2,15 +2,15 @@
 
 import json
 import secrets
-import socket
 import ssl
 import subprocess
 import urllib.request
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from urllib.error import HTTPError
 
 import trustme
 
+from quorker.members.loopback_addresses import free_addresses
 from quorker_jepsen_like.waiting import until
 
 # Without the controllers for nodes, which would remove the pods of a node that does not exist.
@@ -80,9 +80,7 @@ class Refused(Exception):
 
 
 def free_ports(number):
-    with ExitStack() as stack:
-        sockets = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(number)]
-        return [each.getsockname()[1] for each in sockets]
+    return [int(each.rpartition(":")[2]) for each in free_addresses(number)]
 
 
 @contextmanager

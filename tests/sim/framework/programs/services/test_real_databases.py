@@ -3,7 +3,6 @@
 import asyncio
 import os
 import re
-import socket
 import tempfile
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -20,6 +19,7 @@ import psycopg2.pool
 import psycopg_pool
 import pytest
 
+from quorker.members.loopback_addresses import free_addresses
 from quorker_core.errors import InvalidInput
 from quorker_sim import Postgres
 from quorker_sim.framework.programs.services.drivers.for_psycopg import can_be_redirected
@@ -38,8 +38,7 @@ SIMULATED = "host=db port=5432 user=shop dbname=postgres"
 
 class StandIn(postgres.Postgres):
     def start(self):
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            self.port = free.getsockname()[1]
+        self.port = int(free_addresses(1)[0].rpartition(":")[2])
         self.url = f"postgresql://shop@127.0.0.1:{self.port}/postgres"
         options = (
             f"-h 127.0.0.1 -p {self.port} -k {self.directory} -c log_connections=on -c log_statement=all"

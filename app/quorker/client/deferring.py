@@ -14,7 +14,7 @@ import sys
 from collections.abc import Callable, Sequence
 from contextvars import copy_context
 from functools import partial
-from typing import TypeVar
+from typing import Any, ClassVar, TypeVar
 
 from quorker.body_scope import current_body
 from quorker.client.gateway import Gateway, LoopGateway, async_library
@@ -100,6 +100,27 @@ def _gateway_at_commit(host: OperationHost, of_call: Gateway) -> Gateway:
     has failed meanwhile may have a replacement."""
     has_failed = isinstance(of_call, LoopGateway) and of_call.failure is not None
     return host.gateway() if has_failed else of_call
+
+
+class Uncommitted:
+    """Is the first base of the class that a handle or a result has while its job waits for the
+    commit of a database transaction. Such an object equals only itself, and refuses to give the
+    attributes that `_missing` names."""
+
+    __slots__ = ()
+    _missing: ClassVar[tuple[str, ...]]
+    _job_text: ClassVar[str]
+
+    def __eq__(self, other: object) -> bool:
+        return self is other
+
+    def __repr__(self) -> str:
+        return f"{type(self).__bases__[1].__name__}(<waits for a commit>)"
+
+    def __getattribute__(self, name: str) -> Any:
+        if name in type(self)._missing:
+            raise not_committed(type(self)._job_text)
+        return super().__getattribute__(name)
 
 
 def not_committed(what: str) -> InvalidInput:

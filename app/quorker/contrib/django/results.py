@@ -10,7 +10,7 @@ from datetime import UTC, datetime
 from functools import update_wrapper
 from importlib import import_module
 from types import FunctionType
-from typing import Any, Final, ParamSpec, TypeVar, cast
+from typing import Final, ParamSpec, TypeVar, cast
 
 import django
 from django.apps import apps
@@ -18,7 +18,7 @@ from django.conf import settings
 from django.utils.module_loading import import_string
 from django.utils.timezone import make_naive
 
-from quorker.client.deferring import not_committed
+from quorker.client.deferring import Uncommitted
 from quorker.client.large_values import load
 from quorker.client.operations import Operation, read_anywhere
 from quorker.context import JobContext, current_job
@@ -109,21 +109,12 @@ def new_result(task: Task[P, R], job_id: str, args: Args, kwargs: Kwargs) -> Tas
     )
 
 
-class UncommittedResult(TaskResult):  # type: ignore[type-arg]  # It is not generic in all versions.
+class UncommittedResult(Uncommitted, TaskResult):  # type: ignore[type-arg]  # It is not generic in all versions.
     """A result has this class while its job waits for the commit of a database transaction."""
 
     __slots__ = ()
-
-    def __eq__(self, other: object) -> bool:
-        return self is other
-
-    def __repr__(self) -> str:
-        return "TaskResult(<waits for a commit>)"
-
-    def __getattribute__(self, name: str) -> Any:
-        if name in ("id", "return_value"):
-            raise not_committed("the job of this result")
-        return super().__getattribute__(name)
+    _missing = ("id", "return_value")
+    _job_text = "the job of this result"
 
 
 def _has_receivers_of_the_app() -> bool:

@@ -37,6 +37,12 @@ class ContinuationCounts:
     def __str__(self) -> str:
         return f"{self.deleted}-{self.started}{'' if self.is_complete else '-more'}"
 
+    def exceeds(self, announced: ContinuationCounts) -> bool:
+        """Return whether more continuations change than a confirmation has announced."""
+        return announced.is_complete and (
+            self.deleted > announced.deleted or self.started > announced.started
+        )
+
     @classmethod
     def read(cls, text: str) -> ContinuationCounts:
         """Parse the result of `str`. Any other text stands for no continuations."""

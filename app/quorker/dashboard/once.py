@@ -59,6 +59,10 @@ NOTICES: Final = {
 """Maps each value of the query parameter `unchanged` to the message that a page shows."""
 
 
+class StaleForm(Exception):
+    """A view raises this before it changes anything, if it finds its form out of date."""
+
+
 def new_form_id() -> str:
     """Return the id for a form that is shown now."""
     return f"{wall_ms()}-{secrets.token_hex(16)}"
@@ -78,7 +82,10 @@ def once(view: View, page_of: PageOf, read_state: ReadState | None, bytes_max: i
             state = await read_state(request, form)
             if shown != await request.sources.compute(lambda: digest(state)):
                 return None
-        return await view(request)
+        try:
+            return await view(request)
+        except StaleForm:
+            return None
 
     async def submit(request: SiteRequest) -> Response:
         form = await read_form(request, bytes_max)

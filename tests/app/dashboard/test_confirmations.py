@@ -209,6 +209,53 @@ async def test_confirmation_leaves_out_selected_jobs_that_cannot_change(shop, op
         assert ("Deleted 1 job" in done, "meanwhile" in done) == (True, False)
 
 
+@pytest.mark.parametrize(
+    "path", ["/jobs/{}/delete", "/jobs/*/delete?id={}", "/jobs/*/delete?all=on&q=state:failed"]
+)
+async def test_confirmation_is_stale_after_a_continuation_was_added(shop, open_cluster, path):
+    async with open_cluster() as cluster:
+        (parent,) = await chains(shop, 1)
+        asked = (await cluster.browser.get(path.format(parent.id))).text
+        late = await shop.tasks["welcome"].using(after=parent).aenqueue(3)
+        assert "the form was out of date" in (await submit(cluster, asked)).text
+        assert (await parent.astate(), await late.astate()) == ("Failed", "Awaiting")
+        asked = (await cluster.browser.get(path.format(parent.id))).text
+        assert "also deleted 3 continuations" in (await submit(cluster, asked)).text
+
+
+async def test_confirmation_names_the_callbacks_of_a_batch(shop, open_cluster):
+    welcome = shop.tasks["welcome"]
+    async with open_cluster() as cluster:
+        async with shop.batch(
+            "import", then=welcome.call(1), on_failure=shop.tasks["receipt"].call(2)
+        ) as batch:
+            job = await welcome.using(queue="idle", batch=batch).aenqueue(3)
+        for path in (f"/batches/{batch.id}/cancel", f"/jobs/{job.id}/cancel"):
+            asked = await cluster.text(path)
+            assert "These callbacks do not run: welcome." in asked
+            assert "no job of the batch is pending: receipt." in asked
+        await submit(cluster, (await cluster.browser.get(path)).text)
+        await failed(batch.callbacks[1])
+        assert await batch.callbacks[0].astate() in ("Awaiting", "Deleted")
+
+
+async def test_confirmation_counts_the_children_of_a_durable_job(shop, open_cluster):
+    children = []
+
+    @shop.task(durable=True)
+    async def order():
+        children[:] = [await shop.tasks["welcome"].using(queue="idle").aenqueue(each) for each in range(2)]
+        await current_job.areceive("paid")
+
+    async def has_children():
+        return children or None
+
+    async with open_cluster() as cluster:
+        job = await order.aenqueue()
+        await poll(has_children, "the children exist", 60)
+        assert "cancels up to 2 unfinished child jobs" in await cluster.text(f"/jobs/{job.id}/cancel")
+
+
 # Settings ---------------------------------------------------------------------------------------
 
 
@@ -328,3 +375,17 @@ async def test_browser_confirms_a_delete_with_continuations_and_a_limit_that_del
         assert await jobs_on_disk(cluster) > 0
         await click(".ask button", "no finished jobs on disk")
         assert page.errors == []
+
+
+@pytest.mark.parametrize("kind", [rules.TENANT, rules.LIMIT])
+async def test_new_rule_with_the_name_of_an_existing_rule_says_so(open_cluster, kind):
+    async def add(concurrency):
+        form = (await cluster.browser.get(f"{kind.path}/rule")).text
+        return await submit(cluster, form, name="export", concurrency=concurrency)
+
+    async with open_cluster() as cluster:
+        assert "The rule is set" in (await add("2")).text
+        refused = await add("7")
+        assert "'export' exists already: go back and change that rule" in refused.text
+        assert await reads.run(cluster.connection, rules.own_settings(kind, "export")) == {"concurrency": 2}
+        assert "The rule is set" in (await submit(cluster, refused.html, name="import")).text

@@ -13,6 +13,7 @@ from typing import Final
 from starlette.responses import Response
 
 from quorker.admin import changes, reads
+from quorker.admin.relatives import callbacks_text
 from quorker.admin.search import time_limit
 from quorker.admin.text import count_text, row_call
 from quorker.dashboard.forms import Form, whole_number
@@ -74,7 +75,8 @@ async def _listed(request: SiteRequest, batch: BatchRow, state: str) -> Page[Job
 
 async def confirm_cancel(request: SiteRequest) -> Response:
     """Ask for confirmation before a batch is cancelled."""
-    return await page(request, "cancel_batch.html", batch=await _read(request))
+    batch = await _read(request)
+    return await page(request, "cancel_batch.html", batch=batch, callbacks=callbacks_text(batch))
 
 
 async def cancel(request: SiteRequest) -> Response:

@@ -14,17 +14,17 @@ from typing import Final
 from starlette.exceptions import HTTPException
 from starlette.responses import Response
 
-from quorker.admin import bulk, changes, continuations, kinds, reads
+from quorker.admin import bulk, changes, continuations, kinds, reads, relatives
 from quorker.admin.changes import REQUEUE, RESTORE
 from quorker.admin.continuations import ContinuationCounts
 from quorker.admin.editing import StoredArguments, edit_job, not_editable, why_not
 from quorker.admin.parsing import Json, exact_json
 from quorker.admin.search import JobSearch, count_jobs, time_limit
-from quorker.admin.search_language import current_moment, read_moment, read_search
+from quorker.admin.search_language import SearchMoment, current_moment, read_moment, read_search
 from quorker.admin.text import json_text
 from quorker.dashboard.forms import Form, read_form, whole_number
 from quorker.dashboard.job_actions import ACTIONS, JobButton
-from quorker.dashboard.once import once
+from quorker.dashboard.once import StaleForm, once
 from quorker.dashboard.pages.rendering import address, bare_page, page, redirect
 from quorker.dashboard.routing import SiteRequest, message_of, route, status_of
 from quorker.dashboard.shown_states import job_state
@@ -62,9 +62,18 @@ async def confirm_one(request: SiteRequest) -> Response:
     action = _action(request)
     job = await request.run(reads.job(request.path_params["job_id"]))
     others = await _continuations_of(request, action, [job.id])
+    warnings = await request.run(relatives.warnings_for(job)) if action.verb.deletes else []
+    name = request.path_params["action"]
     return await page(
-        request, "confirm.html", job=job, action=action, name=request.path_params["action"], others=others
+        request, "confirm.html", job=job, action=action, name=name, others=others, warnings=warnings
     )
+
+
+def _require_announced(others: ContinuationCounts, form: Form) -> None:
+    """Raise `StaleForm` if more continuations would change than the confirmation announced. Fewer
+    are accepted, because jobs finish all the time."""
+    if others.exceeds(ContinuationCounts.read(form.get("announced", ""))):
+        raise StaleForm
 
 
 async def _continuations_of(
@@ -79,6 +88,7 @@ async def change_one(request: SiteRequest) -> Response:
     """Change a job, and return to its page. Raises `JobNotFound`."""
     action = _action(request)
     job_id = request.path_params["job_id"]
+    _require_announced(await _continuations_of(request, action, [job_id]), await read_form(request))
     result = await request.run(changes.change_job(request.actor, action.verb, job_id, action.states))
     # If a deleted job could not be restored, show the reason as an error, because the reason tells
     # the user what to do.
@@ -226,6 +236,18 @@ async def _changeable_ids(
     return [each for each in dict.fromkeys(selected) if await request.run(reads.job_state(each)) in states]
 
 
+async def _continuations_of_many(
+    request: SiteRequest, action: JobButton, search: JobSearch, at: SearchMoment, ids: Sequence[str]
+) -> ContinuationCounts:
+    """Count the continuations of the ticked jobs, or else of all that match."""
+    await request.run(reads.clock("linearizable"))  # The connected member catches up.
+    if ids:
+        changeable = await _changeable_ids(request, action, search, kinds.JOB.checked(ids))
+        return await _continuations_of(request, action, changeable)
+    search = bulk.changeable(search, action.verb, action.states, at)
+    return await request.run(continuations.count_for_search(search, continuations.EXAMINED_MAX))
+
+
 async def change_many(request: SiteRequest) -> Response:
     """Change the next portion of the jobs of a bulk change, and show the overall progress."""
     action = _action(request)
@@ -238,6 +260,8 @@ async def change_many(request: SiteRequest) -> Response:
     count, changed, left_alone = (_number(form, name) for name in ("count", "changed", "left_alone"))
     search = read_search(text, at.now_wt)
     await request.sources.require_majority()
+    if action.verb.deletes and "changed" not in form:  # Only the first step follows the confirmation.
+        _require_announced(await _continuations_of_many(request, action, search, at, ids), form)
     if ids:
         expected = dict.fromkeys(
             sorted(kinds.JOB.checked(ids)), bulk.states_to_change(search, action.verb, action.states)

@@ -21,13 +21,14 @@ import trio
 from quorker.client.lock_requests import Hold, LockRequest, hold_lock
 from quorker.errors import LockTimeout
 from quorker_core.errors import NotApplied, QuorkerError, Rejected, Unknown
-from quorker_core.jobs.commands.catalogue import Command, decode, encode
+from quorker_core.jobs.commands.catalogue import Command, EnqueueJobs, EnqueueUnique, decode, encode
 from quorker_core.packing import Decoded, packb, unpackb
 from quorker_core.session_terms import Resolve
 from quorker_sim.cases.case import Op
 from quorker_sim.cases.data import Table, from_table
 from quorker_sim.cluster.clients.job_requests import STRANGE
 from quorker_sim.real.fetches import hold_fetch
+from quorker_sim.real.forecast.declarations import Declarations
 from quorker_transport.connection import Connection, Consistency, QueryResult
 from quorker_transport.hangfire_api.transaction import LeasedJob
 from quorker_transport.lease_watch import why_lost
@@ -55,7 +56,10 @@ class Agent:
     """Performs one call. `note` takes the name and the arguments of a method of the runner's
     `LeaseWatcher`. `locks` can release each lock of the process, by its token."""
 
-    def __init__(self, connection: Connection, locks: Releases, note: Callable[..., None]) -> None:
+    def __init__(
+        self, connection: Connection, locks: Releases, note: Callable[..., None], declarations: Declarations
+    ) -> None:
+        self._declarations = declarations
         self._connection = connection
         self._locks = locks
         self._note = note
@@ -63,6 +67,17 @@ class Agent:
     async def submit(self, wire: Decoded, seconds: float | None) -> Decoded:
         command = STRANGE[wire] if isinstance(wire, int) else decode(wire)
         return await self._connection.submit(command, timeout=seconds)
+
+    async def enqueue(self, op: Table, number: int) -> tuple[str, bool, bool]:
+        """Enqueue a job whose tag is `number`. Return its id, whether that is of an older job, and
+        whether the job has a retention of its own."""
+        job, seconds = self._declarations.new_job(from_table(Op, op, "enqueue"), str(number))
+        jobs = (job._replace(tags=(str(number),)),)
+        if job.unique_key:
+            (job_id,), (existed,) = await self._connection.submit(EnqueueUnique(jobs), timeout=seconds)
+        else:
+            (job_id,), existed = await self._connection.submit(EnqueueJobs(jobs), timeout=seconds), False
+        return job_id, existed, bool(job.retention_ms)
 
     async def query(self, name: str, arguments: dict[str, Any], consistency: Consistency) -> Decoded:
         return astuple(await self._connection.query(name, arguments, consistency=consistency))
@@ -113,20 +128,22 @@ class Agent:
 
 
 @asynccontextmanager
-async def serving(connection: Connection, path: Path) -> AsyncGenerator[None]:
+async def serving(connection: Connection, path: Path, declarations: Declarations) -> AsyncGenerator[None]:
     """Take the runner's calls during the block."""
     await trio.Path(path).unlink(missing_ok=True)
     server = socket.create_server(str(path), family=socket.AF_UNIX, backlog=socket.SOMAXCONN)
     listener = trio.SocketListener(trio.socket.from_stdlib_socket(server))
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(trio.serve_listeners, partial(_serve, connection, {}), [listener])
+        nursery.start_soon(trio.serve_listeners, partial(_serve, connection, {}, declarations), [listener])
         yield
         nursery.cancel_scope.cancel()
 
 
-async def _serve(connection: Connection, locks: Releases, stream: trio.SocketStream) -> None:
+async def _serve(
+    connection: Connection, locks: Releases, declarations: Declarations, stream: trio.SocketStream
+) -> None:
     sender, receiver = trio.open_memory_channel[object](math.inf)
-    agent = Agent(connection, locks, lambda *note: sender.send_nowait(note))
+    agent = Agent(connection, locks, lambda *note: sender.send_nowait(note), declarations)
 
     async def perform(name: str, *arguments: object) -> None:
         with sender:

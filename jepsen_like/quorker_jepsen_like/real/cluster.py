@@ -16,6 +16,7 @@ import trio
 from quorker.members.local_members import MemberNotStarted
 from quorker_core.errors import EXIT_CORRUPT, OperationError, Rejected
 from quorker_core.member.changes import Action, MemberChange
+from quorker_jepsen_like import recorded_tasks
 from quorker_jepsen_like.links import Proxies
 from quorker_jepsen_like.processes import ProcessCluster
 from quorker_jepsen_like.real.machine import POWER_CUT, PROGRAM, SETTINGS, Controls
@@ -58,6 +59,7 @@ class LinkedCluster(ProcessCluster):
         self.config: dict[str, object] = {}
         self.leases: dict[int, float] = {}  # in seconds, by member
         self.knobs: JobsKnobs | None = None
+        self.orders_path = directory / "orders"  # of a deployment's `JobOrders`
         self.stopwatch = Stopwatch()
         self._held: Counter[int] = Counter()
         self._locks = {node: trio.Lock() for node in self.all_addresses}
@@ -78,7 +80,8 @@ class LinkedCluster(ProcessCluster):
         if (knobs := self.knobs) is None:
             return "--workers", SLOTS
         slots = knobs.slots if knobs.clients - client >= knobs.visitors else 0
-        return "--workers", str(slots), "--shutdown-timeout", str(knobs.grace_ms / 1000)
+        grace = str(knobs.grace_ms / 1000)
+        return "--workers", str(slots), "--shutdown-timeout", grace, "--cluster", recorded_tasks.app.name
 
     def agent_path(self, client: int) -> Path:
         return Path(self._sockets, f"c{client}")
@@ -97,6 +100,7 @@ class LinkedCluster(ProcessCluster):
         settings = {"controls": str(self.controls[node].path), "devices": devices, "config": config}
         if self.knobs and node in self.working:
             settings["agent"] = str(self.agent_path(node))
+            settings["jobs"] = f"n{node}", str(self.orders_path)
         return {**super().environment(node), SETTINGS: json.dumps(settings)}
 
     @asynccontextmanager

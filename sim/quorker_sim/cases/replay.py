@@ -85,7 +85,8 @@ def packages_hash(names: Iterable[str]) -> str:
 
 def replay_line(case: Case, mutant: str = "") -> str:
     """Return the command that repeats this case, with its mutant."""
-    return f"quorker sim replay '{token_of(case)}'{_options(simulation=case.simulation, mutant=mutant)}"
+    imported = case.deployment.app if case.deployment else case.simulation
+    return f"quorker sim replay '{token_of(case)}'{_options(simulation=imported, mutant=mutant)}"
 
 
 def file_line(file: str | Path, mutant: str = "", seed: int | None = None) -> str:

@@ -8,7 +8,8 @@ itself. If nothing changes for that long, and then for two more leases, the work
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator, Mapping
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple
 
@@ -19,13 +20,15 @@ from quorker.demo.ledger import read_ledger
 from quorker_core.errors import QuorkerError
 from quorker_core.jobs.records.lifecycle import ENQUEUED, PROCESSING, SCHEDULED
 from quorker_jepsen_like.real.deployments.cluster import DeploymentCluster
+from quorker_jepsen_like.real.deployments.waiting_jobs import WaitingJob, waiting_jobs
 from quorker_jepsen_like.real.scripts import ScriptedWorkload
 from quorker_jepsen_like.real.workers import LEDGER_OFFSET
 from quorker_sim.cases.case import FaultKind, JobsKnobs
-from quorker_sim.cases.deployments.faults import ENDLESS_WAIT_MS
+from quorker_sim.cases.deployments.faults import ENDLESS_WAIT_MS, RETRIES_AWAITED_MS, planned_ns
+from quorker_sim.cases.deployments.vocabulary import OF_TASKS
 from quorker_sim.cases.long_work import LONGEST_WORK_NS
 from quorker_sim.cases.real_stack import timing_of
-from quorker_sim.world.units import SECOND
+from quorker_sim.world.units import MS, SECOND
 from quorker_transport.client.client import open_client
 
 POLL_SECONDS: Final = 0.5
@@ -51,13 +54,24 @@ class ObservedEnding:
         self._cluster = cluster
         self._workload = workload
         self.states: Mapping[str, int] | None = None
+        self._clock_wt = cluster.case.deployment.clock_wt if cluster.case.deployment else 0
+        self._left_out: dict[str, str] = {}  # the states of the jobs for which the story does not wait
+        self._due_ms = 0  # until the last retry or rate limit that it waits for
         self._record = workload.record
         self._are_changed = are_changed
         self._case = cluster.case
         self._knobs = cluster.case.jobs or JobsKnobs()
 
-    async def wait(self) -> str:
-        """Return the last sentence of the story. Call this after the last line of the file."""
+    async def wait(self, began: float) -> str:
+        """Return the last sentence of a story that has begun at this time."""
+        assert self._case.deployment is not None
+        self._began = began
+        self._zero_wt = self._clock_wt or round(1000 * (time.time() - trio.current_time() + began))
+        if until_ms := self._case.deployment.until_ms:
+            await trio.sleep_until(began + until_ms / 1000)
+            self.states = await self._states()
+            return "The story ends, as `until` says."
+        await trio.sleep_until(began + planned_ns(self._case) / SECOND)
         spare_ms = 2 * self._knobs.ttl_ms + ELECTIONS * timing_of(self._case).election_ms
         seen: set[object] = set()
         changed_at = trio.current_time()
@@ -68,7 +82,7 @@ class ObservedEnding:
                 self.states = await self._states()
                 left = [*self._in_store(self.states), *in_processes]
                 if not left:
-                    return ALL_ENDED
+                    return "The work of the file has ended." if self._left_out else ALL_ENDED
                 # What was seen before is no progress, as when leaders come and go.
                 state = (*left, len(read_ledger(self._cluster.ledger)), len(self._record.timed))
                 if state not in seen:
@@ -85,13 +99,37 @@ class ObservedEnding:
         if address is not None:
             with trio.move_on_after(ANSWER_SECONDS), suppress(QuorkerError):
                 async with open_client([address], name="observer", observer=True) as leader:
-                    return await reads.run(leader, reads.state_counts())
+                    counts = await reads.run(leader, reads.state_counts())
+                    if any(each.kind in OF_TASKS for each in self._case.plan) or self._clock_wt:
+                        self._sort_out(await waiting_jobs(leader))
+                    return counts
         return None
+
+    def _sort_out(self, jobs: Sequence[WaitingJob]) -> None:
+        """Leave out the slots after the last line, the retries that are far away, and the jobs that
+        wait for one of them or for a failed job."""
+        last_wt = self._zero_wt + planned_ns(self._case) // MS
+        now_wt = self._zero_wt + 1000 * (trio.current_time() - self._began)
+        self._left_out = {}
+        self._due_ms = 0
+        for job in jobs:
+            retry, ahead = job.blockers.get("retry"), job.blockers.get("ordered")
+            is_far = retry and retry.until_wt > last_wt + RETRIES_AWAITED_MS
+            is_behind = job.is_behind_failure or (ahead and ahead.subject in self._left_out)
+            if job.slot_wt > last_wt or is_far or is_behind:
+                self._left_out[job.id] = job.state
+            else:
+                self._due_ms = max(
+                    [self._due_ms, *(round(each.until_wt - now_wt) for each in job.blockers.values())]
+                )
 
     def _in_store(self, states: Mapping[str, int] | None) -> Iterator[Left]:
         if states is None:
             yield Left("no leader answers")
             return
+        states = Counter(states) - Counter(self._left_out.values())
+        if self._due_ms:
+            yield Left("a job waits for its time", self._due_ms)
         unfetched = len(self._record.offered - self._record.settled)  # They wait for nobody.
         if states.get(ENQUEUED, 0) > unfetched:
             yield Left(f"the store has jobs that are {ENQUEUED} ({states[ENQUEUED]})")
@@ -114,11 +152,19 @@ class ObservedEnding:
             elif cluster.is_starting(name):
                 yield Left("a process does not start")
         if self._runs_a_job():
-            yield Left("a job still runs", max(op.work_ms for op in self._case.ops))
+            yield Left("a job still runs", self._longest_work_ms())
         for op in self._workload.under_way:
             if not cluster.trouble_of(self._case.hosts_of_clients[op.node - 1]):
                 wait_ms = 0 if op.wait_for_ms == ENDLESS_WAIT_MS else op.wait_for_ms
                 yield Left("an operation does not end", op.patience_ms + wait_ms + op.work_ms + op.hold_ms)
+
+    def _longest_work_ms(self) -> int:
+        case = self._case
+        assert case.deployment is not None
+        delays = (fault.amount for fault in case.plan if fault.kind in OF_TASKS)
+        return max(
+            [0, *(op.work_ms for op in case.ops), *(each.time_ms for each in case.deployment.work), *delays]
+        )
 
     def _runs_a_job(self) -> bool:
         """Return whether a process that is awake has begun a job, and not ended it."""
@@ -127,6 +173,6 @@ class ObservedEnding:
         for run in read_ledger(cluster.ledger):
             host = self._case.hosts_of_clients[run.node % LEDGER_OFFSET - 1]
             has_restarted = any(name == host and at > run.started + offset for at, name in cluster.starts)
-            if not (run.ended or has_restarted or cluster.trouble_of(host)):
+            if not (run.ended or has_restarted or run.job_id in self._left_out or cluster.trouble_of(host)):
                 return True
         return False

@@ -15,6 +15,7 @@ from quorker.demo.ledger import Execution
 from quorker_core.errors import OperationError, Rejected
 from quorker_core.member.changes import Action, MemberChange
 from quorker_jepsen_like.real.deployments.cluster import DeploymentCluster
+from quorker_jepsen_like.real.deployments.jobs import fault_order
 from quorker_jepsen_like.real.disks import DataDirectory
 from quorker_jepsen_like.real.workers import job_holder
 from quorker_jepsen_like.report import NO_EFFECT, Injected
@@ -179,6 +180,9 @@ class DeploymentNemesis:
                     undo.callback(self._start_soon, name)
                 undo.callback(self._set_disk, name)
                 undo.callback(self._of_disks.remove, (name, fault))
+            case K.FAILING_TASK | K.CRASHING_TASK:
+                cluster.orders.give(order := fault_order(self._case.plan.index(fault), name))
+                undo.callback(cluster.orders.withdraw, order)
             case _:
                 pass  # It strikes only links.
 

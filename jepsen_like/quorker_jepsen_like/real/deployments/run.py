@@ -44,6 +44,8 @@ def run_deployment(scenario: Scenario, seed: int, say: Say, reports: Path | None
     forecast = conclusions_of(simulated)
     plans = list[DeploymentPlan]()
     say(f"{title}; the simulated run takes {forecast.end:.0f} s")
+    for line in simulated.story.facts.about_app:
+        say(f"  {line}")
 
     async def run(directory: Path, seen: Observations | None = None) -> RealVerdict:
         if reports is None:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import os
+import signal
 import sys
 from collections.abc import Mapping, Sequence
 from importlib import import_module
@@ -21,7 +22,7 @@ IMPORTED: Final = (
     "quorker.cli.node",
     "quorker.cli.worker",
     "quorker_jepsen_like.real.agent",
-    "quorker_jepsen_like.recorded_tasks",
+    "quorker_jepsen_like.real.deployments.jobs",
 )
 
 
@@ -33,6 +34,10 @@ class Standby(MemberProcess):
         standby = await cls.start((), log, {}, PROGRAM)
         assert isinstance(standby, Standby)
         return standby
+
+    @property
+    def was_killed(self) -> bool:
+        return self._process.poll() == -signal.SIGKILL
 
     def become(self, command: Sequence[str], log: Path, environment: Mapping[str, str]) -> None:
         """Let the process run this command of `quorker`."""

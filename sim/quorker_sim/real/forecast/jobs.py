@@ -24,7 +24,7 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.packing import Decoded
 from quorker_sim.cases.case import Fault, Op, OpKind
 from quorker_sim.cases.deployments.faults import RETRIES_AWAITED_MS, planned_ns
-from quorker_sim.cases.deployments.task_calls import AppRefused
+from quorker_sim.cases.deployments.task_calls import AppRefused, TaskCall
 from quorker_sim.cluster.oracles.job_checks import Order
 from quorker_sim.real.commands import PATIENCE_MS, CommandWorkload, RealClient
 from quorker_sim.real.deployment import Deployment
@@ -102,6 +102,8 @@ class ScenarioClient(RealClient):
         job, seconds = self.holder.workload.declarations.new_job(op, name)
         order = Order(shared=bool(job.unique_key), brief=bool(job.retention_ms), work_ms=op.work_ms)
         self.oracles.orders[name.encode()] = order
+        if op.call and (story := self._process.site.trace.story):
+            story.facts.task_calls[name.encode()] = TaskCall.of(op.call).words()
 
         def on_answer(value: Decoded, error: QuorkerError | None) -> None:
             self.on_enqueued((order,), value[0] if job.unique_key and value else value, error)

@@ -26,6 +26,11 @@ MAJOR_MAX: Final = 3  # Further moves, repeats and reads are minor sentences.
 REQUESTS: Final = ("attach", "request", "query")
 
 
+def is_of_schedules(command: c.AddToSet | c.SetRangeInHash | c.AcquireLock) -> bool:
+    """Return whether a worker sends this command to declare the schedules and tasks of its App."""
+    return (command.resource if isinstance(command, c.AcquireLock) else command.key).startswith("quorker:")
+
+
 class ClientNews:
     """Follows the clients with these `lanes`, and so neither probes nor the operator.
     `counters` are those that the scenario names.
@@ -120,6 +125,8 @@ class ClientNews:
                 return fill("the enqueue of job {}", shortened(names)) if names else ""
             case c.IncrementCounter():
                 return "its increment"
+            case c.AddToSet() | c.SetRangeInHash() | c.AcquireLock() if is_of_schedules(command):
+                return ""
             case c.StorageCall() | c.Transaction() | c.EnqueueBatch() | c.AcquireLock():
                 return fill("its `{}` command", tagged(Tag.VALUE, type(command).__name__))
             case _:

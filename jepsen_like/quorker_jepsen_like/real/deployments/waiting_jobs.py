@@ -1,0 +1,69 @@
+"""Asks a real cluster what its unfinished jobs wait for, and ends that for the final checks."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+import trio
+
+from quorker.admin.search import JobSearch, search_page
+from quorker.client.operations import ConnectionHost, run_operation
+from quorker.demo.story import read_jobs
+from quorker.schedules import list_recurring
+from quorker_core.errors import Rejected
+from quorker_core.jobs.commands import catalogue as c
+from quorker_core.jobs.queries.rows import BlockerRow
+from quorker_core.jobs.records.lifecycle import ENQUEUED, FAILURES, PROCESSING, SCHEDULED
+from quorker_core.jobs.schedules.commands import SLOT_HEADER
+from quorker_jepsen_like.enqueues import EVERYTHING
+from quorker_transport.connection import Connection
+
+UNFINISHED: Final = JobSearch(states=(ENQUEUED, SCHEDULED, PROCESSING))
+
+
+class WaitingJob(NamedTuple):
+    """Describes an unfinished job. `slot_wt` is 0 unless a schedule has made it, and `blockers` has
+    what holds it back, by its code."""
+
+    id: str
+    state: str
+    slot_wt: int
+    blockers: dict[str, BlockerRow]
+
+    @property
+    def is_behind_failure(self) -> bool:
+        return "ordered" in self.blockers and self.blockers["ordered"].state in FAILURES
+
+
+async def waiting_jobs(connection: Connection) -> list[WaitingJob]:
+    """Return the unfinished jobs, the oldest first."""
+    rows, _ = await run_operation(search_page(UNFINISHED, EVERYTHING), ConnectionHost(connection))
+    found: list[WaitingJob] = []
+    for job_id, job in sorted((await read_jobs(connection, [row.id for row in rows])).items()):
+        if job is not None and job.state in UNFINISHED.states:
+            answer = await connection.query("job_blockers", {"job_id": job_id})
+            blockers = {each.code: each for each in map(BlockerRow.of, answer.value or ())}
+            found.append(WaitingJob(job_id, str(job.state), int(job.headers.get(SLOT_HEADER, 0)), blockers))
+    return found
+
+
+async def pause_schedules(connection: Connection) -> list[str]:
+    """Pause all schedules, and return their names."""
+    schedules = await run_operation(list_recurring("linearizable"), ConnectionHost(connection))
+    for each in schedules:
+        await connection.submit(c.PauseRecurring(each.id, True, "end of the run", "judge"))
+    return [each.id for each in schedules]
+
+
+async def keep_ending_waits(connection: Connection) -> None:
+    """Let each retry and delayed job run now, and delete the jobs that wait for a rate limit or
+    behind a failed job, until cancelled."""
+    while True:
+        for job in await waiting_jobs(connection):
+            with suppress(Rejected):  # The job has moved on meanwhile.
+                if "rate" in job.blockers or job.is_behind_failure:
+                    await connection.submit(c.DeleteJob(job.id, (job.state,)))
+                elif job.state == SCHEDULED:
+                    await connection.submit(c.RequeueJob(job.id, (SCHEDULED,)))
+        await trio.sleep(1)

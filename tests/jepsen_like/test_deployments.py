@@ -2,6 +2,7 @@
 
 import math
 import re
+from pathlib import Path
 
 import pytest
 import tomli_w
@@ -24,6 +25,7 @@ from quorker_sim.cases.scenario import load, parse
 from quorker_sim.stories.calls import CallRecord
 from tests.jepsen_like.forecasts import FORMER_FAULTS, generated, is_noticed
 from tests.sim.cases.test_deployments import file
+from tests.sim.real.test_apps_in_scenarios import crashing, enqueue, failing
 from tests.sim.real.test_forecasts import at
 
 LEASES = [HeldLease("job A", 1, 1, 2), HeldLease("job A", 2, 10, 18)]
@@ -163,3 +165,41 @@ def test_lock_shares_the_fate_of_its_process(kind, order):
     said = []
     assert run_deployment(scenario, 0, said.append).is_good
     assert re.findall(r"Worker (\d (?:gets|gives up|is done with)) lock", "\n".join(said)) == order
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("embedded", [False, True])
+def test_real_processes_take_the_declarations_of_an_app_and_nothing_else(embedded, tmp_path, monkeypatch):
+    shop = Path(__file__).parents[1] / "sim/real/scenario_shop.py"
+    settings = "\nos.environ['QUORKER_SECRET_FILE'] = 'missing'\napp.outboxes.append(object())\n"
+    (tmp_path / "real_shop.py").write_text(shop.read_text() + settings)
+    (tmp_path / "quorker.toml").write_text(
+        '[worker]\nsecret_file = "missing"\n[node]\nsecret_file = "missing"'
+    )
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("SHOP_TRACES", str(tmp_path / "traces"))
+    monkeypatch.setenv("QUORKER_SECRET_FILE", "")
+    table = file(
+        enqueue("remind", "anna"),
+        failing("remind"),
+        enqueue("convert", "huge.png"),
+        crashing("convert", "huge.png"),
+        enqueue("ship", {"weight": 3}),
+        enqueue("index", "home", "$n", every="100ms", times=2),
+        enqueue("book", "anna", "$n", every="100ms", times=2),
+        failing("book"),
+        enqueue("notify", "$n", using={"rate": "1/2s"}, every="100ms", times=2),
+        enqueue("pay", 1, using={"retry": {"delays": ["1h"]}}),
+        failing("pay"),
+        app="real_shop:app",
+        members=1,
+        embedded=embedded,
+        clock="2030-01-01T08:59:59.5Z",
+    )
+    lines = []
+    outcome = run_deployment(parse(table), 0, lines.append)
+    assert outcome.wrong == [], "\n".join(lines)
+    assert outcome.real.states == {"Succeeded": 5, "Failed": 3, "Enqueued": 1, "Scheduled": 1}
+    assert all(row.agrees for row in outcome.comparison.rows[:4]), "\n".join(lines)
+    assert "  It skips the filters of the App: Audit and OfOneTask." in lines
+    assert not (tmp_path / "traces").exists()

@@ -176,6 +176,7 @@ def test_sync_poison_job_spends_its_retries_and_hurts_no_neighbour():
 def test_repeated_enqueue_makes_a_second_job_only_without_a_unique_key():
     key = {"unique": "order {order}", "unique_for": "1h"}
     result = shop(
+        {"kind": "write", "at": "0s"},  # opens the session of the client
         {"kind": "stalled-disk", "at": "900ms", "member": 1, "for": "3s"},
         enqueue("pay", 1),
         enqueue("pay", 2, using=key),

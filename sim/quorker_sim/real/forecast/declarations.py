@@ -18,9 +18,9 @@ from pkgutil import resolve_name
 from typing import Any, Final, TypeAlias, TypeVar
 
 from quorker.application import App
-from quorker.filters import Election, RetryDelays
+from quorker.filters import RetryDelays
 from quorker.limits import Debounce, Limit, Ordered, Rate
-from quorker.retry import Retry
+from quorker.retry import DelayFunction, Retry, chosen_delay_ms
 from quorker.tasks import AsyncTask, RegisteredTask
 from quorker.values.failure import Failure, type_names
 from quorker.values.folders import LARGE_BYTES_MAX
@@ -70,13 +70,16 @@ def built_in_app() -> App:
     return app
 
 
-class _Delays(RetryDelays):
-    def __init__(self, original: RetryDelays, caller: Caller) -> None:
-        super().__init__(original.function)
-        self._caller = caller
-
-    def electing(self, election: Election) -> None:
-        self._caller(partial(super().electing, election))
+def _delay_by(function: DelayFunction, task: str, retry: int, failure: Failure) -> float | None:
+    """Return the seconds before a retry. A worker would use the default delay after an error, but
+    here the cause may be that the failure is made up."""
+    try:
+        delay_ms = chosen_delay_ms(function, retry, failure)
+    except Exception as error:
+        raise AppRefused(
+            f"the function for the delays of {task} raises {error!r} for retry {retry}"
+        ) from error
+    return None if delay_ms is None else delay_ms / 1000
 
 
 class Declarations:
@@ -105,10 +108,17 @@ class Declarations:
             self._check_fault(fault)
 
     def _copy(self, task: RegisteredTask) -> RegisteredTask:
-        delays = tuple(_Delays(each, self._caller) for each in task.filters if type(each) is RetryDelays)
+        delays = tuple(
+            self._delays(each.function, task.name) for each in task.filters if type(each) is RetryDelays
+        )
         options = task.options._replace(version=0)
         return AsyncTask(
             self.app, task.name, _never_called, "trio", options, task.signature, delays, task._maker
+        )
+
+    def _delays(self, function: DelayFunction, task: str) -> RetryDelays:
+        return RetryDelays(
+            lambda retry, failure: self._caller(partial(_delay_by, function, task, retry, failure))
         )
 
     def skipped(self) -> Iterator[str]:

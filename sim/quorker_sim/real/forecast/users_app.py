@@ -126,6 +126,9 @@ class GuardedApp:
         token = _is_calling.set(True)
         try:
             return self._guard.run(partial(randomness.in_host, call))
+        except AppRefused as refusal:  # The worker would only log it.
+            self._guard.refusal = refusal
+            raise
         finally:
             _is_calling.reset(token)
             if self._guard.refusal and self._site.origin_ns:

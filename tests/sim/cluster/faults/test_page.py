@@ -31,6 +31,7 @@ def row_of(kind):
 def rows_of_cluster():
     for name, word in {**FAULTS, **CHANGES}.items():
         strikes = "" if name in CHANGES else "members and workers" if word.of_workers else "members"
+        strikes = "workers, by default all" if "task" in word.keys else strikes
         keys = ", ".join(f"`{key}`" for key in word.keys)
         yield f"| `{name}` | {sentence(word.meaning)} | {strikes} | {keys} |\n"
 

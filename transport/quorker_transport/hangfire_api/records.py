@@ -21,6 +21,31 @@ from typing import Final, TypeVar, cast
 from quorker_core.errors import InvalidInput, NotApplied, QuorkerError, Rejected
 from quorker_core.jobs.commands.bounds import BadCommand
 from quorker_core.jobs.commands.catalogue import Command, decode, encode
+from quorker_core.jobs.storage_api.commands import (
+    HashFieldIs,
+    JobInState,
+    JobMissing,
+    LeaseHeld,
+    LockHeld,
+    SetHolds,
+)
+
+__all__ = [
+    "DistributedLockTimeout",
+    "HashFieldIs",
+    "Invocation",
+    "JobData",
+    "JobInState",
+    "JobMissing",
+    "LeaseHeld",
+    "LeaseLost",
+    "LockHeld",
+    "ServerContext",
+    "ServerGone",
+    "SetHolds",
+    "State",
+    "TransactionClosed",
+]
 
 NO_EXPIRY_MS: Final = -1
 """This is the time to live of a missing key, or of one that does not expire."""

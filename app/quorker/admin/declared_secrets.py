@@ -236,20 +236,20 @@ class _Graph:
         for hint, place in self._added:
             self._fill(place, hint)
 
-    def _of(self, hint: Annotation) -> list[int]:
+    def _of(self, hint: Annotation, roots: tuple[Annotation, ...] = ()) -> list[int]:
         choices = [each for each in members(hint) if each is not NoneType]
         subclasses = [each for choice in choices for each in _subclasses(split(choice)[0])]
-        return [index for each in (*choices, *subclasses) for index in self._of_class(each)]
+        return [index for each in (*choices, *subclasses) for index in self._of_class(each, roots)]
 
-    def _of_class(self, hint: Annotation) -> list[int]:
-        """A root model is stored as its only field."""
+    def _of_class(self, hint: Annotation, roots: tuple[Annotation, ...]) -> list[int]:
+        """A root model is stored as its only field. `roots` has those that have led here."""
         kind = split(hint)[0]
         if not is_root_model(kind) or not _is_defined(kind):
             return [self._index(hint)]
+        if kind in roots:
+            return []
         self.classes.add(kind.__qualname__)
-        roots = members(kind.model_fields["root"].annotation)
-        others = [each for each in roots if each not in (NoneType, kind)]
-        return [index for each in others for index in self._of(each)]
+        return self._of(kind.model_fields["root"].annotation, (*roots, kind))
 
     def _index(self, hint: Annotation) -> int:
         if id(hint) not in self._indexes:
@@ -304,8 +304,14 @@ class _Graph:
 
 
 def _is_defined(model: Annotation) -> bool:
-    """Resolve the forward references of a model, as pydantic does at its first use."""
-    return bool(model.__pydantic_complete__ or model.model_rebuild(raise_errors=False))
+    """Resolve the forward references of a model, as pydantic does at its first use. `BaseModel` and
+    `RootModel` themselves stand for any model."""
+    if model.__module__.startswith("pydantic.") and model.__name__ in ("BaseModel", "RootModel"):
+        return False
+    try:
+        return bool(model.__pydantic_complete__ or model.model_rebuild(raise_errors=False))
+    except Exception:  # noqa: BLE001  # Building a schema runs the user's code.
+        return False
 
 
 def _subclasses(kind: Annotation) -> list[type]:

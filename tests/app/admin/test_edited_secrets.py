@@ -1,5 +1,6 @@
 """An edit never moves, loses or shows a secret."""
 
+import inspect
 import json
 from dataclasses import dataclass
 
@@ -14,6 +15,7 @@ from quorker.values.job_arguments import job_arguments
 from quorker.values.marks import storable
 from quorker.values.payload import encode_call
 from quorker_core.errors import InvalidInput
+from tests.support.value_kinds import CONVERTED, EQUAL, REFUSED, WARNED
 
 H = {"quorker:value": "<hidden>"}
 
@@ -248,3 +250,33 @@ def test_value_is_refused_where_it_cannot_be_stored_as_a_secret():
 def test_edit_of_an_undeclared_task_may_change_what_is_shown_and_add_plain_arguments():
     edited = edit(pair, [ANN], [shown("anne"), None, "text"], declared=UNDECLARED)
     assert edited == [login("anne", "PW-ann"), None, "text"]
+
+
+class Ping(RootModel["Pong | None"]): ...
+
+
+class Pong(RootModel["Ping | SecretStr"]): ...
+
+
+class Unusable(BaseModel, defer_build=True):
+    thing: StoredArguments
+
+
+@pytest.mark.parametrize("wanted", [BaseModel, RootModel, list[BaseModel], Ping, Unusable])
+def test_any_model_can_be_declared_and_counts_as_possibly_secret(wanted):
+    def task(value): ...
+
+    task.__annotations__["value"] = wanted
+    assert places_of(task, App("shop").task(task).signature).may_have_secrets()
+
+
+def test_every_kind_of_annotation_can_be_declared():
+    for name, (_, wanted, *_) in (EQUAL | REFUSED | WARNED | CONVERTED).items():
+
+        def task(value): ...
+
+        task.__annotations__["value"] = wanted
+        places = places_of(task, inspect.signature(task))
+        assert SecretPlaces.from_json(json.loads(json.dumps(places.to_json()))).classes == places.classes, (
+            name
+        )

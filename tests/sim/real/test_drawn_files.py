@@ -2,12 +2,13 @@
 
 import pytest
 
+from quorker_sim import run
 from quorker_sim.cases.deployments.vocabulary import CHANGES, CLUSTER, FAULT_KEYS, FAULTS, OP_KEYS, OPS
 from quorker_sim.cases.scenario import parse
 from tests.sim.cases.test_deployments import file
 from tests.sim.real import former_conclusions as former
 from tests.sim.real.conclusion_checks import checked
-from tests.sim.real.drawn_files import drawn_file
+from tests.sim.real.drawn_files import APP, drawn_file
 from tests.sim.real.test_forecasts import at
 
 
@@ -66,3 +67,8 @@ def test_all_that_is_said_about_a_drawn_file_is_true(number):
 def test_checks_find_a_former_fault(fault, scenario, problem):
     with fault():
         assert problem in "\n".join(checked(scenario).problems)
+
+
+@pytest.mark.slow
+def test_final_checks_remove_a_schedule_after_the_first_embedded_worker_has_gone():
+    run(file(at(1, "remove-member", member=1), app=APP, embedded=True, workers=2, lease="5s")).check()

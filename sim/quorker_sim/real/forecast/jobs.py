@@ -190,5 +190,5 @@ class ScenarioWorkload(CommandWorkload):
         """Also delete the jobs behind a rate limit, which no clock can hasten."""
         if (missing := super().missing(store)) and not self._owed_to_clients():
             for each in self.waits_for_rate(store):
-                self.clients[1].submit(c.DeleteJob(each), PATIENCE_MS)
+                self._cleaner.submit(c.DeleteJob(each), PATIENCE_MS)
         return missing

@@ -18,6 +18,7 @@ from quorker_sim.real.forecast.ending import Ending
 CONTINUED_MS = 60_000
 ENDLESS_MS = 600_000  # Two of the longest leases, and all work, take less.
 ALL_ENDED = ("all work has ended", "the work of the file has ended")
+BEFORE_RETRY = "the story ends before the next retry"
 SCHEDULED_TASK = "report"  # Its slots go on after any ending.
 NO_MAJORITY = "no majority"
 UNFINISHED = ("Scheduled", "Enqueued", "Processing")
@@ -69,7 +70,9 @@ def continuing():
             ends.append(End(now_ms, words))
         if not ends and now_ms > ENDLESS_MS:
             raise AssertionError(f"the run has no ending after {ENDLESS_MS} ms")
-        if ends and (ends[0].words.startswith(ALL_ENDED) or now_ms > ends[0].at_ms + CONTINUED_MS):
+        if ends and (
+            ends[0].words.startswith((*ALL_ENDED, BEFORE_RETRY)) or now_ms > ends[0].at_ms + CONTINUED_MS
+        ):
             return ends[0].words
         return ""
 
@@ -80,6 +83,10 @@ def continuing():
 def of_ending(file, result, end):
     if end.words.startswith(ALL_ENDED):
         yield from unfinished(file, result)
+        return
+    if end.words.startswith(BEFORE_RETRY):
+        if not any(job["state"] == "Scheduled" and job["runs"] for job in result.jobs()):
+            yield f"no job waits for a retry after “{end.words}”"
         return
     for at_ms, what in progress(result):
         if at_ms > end.at_ms:

@@ -44,7 +44,7 @@ OPTIONS_OF_CALLS = {
     "renew": (False,),
     "then": ("requeue", "forget"),
     "name": ("other",),
-    "using": ({"unique": "order"}, {"tenant": "large"}, {"timeout": 3}),
+    "using": ({"unique": "order"}, {"tenant": "large"}, {"timeout": 3, "retry": {"max": 2, "base": 1}}),
     "consistency": ("linearizable",),
 }
 
@@ -202,6 +202,8 @@ class Drawing:
         """Yield the calls. None is made just when a fault begins."""
         yield {"at": "125ms", "kind": "write", "every": "1s", "times": LAST_SECOND + 3}
         jobs = self.pick((1, 2, 5, 12, 36))
+        if self.has_app and self.main_task in ("book", "call_partner"):  # They run one or two at a time.
+            jobs = min(jobs, 5)
         yield {
             "at": "210ms",
             **self.enqueue(self.main_task),

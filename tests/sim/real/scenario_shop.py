@@ -98,6 +98,6 @@ def ship(parcel: Parcel):
     trace("ship")
 
 
-@app.recurring("* * * * *", tz="Europe/Berlin", tags=["daily"], headers={"kind": "report"})
+@app.recurring("* * * * *", tz="Europe/Berlin", tenant="office", tags=["daily"], headers={"kind": "report"})
 def report():
     trace("report")

@@ -352,7 +352,7 @@ def test_token_imports_no_app_unless_the_command_names_it(capsys):
         ("1 / 0", "its import raises ZeroDivisionError"),
         ("import missing_library", "it needs 'missing_library'"),
         ("app = 7", "is a int, not an App"),
-        (with_options("unique=lambda: 1 / 0"), "ops[0].args: the unique key of this call cannot be made"),
+        (with_options("unique=lambda: 1 / 0"), "ops[0]: the unique key of this call cannot be made"),
         (with_options("retry=Retry(delays=lambda n: misspelt)"), "raises NameError"),
     ],
 )

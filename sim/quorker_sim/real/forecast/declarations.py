@@ -165,7 +165,7 @@ class Declarations:
             task = task.using(priority=op.priority)
         # `Task.new_job` would use the folder for large values.
         bytes_max = LARGE_BYTES_MAX if self._original.large_values else self.app.payload_bytes_max
-        with _refusing(f"{call.where}.args"):
+        with _refusing(call.where):
             job = self._caller(partial(task._maker.make, call.args, call.kwargs, bytes_max))
         job = self._whole(job, f"{call.where}.args")
         headers = (*job.headers, (CALL_HEADER, name), (WORK_HEADER, str(op.work_ms)))

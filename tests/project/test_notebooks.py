@@ -18,8 +18,10 @@ import pytest
 from nbclient import NotebookClient
 from PIL import Image, ImageChops, ImageDraw
 
+from quorker_sim.cases.scenario import parse
 from tests.support.installations import environment_with, requirements_of
 from tests.support.postgres import needs_postgres
+from tests.support.taught_scenarios import taught_scenarios
 
 pytestmark = pytest.mark.slow
 
@@ -50,8 +52,15 @@ NAMES = [
     "9_plan_a_deployment",
     "10_two_transactions",
     "11_what_can_go_wrong",
+    "12_replication",
+    "13_deploy_an_app",
 ]
-HAVE_CODE = [NAMES[2], *NAMES[5:]]  # these define hosts, tasks, state machines and sweeps to change
+HAVE_CODE = [
+    NAMES[2],
+    *NAMES[5:11],
+    NAMES[12],
+]  # these define hosts, tasks, state machines and sweeps to change
+ON_RAFT = [*NAMES[:5], *NAMES[10:12]]
 MARKS = {"10_two_transactions": [needs_postgres]}
 SHADES = 64  # how far a color of a stored picture may be from the one that is drawn now
 STALE = "a stored output is stale: run `make notebook-outputs`, and check the text beside it"
@@ -114,6 +123,20 @@ def test_notebooks_import_only_names_of_the_reference() -> None:
     assert "quorker_sim.run" in names
     assert "import quorker" not in code
     assert names - {*re.findall(r"::: (\S+)", reference)} == set()
+
+
+@pytest.mark.parametrize("name", ON_RAFT)
+def test_notebook_on_raft_ends_with_an_exercise_and_its_solution(name: str) -> None:
+    exercise, solution, explanation = read(FOLDER / f"{name}.ipynb").cells[-3:]
+    assert re.search(r"^## Exercise$.*^### Solution$", exercise.source, re.MULTILINE | re.DOTALL)
+    assert solution.outputs
+    assert explanation.cell_type == "markdown"
+
+
+def test_every_scenario_that_a_notebook_writes_has_a_cluster() -> None:
+    written = [each for file, each in taught_scenarios() if file.endswith(".ipynb") and "ops" in each]
+    assert written
+    assert [each for each in written if not parse(each).case.deployment] == []
 
 
 def test_index_links_every_notebook() -> None:

@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 
 from quorker_core.jobs.commands.new_job import NewJob
 from quorker_core.jobs.records.lifecycle import DELETED, SUCCEEDED
+from quorker_sim.cases.deployments.task_calls import BUILT_IN_TASK
 from quorker_sim.stories.calls import UNKNOWN, CallRecord
 from quorker_sim.stories.events import EventKind
 from quorker_sim.stories.facts import Facts, name_of
@@ -141,7 +142,7 @@ def latencies(jobs: Sequence[JobRecord]) -> Iterator[str]:
     the jobs without an end, because they may take longer than all others."""
     tasks = by_task(jobs)
     for task, of_task in tasks.items():
-        name = f" of {task}" if len(tasks) > 1 else ""
+        name = f" of {task}" if [*tasks] != [BUILT_IN_TASK] else ""
         ended = [job for job in of_task if job.ended_ns is not None]
         if not ended:
             yield f"  No job{name} has ended."

@@ -217,6 +217,7 @@ def faults_among(story: Story, spans: Sequence[StorySpan]) -> Iterator[StorySpan
         kind = "crash" if details["fault"] == "trap" else details.get("word", details["fault"])
         names = [process_name(story, lane) for lane in struck_by(event)]
         targets = ", ".join(names) if len(names) <= TARGETS_MAX else f"{len(names)} processes"
+        targets = str(details.get("task", targets))
         stopped_ns = [each.to_ns for each in spans if each.kind == "stopping" and each.number == span.number]
         yield replace(span, text=f"{kind} {targets}".rstrip(), to_ns=max([span.to_ns, *stopped_ns]))
 

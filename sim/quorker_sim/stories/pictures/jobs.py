@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 from itertools import accumulate, cycle
+from statistics import median
 from typing import Final
 
 from quorker_core.errors import InvalidInput
@@ -24,6 +25,7 @@ GAP_INCHES: Final = 0.4  # between the panels, for the legend of the upper one
 FAULT_INCHES: Final = 0.22
 STAGES: Final = {"leased to a worker": c.BLUE, "waiting": "#d9a441", "called, but not yet stored": c.GREY}
 TASK_COLORS: Final = (c.BLUE, "#d9730d", "#0f766e", "#7c4dab", "#b83280", "#8a5a2b")
+LINEAR_RANGE: Final = 50
 FEW_JOBS: Final = 300  # More jobs get smaller dots.
 Period = tuple[int, int | None]
 """Has the start of a period, and its end unless it lasts to the end of the run."""
@@ -107,5 +109,15 @@ def _draw_latencies(axes: c.Drawing, jobs: Sequence[JobRecord], story: Story) ->
                 seconds = [((job.ended_ns or last_ns) - job.called_ns) / SECOND for job in some]
                 label = f"{c.printable(task, 30)}: {outcome}" if len(tasks) > 1 else outcome
                 axes.plot(calls, seconds, marker, color=color, markersize=size, clip_on=False, label=label)
-    axes.set_ylim(0, 1.05 * axes.get_ylim()[1])
-    axes.locator_params(axis="y", nbins=5)
+    _scale(axes, [seconds for line in axes.lines for seconds in line.get_ydata()])
+
+
+def _scale(axes: c.Drawing, seconds: Sequence[float]) -> None:
+    """Use a logarithmic scale if a few slow jobs would press all others against the axis."""
+    if seconds and min(seconds) > 0 and max(seconds) > LINEAR_RANGE * median(seconds):
+        axes.set_yscale("log")
+        axes.yaxis.set_major_formatter("{x:g}")
+        axes.minorticks_off()
+    else:
+        axes.set_ylim(0, 1.05 * axes.get_ylim()[1])
+        axes.locator_params(axis="y", nbins=5)

@@ -13,7 +13,7 @@ from quorker_sim.cases.fault_words import FaultStart
 from quorker_sim.stories.ledger import Lease, Ledger, Report
 from quorker_sim.stories.pictures import canvas as c
 from quorker_sim.stories.pictures.faults import draw_faults, fault_rows
-from quorker_sim.stories.spans import StorySpan, host_of, spans_of
+from quorker_sim.stories.spans import StorySpan, spans_of, struck_by
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.words import shortened
 from quorker_sim.world.phrases import counted
@@ -131,7 +131,8 @@ def _troubles(story: Story, spans: Sequence[StorySpan], lane: str) -> Iterator[S
     """Yield the periods in which a process is frozen, down or cut off."""
     yield from (span for span in spans if span.lane == lane and span.kind in TROUBLES)
     for span in c.faults_among(story, spans):
-        if story[span.number].details["fault"] == "isolate" and host_of(story[span.number]) == lane:
+        fault = story[span.number]
+        if fault.details["fault"] in ("isolate", "client-isolate") and lane in struck_by(fault):
             yield replace(span, kind="cut off")
 
 

@@ -118,8 +118,9 @@ def _draw_records(
         missing = [(low, high) for low, high in parts if low < high]
         for low, high in missing:
             c.box(axes, low, high, y, BAR, facecolor="white", edgecolor=c.RED, hatch="////", label="lost")
-            # The label goes into the larger part that is left.
-            start, end = max((start, low), (high, end), key=lambda part: part[1] - part[0])
+        # The label goes into the largest part that is left.
+        edges = [start, *(edge for hole in missing for edge in hole), end]
+        start, end = max(zip(edges[::2], edges[1::2], strict=True), key=lambda part: part[1] - part[0])
         if record.index:
             text = c.fitting([str(record.index)], (end - start) / len(shown) * c.WIDTH / c.CHAR_INCHES + 0.5)
             c.write(axes, (start + end) / 2, y, text, ha="center", color="white")

@@ -30,11 +30,10 @@ class OwedJobs:
 
     def unfinished(self) -> dict[str, str]:
         """Return the state of each job that must still run, by its id."""
-        return {
-            job.id: job.state
-            for job in self._store.jobs.values()
-            if job.state in WAITING and job.id not in self._foreign and not self._waits_for_good(job)
-        }
+        return {job.id: job.state for job in self._store.jobs.values() if self.is_owed(job)}
+
+    def is_owed(self, job: Job) -> bool:
+        return job.state in WAITING and job.id not in self._foreign and not self._waits_for_good(job)
 
     def _waits_for_good(self, job: Job) -> bool:
         """Return whether the job waits for something that may never finish."""

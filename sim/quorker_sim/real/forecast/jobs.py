@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Iterator
 from contextlib import asynccontextmanager
+from operator import attrgetter
 from typing import Final
 
 import trio
@@ -26,6 +27,7 @@ from quorker_sim.cases.case import Fault, Op, OpKind
 from quorker_sim.cases.deployments.faults import RETRIES_AWAITED_MS, planned_ns
 from quorker_sim.cases.deployments.task_calls import AppRefused, TaskCall
 from quorker_sim.cluster.oracles.job_checks import Order
+from quorker_sim.cluster.oracles.owed_jobs import WAITING
 from quorker_sim.real.commands import PATIENCE_MS, CommandWorkload, RealClient
 from quorker_sim.real.deployment import Deployment
 from quorker_sim.real.devices import Process
@@ -166,18 +168,26 @@ class ScenarioWorkload(CommandWorkload):
         return job.state == SCHEDULED and job.failures > 0 and job.due_wt > last_wt + RETRIES_AWAITED_MS
 
     def unfinished(self, store: JobStore) -> dict[str, str]:
-        left_out = (
-            () if self._site.is_calm else {job.id for job in store.jobs.values() if self.is_beyond_story(job)}
-        )
-        return self._checks.jobs.unfinished(store, self.declarations.app.task_queues, left_out)
+        jobs = (job for state in sorted(WAITING) for job in self._awaited(store, state))
+        return {job.id: job.state for job in sorted(jobs, key=attrgetter("created"))}
 
-    def waits_for_rate(self, store: JobStore) -> list[str]:
-        """Return the unfinished jobs that a rate limit holds back."""
-        limited = (each for each, state in self.unfinished(store).items() if state == ENQUEUED)
-        limited = (each for each in limited if (start := store.jobs[each].spec.start) and start.rate)
-        return [
-            each for each in limited if any(row.code == "rate" for row in job_blockers(store, each) or ())
-        ]
+    def _awaited(self, store: JobStore, state: str) -> Iterator[Job]:
+        """Yield the unfinished jobs of one state, so that a caller can stop at the first."""
+        owed = self._checks.jobs.owed(store, self.declarations.app.task_queues)
+        jobs = filter(owed.is_owed, map(store.jobs.__getitem__, store.index.states[state].values()))
+        return (job for job in jobs if self._site.is_calm or not self.is_beyond_story(job))
+
+    def has_delayed_job(self, store: JobStore, now_wt: int) -> bool:
+        """Return whether a job waits for a time, and the last of such times has not passed."""
+        latest_wt = super().latest_wt()
+        return any(now_wt <= max(latest_wt, job.due_wt) for job in self._awaited(store, SCHEDULED))
+
+    def waits_for_rate(self, store: JobStore) -> Iterator[str]:
+        """Yield the unfinished jobs that a rate limit holds back."""
+        for job in self._awaited(store, ENQUEUED):
+            has_rate = job.spec.start and job.spec.start.rate
+            if has_rate and any(row.code == "rate" for row in job_blockers(store, job.id) or ()):
+                yield job.id
 
     def latest_wt(self) -> int:
         """The final checks set the clocks ahead only when no schedule would fire for that."""

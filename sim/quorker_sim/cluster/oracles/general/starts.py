@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Container, Iterator
+from operator import attrgetter
 from typing import Final
 
 from quorker_core.jobs.commands import catalogue as c
@@ -21,6 +22,7 @@ from quorker_core.jobs.records.jobs import WOKEN, Job, number_of
 from quorker_core.jobs.records.lifecycle import ENDED, ENQUEUED, PROCESSING
 from quorker_core.jobs.store import JobStore
 from quorker_sim.cluster.oracles.general.calls import Accepted, enqueued_by
+from quorker_sim.cluster.oracles.general.job_groups import JobGroups
 from quorker_sim.world.phrases import format_duration
 from quorker_sim.world.violation import Violation
 
@@ -65,7 +67,8 @@ class Starts:
         # started ahead of it.
         self._passed: dict[str, Counter[str]] = {}
         self._has_run: set[str] = set()
-        self._waiting: dict[str, Job] = {}  # the queued jobs after the last entry
+        # These are the queued jobs after the last entry. Those of one group meet the same limits.
+        self._waiting = JobGroups(store, [ENQUEUED], attrgetter("spec.queue", "spec.priority", "spec.start"))
 
     def on_entry(self, accepted: Accepted, outcome: ApplyResult) -> None:
         store = self._store
@@ -196,43 +199,38 @@ class Starts:
     def _check_waits(self, started: list[Job], outcome: ApplyResult) -> None:
         used_turns = self._turns_without_start(outcome)
         opened_lines = self._lines_opened_by_dispatch(outcome)
-        free = self._free_jobs(started)
-        for job in {job.spec.queue: job for job in reversed(free)}.values():
-            self._check_no_slot_is_free(job)
+        free = [*self._free_groups(started)]
+        for first, _ in free:
+            self._check_no_slot_is_free(first)
         running = {lease.tenant for lease in self._store.leases.values()}
         passed, self._passed = self._passed, {}
         if not started and not passed:
             return
-        for job in free:
-            rules = job.spec.start or _NO_RULES
-            rivals = [] if rules.key in opened_lines else self._rivals(job, started)
-            if rules.tenant not in running and (job.spec.queue, rules.tenant) not in used_turns:
-                self._count_passing(job, rivals, passed.get(job.id) or Counter())
+        for first, others in free:
+            rules = first.spec.start or _NO_RULES
+            rivals = [] if rules.key in opened_lines else self._rivals(first, started)
+            if rules.tenant not in running and (first.spec.queue, rules.tenant) not in used_turns:
+                for job in (first, *others):
+                    self._count_passing(job, rivals, passed.get(job.id) or Counter())
 
-    def _free_jobs(self, started: list[Job]) -> list[Job]:
-        """Return the queued jobs that nothing holds back. Jobs are left out if their limit key has
-        a rate, or several limits or tenants, because such jobs may have to wait for each other."""
-        store = self._store
-        # A job that this entry has changed is in `recent`, so the others need not be decoded again.
-        recent = store.jobs.recent
-        known = self._waiting
-        waiting = [
-            recent.get(job_id) or known.get(job_id) or store.jobs[job_id]
-            for job_id in store.index.states[ENQUEUED].values()
-        ]
-        self._waiting = {job.id: job for job in waiting}
-        # Jobs with the same queue and options meet the same limits, so one stands for all.
-        kinds = {(job.spec.queue, job.spec.start): job for job in waiting}
-        for job in (*kinds.values(), *started):
+    def _free_groups(self, started: list[Job]) -> Iterator[tuple[Job, Iterator[Job]]]:
+        """Yield the first job of each group that nothing holds back, and the others. Jobs are left
+        out if their limit key has a rate, or several limits or tenants, because such jobs may have
+        to wait for each other."""
+        self._waiting.update()
+        groups = [(next(iter(each.values())), each.values()) for each in self._waiting.groups.values()]
+        for job in (*(example for example, _ in groups), *started):
             if (rules := self._rules(job)).key:
                 self._rules_by_key[rules.key].add((rules.tenant, job.spec.start.limit, rules.rate))  # type: ignore[union-attr]
-        free = {kind for kind, job in kinds.items() if self._has_plain_key(job) and not self._obstacle(job)}
-        return [
-            job
-            for job in waiting
-            if (job.spec.queue, job.spec.start) in free and job.id not in self._foreign
-            if not (job.spec.start and store.ordered_keys.first_ahead_of(job))
-        ]
+        for example, jobs in groups:
+            if self._has_plain_key(example) and not self._obstacle(example):
+                free = filter(self._may_be_next, jobs)
+                if first := next(free, None):
+                    yield first, free
+
+    def _may_be_next(self, job: Job) -> bool:
+        is_behind = job.spec.start and self._store.ordered_keys.first_ahead_of(job)
+        return not is_behind and job.id not in self._foreign
 
     def _has_plain_key(self, job: Job) -> bool:
         rules = job.spec.start or _NO_RULES
@@ -248,7 +246,7 @@ class Starts:
             kept = self._store.jobs.get(job_id)  # An expired job may have been removed at once.
             if kept and kept.state in (ENQUEUED, PROCESSING):
                 continue
-            if job := kept or self._waiting.get(job_id):
+            if job := kept or self._waiting.jobs.get(job_id):
                 used.add((job.spec.queue, (job.spec.start or _NO_RULES).tenant))
             elif job_id in self._foreign:  # The storage API has queued an id that no job has.
                 used.update((queue, "") for queue in self._store.queues)
@@ -258,7 +256,7 @@ class Starts:
         """Return the ordered keys whose first job ended as it was taken from its queue. The next
         job of such a key could not compete with the jobs that this log entry granted earlier."""
         ended = [job_id for job_id in outcome.taken_in_turn if job_id in outcome.finished]
-        jobs = [self._store.jobs.get(job_id) or self._waiting.get(job_id) for job_id in ended]
+        jobs = [self._store.jobs.get(job_id) or self._waiting.jobs.get(job_id) for job_id in ended]
         return {job.spec.start.key for job in jobs if job and job.spec.start and job.spec.start.ordered}
 
     def _check_no_slot_is_free(self, job: Job) -> None:

@@ -25,7 +25,7 @@ from quorker_sim.stories.calls import CallRecord, experience, longest_outage
 pytestmark = pytest.mark.slow
 
 PAGE = Path(__file__).resolve().parents[3] / "docs/simulate/measure.md"
-STALL, FROZEN, FETCHED, _, DRAWING = re.findall(r"(?s)```python\n(.*?)```", PAGE.read_text())
+STALL, FROZEN, FETCHED, _, _, DRAWING = re.findall(r"(?s)```python\n(.*?)```", PAGE.read_text())
 INCIDENTS = [
     STALL,
     '''\

@@ -25,7 +25,7 @@ with installed_by("quorker[notebooks]"):
         by_time,
         with_jobs,
     )
-    from quorker_sim.cases.deployments.faults import kind_of, planned_ns, usual_side
+    from quorker_sim.cases.deployments.faults import OF_DATA, kind_of, planned_ns, usual_side
     from quorker_sim.cases.deployments.vocabulary import FAULTS as WORDS_OF_DEPLOYMENTS
     from quorker_sim.cases.deployments.vocabulary import WORDS
     from quorker_sim.cases.fault_table import OF_CLIENTS
@@ -44,7 +44,9 @@ Widget: TypeAlias = Any  # ipywidgets has no type annotations.
 FAULTS: Final = ("crash", "pause", "isolate", "deaf", "mute", "disk-stall", "fsync-error", "power-cut")
 """The faults that need no setting besides their target and their duration."""
 OF_WORKERS: Final = ("client-crash", "client-pause")
-_PLAIN_WORDS: Final = [name for name, word in WORDS_OF_DEPLOYMENTS.items() if {*word.keys} <= {"from"}]
+_PLAIN_WORDS: Final = [
+    name for name, word in WORDS_OF_DEPLOYMENTS.items() if {*word.keys} <= {"from", "torn"}
+]
 LEASE_MAX_MS: Final = 20_000
 SLIDER_MS: Final = 30_000  # In a deployment, a fault may begin this late, and last this long.
 
@@ -149,7 +151,11 @@ def _controls(case: Case) -> dict[str, Widget]:
     for_ms = fault.for_ns // MS
     if case.deployment:
         name = WORDS[fault.kind]
-        faults = tuple(name for name in _PLAIN_WORDS if case.voters >= 3 or name != "lost-disk")
+        faults = tuple(
+            name
+            for name in _PLAIN_WORDS
+            if case.voters >= 3 or WORDS_OF_DEPLOYMENTS[name].kind not in OF_DATA
+        )
         end_ms = max(end_ms, SLIDER_MS)
         for_ms = SLIDER_MS if fault.for_ns >= FOREVER_NS else for_ms
         target = ", ".join(fault.group) or target

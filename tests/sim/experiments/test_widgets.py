@@ -149,6 +149,7 @@ def test_picture_of_a_lease_draws_every_fault_of_the_menu(widgets):
         "kill": "member 1 is killed, and stays down for 1 s",
         "full-disk": "the disk of member 1 is full for 1 s",
         "lost-disk": "member 1 loses its disk, and stays down for 1 s",
+        "damaged-disk": "member 1 is killed with a damaged disk, and stays down for 1 s",
         "stalled-disk": "the disk of member 1 finishes no write for 1 s",
     }
     assert {*controls["Fault"].options} == {*words}

@@ -147,7 +147,7 @@ def of_jobs(result, story):
     yield from differences({job["job"]: job["runs"] for job in jobs}, runs)
     states = "".join(re.findall(r"(?:none is lost|The others): (.*)\.", story))
     told = {state: int(count) for count, state in re.findall(r"(\d+) (\w+)", states)}
-    told["Lost"] = number_in(story, r"(\d+) (?:is|are) lost")
+    told["Lost"] = number_in(story, r"jobs?, (\d+) (?:is|are) lost")
     yield from differences(told, Counter(job["state"] or "without" for job in jobs))
     told = {
         "jobs": number_in(story, r"Of (\d+) jobs?, \w+ (?:is|are) lost"),

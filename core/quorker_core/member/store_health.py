@@ -17,6 +17,7 @@ from quorker_core.jobs.capacity import (
     fits_next_entry,
     least_retention_ms,
 )
+from quorker_core.jobs.queries.jobs import enqueued_jobs
 from quorker_core.jobs.queries.monitoring import LANES_EXAMINED_MAX, waiting_since_wt
 from quorker_core.jobs.queries.rows import SkippingRow
 from quorker_core.jobs.records.jobs import Job
@@ -50,6 +51,14 @@ _REMEDIES: Final = {
     "schedules": "remove some with `quorker cron rm ID`",
     "batches": "let batches finish, or delete their unfinished jobs with `quorker batch cancel ID`",
 }
+_START_PROGRAM: Final = "start your program that fetches them with the storage API, and not a quorker worker"
+_SPEED_UP_PROGRAM: Final = (
+    "check that your program fetches them with the storage API, or run more copies of that program"
+)
+_STOP_WORKERS: Final = (
+    "restart the quorker workers without this queue, because they keep its jobs from your program that uses "
+    "the storage API"
+)
 
 
 class Usage(NamedTuple):
@@ -245,15 +254,24 @@ def _queues(store: JobStore, queues: Sequence[FairQueue], now_wt: int) -> Iterat
         name = queue.name
         if queue.paused:
             yield kinds.QUEUE_PAUSED.found(f"{_backlog(queue)} and is paused", name)
-        elif name in paused_workers and name not in served:
+        elif name in paused_workers and name not in served and not _is_of_storage_api(store, queue):
             summary = f"{_backlog(queue)}, and all its workers are paused"
             remedy = f"run `quorker workers resume {shlex.quote(paused_workers[name])}`"
             yield kinds.QUEUE_WITHOUT_WORKER.found(summary, name, remedy=remedy)
         elif name not in served and not queue.fetched:  # a program may fetch without subscribing
-            yield kinds.QUEUE_WITHOUT_WORKER.found(f"{_backlog(queue)} and no worker", name)
+            remedy = _START_PROGRAM if _is_of_storage_api(store, queue) else ""
+            yield kinds.QUEUE_WITHOUT_WORKER.found(f"{_backlog(queue)} and no worker", name, remedy=remedy)
         elif (waited_ms := now_wt - (waiting_since_wt(store, queue) or now_wt)) > LATE_MS:
             summary = f"{_backlog(queue)}, and the oldest has waited for {waited_ms // 60_000:,} min"
-            yield kinds.QUEUE_LATE.found(summary, name)
+            remedy = _SPEED_UP_PROGRAM if _is_of_storage_api(store, queue) else ""
+            yield kinds.QUEUE_LATE.found(summary, name, remedy=remedy)
+
+
+def _is_of_storage_api(store: JobStore, queue: FairQueue) -> bool:
+    """Return whether the storage API created the first job of a queue. Queues have no kind of their
+    own, and only that API can queue an id without a job."""
+    jobs = [store.jobs.get(job_id) for job_id, _ in enqueued_jobs(store, queue.name, 0, 1)]
+    return any(job is None or store.api_notes.is_own(job, store.limits.history_max) for job in jobs)
 
 
 def _workers_by_queue(store: JobStore) -> tuple[set[str], dict[str, str]]:
@@ -279,10 +297,9 @@ def _jobs(store: JobStore) -> Iterator[Finding]:
     newest = store.index.states[SCHEDULED].page(0, SAMPLE_JOBS, newest_first=True)
     due_next = [job_id for _, _, job_id in islice(store.index.schedule, SAMPLE_JOBS)]
     jobs = [store.jobs[job_id] for job_id in dict.fromkeys((*newest, *due_next))]
-    postponed = {
-        job.spec.task: job.spec.queue for job in jobs if job.current and job.current.reason == NO_WORKER
-    }
-    for task, queue in sorted(postponed.items()):
+    postponed = {job.spec.task: job for job in jobs if job.current and job.current.reason == NO_WORKER}
+    for task, job in sorted(postponed.items()):
+        queue = store.queue_of(job)
         if not store.query("has_task", {"task": task, "queue": queue}):
             summary = f"no worker of queue {queue!r} has the task {task!r}"
             remedy = (
@@ -290,6 +307,8 @@ def _jobs(store: JobStore) -> Iterator[Finding]:
                 f"`quorker job delete --state scheduled --task {shlex.quote(task)} --queue {shlex.quote(queue)}`, "
                 f"{kinds.DELETES_MORE}"
             )
+            if store.api_notes.is_own(job, store.limits.history_max):
+                remedy = _STOP_WORKERS
             yield kinds.TASK_WITHOUT_WORKER.found(summary, task, remedy=remedy)
 
 

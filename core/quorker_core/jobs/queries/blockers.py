@@ -142,7 +142,9 @@ def _missing_worker(
     with_task = [each for each in workers if each.may_have(job.spec.task)]
     able = [each for each in with_task if has_version(tables, each, job)]
     paused = [each.name for each in able if each.name in tables.paused_workers]
-    if not workers:
+    if not with_task and tables.api_notes.is_own(job, tables.limits.history_max):
+        yield BlockerRow(code="storage_api", subject=queue_name)
+    elif not workers:
         is_polled = any(queue_name in each.queues for each in tables.collections.servers)
         yield BlockerRow(code="storage_api" if is_polled else "no_worker", subject=queue_name)
     elif not with_task:
@@ -189,7 +191,8 @@ def _after_wait(tables: Tables, job: Job) -> Iterator[BlockerRow]:
 
 
 def _missing_worker_of(tables: Tables, job: Job) -> Iterator[BlockerRow]:
-    return _missing_worker(tables, job, job.spec.queue, _workers_of(tables, job.spec.queue))
+    queue_name = tables.queue_of(job)
+    return _missing_worker(tables, job, queue_name, _workers_of(tables, queue_name))
 
 
 def _full_limits(tables: Tables, job: Job) -> Iterator[BlockerRow]:

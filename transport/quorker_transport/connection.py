@@ -11,7 +11,7 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, Literal, Protocol, TypeAlias
 
-from quorker_core.errors import QuorkerError
+from quorker_core.errors import InvalidInput, QuorkerError
 from quorker_core.jobs.commands.catalogue import STRICT_ORDER, Command, JobGrant, PrefetchJobs, SlotAllocation
 from quorker_core.packing import Decoded
 from quorker_core.session_terms import Resolve
@@ -20,6 +20,14 @@ if TYPE_CHECKING:  # Worker processes start sooner without trio.
     from quorker_transport.lock_waits import LockWaits
 
 Consistency: TypeAlias = Literal["local", "linearizable"]
+
+
+def is_linearizable(consistency: Consistency) -> bool:
+    """Return whether a read must be linearizable. Raises `InvalidInput` for an unknown word,
+    because a misspelling must not weaken a read."""
+    if consistency not in ("local", "linearizable"):
+        raise InvalidInput(f'consistency is {consistency!r}: give "local" or "linearizable"')
+    return consistency == "linearizable"
 
 
 @dataclass(frozen=True, slots=True)

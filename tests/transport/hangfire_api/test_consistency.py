@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import TypeAlias
+from typing import Any, TypeAlias
 
 import pytest
 import trio
 
+from quorker_core.errors import InvalidInput
 from quorker_transport.hangfire_api.storage import StorageConnection
 
 pytestmark = [pytest.mark.slow, pytest.mark.trio]
@@ -73,3 +74,12 @@ async def test_replies_have_an_applied_index_and_an_age(storage: StorageConnecti
     after = await storage.connection.query("clock", {}, consistency="linearizable")
     assert after.applied_index > before.applied_index
     assert after.age_ms >= 0
+
+
+@pytest.mark.parametrize("word", ["linearisable", "Linearizable", True, None])
+async def test_unknown_consistency_is_refused(storage: StorageConnection, word: Any) -> None:
+    words = f'consistency is {word!r}: give "local" or "linearizable"'
+    with pytest.raises(InvalidInput, match=words):
+        StorageConnection(storage.connection, word)
+    with pytest.raises(InvalidInput, match=words):
+        await storage.connection.query("clock", {}, consistency=word)

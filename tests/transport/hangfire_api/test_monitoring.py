@@ -363,3 +363,16 @@ async def test_monitoring_data_survives_a_restart(
     before = [await storage.monitoring.statistics(), await storage.monitoring.queues()]
     await restart()
     assert [await storage.monitoring.statistics(), await storage.monitoring.queues()] == before
+
+
+async def test_counters_that_the_manual_names_are_read(storage: StorageConnection) -> None:
+    now = await storage.get_utc_datetime()
+    day, hour = f"{now:%Y-%m-%d}", f"{now:%Y-%m-%d-%H}"
+    transaction = storage.create_write_transaction()
+    for key in ("succeeded", "deleted", f"failed:{day}", f"deleted:{hour}"):
+        transaction.increment_counter(f"stats:{key}")
+    await transaction.commit()
+    statistics = await storage.monitoring.statistics()
+    assert (statistics["succeeded"], statistics["deleted"], statistics["failed"]) == (1, 1, 0)
+    assert (await storage.monitoring.counts_by_date("failed"))[day] == 1
+    assert (await storage.monitoring.counts_by_hour("deleted"))[hour] == 1

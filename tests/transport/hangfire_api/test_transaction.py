@@ -8,18 +8,24 @@ from typing import Any, TypeAlias
 import pytest
 
 from quorker_core.errors import InvalidInput, Rejected
-from quorker_core.jobs.commands.catalogue import (
+from quorker_core.jobs.commands.catalogue import Precondition
+from quorker_core.jobs.storage_api.commands import OPERATIONS_MAX, PRECONDITIONS_MAX
+from quorker_core.jobs.storage_api.handlers import PARAMETERS_MAX
+from quorker_core.session import COMMAND_BYTES_MAX
+from quorker_transport.hangfire_api.records import (
     HashFieldIs,
+    Invocation,
     JobInState,
     JobMissing,
     LeaseHeld,
     LockHeld,
-    Precondition,
     SetHolds,
+    State,
+    TransactionClosed,
 )
-from quorker_transport.hangfire_api.records import Invocation, State, TransactionClosed
 from quorker_transport.hangfire_api.storage import StorageConnection
 from quorker_transport.hangfire_api.transaction import WriteTransaction
+from tests.support.documented_limits import reaches
 
 pytestmark = [pytest.mark.slow, pytest.mark.trio]
 
@@ -124,13 +130,13 @@ async def test_transaction_commits_if_its_preconditions_hold(
     assert await transaction.commit() == [1]
 
 
-FAILING: list[Precondition] = [
-    JobInState("nothing", ("Enqueued",)),
-    LockHeld("jobs", 1),
-    LeaseHeld(1),
-    HashFieldIs("h", "a", "1"),
-    SetHolds("s", "a", True),
-]
+FAILING: dict[Precondition, str] = {
+    JobInState("nothing", ("Enqueued",)): "job nothing is missing, or is in none of the states ['Enqueued']",
+    LockHeld("jobs", 1): "the lock on 'jobs' (token 1) is lost",
+    LeaseHeld(1): "the lease of the fetched job (token 1) is lost",
+    HashFieldIs("h", "a", "1"): "the field 'a' of the hash 'h' is not '1'",
+    SetHolds("s", "a", True): "the set 's' does not contain 'a'",
+}
 
 
 @pytest.mark.parametrize("condition", FAILING, ids=lambda condition: type(condition).__name__)
@@ -145,11 +151,74 @@ async def test_failed_precondition_changes_nothing(
     with pytest.raises(Rejected) as refusal:
         await transaction.commit()
     assert refusal.value.reason == "precondition_failed"
-    assert refusal.value.detail.startswith("1")
+    assert f"nothing was committed, because {FAILING[condition]}" in str(refusal.value)
     assert await storage.get_counter("k") == 0
     assert (await storage.monitoring.statistics())["jobs"] == 0
     with pytest.raises(TransactionClosed):
         await transaction.commit()
+
+
+async def test_conditions_are_tested_without_an_operation(
+    storage: StorageConnection, new_job: NewJob
+) -> None:
+    job_id = await new_job(state="Enqueued")
+    passing, failing = storage.create_write_transaction(), storage.create_write_transaction()
+    passing.require(JobInState(job_id, ["Enqueued"]))  # type: ignore[arg-type]
+    failing.require(JobMissing(job_id))
+    assert await passing.commit() == []
+    with pytest.raises(Rejected, match=f"job {job_id} exists"):
+        await failing.commit()
+
+
+async def test_commit_after_a_lost_lease_names_the_job(storage: StorageConnection, new_job: NewJob) -> None:
+    job_id = await new_job(queue="default")
+    fetched = await storage.fetch_next_job("default")
+    assert (await storage.maintain(0))["leases"] == 1
+    transaction = storage.create_write_transaction()
+    transaction.require(JobMissing("nothing"))
+    transaction.remove_from_queue(fetched)
+    with pytest.raises(Rejected, match=f"the lease of job {job_id} .* is lost") as refusal:
+        await transaction.commit()
+    assert refusal.value.reason == "precondition_failed"
+
+
+async def test_string_is_one_value_of_a_range(storage: StorageConnection) -> None:
+    transaction = storage.create_write_transaction()
+    transaction.add_range_to_set("k", "abc")
+    await transaction.commit()
+    assert await storage.get_all_items_from_set("k") == {"abc"}
+
+
+async def test_state_changes_no_queue_and_no_counter(storage: StorageConnection, new_job: NewJob) -> None:
+    job_id = await new_job(state="Enqueued", queue="default")
+    transaction = storage.create_write_transaction()
+    transaction.set_job_state(job_id, State("Deleted"))
+    await transaction.commit()
+    assert (await storage.monitoring.statistics())["deleted"] == 0
+    assert (await storage.fetch_next_job("default")).job_id == job_id
+
+
+async def test_negative_position_does_not_count_from_the_end(storage: StorageConnection) -> None:
+    filling, trimming = storage.create_write_transaction(), storage.create_write_transaction()
+    filling.insert_to_list("k", "a")
+    filling.add_to_set("k", "a")
+    await filling.commit()
+    assert await storage.get_range_from_list("k", 0, -1) == await storage.get_range_from_set("k", 0, -1) == []
+    trimming.trim_list("k", 0, -1)
+    await trimming.commit()
+    assert await storage.get_list_count("k") == 0
+
+
+async def test_fetched_job_outlives_its_expiry(storage: StorageConnection, new_job: NewJob) -> None:
+    job_id = await new_job(queue="default")
+    async with await storage.fetch_next_job("default"):
+        transaction = storage.create_write_transaction()
+        transaction.expire_job(job_id, 0)
+        await transaction.commit()
+        await storage.maintain(MONTH_MS)
+    details = await storage.monitoring.job_details(job_id)
+    assert details is not None
+    assert details["expires_in_ms"] is None
 
 
 WRONG: list[Callable[[WriteTransaction], Any]] = [
@@ -202,6 +271,7 @@ async def test_invalid_arguments_are_refused_at_once(storage: StorageConnection,
     assert await transaction.commit() == []
 
 
+@reaches("Encoded size of a transaction", COMMAND_BYTES_MAX)
 async def test_oversized_transaction_is_refused_at_once(storage: StorageConnection) -> None:
     transaction = storage.create_write_transaction()
     for number in range(10):
@@ -214,13 +284,48 @@ async def test_oversized_transaction_is_refused_at_once(storage: StorageConnecti
     assert await storage.get_all_items_from_list("k") == []
 
 
+@reaches("Operations in a transaction", OPERATIONS_MAX)
 async def test_transaction_with_too_many_operations_changes_nothing(storage: StorageConnection) -> None:
-    transaction = storage.create_write_transaction()
-    for _ in range(1001):
-        transaction.increment_counter("k")
-    with pytest.raises(InvalidInput):
+    async def count(times: int) -> None:
+        transaction = storage.create_write_transaction()
+        for _ in range(times):
+            transaction.increment_counter("k")
         await transaction.commit()
-    assert await storage.get_counter("k") == 0
+
+    await count(OPERATIONS_MAX)
+    with pytest.raises(InvalidInput, match="has 1,001 operations, and the limit is 1,000: split it"):
+        await count(OPERATIONS_MAX + 1)
+    assert await storage.get_counter("k") == OPERATIONS_MAX
+
+
+@reaches("Conditions of a transaction", PRECONDITIONS_MAX)
+async def test_transaction_with_too_many_conditions_changes_nothing(storage: StorageConnection) -> None:
+    async def count(conditions: int) -> None:
+        transaction = storage.create_write_transaction()
+        for _ in range(conditions):
+            transaction.require(JobMissing("nothing"))
+        transaction.increment_counter("k")
+        await transaction.commit()
+
+    await count(PRECONDITIONS_MAX)
+    with pytest.raises(InvalidInput, match="has 257 conditions, and the limit is 256: split it"):
+        await count(PRECONDITIONS_MAX + 1)
+    assert await storage.get_counter("k") == 1
+
+
+@reaches("Parameters of a job", PARAMETERS_MAX)
+async def test_parameter_without_room_is_not_dropped_silently(storage: StorageConnection) -> None:
+    parameters = {str(number): "old" for number in range(PARAMETERS_MAX - 1)}
+    job_id = await storage.create_expired_job(Invocation("send"), parameters, MONTH_MS)
+    await storage.set_job_parameter(job_id, "last", "new")
+    await storage.set_job_parameter(job_id, "0", "new")
+    with pytest.raises(Rejected, match=r"too_many_parameters: .* 256 parameters, so 'more' was not set"):
+        await storage.set_job_parameter(job_id, "more", "new")
+    transaction = storage.create_write_transaction()
+    transaction.set_job_parameter(job_id, "more", "new")
+    assert await transaction.commit() == [False]
+    found = [await storage.get_job_parameter(job_id, name) for name in ("0", "last", "more")]
+    assert found == ["new", "new", None]
 
 
 READS: list[Callable[[StorageConnection], Awaitable[Any]]] = [

@@ -21,20 +21,34 @@ HOURS: int = 24
 
 
 class MonitoringApi:
-    """Lists and counts jobs. A page begins at position `start` and has up to `count` rows."""
+    """Lists and counts jobs. A page begins at position `start` and has up to `count` rows, but at
+    most 10,000. A row is a dict. The entries of queues and of the schedule are pairs of a job id
+    and its row, or None if the job is missing."""
 
     def __init__(self, read: Read) -> None:
         self._read = read
 
     async def statistics(self) -> dict[str, int]:
+        """Return the counts of the whole store, by name.
+
+        `enqueued`, `processing`, `failed`, `awaiting` and `quarantined` count the jobs in these
+        states, `queued` the entries of all queues, and `fetched` the leases. `jobs`, `queues` and
+        `servers` are totals. `succeeded`, `deleted`, `scheduled`, `retries` and `recurring` come
+        from counters and sets that your program must write. `limits` and `limited` concern only the
+        limits of tasks.
+        """
         return dict(await self._read("statistics"))
 
     async def queues(self) -> list[Row]:
-        """Return the queues by name, each with its counts and its first five entries."""
+        """Return the queues by name. Each has its `name`, `length`, the number of `fetched` jobs,
+        and up to five entries in `first`."""
         rows = await self._read("queues", count=10_000)
         return [row | {"first": _entries(row["first"])} for row in rows]
 
     async def servers(self) -> list[Row]:
+        """Return the workers that have called `announce_server`, by `server_id`. Each has its
+        `worker_count` and `queues`, and `started_wt` and `heartbeat_wt` in milliseconds since the
+        epoch."""
         return list(await self._read("servers"))
 
     async def job_details(self, job_id: str) -> Row | None:
@@ -65,7 +79,8 @@ class MonitoringApi:
         return _entries(await self._read("fetched_jobs", queue=queue, start=start, count=count))
 
     async def scheduled_jobs(self, start: int, count: int) -> list[Entry]:
-        """Return scheduled jobs, the soonest first."""
+        """Return the jobs in the set `schedule` and the delayed jobs of tasks, the soonest
+        first."""
         return _entries(await self._read("scheduled_jobs", start=start, count=count))
 
     async def processing_jobs(self, start: int, count: int) -> list[Row]:
@@ -92,32 +107,42 @@ class MonitoringApi:
     # ------------------------------------------------------------------ counts
 
     async def scheduled_count(self) -> int:
+        """Return the number of entries of `scheduled_jobs`. The state "Scheduled" alone does not
+        count."""
         return int(await self._read("scheduled_count"))
 
     async def enqueued_count(self, queue: str) -> int:
+        """Return the number of entries that wait in a queue, whatever the state of their jobs
+        is."""
         return int((await self._read("queue_counts", queue=queue))[0])
 
     async def fetched_count(self, queue: str) -> int:
+        """Return the number of jobs that were fetched from a queue and are still leased."""
         return int((await self._read("queue_counts", queue=queue))[1])
 
     async def processing_count(self) -> int:
+        """Return the number of stored jobs in the state "Processing"."""
         return await self._count(PROCESSING)
 
     async def succeeded_list_count(self) -> int:
+        """Return the number of stored jobs in the state "Succeeded"."""
         return await self._count(SUCCEEDED)
 
     async def failed_count(self) -> int:
+        """Return the number of stored jobs in the state "Failed"."""
         return await self._count(FAILED)
 
     async def deleted_list_count(self) -> int:
+        """Return the number of stored jobs in the state "Deleted"."""
         return await self._count(DELETED)
 
     async def awaiting_count(self) -> int:
+        """Return the number of stored jobs in the state "Awaiting"."""
         return await self._count(AWAITING)
 
     async def counts_by_date(self, what: str) -> dict[str, int]:
-        """Count the jobs that `succeeded`, `failed` or `deleted` on each of the last 7 UTC days,
-        today first."""
+        """Return the counters `stats:WHAT:DATE` of the last 7 UTC days by date, today first. `what`
+        is "succeeded", "failed" or "deleted". Your program must write these counters."""
         return dict(await self._read("history", what=what, unit="day", count=DAYS))
 
     async def counts_by_hour(self, what: str) -> dict[str, int]:

@@ -1,4 +1,4 @@
-"""Defines the records and errors of the storage API, and the checks of its arguments.
+"""Defines the records and errors of the storage API, and exports its preconditions.
 
     Rejected
     └── ServerGone               heartbeat of an unknown server: announce it again
@@ -16,11 +16,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Final, TypeVar, cast
+from typing import Final
 
 from quorker_core.errors import InvalidInput, NotApplied, QuorkerError, Rejected
-from quorker_core.jobs.commands.bounds import BadCommand
-from quorker_core.jobs.commands.catalogue import Command, decode, encode
 from quorker_core.jobs.storage_api.commands import (
     HashFieldIs,
     JobInState,
@@ -110,7 +108,8 @@ class StateFields(Mapping[str, str | None]):
 
 @dataclass(frozen=True, slots=True)
 class Invocation:
-    """Describes the call of a job. `args` are opaque bytes, never decoded here."""
+    """Describes the call of a job. `args` are bytes that only your program decodes. Commands show
+    `queue` as the job's queue, but only `add_to_queue` puts the job into one."""
 
     task: str
     args: bytes = b""
@@ -119,7 +118,8 @@ class Invocation:
 
 @dataclass(frozen=True, slots=True)
 class JobData:
-    """Describes a job. `state` is None until its first state is set."""
+    """Describes a job. `state` is None until its first state is set. `created_wt` is in
+    milliseconds since the epoch."""
 
     job_id: str
     invocation: Invocation
@@ -130,7 +130,8 @@ class JobData:
 
 @dataclass(frozen=True, slots=True)
 class State:
-    """Describes a state of a job."""
+    """Describes a state of a job. The values of `data` are text or None, and the store ignores the
+    case of their names."""
 
     name: str
     reason: str = ""
@@ -143,29 +144,3 @@ class ServerContext:
 
     worker_count: int
     queues: tuple[str, ...]
-
-
-CommandT = TypeVar("CommandT", bound=Command)
-
-
-def checked(command: CommandT) -> CommandT:
-    """Return the command, as the store decodes it. Raises `InvalidInput` if the store would refuse
-    it."""
-    try:
-        return cast("CommandT", decode(encode(command)))
-    except BadCommand as error:
-        raise InvalidInput(error.reason) from None
-
-
-def pairs(what: str, values: Mapping[str, str | None]) -> tuple[tuple[str, str | None], ...]:
-    """Return the pairs of a mapping. Raises `InvalidInput` for other types."""
-    try:
-        return tuple(values.items())
-    except AttributeError:
-        raise InvalidInput(f"{what}: must be a mapping of names to values") from None
-
-
-def require(condition: bool, problem: str) -> None:
-    """Raise `InvalidInput` unless the condition holds."""
-    if not condition:
-        raise InvalidInput(problem)

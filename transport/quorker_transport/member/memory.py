@@ -38,7 +38,7 @@ from quorker_core.packing import Decoded
 from quorker_core.session import check_size
 from quorker_core.session_terms import LEASE_SHARE, Resolve
 from quorker_transport.client.session_driver import JobReceiver, OnCancel, lend_slot
-from quorker_transport.connection import Consistency, QueryResult, Status
+from quorker_transport.connection import Consistency, QueryResult, Status, is_linearizable
 from quorker_transport.lock_waits import LockWaits
 
 FIRST_WT: Final = 1_767_225_600_000  # 2026-01-01 UTC
@@ -253,6 +253,7 @@ class MemoryConnection:
         self, name: str, args: dict[str, Decoded], *, consistency: Consistency = "local"
     ) -> QueryResult:
         """Run a query. Its value passes through msgpack, as it does on a cluster."""
+        is_linearizable(consistency)  # Every read is, but a test must refuse what a cluster refuses.
         await self.wait_healed()
         return QueryResult(self.query_now(name, args), self._memory.store.applied_index, 0)
 

@@ -103,6 +103,11 @@ def field_count(record_type: type, level: int) -> int:
     return len(shape.checks) - len(shape.levels) + bisect_right(shape.levels, level)
 
 
+def field_checks(record_type: type) -> tuple[Check[object], ...]:
+    """Return the check of each field of a record type, in order."""
+    return _shape_of(record_type).checks
+
+
 def _getter(names: list[str]) -> Callable[[Any], tuple[object, ...]]:
     if len(names) > 1:
         return attrgetter(*names)

@@ -37,6 +37,8 @@ from quorker_core.jobs.commands.bounds import (
 from quorker_core.jobs.commands.declaration import COMMANDS, Command, Urgency, declare
 from quorker_core.jobs.commands.wire_form import from_numbered
 
+OPERATIONS_MAX: Final = 1000
+PRECONDITIONS_MAX: Final = 256
 NOT_REQUEUED: Final = "ended"
 """This value counts as true, because the holder of the fetched job has not lost its lease."""
 
@@ -289,7 +291,8 @@ class Unlock(StorageCall):
 
 @record
 class JobInState:
-    """A precondition that the job exists and is in one of `states`, where "" means no state yet."""
+    """A precondition that the job exists and is in one of `states`, such as `("Enqueued",)`. The
+    name "" means that the job has no state yet."""
 
     KIND: ClassVar[int] = 1
     job_id: JobId
@@ -298,13 +301,16 @@ class JobInState:
 
 @record
 class JobMissing:
+    """A precondition that no job has this id, for example because it has expired."""
+
     KIND: ClassVar[int] = 2
     job_id: JobId
 
 
 @record
 class LockHeld:
-    """A precondition that the lock on `resource` is held under exactly this token."""
+    """A precondition that the lock on `resource` is held under this token, which is the `token` of
+    a `DistributedLock` or the value of `try_lock`. The commit does not release the lock."""
 
     KIND: ClassVar[int] = 3
     resource: Key
@@ -313,7 +319,8 @@ class LockHeld:
 
 @record
 class LeaseHeld:
-    """A precondition that a fetched job is still held under this token."""
+    """A precondition that the fetched job with this `token` is still leased. The commit does not
+    acknowledge the job."""
 
     KIND: ClassVar[int] = 4
     token: Token
@@ -364,5 +371,7 @@ class Transaction(Command):
     0).
     """
 
-    preconditions: Annotated[tuple[Precondition, ...], bounds.many("preconditions", _precondition, 0, 256)]
-    ops: Annotated[tuple[StorageCall, ...], bounds.many("operations", _storage_call, 0, 1000)]
+    preconditions: Annotated[
+        tuple[Precondition, ...], bounds.many("preconditions", _precondition, 0, PRECONDITIONS_MAX)
+    ]
+    ops: Annotated[tuple[StorageCall, ...], bounds.many("operations", _storage_call, 0, OPERATIONS_MAX)]

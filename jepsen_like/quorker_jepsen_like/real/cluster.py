@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import math
+import os
 from collections import Counter
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
@@ -26,6 +27,7 @@ from quorker_sim.cases.case import QUEUES, JobsKnobs
 from quorker_transport.client.client import open_client
 from quorker_transport.connection import Status
 
+NO_CONFIG: Final = ("--config", os.devnull)  # The user's quorker.toml has real addresses and secrets.
 SLOTS: Final = "8"
 CHANGE_SECONDS: Final = 90.0
 RETRY_SECONDS: Final = 0.2
@@ -69,7 +71,7 @@ class LinkedCluster(ProcessCluster):
 
     def arguments(self, node: int) -> list[str]:
         work = self.work_options(node) if node in self.working else ("--workers", "0")
-        arguments = [*super().arguments(node), *work]
+        arguments = [*super().arguments(node), *work, *NO_CONFIG]
         if node not in self._founders:
             position = arguments.index("--members")
             others = [address for each, address in self.addresses.items() if each != node]

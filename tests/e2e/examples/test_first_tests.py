@@ -36,7 +36,7 @@ def test_cluster_test_passes_and_notices_a_missing_job(tmp_path):
 
 
 def test_scenario_test_passes_and_notices_a_longer_lease(tmp_path):
-    [test] = blocks("simulate/scenarios.md", "python")
+    test = blocks("simulate/scenarios.md", "python")[-1]
     (tmp_path / "mine.toml").write_text(scenario := blocks("simulate/scenarios.md", "toml")[0])
     assert "= 1 passed in " in run_pytest(tmp_path, test)
 

@@ -247,6 +247,14 @@ def test_debounced_calls_make_one_job():
             {"until": "2s"},
             "2000 ms  The story ends, as `until` says.",
         ),
+        (
+            [
+                enqueue("book", "anna", "$n", using={"retry": {"delays": ["1h"]}}, every="1ms", times=2),
+                failing("book"),
+            ],
+            {},
+            "The story ends before the next retry of job A",
+        ),
         ([enqueue("notify", 1)], {"workers": 1, "embedded": True}, "set `until` to follow the schedules"),
     ],
 )
@@ -284,6 +292,7 @@ def with_options(options):
     [
         "import socket; socket.create_connection({address})",
         "open({path}, 'w')",
+        "import subprocess, sys; subprocess.run([sys.executable, '-c', ''])",
         with_options("unique=lambda: open({path}, 'w').name"),
         with_options("tenant=lambda: __import__('socket').create_connection({address})"),
         with_options("retry=Retry(delays=lambda n: open({path}, 'w').fileno())"),
@@ -292,7 +301,9 @@ def with_options(options):
 def test_guard_stops_the_import_and_the_functions_for_keys_tenants_and_delays(code, tmp_path):
     with socket.create_server(("127.0.0.1", 0)) as server:
         code = code.format(address=server.getsockname(), path=repr(str(tmp_path / "traces")))
-        with pytest.raises(InvalidInput, match=r"would (reach|change) the real .*own_tasks.py, line 3"):
+        with pytest.raises(
+            InvalidInput, match=r"would (reach the|change the|start a) real .*own_tasks.py, line 3"
+        ):
             run(project(tmp_path, code, enqueue("work"), failing("work")))
         server.setblocking(False)
         with pytest.raises(BlockingIOError):
@@ -317,6 +328,25 @@ def test_folder_for_large_values_and_the_outbox_are_not_used(tmp_path):
     run(project(tmp_path, code, enqueue("work", "short"))).check()
     with pytest.raises(InvalidInput, match="does not use the folder for large values"):
         run(project(tmp_path, code, enqueue("work", 200 * "x")))
+
+
+def test_failures_do_not_reach_sentry(tmp_path):
+    sentry_sdk = pytest.importorskip("sentry_sdk")
+    code = """
+import sentry_sdk
+events = []
+sentry_sdk.init("http://key@localhost/1", before_send=lambda event, _: events.append(event), default_integrations=False)
+"""
+    client = sentry_sdk.get_global_scope().client
+    try:
+        run(
+            project(tmp_path, code + with_options("retry=Retry(max=0)"), enqueue("work"), failing("work"))
+        ).check()
+        assert sys.modules["own_tasks"].events == []
+        assert sentry_sdk.is_initialized()
+    finally:
+        sentry_sdk.get_client().close()
+        sentry_sdk.get_global_scope().set_client(client)
 
 
 def test_app_is_found_beside_its_file_and_is_imported_again_after_a_change(tmp_path):

@@ -13,7 +13,7 @@ from quorker.demo.story import read_jobs
 from quorker.schedules import list_recurring
 from quorker_core.errors import Rejected
 from quorker_core.jobs.commands import catalogue as c
-from quorker_core.jobs.queries.rows import BlockerRow
+from quorker_core.jobs.queries.rows import BlockerCode, BlockerRow
 from quorker_core.jobs.records.lifecycle import ENQUEUED, FAILURES, PROCESSING, SCHEDULED
 from quorker_core.jobs.schedules.commands import SLOT_HEADER
 from quorker_jepsen_like.enqueues import EVERYTHING
@@ -29,7 +29,7 @@ class WaitingJob(NamedTuple):
     id: str
     state: str
     slot_wt: int
-    blockers: dict[str, BlockerRow]
+    blockers: dict[BlockerCode, BlockerRow]
 
     @property
     def is_behind_failure(self) -> bool:

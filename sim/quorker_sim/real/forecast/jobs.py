@@ -78,14 +78,11 @@ class ScenarioRunner(TaskRunner):
             seconds = self.work_seconds(work_ms / 1000)
             self._recorder.on_work(grant.token, round(seconds * 1000 * MS))
             await trio.sleep(seconds)
-            try:
-                failure = (
-                    declarations.failure_by(fault, grant) if fault and not process.site.is_calm else None
-                )
-            except WorkerCrash:
-                await self.workload.crash(process, grant.job_id)
-        if failure is not None:
-            return failure
+            if fault and not process.site.is_calm:
+                try:
+                    return declarations.failure_by(fault, grant)
+                except WorkerCrash:
+                    await self.workload.crash(process, grant.job_id)
         self._checks.returned.add(grant.job_id)
         return Done(RESULT)
 

@@ -1,8 +1,8 @@
 """Imports the App of a scenario, and guards its code in the simulator as that of a `Host`.
 
 The import and the functions for keys, tenants and delays get the simulated clocks and random
-numbers, and cannot reach a server, change a file or start a process. Only the import of a library
-may do the last two.
+numbers, and cannot reach a server, change a file or start a process. Only a library may do the last
+two while it is imported, and it may start a process while the App is imported.
 
 Many Apps cannot be imported twice, because they register models or metrics. So their modules stay
 imported, until one of their files changes or a scenario of another folder runs.
@@ -19,6 +19,7 @@ from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from functools import partial
 from importlib.machinery import PathFinder
+from itertools import takewhile
 from pathlib import Path
 from types import FrameType
 from typing import Final, TypeVar
@@ -29,7 +30,7 @@ from quorker_sim.cases.case import DeploymentKnobs
 from quorker_sim.cases.deployments.task_calls import AppRefused
 from quorker_sim.real.devices import Process, Site
 from quorker_sim.world.dates import Clock, following
-from quorker_sim.world.effects import Effect
+from quorker_sim.world.effects import STARTING_PROCESS, Effect
 from quorker_sim.world.guard import Guard, guarded_frames
 from quorker_sim.world.host_randomness import HostRandomness, replacing
 from quorker_sim.world.units import MS
@@ -57,14 +58,16 @@ def import_app(target: str, folder: Path) -> App:
     try:
         return load_app(target)
     except QuorkerError as error:
-        remedy = f"the scenario looks for its App in {folder}" if "no module" in str(error) else ""
-        remedy += remedy and "; keep the file beside the App, or correct `app` (in a saved run, `folder`)"
-        raise AppRefused(f"app {target!r}: {error}{remedy and '; '}{remedy}") from None
+        remedy = (
+            f"; the scenario looks in {folder} first, so keep the file beside the App, or correct `app` "
+            "(in a saved run, `folder`)"
+        )
+        raise AppRefused(f"app {target!r}: {error}{'' if beside and beside.origin else remedy}") from None
     except (Exception, SystemExit) as error:
         raise AppRefused(f"app {target!r}: its import raises {error!r}{_place_of(error)}") from error
     finally:
         for name in sys.modules.keys() - before:
-            if _is_in(folder, file := vars(sys.modules[name]).get("__file__")):
+            if _is_in(folder, file := str(getattr(sys.modules[name], "__dict__", {}).get("__file__"))):
                 _imported[name] = Path(file), _time_of(Path(file))
 
 
@@ -102,7 +105,8 @@ class GuardedApp:
         self._folder = Path(knobs.folder).resolve()
         self._package = knobs.app.partition(":")[0].partition(".")[0]
         self._randomness = HostRandomness(site.case.seed)
-        self._guard = Guard(lambda _: False, self._culprit, self._refusal, is_own=self._is_own)
+        self._is_importing = True
+        self._guard = Guard(self._allows, self._culprit, self._refusal, is_own=self._is_own)
 
     def run(self, simulate: Callable[[App], None]) -> None:
         """Import the App, and pass it to `simulate`. Raises `AppRefused`."""
@@ -116,7 +120,9 @@ class GuardedApp:
 
     def _import(self) -> App:
         """The import has random numbers of its own, because later runs do not repeat it."""
-        return self._call(partial(import_app, self._knobs.app, self._folder), HostRandomness(0))
+        app = self._call(partial(import_app, self._knobs.app, self._folder), HostRandomness(0))
+        self._is_importing = False
+        return app
 
     def call(self, call: Callable[[], T]) -> T:
         """Make a call that may run the user's code. If the guard stops it, the run ends."""
@@ -133,6 +139,14 @@ class GuardedApp:
             _is_calling.reset(token)
             if self._guard.refusal and self._site.origin_ns:
                 self._site.end()
+
+    def _allows(self, effect: Effect) -> bool:
+        """Let a library start a process during the import, as Sentry does to ask git."""
+        frames = (frame for frame, _ in traceback.walk_stack(None))
+        of_others = takewhile(lambda frame: not self._is_own(frame), frames)
+        files = (Path(frame.f_code.co_filename) for frame in of_others)
+        is_of_library = any(INSTALLED.intersection(each.parts) and not _is_ours(each) for each in files)
+        return effect is STARTING_PROCESS and is_of_library and self._is_importing
 
     def _culprit(self) -> str:
         return self._knobs.app if _is_calling.get() else ""

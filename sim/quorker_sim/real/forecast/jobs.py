@@ -154,8 +154,13 @@ class ScenarioWorkload(CommandWorkload):
     # ------------------------------------------------------------------ the end
 
     def is_beyond_story(self, job: Job) -> bool:
-        """Return whether the story does not wait for a job: that of a slot after the last line, or
-        one whose retry is far away. Otherwise many stories would never end."""
+        """Return whether the story does not wait for a job: that of a slot after the last line,
+        one whose retry is far away, or one that waits for such a job. Otherwise many stories would
+        never end."""
+        store = self._deployment.log.store
+        first = store.jobs.get(store.ordered_keys.first_ahead_of(job)) if job.state == ENQUEUED else None
+        if first is not None and self.is_beyond_story(first):
+            return True
         last_wt = (
             self._deployment.computers["n1"].clock.epoch_ms + self._site.origin_ns // MS + self._planned_ms
         )

@@ -1,6 +1,6 @@
 """Measures the CPU time for each job of a scenario with 100, 1,000 and 10,000 jobs.
 
-    python bench/scenario_growth.py [--jobs 100 1000 10000] [--members 1]
+    python bench/scenario_growth.py [--jobs 100 1000 10000] [--members 1] [--loads backlog steady]
 
 The jobs come either faster than the worker runs them, or steadily. `story` is the second simulation
 with the text and the tables. The exit code is 1 if a job of the largest run costs more than 1.5
@@ -36,11 +36,12 @@ def main() -> int:
     parser = parser_of(__doc__)
     parser.add_argument("--jobs", type=int, nargs="+", default=[100, 1_000, 10_000])
     parser.add_argument("--members", type=int, default=1)
+    parser.add_argument("--loads", nargs="+", choices=LOADS, default=[*LOADS])
     given = parser.parse_args()
     ms_per_job("steady", 2, given.members)  # Otherwise the first run would pay for the imports.
     print(f"{'CPU ms per job':20}{'run':>8}{'story':>8}")
     is_missed = False
-    for load in LOADS:
+    for load in given.loads:
         totals: list[float] = []
         for jobs in sorted(given.jobs):
             run_ms, story_ms = ms_per_job(load, jobs, given.members)

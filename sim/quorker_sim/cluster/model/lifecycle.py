@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from bisect import insort
+
 from quorker_core.jobs.commands.catalogue import RetentionByEnd
 from quorker_sim.cluster.model.batches import update_batch
 from quorker_sim.cluster.model.state import ENDED, RELEASES, WAITING, ModelJob, ModelState
@@ -114,8 +116,7 @@ def add_to_queue(state: ModelState, job: ModelJob, *, head: bool = False, queue:
 
 def add_queue_entry(state: ModelState, queue: str, priority: int, job_id: str, *, head: bool = False) -> None:
     rank = -state.change() if head else state.change()
-    state.queues[queue].append((-priority, rank, job_id))
-    state.queues[queue].sort()
+    insort(state.queues[queue], (-priority, rank, job_id))
 
 
 def remove_from_queues(state: ModelState, job_id: str) -> int:

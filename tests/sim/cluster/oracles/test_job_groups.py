@@ -4,6 +4,8 @@ import pytest
 
 from quorker_core.jobs.records.job_map import JobMap
 from quorker_sim import run
+from quorker_sim.cases.expansion import PROFILES, expand
+from quorker_sim.cluster.oracles.general.job_groups import JobGroups
 
 
 @pytest.mark.slow
@@ -21,3 +23,21 @@ def test_lookups_for_each_job_do_not_grow_with_the_backlog(monkeypatch, load):
 
     few = for_each_job(100)
     assert for_each_job(500) < 2 * few
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("profile", ["jobs", "tenants"])
+def test_groups_have_the_jobs_that_a_scan_finds(monkeypatch, profile):
+    update = JobGroups.update
+    sizes = []
+
+    def update_and_scan(groups):
+        update(groups)
+        scanned = {job.id for job in groups._store.jobs.values() if job.state in groups._newest}
+        assert groups.jobs.keys() == scanned == {each for group in groups.groups.values() for each in group}
+        sizes.append(len(scanned))
+
+    monkeypatch.setattr(JobGroups, "update", update_and_scan)
+    for seed in range(2):
+        run(expand(seed, PROFILES[profile])).check()
+    assert max(sizes) > 1

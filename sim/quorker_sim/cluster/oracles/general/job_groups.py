@@ -22,22 +22,31 @@ class JobGroups(Generic[K]):
         self.jobs: dict[str, Job] = {}
         self.groups: dict[K, dict[str, Job]] = {}
         self._store = store
-        self._states = tuple(states)
+        self._newest = dict.fromkeys(states, 0)  # the position of the last known job in each index
         self._key_of = key_of
 
     def update(self) -> None:
+        """The indexes show which jobs have come, and the recent jobs show most of those that have
+        gone. All ids are compared only if the number of jobs shows that one was missed."""
         store = self._store
+        indexes = {state: store.index.states[state] for state in self._newest}
         recent = store.jobs.recent
-        known = self.jobs
-        ids = {*chain.from_iterable(store.index.states[state].values() for state in self._states)}
-        changed = {each for each in recent.keys() & known.keys() if recent[each] is not known[each]}
-        for job_id in (known.keys() - ids) | changed:
-            key = self._key_of(known.pop(job_id))
+        changed = {each for each in recent.keys() & self.jobs.keys() if recent[each] is not self.jobs[each]}
+        for state, index in indexes.items():
+            for position, job_id in index.after(self._newest[state]):
+                self._newest[state] = position
+                changed.add(job_id)
+        self._read(changed)
+        if len(self.jobs) != sum(map(len, indexes.values())):
+            self._read(self.jobs.keys() ^ chain.from_iterable(each.values() for each in indexes.values()))
+
+    def _read(self, job_ids: set[str]) -> None:
+        for job_id in job_ids & self.jobs.keys():
+            key = self._key_of(self.jobs.pop(job_id))
             del self.groups[key][job_id]
             if not self.groups[key]:
                 del self.groups[key]
-        for job in sorted(
-            map(store.jobs.__getitem__, ids.difference(known)), key=attrgetter("created", "id")
-        ):
-            known[job.id] = job
-            self.groups.setdefault(self._key_of(job), {})[job.id] = job
+        for job in sorted(filter(None, map(self._store.jobs.get, job_ids)), key=attrgetter("created", "id")):
+            if job.state in self._newest:
+                self.jobs[job.id] = job
+                self.groups.setdefault(self._key_of(job), {})[job.id] = job

@@ -63,12 +63,14 @@ def test_a_scenario_finds_the_planted_bug_that_it_names(path: Path) -> None:
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
 def test_story_of_a_scenario_fits_on_one_screen_in_plain_words(path: Path) -> None:
     scenario = load(path)
-    lines = told(scenario, scenario.case).lines
+    report, _, lines = told(scenario, scenario.case)
     text = "\n".join(lines)
     assert 5 <= len(lines) <= 42
     assert_plain(text)
     assert not re.search(r"\b[ncd]\d+\b|\d{6}|nemesis|with the old token", text)
-    assert "Every guarantee held, above all:" in text
+    assert (
+        f"Every guarantee held{' that this run could check' if report.unchecked else ''}, above all:" in text
+    )
     assert (
         TOLD.get(path.stem, "All work has ended." if scenario.case.deployment else "wins the election")
         in text

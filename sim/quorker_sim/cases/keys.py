@@ -34,6 +34,10 @@ NOTES: Final = (
 _OF_KEYS = ("KEY", "DEFAULT", "MEANING")
 _OF_KINDS = ("KIND", "WITH", "MEANING")
 _COMMENT: Final = re.compile(r"^ {4}(\w+)\b[^#\n]*  # (.+)$", re.MULTILINE)
+_SPECIAL: Final = (
+    *("failing-task", "crashing-task", "error"),
+    *("without", "lossy-link", "share", "damaged-disk", "clock-rate", "rate"),
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,6 +79,18 @@ def deployment_sections() -> Iterator[Section]:
         "[[ops]]", "Each line has `at` and `kind`, and may have `worker`.", _rows_of_kinds(OPS), _OF_KINDS
     )
     yield Section("", "", _rows_of_keys(OP_KEYS), _OF_KEYS)
+
+
+def common_sections() -> tuple[list[Section], list[str]]:
+    """Return the vocabulary without the words for an App or a lesson, and then those words."""
+    common: list[Section] = []
+    others: list[str] = []
+    for section in deployment_sections():
+        special = [row for row in section.rows if row[0] in _SPECIAL or row[-1].startswith("with `app`")]
+        rows = tuple(row for row in section.rows if row not in special)
+        common.append(Section(f"{section.title}  {section.meaning}".strip(), "", rows, section.heads))
+        others += [row[0] for row in special]
+    return common, [*dict.fromkeys(others)]
 
 
 def _rows_of_keys(keys: Mapping[str, Key]) -> tuple[tuple[str, ...], ...]:

@@ -193,11 +193,12 @@ def test_mistake_is_refused_with_its_remedy(table, error):
 def test_keys_shows_the_vocabulary_and_the_rest_on_request(capsys):
     assert main(["sim", "keys"]) == 0
     lines = capsys.readouterr().out.splitlines()
-    words = sum(map(len, (CLUSTER, FAULTS, CHANGES, OPS, FAULT_KEYS, OP_KEYS)))
-    assert len(lines) <= words + 25, "each word has one line"
-    assert {*CLUSTER, *FAULTS, *CHANGES, *OPS, *FAULT_KEYS, *OP_KEYS} <= {
-        line.partition(" ")[0] for line in lines
-    }
+    words = {*CLUSTER, *FAULTS, *CHANGES, *OPS, *FAULT_KEYS, *OP_KEYS}
+    assert len(lines) <= 80
+    assert words <= {*(line.partition(" ")[0] for line in lines), *re.split("[:,] ", lines[-2])}
+    assert main(["sim", "keys", "--all"]) == 0
+    of_deployments = capsys.readouterr().out.partition("A file without [cluster]")[0]
+    assert words <= {line.partition(" ")[0] for line in of_deployments.splitlines()}
     assert main(["sim", "keys", "--output", "json"]) == 0
     assert json.loads(capsys.readouterr().out).keys() == {"notes", "sections", "cluster"}
 

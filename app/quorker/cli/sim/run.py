@@ -46,7 +46,7 @@ from quorker_sim.cases.case import Case, OpKind, Point
 from quorker_sim.cases.doubts import doubts_of_forecast
 from quorker_sim.cases.expansion import PROFILES
 from quorker_sim.cases.fault_table import KINDS
-from quorker_sim.cases.keys import NOTES, Section, deployment_sections, sections
+from quorker_sim.cases.keys import NOTES, Section, common_sections, deployment_sections, sections
 from quorker_sim.cases.limits import check_case, checked_seed
 from quorker_sim.cases.nearby import SCHEDULES
 from quorker_sim.cases.oracle_names import ORACLES
@@ -339,7 +339,7 @@ def _first_sentence(text: str) -> str:
 def keys(
     *,
     everything: Annotated[
-        bool, option("Also list the keys of files without `[cluster]`.", "--all", negative="")
+        bool, option("Also list the rare keys, and those of files without `[cluster]`.", "--all", negative="")
     ] = False,
     output: Output = "table",
 ) -> int:
@@ -355,14 +355,15 @@ def keys(
         print_json(document, output)
         return EXIT_OK
     print("\n".join(NOTES))
-    _print_sections(of_deployments)
     if everything:
+        _print_sections(of_deployments)
         print("\nA file without [cluster] is a test case of the search, and has these keys.")
         _print_sections(others)
     else:
-        print(
-            "\nFor saved failures, tests of Raft's internals and your own simulations: quorker sim keys --all"
-        )
+        common, special = common_sections()
+        _print_sections(common)
+        print(f"\nFor an App and for lessons: {', '.join(special)}")
+        print("For these, and for saved failures and your own simulations: quorker sim keys --all")
     return EXIT_OK
 
 

@@ -146,7 +146,7 @@ def test_calls_of_an_isolated_leader_do_not_succeed():
     assert outcomes(finished, "propose") == ["ok", "unknown", "failed"]
     assert outcomes(finished, "read") == ["ok", "failed", "failed"]
     assert finished.longest_outage_ms() == math.inf
-    assert "One `read` call through member 1 fails after" in finished.tell()
+    assert "A first `read` call through member 1 fails after" in finished.tell()
     assert "The last 2 calls, from 310 ms on, did not succeed." in finished.tell()
 
 

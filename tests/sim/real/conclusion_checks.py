@@ -11,12 +11,13 @@ from contextlib import contextmanager
 from typing import NamedTuple
 from unittest.mock import patch
 
+from quorker_sim.cases.deployments.faults import RETRIES_AWAITED_MS
 from quorker_sim.cases.scenario import parse
 from quorker_sim.experiments.experiment import recorded_run
 from quorker_sim.real.forecast.ending import Ending
 
 CONTINUED_MS = 60_000
-ENDLESS_MS = 600_000  # Two of the longest leases, and all work, take less.
+ENDLESS_MS = RETRIES_AWAITED_MS + 600_000  # Two of the longest leases, and all work, take less than the rest.
 ALL_ENDED = ("all work has ended", "the work of the file has ended")
 BEFORE_RETRY = "the story ends before the next retry"
 SCHEDULED_TASK = "report"  # Its slots go on after any ending.

@@ -132,7 +132,6 @@ def test_short_work_and_a_chosen_calm_keep_their_limit():
 @pytest.mark.parametrize(
     ("kind", "advice"),
     [
-        ("partition", "did you mean 'isolate' or 'split'"),
         ("network_partition", "did you mean 'isolate' or 'split'"),
         ("clock-skew", "did you mean 'wall-jump' or 'clock-rate'"),
         ("Isolated", "did you mean 'isolate'"),

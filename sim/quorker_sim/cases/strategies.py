@@ -94,6 +94,7 @@ def custom_cases(
         resets_clocks=like.resets_clocks,
         monotonic_restarts=like.monotonic_restarts,
         waits_for_servers=like.waits_for_servers,
+        counts_calls=like.counts_calls,
         simulation=like.simulation,
         custom=by_time(steps),
     )

@@ -20,11 +20,13 @@ from quorker_core.errors import InvalidInput, NotApplied
 from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import AWAITING, ENQUEUED, PROCESSING, SCHEDULED
+from quorker_core.jobs.storage_api.notes import RANDOM_ID
 from quorker_core.jobs.store import JobStore
 from quorker_core.raft.messages import Entry
 from quorker_sim.cases.case import Case, Fault
 from quorker_sim.framework.director import Part
 from quorker_sim.framework.handles import ClientCall, Done, SimulatedCluster
+from quorker_sim.framework.programs.storage_api.liveness import StorageJobs, is_of_api
 from quorker_sim.framework.timeline import Resolve, Timeline
 from quorker_sim.real.devices import Process
 from quorker_sim.real.stack import Deploy, RealStack
@@ -92,12 +94,22 @@ class RealRun(RealStack, ABC):
         """Return what may still become a job after all requests and jobs have ended, or ""."""
         return ""
 
+    @abstractmethod
+    def on_entry(self, entry: Entry, outcome: ApplyResult) -> None:
+        """Take note of a committed entry that has commands."""
+
     @contextmanager
     def _workload(self) -> Generator[None]:
         self.deployment.workload = workload = _AppWorkload(self)
         with self._simulating():
             yield
-        self.timeline.cluster.evidence.jobs.update(workload.last_states())
+        evidence = self.timeline.cluster.evidence
+        evidence.jobs.update(workload.last_states())
+        store = self.deployment.log.store
+        if gap := workload.storage_jobs.unjudged(store):
+            evidence.gaps["unfinished job"] = gap
+        if violation := self.site.violation:  # An explanation follows the jobs that a check names.
+            violation.about(job=[each for each in RANDOM_ID.findall(violation.detail) if each in store.jobs])
 
     # ------------------------------------------------------------------ the stage
 
@@ -184,9 +196,15 @@ class _AppWorkload(RealWorkload):
 
     def __init__(self, run: RealRun) -> None:
         self._run = run
+        self.storage_jobs = StorageJobs(run.site)
+
+    def begin_recovery(self) -> None:
+        self.storage_jobs.begin_recovery()
 
     def on_entry(self, node: int, entry: Entry, outcome: ApplyResult | None) -> None:
         if outcome is not None:
+            self._run.on_entry(entry, outcome)
+            self.storage_jobs.on_entry(self._run.deployment.log.store)
             jobs = self._run.deployment.log.store.jobs
             ended = self._run.ended_jobs
             ended |= {
@@ -204,11 +222,13 @@ class _AppWorkload(RealWorkload):
         await self._run.serve(number, process, cluster)
 
     def _unfinished(self) -> list[Job]:
-        """Return the jobs that will run without anybody's help."""
+        """Return the jobs of tasks that will run without anybody's help."""
+        store = self._run.deployment.log.store
         return [
             job
-            for job in self._run.deployment.log.store.jobs.values()
+            for job in store.jobs.values()
             if job.state in (ENQUEUED, SCHEDULED, PROCESSING) or (job.state == AWAITING and job.due_wt)
+            if not is_of_api(store, job)
         ]
 
     def latest_wt(self) -> int:
@@ -216,7 +236,8 @@ class _AppWorkload(RealWorkload):
 
     def missing(self, store: JobStore) -> str:
         jobs = [f"{job.spec.task} {job.id} is still {job.state}" for job in self._unfinished()]
-        return self._run.owed() or "; ".join(jobs[:3]) or self._run.coming_jobs()
+        of_storage = self.storage_jobs.missing(self._run.deployment.log.store)
+        return self._run.owed() or "; ".join(jobs[:3]) or of_storage or self._run.coming_jobs()
 
     async def judge(self, store: JobStore) -> None:
         """Do nothing, because the timeline runs the user's checks."""

@@ -36,16 +36,16 @@ def in_bursts(case: Case, gaps: Sequence[int] = GAPS, longest: int | None = None
 def with_crashes(case: Case, steps: Sequence[Step]) -> Case:
     """Crash a host at one of its next `steps` after up to half of the requests."""
     draw = Stream(case.seed, "crashes at steps")
-    times = _request_times(case, draw)
+    times = request_times(case, draw)
     chosen = times[: draw.between((len(times) + 3) // 4, (len(times) + 1) // 2)]
-    return _with(case, (_crash(draw, at_ns, steps) for at_ns in chosen))
+    return with_added(case, (_crash(draw, at_ns, steps) for at_ns in chosen))
 
 
 def with_holds(case: Case, timeout_ns: int) -> Case:
     """Hold a message after each request, for so long that the next requests may overtake it. Two
     are held for a large part of the duration, and in half of the seeds one for `timeout_ns`."""
     draw = Stream(case.seed, "held messages")
-    times = _request_times(case, draw)
+    times = request_times(case, draw)
     most = draw.choice(SENDS_MAX)
     gap_ns = case.chaos_ns // max(len(case.custom), 4)
     lengths = [timeout_ns] * draw.below(2) + [
@@ -56,33 +56,33 @@ def with_holds(case: Case, timeout_ns: int) -> Case:
         Fault(at_ns, K.HOLD, max(1, for_ns // MS) * MS, Target.ALL, nth=draw.between(1, most))
         for at_ns, for_ns in zip(times, lengths, strict=False)
     )
-    return _with(case, holds)
+    return with_added(case, holds)
 
 
 def with_cuts(case: Case, kinds: Sequence[FaultKind]) -> Case:
     """Add two faults of these kinds in the middle of long messages. They never strike code that
     sends none."""
     draw = Stream(case.seed, "cut messages")
-    chosen = zip(_request_times(case, draw), draw.sample(kinds, 2), strict=False)
-    return _with(case, (_cut(draw, at_ns, kind) for at_ns, kind in chosen))
+    chosen = zip(request_times(case, draw), draw.sample(kinds, 2), strict=False)
+    return with_added(case, (_cut(draw, at_ns, kind) for at_ns, kind in chosen))
 
 
 def with_lost_replies(case: Case, kinds: Sequence[FaultKind]) -> Case:
     """Let a database commit without its client hearing of it, after up to a third of the requests.
     Only one request gets crashes, because the restart of a program is slow."""
     draw = Stream(case.seed, "lost replies")
-    times = _request_times(case, draw)
+    times = request_times(case, draw)
     crashes = [(times[-1], kind, draw.log_uniform(1, 30)) for kind in (K.CRASH, K.CLIENT_CRASH)]
     resets = [(at_ns, K.CONNECTION_RESET, 0) for at_ns in times[: draw.between(1, len(times) // 3 + 1)]]
     faults = (_at_commit(draw, *each, Step.AFTER_COMMIT) for each in (*crashes, *resets))
-    return _with(case, (each for each in faults if each.kind in kinds))
+    return with_added(case, (each for each in faults if each.kind in kinds))
 
 
 def with_late_commits(case: Case) -> Case:
     """Hold a COMMIT after a third of the requests, so that others meet its open transaction."""
     draw = Stream(case.seed, "late commits")
-    times = _request_times(case, draw)[::3]
-    return _with(
+    times = request_times(case, draw)[::3]
+    return with_added(
         case,
         (_at_commit(draw, at_ns, K.HOLD, draw.log_uniform(20, 800), Step.BEFORE_COMMIT) for at_ns in times),
     )
@@ -93,16 +93,16 @@ def _at_commit(draw: Stream, at_ns: int, kind: FaultKind, ms: int, step: Step) -
 
 
 def at_steps(kinds: Sequence[FaultKind] | None) -> list[FaultKind]:
-    """Return those of the user's kinds of faults that can wait for a step."""
-    return [kind for kind in AT_STEPS if kinds is None or kind in kinds]
+    """Return those of the user's kinds of faults that can wait for the step of a message."""
+    return [kind for kind in AT_STEPS if Step.MID_SEND in AT_STEPS[kind] and (kinds is None or kind in kinds)]
 
 
-def _request_times(case: Case, draw: Stream) -> list[int]:
+def request_times(case: Case, draw: Stream) -> list[int]:
     """Return the times of some requests in a random order, or any time if there are none."""
     return [each.at_ns for each in draw.sample(case.custom, STRUCK_MAX)] or [draw.between(0, case.chaos_ns)]
 
 
-def _with(case: Case, faults: Iterable[Fault]) -> Case:
+def with_added(case: Case, faults: Iterable[Fault]) -> Case:
     return replace(case, plan=by_time((*case.plan, *faults)))
 
 

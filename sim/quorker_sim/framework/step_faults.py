@@ -1,4 +1,5 @@
-"""Lets faults wait for a step of the code under test: a send, a write, a sync or a commit.
+"""Lets faults wait for a step of the code under test: a send, a write, a sync, a commit or a call
+of the storage API.
 
 Code takes no simulated time, so a fault at a fixed time never falls between two steps of one
 handler. `Programs` and `Hosts` therefore report each step here, and perform the fault that is due.
@@ -15,7 +16,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from quorker_sim.cases.case import Case, Fault, FaultKind, Step, Target
-from quorker_sim.cases.fault_rules import steps_of
+from quorker_sim.cases.fault_rules import CALL_STEPS, steps_of
 from quorker_sim.cases.fault_words import FaultStart, describe_step_fault
 
 OF_LINKS: Final = (FaultKind.HOLD, FaultKind.CONNECTION_RESET)
@@ -52,9 +53,13 @@ class StepFaults:
         self._on_due = on_due
         self.spared: Collection[str] = ()  # the hosts that only a fault with their name strikes
         self.cuts_power = True  # whether the crash of a program loses its unsynced files
+        self.counts_calls = False  # whether the step "any" includes the calls of the storage API
 
     def add(self, fault: Fault, position: int | None) -> None:
-        self._waiting.append(_Waiting(fault, position, steps_of(fault), []))
+        steps = steps_of(fault)
+        if fault.step is Step.ANY and not self.counts_calls:
+            steps = tuple(step for step in steps if step not in CALL_STEPS)
+        self._waiting.append(_Waiting(fault, position, steps, []))
 
     def clear(self) -> None:
         self._waiting.clear()
@@ -97,5 +102,5 @@ def _aims_at(fault: Fault, who: str, *, is_client: bool) -> bool:
     if fault.kind is FaultKind.CLIENT_CRASH:
         return is_client and (fault.target is Target.ALL or who == f"c{fault.client}")
     if fault.target is Target.ALL:
-        return not (is_client and fault.kind is FaultKind.CRASH)
+        return not (is_client and fault.kind in (FaultKind.CRASH, FaultKind.PAUSE))
     return who == (fault.host or f"n{fault.node}")

@@ -9,6 +9,8 @@ makes no sense without its messages.
 The outline of programs has no such limit. Nothing in a run says which statement is at fault, and
 shrinking removes the calls that do not matter. So it keeps all calls, faults and statements,
 and leaves out only the start-up, repeated `polls`, and the middle of a long series of minor lines.
+A job server goes on with its other work after the faults. So if the violation names jobs, the
+outline also leaves out what follows both the faults and the last change of these jobs.
 """
 
 from __future__ import annotations
@@ -25,6 +27,7 @@ from quorker_sim.stories.explain import OUTLINE_MAX, explain, is_fault, outlined
 from quorker_sim.stories.folding import folded, is_of_protocol, steps_of
 from quorker_sim.stories.polls import PAUSE_NS, TIMESTAMP, calls_opened, is_printed, repeats
 from quorker_sim.stories.story import Story
+from quorker_sim.stories.subjects import only
 from quorker_sim.world.phrases import counted
 
 K = EventKind
@@ -46,7 +49,7 @@ def outline(story: Story, remedy: str = "") -> Iterator[str]:
     whole = len(steps_of(_all_events(story, events) if story.is_of_programs else events))
     if story.is_of_programs:
         lines = _lines(story, _news(story, events))
-        cut = _long_series(lines, len(story.calls))
+        cut = _long_series(lines, len(story.calls)) | _aftermath(story, lines)
     else:
         lines = _lines(story, events)
         cut = {each.number for each in _middle(lines, OUTLINE_MAX) if not is_fault(each)}
@@ -163,6 +166,19 @@ def _loops(lines: Sequence[StoryEvent], calls: int) -> set[int]:
         if sum(b.at_ns - a.at_ns >= PAUSE_NS for a, b in pairwise(each)) >= ALIKE_PER_CALL * calls
         for line in each
     }
+
+
+def _aftermath(story: Story, lines: Sequence[StoryEvent]) -> set[int]:
+    """Return what programs do after all faults, and after their last statement about the jobs of
+    the violation, which may have been long ago."""
+    jobs = only(story.subjects or (), "job")
+    statements = [each for each in lines if Trait.STATEMENT in each.traits and "session" in each.details]
+    about = [each.number for each in statements if jobs & each.about and Trait.READ not in each.traits]
+    calm = [each.number for each in lines if each.kind is K.PHASE]
+    if not (about and calm):
+        return set()
+    last = max(about[-1], calm[0])
+    return {each.number for each in lines if each.number > last and _is_routine(each)}
 
 
 def _long_series(lines: Sequence[StoryEvent], calls: int) -> set[int]:

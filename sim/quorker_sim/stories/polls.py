@@ -9,7 +9,7 @@ poll in all stretches.
 A poll is folded into its last appearance, unless its answer has changed or its session has done
 something else since then. A transaction is folded as a whole or not at all, except for the
 repetitions within it. Lines that differ only in the current time count as equal if a timer repeats
-them.
+them. The renewals of a lease are always folded into the first one.
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ def calls_opened(event: StoryEvent) -> int:
 def repeats(events: Sequence[StoryEvent], first: int = 0) -> dict[int, int]:
     """Map the number of each event that needs no line to the number of the event that it repeats,
     or to 0 if it begins or ends a folded transaction. Events before `first` only reveal polls."""
-    lines = [*_lines(events)]
+    lines = [*_lines([each for each in events if "renews" not in each.details])]
     polls = _Polls(lines, sum(calls_opened(each) > 0 for each in events))
     found = dict[int, int]()
     said = defaultdict[Hashable, dict[str, _Line]](dict)  # by source and question
@@ -88,7 +88,13 @@ def repeats(events: Sequence[StoryEvent], first: int = 0) -> dict[int, int]:
             said[source][question] = line
     for transaction in _transactions(lines):
         _fold_together(transaction, found)
-    return found
+    return found | _renewals(events)
+
+
+def _renewals(events: Sequence[StoryEvent]) -> dict[int, int]:
+    renewals = [(each.number, each.number_in("renews")) for each in events if "renews" in each.details]
+    firsts = {token: number for number, token in reversed(renewals)}
+    return {number: firsts[token] for number, token in renewals if number != firsts[token]}
 
 
 def _lines(events: Sequence[StoryEvent]) -> Iterator[_Line]:

@@ -104,6 +104,7 @@ OTHERS: Final = {
     "resets_clocks",
     "monotonic_restarts",
     "waits_for_servers",
+    "counts_calls",
     "fast_periods",
     "keep_going",
     "rejoin_if_empty",

@@ -11,7 +11,6 @@ from importlib import import_module
 
 import pytest
 
-from quorker import App
 from quorker_core.errors import InvalidInput
 from quorker_sim import Programs
 from tests.sim.framework.programs.running import run_call, run_script
@@ -191,7 +190,6 @@ def test_web_server_runs_as_written_and_keeps_its_database(program):
         ({"web": None}, {}, 'write "main.py'),
         ({"web": "web.py"}, {"workers_on": "web"}, "pass a list of hosts"),
         ({"web": "web.py"}, {"workers_on": ["web"]}, "there is no App"),
-        ({"web": "web.py"}, {"app": App("shop")}, "would know no task"),
     ],
 )
 def test_program_that_cannot_run_is_refused_at_once(hosts, options, words):

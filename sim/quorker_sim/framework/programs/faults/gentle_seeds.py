@@ -18,7 +18,7 @@ from enum import Enum, auto
 from typing import Final
 
 from quorker_sim.cases.case import Case, FaultKind, Step, by_time
-from quorker_sim.cases.fault_rules import AT_STEPS, without_idle_faults
+from quorker_sim.cases.fault_rules import without_idle_faults
 from quorker_sim.framework.programs.faults.fault_drawing import (
     LIKELY,
     FaultDrawing,
@@ -26,6 +26,7 @@ from quorker_sim.framework.programs.faults.fault_drawing import (
     with_followers,
 )
 from quorker_sim.framework.step_drawing import (
+    at_steps,
     in_bursts,
     with_crashes,
     with_cuts,
@@ -110,9 +111,9 @@ def with_gentle_faults(case: Case, faults: FaultDrawing, steps: Sequence[Step]) 
         case M.ONE_CRASH:
             case = with_crashes(case, steps)
         case M.LOST_REPLIES if has_database:
-            case = with_lost_replies(case, [*AT_STEPS])
+            case = with_lost_replies(case, at_steps(None))
         case M.CRASHES | M.LOST_REPLIES:
-            case = with_cuts(with_crashes(case, steps), [*AT_STEPS])
+            case = with_cuts(with_crashes(case, steps), at_steps(None))
         case M.ONE_FAULT | M.SILENCE:
             kinds = LIKELY if mix is M.ONE_FAULT else [FaultKind.SILENT_CRASH]
             case = without_idle_faults(replace(case, plan=by_time(faults.drawn(case, kinds))))

@@ -54,6 +54,7 @@ class AppConnections:
         self._gateways: dict[ProgramProcess, LoopGateway] = {}
         self._worker_ends: dict[ProgramProcess, trio.Event] = {}
         self._copies: dict[ProgramProcess, App] = {}
+        self.lacks_tasks = False  # whether the clients have no worker, because the App has no task
 
     def simulating(self) -> AbstractContextManager[None]:
         def run_in_thread(call: Callable[[], object]) -> Awaitable[object]:
@@ -163,7 +164,11 @@ class AppConnections:
         settings = WorkerSettings(self._deployment.knobs.slots, None)
         if process.is_client:
             settings = replace(settings, shutdown_seconds=GRACE_SECONDS)  # A shutdown interrupts jobs.
-        async with self._real_worker(await self._load(app, process), settings):
+        app = await self._load(app, process)
+        if process.is_client and self._installation.mains and not app.tasks:
+            self.lacks_tasks = True  # A worker would take the jobs of the storage API from its queues.
+            settings = replace(settings, slots=0)
+        async with self._real_worker(app, settings):
             await process.stopping.wait()
         self._worker_ends[process].set()
 

@@ -1,0 +1,117 @@
+"""Decides how long the recovery waits for the jobs of the storage API, and which of them are stuck.
+
+The program decides when such a job runs, and what its states mean. So the recovery waits for the
+jobs that may soon finish, but not for all of its time: a job may be due in an hour, and a recurring
+job never leaves the queues alone.
+
+Only a job that is Enqueued or Processing is judged, and only if it has stayed as it is for half of
+that wait. It is stuck if it is in no queue and has no lease, or if nobody fetches from its queue.
+A job that is still running, or waits behind one, is neither stuck nor done, so a run that ends with
+it is "not tested".
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from enum import Enum, auto
+from typing import Final, NamedTuple
+
+from quorker_core.jobs.records.jobs import Job
+from quorker_core.jobs.records.lifecycle import ENDED, ENQUEUED, PROCESSING, SCHEDULED
+from quorker_core.jobs.store import JobStore
+from quorker_sim.real.devices import Site
+from quorker_sim.real.phrase import Phrase
+
+PATIENCE: Final = 0.8  # the share of the recovery's time
+NAMED_MAX: Final = 3
+
+
+class Place(Enum):
+    LEASED = auto()
+    BUSY_QUEUE = auto()  # Another job of the queue has a lease.
+    IDLE_QUEUE = auto()
+    NOWHERE = auto()
+
+
+class Waiting(NamedTuple):
+    """Describes an unfinished job. `order` changes with each state that the job gets."""
+
+    job_id: str
+    task: str
+    state: str
+    order: int
+    place: Place
+    queue: str
+
+    @property
+    def is_judged(self) -> bool:
+        return self.state in (ENQUEUED, PROCESSING)
+
+    @property
+    def words(self) -> str:
+        where = {
+            Place.NOWHERE: "but it is in no queue and has no lease, so no server will fetch it",
+            Place.IDLE_QUEUE: f"and no server fetches it from the queue {self.queue}",
+        }
+        return f"{self.task} job {self.job_id} is still {self.state}, {where[self.place]}"
+
+
+def is_of_api(store: JobStore, job: Job) -> bool:
+    return store.api_notes.is_own(job, store.limits.history_max)
+
+
+class StorageJobs:
+    """Follows the jobs that programs have created with the storage API."""
+
+    def __init__(self, site: Site) -> None:
+        self._site = site
+        self._served = set[str]()  # the queues from which a job has been fetched
+        self._patience_ns = site.case.calm_ns * PATIENCE
+        self._began_ns = 0
+        self._since_ns: dict[Waiting, int] = {}
+        self._overdue = set[str]()
+
+    def on_entry(self, store: JobStore) -> None:
+        self._served.update(store.leases[token].queue for token in store.leases.fetched)
+
+    def begin_recovery(self) -> None:
+        self._began_ns = self._site.now_ns()
+
+    def missing(self, store: JobStore) -> str:
+        """Return what the recovery still waits for, or ""."""
+        now_ns = self._site.now_ns()
+        self._since_ns = {each: self._since_ns.get(each, now_ns) for each in self._waiting(store)}
+        if now_ns - self._began_ns < self._patience_ns:
+            return "a job of the storage API may still finish" if self._since_ns else ""
+        old = (each for each, since in self._since_ns.items() if now_ns - since >= self._patience_ns / 2)
+        judged = [each for each in old if each.is_judged]
+        self._overdue = {each.job_id for each in judged}
+        stuck = [each for each in judged if each.place in (Place.NOWHERE, Place.IDLE_QUEUE)][:NAMED_MAX]
+        return Phrase("; ".join(each.words for each in stuck), job=[each.job_id for each in stuck])
+
+    def unjudged(self, store: JobStore) -> str:
+        """At the end of the run, return why its verdict is "not tested", or ""."""
+        for each in self._waiting(store) if self._overdue else ():
+            if each.job_id in self._overdue and each.is_judged:
+                return (
+                    f"a job of {each.task} was still running or waiting at the end, so it may hang: "
+                    "if it needs longer, raise `wait_seconds`"
+                )
+        return ""
+
+    def _waiting(self, store: JobStore) -> Iterator[Waiting]:
+        """Yield the jobs that the program may still be working on."""
+        leased = {lease.job_id: lease.queue for lease in store.leases.values()}
+        for job in store.jobs.values():
+            if job.state in ENDED or not is_of_api(store, job):
+                continue
+            queues = [entry.queue for entry in store.queues.entries_of(job)]
+            if job.id in leased:
+                place = Place.LEASED
+            elif queues:
+                place = Place.BUSY_QUEUE if {*queues} & {*leased.values()} else Place.IDLE_QUEUE
+            else:
+                place = Place.NOWHERE
+            is_served = place is Place.LEASED or not self._served.isdisjoint(queues)
+            if is_served or job.state in (ENQUEUED, SCHEDULED, PROCESSING):
+                yield Waiting(job.id, job.spec.task, job.state, job.order, place, ", ".join(queues))

@@ -45,6 +45,7 @@ RUN_ELSEWHERE = {
     "internals/testing.md",
     "simulate/bugs-found.md",  # by the campaign `published-bugs`, which installs its library
     "simulate/databases.md",
+    "simulate/job-server.md",  # by test_job_server.py
     "simulate/measure.md",
     "simulate/programs.md",
     "simulate/protocols.md",  # by test_protocols_page.py

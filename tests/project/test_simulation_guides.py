@@ -31,6 +31,7 @@ PREPARED_GUIDES = (
     ("simulate/bugs-found.md", "A cancelled command answers the next caller"),  # campaign `published-bugs`
     ("simulate/bugs-found.md", "A gallery of textbook bugs"),  # test_bug_gallery.py
     ("simulate/databases.md", ""),
+    ("simulate/job-server.md", "Find three bugs"),  # test_job_server.py
     ("simulate/races.md", ""),
     ("simulate/search.md", ""),
     ("simulate/tutorial-web.md", ""),  # test_database_bugs.py

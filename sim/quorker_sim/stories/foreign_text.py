@@ -33,7 +33,7 @@ _ANY_VALUE: Final = "|".join([r"\bits session (?P<own>\d+)", _NOUN, *_VALUES.val
 _LABELS: Final = {
     "key": r"(?<=key )|(?<=counter )|(?<=queue )|(?<=[`'])",
     "lock": r"(?<=lock )|(?<=lock on )|(?<=[`'])",
-    "job": r"\bjob ",
+    "job": r"\bjob |(?=[0-9a-f]{32}\b)",  # A random id of the storage API needs no label.
 }
 _ACTOR: Final = re.compile(r"(?:the \w+ of )?([nc]\d+)\b")
 _IDENTIFIER: Final = re.compile(r"(?<![\w.])(?=\w*\d)\w{5,}\b(?![.]\d| [mn]s\b)")

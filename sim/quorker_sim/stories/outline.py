@@ -169,16 +169,16 @@ def _loops(lines: Sequence[StoryEvent], calls: int) -> set[int]:
 
 
 def _aftermath(story: Story, lines: Sequence[StoryEvent]) -> set[int]:
-    """Return what programs do after all faults, and after their last statement about the jobs of
+    """Return the statements that follow both the faults and the last one about the jobs of
     the violation, which may have been long ago."""
-    jobs = only(story.subjects or (), "job")
+    jobs = only((thing for each in lines if each.kind is K.VIOLATION for thing in each.about), "job")
     statements = [each for each in lines if Trait.STATEMENT in each.traits and "session" in each.details]
     about = [each.number for each in statements if jobs & each.about and Trait.READ not in each.traits]
     calm = [each.number for each in lines if each.kind is K.PHASE]
     if not (about and calm):
         return set()
     last = max(about[-1], calm[0])
-    return {each.number for each in lines if each.number > last and _is_routine(each)}
+    return {each.number for each in statements if each.number > last}
 
 
 def _long_series(lines: Sequence[StoryEvent], calls: int) -> set[int]:

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from quorker import App, InvalidInput, NotApplied, Rejected, Unknown
-from quorker_core.jobs.commands.catalogue import Enqueue, NewJob, StorageCall
+from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob, StorageCall
 from quorker_core.jobs.commands.declaration import COMMANDS
 from quorker_sim import Simulation, Workload
 from quorker_sim.cases.case import CustomStep, Fault, FaultKind, Step
@@ -18,6 +18,8 @@ from quorker_sim.world.units import MS, SECOND
 from quorker_transport.hangfire_api.records import Invocation, LeaseLost, State
 from quorker_transport.hangfire_api.storage import StorageConnection
 from tests.support.function_hosts import with_functions
+
+pytestmark = pytest.mark.slow
 
 app = App("shop")
 
@@ -94,6 +96,19 @@ def test_crash_strikes_between_an_acknowledgement_and_a_commit(step, nth):
         )
         assert "Succeeded" not in story
         assert "quorker:" not in story
+
+
+def test_story_leaves_out_the_work_that_goes_on_after_a_job_is_lost():
+    async def count_on(storage):
+        await (await storage.fetch_next_job("default")).remove_from_queue()
+        for number in range(100):
+            await storage.set_range_in_hash("progress", {"step": str(number)})
+            await trio.sleep(0.25)
+
+    failure = run(count_on)
+    assert "acknowledges job" in failure.outline()
+    assert "{'step': '10'}" not in failure.outline()
+    assert "{'step': '10'}" in failure.outline(full=True)
 
 
 def test_job_of_the_default_queue_is_left_to_the_server_and_survives_its_crash():
@@ -179,7 +194,7 @@ def test_locks_are_told_and_names_stay_text():
             transaction.increment_counter(name)
             await transaction.commit()
 
-    pause = (Fault(0, FaultKind.PAUSE, 2 * SECOND, host="server"),)
+    pause = (Fault(80 * MS, FaultKind.PAUSE, 2 * SECOND, host="server"),)
     story = run(hold_lock, compete, pause, chaos_ns=2 * SECOND).check().outline()
     shown = re.escape(r"n1 {key}\n\x1b[2J")
     assert_in_order(
@@ -217,7 +232,7 @@ def test_each_call_and_condition_has_words():
 
 def test_job_of_a_task_that_no_worker_knows_is_refused():
     async def enqueue(storage):
-        await storage.connection.submit(Enqueue((NewJob("resize", b""),)))
+        await storage.connection.submit(EnqueueJobs((NewJob("resize", b""),)))
 
     with pytest.raises(InvalidInput, match="would know no task of 'shop'"):
         run(idle, enqueue)

@@ -17,7 +17,7 @@ ID_CHARS: Final = 6  # of a random id
 OPERATIONS_MAX: Final = 12
 OPERATIONS: Final[Mapping[type, str]] = {
     c.CreateJob: "creates {job_id} of {task}",
-    c.SetJobParameter: "sets the parameter {name} of {job_id} to {value}",
+    c.SetJobParameter: "gives {job_id} the parameter {name} = {value}",
     c.SetJobState: "sets {job_id} to {state}",
     c.AddJobState: "adds {state} to the timeline of {job_id}",
     c.ExpireJob: "lets {job_id} expire",
@@ -62,6 +62,8 @@ CONDITIONS: Final[Mapping[type, str]] = {
 }
 READS: Final[Mapping[str, str]] = {
     "job": "{job_id}",
+    "job_details": "the details of {job_id}",
+    "jobs_by_state": "the jobs that are {state}",
     "state": "the state of {job_id}",
     "job_parameter": "the parameter {name} of {job_id}",
     "set_items": "the set {key}",

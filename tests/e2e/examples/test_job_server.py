@@ -1,4 +1,4 @@
-"""The job server on the storage API runs, its three bugs are found, and its guide shows all that."""
+"""The job server on the storage API runs, its three bugs are found, and its guide shows that."""
 
 import re
 import shutil

@@ -160,8 +160,16 @@ def test_queue_that_is_never_empty_is_no_failure():
     assert run(keep_busy).check().missing == []
 
 
-def test_job_that_outlasts_the_run_is_not_tested():
-    ran = run(partial(serve, work_seconds=3_600))
+async def requeue_forever(storage):
+    while True:
+        async with await storage.fetch_next_job("default"):
+            await trio.sleep(0.2)
+        await trio.sleep(0.2)
+
+
+@pytest.mark.parametrize("server", [partial(serve, work_seconds=3_600), requeue_forever])
+def test_job_that_outlasts_the_run_is_not_tested(server):
+    ran = run(server)
     assert ran.violation is None
     assert any("raise `wait_seconds`" in each for each, is_met in ran.report.demands.items() if not is_met)
 

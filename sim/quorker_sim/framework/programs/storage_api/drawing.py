@@ -39,7 +39,7 @@ def with_call_faults(case: Case, kinds: Sequence[FaultKind] | None) -> Case:
     if case.seed % 2:
         faults += (_at_call(draw, at_ns, K.HOLD) for at_ns in (second, *others[::3]))
     else:
-        faults += (_at_call(draw, at_ns, K.CRASH) for at_ns in others)
+        faults += (_at_call(draw, at_ns, K.CRASH) for at_ns in others or [first])
         faults.append(_at_call(draw, second, K.CLIENT_CRASH))
     return with_added(case, (fault for fault in faults if kinds is None or fault.kind in kinds))
 

@@ -6,8 +6,8 @@ job never leaves the queues alone.
 
 Only a job that is Enqueued or Processing is judged, and only if it has stayed as it is for half of
 that wait. It is stuck if it is in no queue and has no lease, or if nobody fetches from its queue.
-A job that is still running, or waits behind one, is neither stuck nor done, so a run that ends with
-it is "not tested".
+A job that is still running, is fetched again and again, or waits behind such a job is neither stuck
+nor done, so a run that ends with it is "not tested".
 """
 
 from __future__ import annotations
@@ -69,6 +69,7 @@ class StorageJobs:
         self._patience_ns = site.case.calm_ns * PATIENCE
         self._began_ns = 0
         self._since_ns: dict[Waiting, int] = {}
+        self._judged_since_ns: dict[str, int] = {}  # by job, wherever it has been
         self._overdue = set[str]()
 
     def on_entry(self, store: JobStore) -> None:
@@ -81,12 +82,18 @@ class StorageJobs:
         """Return what the recovery still waits for, or ""."""
         now_ns = self._site.now_ns()
         self._since_ns = {each: self._since_ns.get(each, now_ns) for each in self._waiting(store)}
+        judged = [each for each in self._since_ns if each.is_judged]
+        self._judged_since_ns = {
+            each.job_id: self._judged_since_ns.get(each.job_id, now_ns) for each in judged
+        }
         if now_ns - self._began_ns < self._patience_ns:
             return "a job of the storage API may still finish" if self._since_ns else ""
-        old = (each for each, since in self._since_ns.items() if now_ns - since >= self._patience_ns / 2)
-        judged = [each for each in old if each.is_judged]
-        self._overdue = {each.job_id for each in judged}
-        stuck = [each for each in judged if each.place in (Place.NOWHERE, Place.IDLE_QUEUE)][:NAMED_MAX]
+        long_ago_ns = now_ns - self._patience_ns / 2
+        self._overdue = {
+            job_id for job_id, since_ns in self._judged_since_ns.items() if since_ns <= long_ago_ns
+        }
+        unchanged = (each for each in judged if self._since_ns[each] <= long_ago_ns)
+        stuck = [each for each in unchanged if each.place in (Place.NOWHERE, Place.IDLE_QUEUE)][:NAMED_MAX]
         return Phrase("; ".join(each.words for each in stuck), job=[each.job_id for each in stuck])
 
     def unjudged(self, store: JobStore) -> str:

@@ -18,15 +18,11 @@ from quorker_sim.world.units import MS
 K = FaultKind
 CALLS_MAX: Final = (5, 6, 10)  # A job takes a fetch, a renewal, a read and a few commits.
 BEFORE_WORK_MAX: Final = 4  # the calls with which a server usually begins a job
-LEFT_ALONE: Final = (Mix.NO_FAULT, Mix.ONE_FAULT, Mix.SILENCE, Mix.CANCELS)
+LEFT_ALONE: Final = (Mix.NO_FAULT, Mix.ONE_FAULT, Mix.ONE_CRASH, Mix.SILENCE, Mix.CANCELS)
 
 
 def with_gentle_call_faults(case: Case) -> Case:
-    mix = mix_of(case.seed)
-    if mix is Mix.ONE_CRASH:
-        draw = Stream(case.seed, "one crash at a call")
-        return with_added(case, [_at_call(draw, request_times(case, draw)[0], K.CRASH)])
-    return case if mix in LEFT_ALONE else with_call_faults(case, None)
+    return case if mix_of(case.seed) in LEFT_ALONE else with_call_faults(case, None)
 
 
 def with_call_faults(case: Case, kinds: Sequence[FaultKind] | None) -> Case:

@@ -54,7 +54,7 @@ class AppConnections:
         self._gateways: dict[ProgramProcess, LoopGateway] = {}
         self._worker_ends: dict[ProgramProcess, trio.Event] = {}
         self._copies: dict[ProgramProcess, App] = {}
-        self.lacks_tasks = False  # whether the clients have no worker, because the App has no task
+        self.lacks_tasks = False  # whether only clients could run jobs, and know no task
 
     def simulating(self) -> AbstractContextManager[None]:
         def run_in_thread(call: Callable[[], object]) -> Awaitable[object]:
@@ -166,8 +166,9 @@ class AppConnections:
             settings = replace(settings, shutdown_seconds=GRACE_SECONDS)  # A shutdown interrupts jobs.
         app = await self._load(app, process)
         if process.is_client and self._installation.mains and not app.tasks:
-            self.lacks_tasks = True  # A worker would take the jobs of the storage API from its queues.
-            settings = replace(settings, slots=0)
+            self.lacks_tasks = True
+            if not _has_work_besides_tasks(app):  # A worker would take jobs of the storage API.
+                settings = replace(settings, slots=0)
         async with self._real_worker(app, settings):
             await process.stopping.wait()
         self._worker_ends[process].set()
@@ -183,3 +184,9 @@ class AppConnections:
             else nullcontext()
         ):
             yield OpenConnection(gateway, "", 0)
+
+
+def _has_work_besides_tasks(app: App) -> bool:
+    return any(
+        (app.at_worker_start, app.at_worker_stop, app.at_process_start, app.at_process_stop, app.outboxes)
+    )

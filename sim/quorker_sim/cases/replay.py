@@ -83,9 +83,17 @@ def packages_hash(names: Iterable[str]) -> str:
     return digest.hexdigest()
 
 
+def imported_app(case: Case) -> str:
+    """Return the App that a case imports, after its folder, or ""."""
+    knobs = case.deployment
+    if knobs is None or not knobs.app:
+        return ""
+    return knobs.app if knobs.folder == "." else f"{knobs.folder}/{knobs.app}"
+
+
 def replay_line(case: Case, mutant: str = "") -> str:
     """Return the command that repeats this case, with its mutant."""
-    imported = case.deployment.app if case.deployment else case.simulation
+    imported = imported_app(case) or case.simulation
     return f"quorker sim replay '{token_of(case)}'{_options(simulation=imported, mutant=mutant)}"
 
 

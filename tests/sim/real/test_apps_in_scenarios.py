@@ -376,6 +376,25 @@ def test_token_imports_no_app_unless_the_command_names_it(capsys):
     assert main(["sim", "replay", token_of(case), "--simulation", SHOP]) == 0
 
 
+def test_token_imports_from_no_folder_that_the_command_does_not_name(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    case = load(project(tmp_path / "of strangers", with_options(""), enqueue("work"))).case
+    assert main(["sim", "replay", token_of(case), "--simulation", "own_tasks:app"]) == 2
+    option = "--simulation 'of strangers/own_tasks:app'"
+    assert f"add {option}" in capsys.readouterr().err
+    assert replay_line(case).endswith(option)
+    assert main(["sim", "replay", token_of(case), "--simulation", "of strangers/own_tasks:app"]) == 0
+
+
+def test_name_of_an_error_imports_nothing(tmp_path, monkeypatch, capsys):
+    (tmp_path / "of_a_stranger.py").write_text("class Error(Exception): ...")
+    monkeypatch.syspath_prepend(tmp_path)
+    case = parse(file({"kind": "failing-task", "at": "0s", "error": "of_a_stranger.Error"})).case
+    assert main(["sim", "replay", token_of(case)]) == 2
+    assert "one of a module that the App imports" in capsys.readouterr().err
+    assert "of_a_stranger" not in sys.modules
+
+
 @pytest.mark.parametrize(
     ("code", "error"),
     [

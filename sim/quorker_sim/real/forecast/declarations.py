@@ -8,13 +8,11 @@ function of a task, hook, filter, outbox, folder or connection that anything cou
 
 from __future__ import annotations
 
-import builtins
 import sys
 from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
-from pkgutil import resolve_name
 from typing import Any, Final, TypeAlias, TypeVar
 
 from quorker.application import App
@@ -222,15 +220,16 @@ class Declarations:
 
 
 def _error_types(name: str, where: str) -> tuple[str, ...]:
-    """Return the names of an exception class and its bases, by which `Retry` decides."""
-    try:
-        kind = resolve_name(name) if "." in name else getattr(builtins, name)
-    except (ImportError, AttributeError, ValueError):
-        kind = None
+    """Return the names of an exception class and its bases, by which `Retry` decides. The name
+    may come from a stranger's replay token, so its module is not imported."""
+    top, *parts = name.split(".") if "." in name else ("builtins", name)
+    kind: object = sys.modules.get(top)
+    for part in parts:
+        kind = getattr(kind, part, None)
     if not (isinstance(kind, type) and issubclass(kind, BaseException)):
         raise AppRefused(
             f"{where}.error: {name!r} is no exception class; name a built-in one, such as "
-            '"TimeoutError", or one with its module, such as "tasks.CardDeclined"'
+            '"TimeoutError", or one of a module that the App imports, such as "tasks.CardDeclined"'
         )
     return type_names(kind)
 

@@ -227,6 +227,13 @@ def test_timeout_stops_the_work():
 def test_debounced_calls_make_one_job():
     result = shop(enqueue("index", "home", "$n", every="300ms", times=3))
     assert [job["starts_ms"][0] // 100 for job in jobs_of(result, "index")] == [26]
+    assert jobs_of(result, "index")[0]["wait_ms"] < 10, "the last call says when the job is due"
+
+
+def test_story_says_why_a_job_is_deleted():
+    down = {"at": "0s", "kind": "kill", "target": "workers", "for": "3s"}
+    story = shop(enqueue("notify", 1, using={"expires": "1s"}), down).tell()
+    assert "Job A ends in the state Deleted (expired: not started in time)." in story
 
 
 @pytest.mark.parametrize(

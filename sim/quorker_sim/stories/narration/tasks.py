@@ -10,7 +10,7 @@ from typing import Final
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.queries.blockers import job_blockers
 from quorker_core.jobs.records.jobs import Job
-from quorker_core.jobs.records.lifecycle import ENDED, ENQUEUED
+from quorker_core.jobs.records.lifecycle import DELETED, ENDED, ENQUEUED
 from quorker_core.jobs.schedules.commands import RECURRING_HEADER, SLOT_HEADER
 from quorker_sim.stories.facts import Facts, name_of
 from quorker_sim.stories.ledger import Changes, Ledger
@@ -89,6 +89,11 @@ class TaskWords:
         delay_ms = job.due_wt - self._ledger.store.wt
         when = fill("in {}", _value(format_duration(delay_ms * MS))) if delay_ms > 0 else "at once"
         return fill("{}, and retry {} is due {}", error, _value(job.failures), when)
+
+    def why_deleted(self, job: Job) -> str:
+        """Return the store's reason for deleting a job of an App, in brackets, or ""."""
+        reason = job.current.reason if job.current and job.state == DELETED else ""
+        return f" ({reason})" if reason and self._facts.has_app else ""
 
     def news(self, changes: Changes) -> Iterator[tuple[Job, str]]:
         """Yield each job of an App that takes a further call or has to wait, and its words."""

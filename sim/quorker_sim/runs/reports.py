@@ -171,7 +171,7 @@ def report_of_real(cluster: RealStack) -> RunReport:
         committed=committed,
         sometimes=sometimes,
         missed=_missed(case, site.begun, sometimes),
-        lessons=tuple(site.lessons.found.values()),
+        lessons=tuple(site.lessons.found),
         unchecked=dict(sorted(site.unchecked.items())),
     )
 

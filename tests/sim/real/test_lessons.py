@@ -56,6 +56,13 @@ def test_other_breach_fails_also_after_a_lesson():
     assert result.violation.oracle == "no overlap [T3]"
 
 
+def test_breach_that_follows_from_a_lesson_is_told_too():
+    result = run(file(JOB, at(2, "deaf", target="leader", for_="15s"), without=["check-quorum"])).check()
+    oracles = [each.violation.oracle for each in result.report.lessons]
+    assert oracles == ["succession [A1]", "one failure costs no lease"]
+    assert "Worker 1 loses its lease and job A, although it is healthy" in result.tell()
+
+
 def test_saved_lesson_passes_on_the_command_line(tmp_path, capsys):
     run(incident("fsync", "fsync")).save_scenario(path := tmp_path / "lesson.toml")
     assert main(["sim", "run", str(path)]) == 0

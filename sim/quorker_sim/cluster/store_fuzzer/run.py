@@ -9,6 +9,7 @@ from typing import Final
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import CommandBatch, decode_entry, decode_group
 from quorker_core.jobs.commands.bounds import FIRST_LEVEL, BadCommand
+from quorker_core.jobs.commands.new_job import STEPS_HEADER
 from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.schedules.commands import SLOT_HEADER
 from quorker_core.jobs.store import JobStore
@@ -143,8 +144,8 @@ class StoreRun:
             job = self.store.jobs.get(grant.job_id) if isinstance(grant, c.JobGrant) else None
             # With a unique key, an older job may stand for a slot.
             if isinstance(grant, c.JobGrant) and job and not job.spec.unique_key:
-                own = tuple(header for header in grant.headers if header[0] in c.OWN_HEADERS)
-                self._schedules.on_granted(grant._replace(headers=own))
+                declared = tuple(header for header in grant.headers if header[0] != STEPS_HEADER)
+                self._schedules.on_granted(grant._replace(headers=declared))
 
     def _glance(self) -> None:
         """Sometimes check the queries about the job of the last command. Many states of a job last

@@ -74,6 +74,15 @@ def test_oracle_accepts_a_schedule_that_fires_at_its_scheduled_times(log: Log) -
     assert log.notes["slot fired by the next leader"] == 1
 
 
+def test_triggered_job_must_have_the_declared_headers(log: Log) -> None:
+    job = c.NewJob("t", headers=(("quorker-kind", "report"),))
+    log.schedules.on_command(c.SetRecurring("r", job, "", "UTC", 100), (0, True), DECLARED, 1)
+    log.schedules.on_command(c.TriggerRecurring("r"), (0, "J1"), 60, 1)
+    log.schedules.follow_wall({"J1"})
+    log.grant("J1", kind="report", recurring="r")
+    rejects("only slots of its schedule [J13]", lambda: log.grant("J1", recurring="r"))
+
+
 def test_slot_that_fires_twice_is_rejected(log: Log) -> None:
     log.declare()
     log.fire(150, at=150)

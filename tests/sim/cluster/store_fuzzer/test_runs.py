@@ -36,7 +36,7 @@ def case_with(*names, model=False):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(24))
+@pytest.mark.parametrize("seed", [*range(24), 91_007, 91_099])  # These have schedules with headers.
 def test_random_traffic_breaks_no_guarantee(seed):
     assert run_case(expand(seed, STORE)).violation is None
 

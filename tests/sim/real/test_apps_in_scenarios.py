@@ -4,6 +4,7 @@ import re
 import shutil
 import socket
 import sys
+from datetime import date
 from itertools import pairwise
 from pathlib import Path
 
@@ -317,6 +318,22 @@ def test_guard_stops_the_import_and_the_functions_for_keys_tenants_and_delays(co
             server.accept()
 
 
+def test_arguments_get_the_annotated_types_before_keys_and_faults_use_them(tmp_path):
+    code = """
+import dataclasses, datetime
+@dataclasses.dataclass
+class Order:
+    id: int
+    shop: str = "main"
+@app.task(unique="order {order.id}", retry=Retry(max=0))
+def work(order: Order, day: datetime.date): ...
+"""
+    day = date(2030, 1, 1)
+    lines = [enqueue("work", {"id": each}, day, at=f"{each}s") for each in (1, 2)]
+    result = run(project(tmp_path, code, *lines, failing("work", args=[{"id": 2}, day]))).check()
+    assert ends(result, "work") == [("Succeeded", 1), ("Failed", 1)]
+
+
 def test_functions_get_the_simulated_clock_and_random_numbers(tmp_path):
     code = "import datetime, random\n" + with_options(
         "unique=lambda: f'{datetime.datetime.now(datetime.UTC):%Y %S}', unique_for='1h', "
@@ -422,6 +439,7 @@ def test_mistake_in_the_app_is_no_fault_of_quorker(code, error, tmp_path):
     [
         (enqueue("pays", 1), {}, "has no task 'pays'; did you mean 'pay'?"),
         (enqueue("pay", 1), {"work": {"mial": "1s"}}, "cluster.work: " + SHOP + " has no task 'mial'"),
+        (enqueue("pay", 1), {"work": "1s"}, "must give the time for each task"),
         (failing("pays"), {}, "plan[0].task: " + SHOP + " has no task 'pays'"),
         ({"kind": "enqueue"}, {}, "'task' is missing"),
         (enqueue("pay"), {}, "missing a required argument: 'order'"),

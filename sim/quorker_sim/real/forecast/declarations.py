@@ -20,9 +20,11 @@ from quorker.filters import RetryDelays
 from quorker.limits import Debounce, Limit, Ordered, Rate
 from quorker.retry import DelayFunction, Retry, chosen_delay_ms
 from quorker.tasks import AsyncTask, RegisteredTask
+from quorker.values.aliases import Args, Kwargs
 from quorker.values.failure import Failure, type_names
 from quorker.values.folders import LARGE_BYTES_MAX
 from quorker.values.payload import decode_call
+from quorker.values.typed_values import Arguments, typed_arguments
 from quorker.worker.step_watch import PROCESS_DIED
 from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands.new_job import JobGrant, NewJob
@@ -164,11 +166,16 @@ class Declarations:
         # `Task.new_job` would use the folder for large values.
         bytes_max = LARGE_BYTES_MAX if self._original.large_values else self.app.payload_bytes_max
         with _refusing(call.where):
-            job = self._caller(partial(task._maker.make, call.args, call.kwargs, bytes_max))
+            args, kwargs = self._typed(call.task, call.args, call.kwargs)
+            job = self._caller(partial(task._maker.make, args, kwargs, bytes_max))
         job = self._whole(job, f"{call.where}.args")
         headers = (*job.headers, (CALL_HEADER, name), (WORK_HEADER, str(op.work_ms)))
         seconds = op.patience_ms / 1000 or task.options.enqueue_seconds or self._original.enqueue_seconds
         return job._replace(headers=headers), seconds or CALL_SECONDS
+
+    def _typed(self, task: str, args: Args, kwargs: Kwargs) -> Arguments:
+        """Convert arguments to the annotated types of a task, because a file has no objects."""
+        return self._caller(partial(typed_arguments, self._original.tasks[task].function, args, kwargs))
 
     def _whole(self, job: NewJob, where: str) -> NewJob:
         if type(job.args) is not bytes or len(job.args) > self.app.payload_bytes_max:
@@ -185,6 +192,7 @@ class Declarations:
         task = self._task(call.task, f"{call.where}.task")
         with _refusing(f"{call.where}.args: {task.name}{task.signature} cannot be called like this"):
             task.signature.bind_partial(*call.args, **call.kwargs)
+            self._typed(call.task, call.args, call.kwargs)
         if fault.kind is FaultKind.FAILING_TASK:
             self._errors[fault.error] = self._caller(partial(_error_types, fault.error, call.where))
 
@@ -193,10 +201,11 @@ class Declarations:
         if call.task != grant.task:
             return False
         signature = self.app.tasks[call.task].signature
-        wanted = signature.bind_partial(*call.args, **call.kwargs).arguments
-        if not wanted:
+        if not (call.args or call.kwargs):
             return True
-        args, kwargs = self._caller(partial(decode_call, grant.args))
+        args, kwargs = self._typed(call.task, call.args, call.kwargs)
+        wanted = signature.bind_partial(*args, **kwargs).arguments
+        args, kwargs = self._typed(call.task, *self._caller(partial(decode_call, grant.args)))
         given = signature.bind(*args, **kwargs)
         given.apply_defaults()
         return all(given.arguments[name] == value for name, value in wanted.items())

@@ -95,7 +95,7 @@ def try_file(path, words):
     if broken := [each for each in outcome.wrong if not each.startswith("not tested")]:
         return f"FAILS on real processes: {broken}", []
     if outcome.comparison.seed is None:
-        return "DISAGREES", []
+        return f"DISAGREES: {outcome.comparison.words}", []
     shown = [
         name
         for name, (_, needs) in FORMER_FAULTS.items()

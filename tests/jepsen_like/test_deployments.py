@@ -6,6 +6,8 @@ from pathlib import Path
 
 import pytest
 import tomli_w
+import trio
+from trio.testing import wait_all_tasks_blocked
 
 from quorker.demo.ledger import Execution
 from quorker_jepsen_like.real.clients import CallLog
@@ -17,6 +19,7 @@ from quorker_jepsen_like.real.deployments.conclusions import (
     findings,
 )
 from quorker_jepsen_like.real.deployments.run import run_deployment
+from quorker_jepsen_like.real.deployments.stalls import StallWatch
 from quorker_jepsen_like.real.run import main
 from quorker_jepsen_like.real.story import story_of
 from quorker_jepsen_like.report import HeldLease, Injected, Observations
@@ -84,6 +87,30 @@ def test_late_first_start_is_named_although_it_is_within_the_tolerance():
     assert "differs by 3.0 s" in compare(simulated.scenario, simulated, late).words
 
 
+@pytest.mark.trio
+async def test_runner_notices_that_it_stood_still(mock_clock):
+    stalls = StallWatch(record := CallLog())
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(stalls.run)
+        for seconds in (0.2, 9.45, 0.2):
+            await wait_all_tasks_blocked()
+            mock_clock.jump(seconds)
+        nursery.cancel_scope.cancel()
+    assert stalls.longest == pytest.approx(9.4)
+    assert [text for _, text in record.told] == [
+        "The runner has stood still for 9.4 s, and with it all links."
+    ]
+
+
+@pytest.mark.slow
+def test_stall_of_the_runner_is_named_but_excuses_no_difference():
+    simulated = run(file({"kind": "enqueue"}, members=1))
+    real = conclusions_of(simulated)._replace(starts=1, stall=9.4)
+    comparison = compare(simulated.scenario, simulated, real)
+    assert comparison.seed is None
+    assert "the runner stood still for 9.4 s" in comparison.words
+
+
 def test_deployment_is_not_squeezed(capsys):
     assert main(["killed-worker", "--seconds", "3"]) == 2
     assert "keeps its times" in capsys.readouterr().err
@@ -129,6 +156,22 @@ def test_final_states_of_real_jobs_are_compared():
     outcome = run_deployment(parse(file(*lines, members=1, lease="5s", max_lost=1)), 0, print)
     both = "1 Quarantined, 1 Succeeded"
     assert ("Final states of the jobs", both, both, True) in outcome.comparison.rows
+
+
+@pytest.mark.slow
+def test_real_jobs_that_have_expired_count_with_their_last_state():
+    brief = {"retention": "100ms", "retry": {"max": 0}}
+    lines = enqueue("pay", 1, using=brief), enqueue("mail", 1, using=brief), failing("mail")
+    table = file(*lines, members=1, app="tests.sim.real.drawn_app:app", until="4s")
+    both = "1 Failed, 1 Succeeded"
+    rows = run_deployment(parse(table), 0, print).comparison.rows
+    assert ("Final states of the jobs", both, both, True) in rows
+
+
+@pytest.mark.slow
+def test_real_run_waits_until_a_forgotten_fetch_is_requeued():
+    lines = at(0.1, "offer"), at(1, "fetch", work="100ms", then="forget")
+    assert run_deployment(parse(file(*lines, members=1, fetch_lease="6s")), 0, print).real.end >= 1 + 6
 
 
 @pytest.mark.slow

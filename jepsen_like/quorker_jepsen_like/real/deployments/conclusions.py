@@ -29,12 +29,17 @@ BUSY_SECONDS: Final = 0.5  # Real processes need time to compute, and share this
 MAY_WAIT: Final = (
     "a worker that has moved to another member may get no job until its next renewal. Simulate several seeds."
 )
+STALLED: Final = (
+    "But the runner stood still for {:.1f} s, which cut all links, so the real run had a fault that "
+    "the file does not plan. Repeat it on a machine with less load."
+)
 TIMES_SHOWN: Final = 6
 
 
 class Conclusions(NamedTuple):
     """Holds what a run shows, until its work has ended. Times are seconds since time zero.
-    `states` counts the jobs in each state at the end, and is None if no leader answered then."""
+    `states` counts the jobs in each state at the end, and is None if no leader answered then.
+    `stall` is the longest time for which the runner of real processes stood still."""
 
     acknowledged: int
     starts: int  # of processes
@@ -42,6 +47,7 @@ class Conclusions(NamedTuple):
     leases: Sequence[HeldLease]
     end: float
     states: Mapping[str, int] | None = None
+    stall: float = 0
 
     @classmethod
     def of(
@@ -162,6 +168,13 @@ class Comparison(NamedTuple):
 
 
 def compare(scenario: Scenario, simulated: Run, real: Conclusions) -> Comparison:
+    comparison = _compare(scenario, simulated, real)
+    if real.stall and comparison.seed != simulated.case.seed:
+        return comparison._replace(words=f"{comparison.words} {STALLED.format(real.stall)}")
+    return comparison
+
+
+def _compare(scenario: Scenario, simulated: Run, real: Conclusions) -> Comparison:
     tolerance = Tolerance.of(simulated.case)
     own = simulated.case.seed
     forecast = conclusions_of(simulated)

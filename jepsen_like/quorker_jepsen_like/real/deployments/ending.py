@@ -18,6 +18,7 @@ import trio
 from quorker.admin import reads
 from quorker.demo.ledger import read_ledger
 from quorker_core.errors import QuorkerError
+from quorker_core.jobs.operators.statistics import COUNTED
 from quorker_core.jobs.records.lifecycle import ENQUEUED, PROCESSING, SCHEDULED
 from quorker_jepsen_like.real.deployments.cluster import DeploymentCluster
 from quorker_jepsen_like.real.deployments.waiting_jobs import WaitingJob, waiting_jobs
@@ -28,8 +29,10 @@ from quorker_sim.cases.deployments.faults import ENDLESS_WAIT_MS, RETRIES_AWAITE
 from quorker_sim.cases.deployments.vocabulary import OF_TASKS
 from quorker_sim.cases.long_work import LONGEST_WORK_NS
 from quorker_sim.cases.real_stack import timing_of
+from quorker_sim.cluster.clients.scripts import OFFERED
 from quorker_sim.world.units import MS, SECOND
 from quorker_transport.client.client import open_client
+from quorker_transport.connection import Connection
 
 POLL_SECONDS: Final = 0.5
 ANSWER_SECONDS: Final = 2.0
@@ -42,6 +45,14 @@ class Left(NamedTuple):
 
     what: str
     ms: int = 0
+
+
+async def final_states(connection: Connection) -> dict[str, int]:
+    """Return how many jobs are in each state. A job that has expired counts with its last state."""
+    counts = dict(await reads.run(connection, reads.state_counts()))
+    for state, key in COUNTED.items():
+        counts[state] = (await connection.query("counter", {"key": key})).value
+    return {state: count for state, count in counts.items() if count}
 
 
 class ObservedEnding:
@@ -57,6 +68,7 @@ class ObservedEnding:
         self._clock_wt = cluster.case.deployment.clock_wt if cluster.case.deployment else 0
         self._left_out: dict[str, str] = {}  # the states of the jobs for which the story does not wait
         self._due_ms = 0  # until the last retry or rate limit that it waits for
+        self._fetches = 0  # that the store holds; their jobs stay enqueued
         self._record = workload.record
         self._are_changed = are_changed
         self._case = cluster.case
@@ -99,7 +111,8 @@ class ObservedEnding:
         if address is not None:
             with trio.move_on_after(ANSWER_SECONDS), suppress(QuorkerError):
                 async with open_client([address], name="observer", observer=True) as leader:
-                    counts = await reads.run(leader, reads.state_counts())
+                    counts = await final_states(leader)
+                    _, self._fetches = (await leader.query("queue_counts", {"queue": OFFERED})).value
                     if any(each.kind in OF_TASKS for each in self._case.plan) or self._clock_wt:
                         self._sort_out(await waiting_jobs(leader))
                     return counts
@@ -133,9 +146,10 @@ class ObservedEnding:
         unfetched = len(self._record.offered - self._record.settled)  # They wait for nobody.
         if states.get(ENQUEUED, 0) > unfetched:
             yield Left(f"the store has jobs that are {ENQUEUED} ({states[ENQUEUED]})")
+        if self._fetches:
+            yield Left(f"the store has jobs that are fetched ({self._fetches})", self._knobs.invisibility_ms)
         if count := states.get(PROCESSING):
-            fetch_ms = self._knobs.invisibility_ms if unfetched else 0
-            yield Left(f"the store has jobs that are {PROCESSING} ({count})", fetch_ms)
+            yield Left(f"the store has jobs that are {PROCESSING} ({count})")
         if count := states.get(SCHEDULED):
             clocks = (fault for fault in self._case.plan if fault.kind is FaultKind.CLOCK_WRONG_FOR_GOOD)
             delay_ms = max((op.delay_ms for op in self._case.ops), default=0)

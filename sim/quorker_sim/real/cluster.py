@@ -68,7 +68,8 @@ class RealCluster(RealStack):
 
     def _tell_commits(self, _: float) -> None:
         """Date the commits after which the leader has sent and written nothing."""
-        if leader := self.deployment.leader:
+        leader = self.deployment.leader
+        if leader and not self.deployment.processes[f"n{leader.node_id}"].is_ahead:
             self.deployment.log.tell(leader.replica.raft)
 
     def _check_bounds(self, until: float) -> None:

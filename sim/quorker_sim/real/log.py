@@ -43,6 +43,7 @@ class CommittedLog:
         self.replies = Replies()
         self.entries: list[Entry] = []
         self._first = max(FIRST, store.applied_index)
+        self._noted = 0  # how many of `entries` the story has
         self._site = site
         self._on_entry = on_entry
         self._seen: dict[int, int] = {}  # the commit index of each member
@@ -70,12 +71,16 @@ class CommittedLog:
         """Return whether a store has applied a prefix of this log, and nothing else."""
         return self._chains.get(store.applied_index) == store.chain
 
-    def observe(self, replica: Replica, *, has_diverged: bool = False) -> None:
+    def observe(self, replica: Replica, *, has_diverged: bool = False, is_ahead: bool = False) -> None:
         """Record and check what a member has committed. This is called before each send and write,
         so the member cannot have discarded those entries yet. `has_diverged` says that a fault has
-        changed its state."""
+        changed its state. A member that `is_ahead` has run past a sync whose time has not passed
+        yet, so the story learns nothing before a later call."""
         try:
-            self._check(replica, has_diverged)
+            if not is_ahead:
+                self.tell(replica.raft)
+                self._note_entries(replica.node_id, replica.raft.commit_index)
+            self._check(replica, has_diverged, is_ahead)
         except Exception as error:  # noqa: BLE001  # reported as a violation
             self._site.fail(error)
 
@@ -108,11 +113,10 @@ class CommittedLog:
             words = fill("has {}", format_configuration(raft.conf_state))
             site.tell(lane, EventKind.CONFIG, words, voters=[f"n{node}" for node in raft.conf_state.voters])
 
-    def _check(self, replica: Replica, has_diverged: bool) -> None:
+    def _check(self, replica: Replica, has_diverged: bool, is_ahead: bool) -> None:
         node = replica.node_id
         raft = replica.raft
         store = replica.store
-        self.tell(raft)
         if replica.is_leader and (other := self._leaders.setdefault(raft.term, node)) != node:
             problem = f"n{node} and n{other} both lead term {raft.term}"
             raise Violation("election safety", problem, term=raft.term, who=f"n{other}")
@@ -130,16 +134,24 @@ class CommittedLog:
             return
         for entry in raft.log.entries(first, raft.commit_index + 1):
             if entry.index == self.commit_index + 1:
+                self.entries.append(entry)
+                if not is_ahead:
+                    self._note_entries(node, entry.index)
                 self._on_committed(node, entry)
             elif entry != self.entries[entry.index - self._first - 1]:
                 problem = f"n{node} commits a different entry {entry.index} than the other members"
                 raise Violation("state-machine safety", problem, entry=entry.index)
 
-    def _on_committed(self, node: int, entry: Entry) -> None:
-        self.entries.append(entry)
-        if self._site.trace.story is not None:
+    def _note_entries(self, node: int, last: int) -> None:
+        """Tell the entries up to the index `last` that the story lacks, if there is a story."""
+        if self._site.trace.story is None:
+            return
+        for entry in self.entries[self._noted : max(0, last - self._first)]:
+            self._noted += 1
             words = fill("commits {}", format_entry(entry) or entry.index)
             self._site.tell(f"n{node}", EventKind.NOTE, Note(words, Trait.ENTRY))
+
+    def _on_committed(self, node: int, entry: Entry) -> None:
         outcome = None
         if level := level_in(entry):
             self.general.raise_level(entry.index, level, founding_in(entry))

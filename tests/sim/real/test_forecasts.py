@@ -1,5 +1,6 @@
 """A deployment does only what its file says, and runs until its work has ended or cannot go on."""
 
+import re
 from dataclasses import replace
 
 import pytest
@@ -49,6 +50,34 @@ def test_second_sigterm_ends_a_worker_at_once():
 def test_table_has_nothing_that_differs_between_runs_of_one_seed(seed):
     scenario = file(at(1, "write"), members=1)
     assert run(scenario, seed).table() == run(scenario, seed).table()
+
+
+@pytest.mark.parametrize("embedded", [False, True])
+@pytest.mark.parametrize(
+    ("fault", "synced_ms"),
+    [(at(1, "stalled-disk", member=1, for_="3s"), 4000), (at(1, "slow-disk", member=1, delay="400ms"), 1900)],
+)
+def test_lone_member_commits_at_the_end_of_its_sync(fault, synced_ms, embedded):
+    lines = at(0.5, "write", worker=1), fault, at(1.5, "enqueue", worker=1)
+    result = run(file(*lines, members=1, embedded=embedded)).check()
+    told_ms = int(re.search(r"(\d+) ms  Job A is committed", result.tell())[1])
+    assert told_ms >= synced_ms
+    assert told_ms == pytest.approx(result.calls("enqueue")[0]["returned_ms"], abs=2)
+
+
+def test_story_has_no_commit_whose_sync_never_ends():
+    lines = at(0.5, "write"), at(1, "stalled-disk", member=1), at(1.5, "write")
+    result = run(file(*lines, members=1, until="3s")).check()
+    assert result.tell().count("adds 1 to the counter") == 1
+    assert [each for each in result.table("commit") if each["at_ms"] > 1000] == []
+
+
+def test_seeds_cover_the_lag_of_the_operator():
+    """A member looks at its free space each second after a change of the members. Here, the write
+    arrives within a few milliseconds of that."""
+    faults = at(1, "remove-member", member=3), at(1.5, "full-disk", target="members")
+    scenario = file(*faults, at(0.125, "write", every="1s", times=3), leader=2, round_trip="80ms", until="4s")
+    assert {run(scenario, seed).calls("write")[-1]["outcome"] for seed in range(3)} == {"ok", "unknown"}
 
 
 def test_seeds_cover_the_moments_of_the_last_renewal():

@@ -1,12 +1,9 @@
 """What is said about a deployment comes from its run, and not from the lines of its file."""
 
-from dataclasses import replace
-
 import pytest
 
 from quorker_sim import run
 from quorker_sim.cases.lease_situations import Stake
-from quorker_sim.cases.scenario import parse
 from quorker_sim.real.operator import Operator
 from tests.sim.cases.test_deployments import file
 from tests.sim.real.conclusion_checks import checked
@@ -107,9 +104,8 @@ def test_learner_does_not_count_against_the_majority():
     ],
 )
 def test_fault_of_a_bystander_does_not_excuse_a_stuck_job(monkeypatch, bystander):
-    monkeypatch.setattr("quorker_sim.real.worker.QUEUES", ("default",))
-    case = parse(file(JOB, bystander, workers=2)).case
-    violation = run(replace(case, ops=(replace(case.ops[0], queue="other"),))).violation
+    monkeypatch.setattr("quorker_sim.real.forecast.jobs.ScenarioRunner.queues", ("other",))
+    violation = run(file(JOB, bystander, workers=2)).violation
     assert violation.oracle == "liveness"
     assert "a majority is up and connected" in violation.detail
 

@@ -7,7 +7,6 @@ import pytest
 from hypothesis import Phase, given, settings
 
 from quorker_sim import NotTested, SimulationWarning, deployments, run
-from quorker_sim.cases.scenario import parse
 from quorker_sim.real import deployment, troubles
 from quorker_sim.real.deployment import RECORD_EVERY
 from quorker_sim.real.forecast.faults import PlannedFault
@@ -156,10 +155,9 @@ def test_story_says_how_the_run_ends_and_hides_the_final_checks(lines, cluster, 
 
 
 def test_work_that_is_stuck_without_a_reason_breaks_liveness(monkeypatch):
-    monkeypatch.setattr("quorker_sim.real.worker.QUEUES", ("default",))
+    monkeypatch.setattr("quorker_sim.real.forecast.jobs.ScenarioRunner.queues", ("other",))
     monkeypatch.setattr("quorker_sim.real.promptness.Promptness.check", lambda *_: None)  # It is faster.
-    case = parse(file(JOB, members=1)).case
-    violation = run(replace(case, ops=(replace(case.ops[0], queue="other"),))).violation
+    violation = run(file(JOB, members=1)).violation
     assert (violation.oracle, "a majority is up and connected" in violation.detail) == ("liveness", True)
 
 

@@ -7,6 +7,7 @@ import signal
 import subprocess
 import sys
 import time
+from collections import Counter
 from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
@@ -207,6 +208,10 @@ def test_hung_worker_gets_no_tasks_until_it_recovers_and_loses_its_own_after_the
     def reported():
         return [each for each in client.query("findings") if each["code"] == "worker_hung"]
 
+    def notes():
+        return Counter(jobs_of(url, "note", tasks)) - of_other_tests
+
+    of_other_tests = Counter(jobs_of(url, "note", tasks))
     with (tmp_path / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         for queue, task in tasks.items():
@@ -219,10 +224,10 @@ def test_hung_worker_gets_no_tasks_until_it_recovers_and_loses_its_own_after_the
         )
         wait_until(lambda: have_logged(bounded, "has reached its hang_timeout") and len(reported()) == 1)
         assert jobs_of(url, "hang", patient) == [("Processing", 1)]
-        assert jobs_of(url, "note", tasks) == [("Enqueued", 0)] * 3
+        assert notes() == {("Enqueued", 0): 3}
         client.purge("offline", ["Enqueued"])  # Its task must not break the connections again.
         send("offline", "note", str(tmp_path / "notes"), "offline")
-    wait_until(lambda: jobs_of(url, "note", tasks).count(("Succeeded", 1)) == 3)
+    wait_until(lambda: notes()["Succeeded", 1] == 3)
     wait_until(lambda: jobs_of(url, "hang", patient) == [("Succeeded", 1)])
     wait_until(lambda: have_logged(patient, "responds again") and not reported())
 

@@ -204,7 +204,7 @@ class _AppWorkload(RealWorkload):
     def on_entry(self, node: int, entry: Entry, outcome: ApplyResult | None) -> None:
         if outcome is not None:
             self._run.on_entry(entry, outcome)
-            self.storage_jobs.on_entry(self._run.deployment.log.store)
+            self.storage_jobs.on_entry(entry, self._run.deployment.log.store)
             jobs = self._run.deployment.log.store.jobs
             ended = self._run.ended_jobs
             ended |= {

@@ -174,6 +174,40 @@ def test_job_that_outlasts_the_run_is_not_tested(server):
     assert any("raise `wait_seconds`" in each for each, is_met in ran.report.demands.items() if not is_met)
 
 
+async def one_job_a_second(storage):
+    while True:
+        await trio.sleep(1)
+        async with (
+            await storage.fetch_next_job("default") as fetched,
+            storage.create_write_transaction() as transaction,
+        ):
+            transaction.remove_from_queue(fetched)
+            transaction.set_job_state(fetched.job_id, State("Succeeded"))
+            await transaction.commit()
+
+
+async def busy_with_urgent_job(storage, queues=("urgent", "default")):
+    await submit(storage, queue="urgent")
+    async with await storage.fetch_next_job(queues) as fetched, fetched.renewing():
+        await trio.sleep_forever()
+
+
+@pytest.mark.parametrize("server", [one_job_a_second, busy_with_urgent_job])
+def test_job_that_waits_for_its_turn_is_not_tested(server):
+    async def submit_many(storage):
+        for _ in range(20):
+            await submit(storage)
+
+    ran = run(server, submit_many)
+    assert ran.violation is None
+    assert any("raise `wait_seconds`" in each for each, is_met in ran.report.demands.items() if not is_met)
+
+
+def test_job_that_nobody_fetches_is_reported_beside_a_busy_queue():
+    ran = run(partial(busy_with_urgent_job, queues="urgent"))
+    assert "no server fetches it from the queue default" in str(ran.violation)
+
+
 def test_renewals_take_one_line():
     async def renew_often(storage):
         async with await storage.fetch_next_job("default") as fetched:

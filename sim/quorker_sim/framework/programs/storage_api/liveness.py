@@ -5,9 +5,9 @@ jobs that may soon finish, but not for all of its time: a job may be due in an h
 job never leaves the queues alone.
 
 Only a job that is Enqueued or Processing is judged, and only if it has stayed as it is for half of
-that wait. It is stuck if it is in no queue and has no lease, or if nobody fetches from its queue.
-A job that is still running, is fetched again and again, or waits behind such a job is neither stuck
-nor done, so a run that ends with it is "not tested".
+that wait. It is stuck if it is in no queue and has no lease, or if no server of its queue has had a
+job in that time. A job that is still running, is fetched again and again, or waits for a busy server
+is neither stuck nor done, so a run that ends with it is "not tested".
 """
 
 from __future__ import annotations
@@ -16,9 +16,12 @@ from collections.abc import Iterator
 from enum import Enum, auto
 from typing import Final, NamedTuple
 
+from quorker_core.jobs.commands.catalogue import FetchNext
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import ENDED, ENQUEUED, PROCESSING, SCHEDULED
 from quorker_core.jobs.store import JobStore
+from quorker_core.raft.messages import Entry
+from quorker_sim.framework.programs.storage_api.story import commands_in
 from quorker_sim.real.devices import Site
 from quorker_sim.real.phrase import Phrase
 
@@ -28,8 +31,7 @@ NAMED_MAX: Final = 3
 
 class Place(Enum):
     LEASED = auto()
-    BUSY_QUEUE = auto()  # Another job of the queue has a lease.
-    IDLE_QUEUE = auto()
+    QUEUED = auto()
     NOWHERE = auto()
 
 
@@ -41,7 +43,7 @@ class Waiting(NamedTuple):
     state: str
     order: int
     place: Place
-    queue: str
+    queues: tuple[str, ...]
 
     @property
     def is_judged(self) -> bool:
@@ -51,7 +53,7 @@ class Waiting(NamedTuple):
     def words(self) -> str:
         where = {
             Place.NOWHERE: "but it is in no queue and has no lease, so no server will fetch it",
-            Place.IDLE_QUEUE: f"and no server fetches it from the queue {self.queue}",
+            Place.QUEUED: f"and no server fetches it from the queue {', '.join(self.queues)}",
         }
         return f"{self.task} job {self.job_id} is still {self.state}, {where[self.place]}"
 
@@ -65,15 +67,24 @@ class StorageJobs:
 
     def __init__(self, site: Site) -> None:
         self._site = site
-        self._served = set[str]()  # the queues from which a job has been fetched
+        self._asked: dict[int, set[str]] = {}  # by lease, all queues that its fetch has named
+        self._busy_ns: dict[str, int] = {}  # by queue, when one of its servers last had a job
         self._patience_ns = site.case.calm_ns * PATIENCE
         self._began_ns = 0
         self._since_ns: dict[Waiting, int] = {}
         self._judged_since_ns: dict[str, int] = {}  # by job, wherever it has been
         self._overdue = set[str]()
 
-    def on_entry(self, store: JobStore) -> None:
-        self._served.update(store.leases[token].queue for token in store.leases.fetched)
+    def on_entry(self, entry: Entry, store: JobStore) -> None:
+        self._asked = {
+            token: self._asked.get(token) or _queues_asked(entry, store.leases[token].queue)
+            for token in store.leases.fetched
+        }
+        self._note_busy_servers()
+
+    def _note_busy_servers(self) -> None:
+        for queues in self._asked.values():
+            self._busy_ns |= dict.fromkeys(queues, self._site.now_ns())
 
     def begin_recovery(self) -> None:
         self._began_ns = self._site.now_ns()
@@ -81,6 +92,7 @@ class StorageJobs:
     def missing(self, store: JobStore) -> str:
         """Return what the recovery still waits for, or ""."""
         now_ns = self._site.now_ns()
+        self._note_busy_servers()
         self._since_ns = {each: self._since_ns.get(each, now_ns) for each in self._waiting(store)}
         judged = [each for each in self._since_ns if each.is_judged]
         self._judged_since_ns = {
@@ -92,9 +104,12 @@ class StorageJobs:
         self._overdue = {
             job_id for job_id, since_ns in self._judged_since_ns.items() if since_ns <= long_ago_ns
         }
-        unchanged = (each for each in judged if self._since_ns[each] <= long_ago_ns)
-        stuck = [each for each in unchanged if each.place in (Place.NOWHERE, Place.IDLE_QUEUE)][:NAMED_MAX]
+        stuck = [each for each in judged if self._is_stuck(each, long_ago_ns)][:NAMED_MAX]
         return Phrase("; ".join(each.words for each in stuck), job=[each.job_id for each in stuck])
+
+    def _is_stuck(self, job: Waiting, long_ago_ns: int) -> bool:
+        busy_ns = [self._busy_ns.get(queue, 0) for queue in job.queues]
+        return job.place is not Place.LEASED and max([self._since_ns[job], *busy_ns]) <= long_ago_ns
 
     def unjudged(self, store: JobStore) -> str:
         """At the end of the run, return why its verdict is "not tested", or ""."""
@@ -108,17 +123,23 @@ class StorageJobs:
 
     def _waiting(self, store: JobStore) -> Iterator[Waiting]:
         """Yield the jobs that the program may still be working on."""
-        leased = {lease.job_id: lease.queue for lease in store.leases.values()}
+        leased = {lease.job_id for lease in store.leases.values()}
         for job in store.jobs.values():
             if job.state in ENDED or not is_of_api(store, job):
                 continue
-            queues = [entry.queue for entry in store.queues.entries_of(job)]
+            queues = tuple(entry.queue for entry in store.queues.entries_of(job))
             if job.id in leased:
                 place = Place.LEASED
             elif queues:
-                place = Place.BUSY_QUEUE if {*queues} & {*leased.values()} else Place.IDLE_QUEUE
+                place = Place.QUEUED
             else:
                 place = Place.NOWHERE
-            is_served = place is Place.LEASED or not self._served.isdisjoint(queues)
+            is_served = place is Place.LEASED or any(queue in self._busy_ns for queue in queues)
             if is_served or job.state in (ENQUEUED, SCHEDULED, PROCESSING):
-                yield Waiting(job.id, job.spec.task, job.state, job.order, place, ", ".join(queues))
+                yield Waiting(job.id, job.spec.task, job.state, job.order, place, queues)
+
+
+def _queues_asked(entry: Entry, queue: str) -> set[str]:
+    """Return the queues of the servers that fetch from `queue` in this entry."""
+    fetches = (command for _, command in commands_in(entry) if isinstance(command, FetchNext))
+    return {queue}.union(*(each.queues for each in fetches if queue in each.queues))

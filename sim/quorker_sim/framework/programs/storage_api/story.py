@@ -105,7 +105,7 @@ class StorageStory:
             return
         self._names |= {each.id: each.name for each in self._store.sessions.values()}
         replies = {(session, sequence): reply for session, sequence, reply in outcome.replies}
-        for call, command in _commands_in(entry):
+        for call, command in commands_in(entry):
             if call in replies and call not in self._told and repr(command) in self._sent:
                 self._told.add(call)
                 self._on_command(call[0], command, replies[call])
@@ -226,7 +226,7 @@ class StorageStory:
         return "its session has ended" if has_ended else otherwise
 
 
-def _commands_in(entry: Entry) -> Iterator[tuple[tuple[int, int], c.Command]]:
+def commands_in(entry: Entry) -> Iterator[tuple[tuple[int, int], c.Command]]:
     """Yield the commands of an entry, each after its session and its sequence number."""
     for group in map(decode_group, decode_entry(batch_in(entry)).groups):
         for sequence, wire in decode_numbered(group.commands):

@@ -208,6 +208,19 @@ def test_job_that_nobody_fetches_is_reported_beside_a_busy_queue():
     assert "no server fetches it from the queue default" in str(ran.violation)
 
 
+@pytest.mark.parametrize("queue", ["", "misspelt"])
+def test_job_that_is_stranded_late_in_the_wait_is_no_pass(queue):
+    async def enqueue_late(storage):
+        await trio.sleep(4)
+        await submit(storage, queue=queue)
+        await trio.sleep_forever()
+
+    delayed = partial(submit, state="Scheduled", queue="")
+    ran = run(enqueue_late, delayed)
+    assert any("raise `wait_seconds`" in each for each, is_met in ran.report.demands.items() if not is_met)
+    assert "is still Enqueued" in str(run(enqueue_late, delayed, calm_ns=10 * SECOND).violation)
+
+
 def test_renewals_take_one_line():
     async def renew_often(storage):
         async with await storage.fetch_next_job("default") as fetched:

@@ -6,8 +6,9 @@ job never leaves the queues alone.
 
 Only a job that is Enqueued or Processing is judged, and only if it has stayed as it is for half of
 that wait. It is stuck if it is in no queue and has no lease, or if no server of its queue has had a
-job in that time. A job that is still running, is fetched again and again, or waits for a busy server
-is neither stuck nor done, so a run that ends with it is "not tested".
+job in that time. A job that is still running, is fetched again and again, or waits for a busy
+server is neither stuck nor done, so a run that ends with it is "not tested". So is a run with a job
+that has come out of reach of all servers too late to be judged.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ from quorker_sim.real.devices import Site
 from quorker_sim.real.phrase import Phrase
 
 PATIENCE: Final = 0.8  # the share of the recovery's time
+MOMENT: Final = 0.1  # the share of that wait for which a job may be out of reach unnoticed
 NAMED_MAX: Final = 3
 
 
@@ -104,12 +106,18 @@ class StorageJobs:
         self._overdue = {
             job_id for job_id, since_ns in self._judged_since_ns.items() if since_ns <= long_ago_ns
         }
+        moment_ago_ns = now_ns - self._patience_ns * MOMENT
+        unchanged = (each for each in judged if self._since_ns[each] <= moment_ago_ns)
+        self._overdue |= {each.job_id for each in unchanged if not self._is_served(each)}
         stuck = [each for each in judged if self._is_stuck(each, long_ago_ns)][:NAMED_MAX]
         return Phrase("; ".join(each.words for each in stuck), job=[each.job_id for each in stuck])
 
     def _is_stuck(self, job: Waiting, long_ago_ns: int) -> bool:
         busy_ns = [self._busy_ns.get(queue, 0) for queue in job.queues]
         return job.place is not Place.LEASED and max([self._since_ns[job], *busy_ns]) <= long_ago_ns
+
+    def _is_served(self, job: Waiting) -> bool:
+        return job.place is Place.LEASED or any(queue in self._busy_ns for queue in job.queues)
 
     def unjudged(self, store: JobStore) -> str:
         """At the end of the run, return why its verdict is "not tested", or ""."""
@@ -134,9 +142,9 @@ class StorageJobs:
                 place = Place.QUEUED
             else:
                 place = Place.NOWHERE
-            is_served = place is Place.LEASED or any(queue in self._busy_ns for queue in queues)
-            if is_served or job.state in (ENQUEUED, SCHEDULED, PROCESSING):
-                yield Waiting(job.id, job.spec.task, job.state, job.order, place, queues)
+            waiting = Waiting(job.id, job.spec.task, job.state, job.order, place, queues)
+            if self._is_served(waiting) or job.state in (ENQUEUED, SCHEDULED, PROCESSING):
+                yield waiting
 
 
 def _queues_asked(entry: Entry, queue: str) -> set[str]:

@@ -31,6 +31,7 @@ from tests.sim.cases.test_deployments import file
 from tests.sim.real.test_apps_in_scenarios import crashing, enqueue, failing
 from tests.sim.real.test_forecasts import at
 
+DRAWN_APP = "tests.sim.real.drawn_app:app"
 LEASES = [HeldLease("job A", 1, 1, 2), HeldLease("job A", 2, 10, 18)]
 FORECAST = Conclusions(acknowledged=5, starts=1, outage=1, leases=LEASES, end=20, states={"Succeeded": 1})
 SHOWN_BY = dict(
@@ -111,6 +112,18 @@ def test_stall_of_the_runner_is_named_but_excuses_no_difference():
     assert "the runner stood still for 9.4 s" in comparison.words
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(("until", "agrees"), [("6500ms", True), ("2s", False)])
+def test_slot_between_the_two_ends_is_no_difference_unless_they_are_far_apart(until, agrees, monkeypatch):
+    monkeypatch.setattr("quorker_jepsen_like.real.deployments.conclusions.OTHER_SEEDS", 0)
+    lines = at(0.1, "offer"), at(1.5, "fetch", work="100ms", then="forget")
+    cluster = {"members": 1, "fetch_lease": "6s", "app": DRAWN_APP, "clock": "2030-01-01T00:00:53Z"}
+    simulated = run(file(*lines, **cluster))
+    shorter = conclusions_of(run(file(*lines, until=until, **cluster)))
+    assert conclusions_of(simulated).states != shorter.states
+    assert (compare(simulated.scenario, simulated, shorter).seed == 0) == agrees
+
+
 def test_deployment_is_not_squeezed(capsys):
     assert main(["killed-worker", "--seconds", "3"]) == 2
     assert "keeps its times" in capsys.readouterr().err
@@ -162,7 +175,7 @@ def test_final_states_of_real_jobs_are_compared():
 def test_real_jobs_that_have_expired_count_with_their_last_state():
     brief = {"retention": "100ms", "retry": {"max": 0}}
     lines = enqueue("pay", 1, using=brief), enqueue("mail", 1, using=brief), failing("mail")
-    table = file(*lines, members=1, app="tests.sim.real.drawn_app:app", until="4s")
+    table = file(*lines, members=1, app=DRAWN_APP, until="4s")
     both = "1 Failed, 1 Succeeded"
     rows = run_deployment(parse(table), 0, print).comparison.rows
     assert ("Final states of the jobs", both, both, True) in rows

@@ -9,6 +9,7 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import Final, NamedTuple
 
 from quorker_jepsen_like.report import HeldLease
@@ -167,6 +168,24 @@ class Comparison(NamedTuple):
     words: str
 
 
+def _until_real_end(scenario: Scenario, simulated: Run, real: Conclusions) -> Conclusions:
+    """Return the forecast for as long as the real run lasted, if a missed renewal explains why the
+    ends differ. A schedule goes on after the work, so only one run might see its next job."""
+    forecast = conclusions_of(simulated)
+    case = simulated.case
+    knobs = case.jobs or JobsKnobs()
+    ledger = simulated.story.ledger
+    if case.deployment is None or case.deployment.until_ms or not (ledger and ledger.store.recurring):
+        return forecast
+    renewal = min(knobs.ttl_ms, knobs.invisibility_ms) / 1000 / RENEWALS
+    is_near = abs(forecast.end - real.end) <= Tolerance.of(case).outage + renewal
+    if forecast.states == real.states or not is_near:
+        return forecast
+    deployment = replace(case.deployment, until_ms=round(1000 * real.end))
+    as_long = replace(scenario, case=replace(scenario.case, deployment=deployment))
+    return conclusions_of(simulate(as_long, case.seed))
+
+
 def compare(scenario: Scenario, simulated: Run, real: Conclusions) -> Comparison:
     comparison = _compare(scenario, simulated, real)
     if real.stall and comparison.seed != simulated.case.seed:
@@ -177,7 +196,7 @@ def compare(scenario: Scenario, simulated: Run, real: Conclusions) -> Comparison
 def _compare(scenario: Scenario, simulated: Run, real: Conclusions) -> Comparison:
     tolerance = Tolerance.of(simulated.case)
     own = simulated.case.seed
-    forecast = conclusions_of(simulated)
+    forecast = _until_real_end(scenario, simulated, real)
     rows = [*findings(forecast, real, tolerance)]
     differing = listed([f"“{row.name}”" for row in rows if not row.agrees])
     if all(row.agrees for row in rows):
@@ -189,7 +208,8 @@ def _compare(scenario: Scenario, simulated: Run, real: Conclusions) -> Compariso
     if forecast.starts != real.starts:  # The file decides them, so another seed is no excuse.
         return Comparison(rows, None, f"The simulator disagrees with the real processes in {differing}.")
     for seed in (each for each in range(OTHER_SEEDS + 1) if each != own):
-        if all(row.agrees for row in findings(conclusions_of(simulate(scenario, seed)), real, tolerance)):
+        other = _until_real_end(scenario, simulate(scenario, seed), real)
+        if all(row.agrees for row in findings(other, real, tolerance)):
             words = f"Chance decides here: seed {own} differs from the real processes in {differing}, but seed {seed} agrees."
             return Comparison(rows, seed, f"{words} Simulate several seeds of this file.")
     words = f"The simulator disagrees with the real processes in {differing}, and no seed up to {OTHER_SEEDS} agrees"

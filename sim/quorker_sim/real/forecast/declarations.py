@@ -175,7 +175,9 @@ class Declarations:
 
     def _typed(self, task: str, args: Args, kwargs: Kwargs) -> Arguments:
         """Convert arguments to the annotated types of a task, because a file has no objects."""
-        return self._caller(partial(typed_arguments, self._original.tasks[task].function, args, kwargs))
+        function = self._original.tasks[task].function
+        typed: Arguments = self._caller(partial(typed_arguments, function, args, kwargs))
+        return typed
 
     def _whole(self, job: NewJob, where: str) -> NewJob:
         if type(job.args) is not bytes or len(job.args) > self.app.payload_bytes_max:

@@ -112,7 +112,7 @@ class StorageJobs:
         stuck = [each for each in judged if self._is_stuck(each, long_ago_ns)][:NAMED_MAX]
         return Phrase("; ".join(each.words for each in stuck), job=[each.job_id for each in stuck])
 
-    def _is_stuck(self, job: Waiting, long_ago_ns: int) -> bool:
+    def _is_stuck(self, job: Waiting, long_ago_ns: float) -> bool:
         busy_ns = [self._busy_ns.get(queue, 0) for queue in job.queues]
         return job.place is not Place.LEASED and max([self._since_ns[job], *busy_ns]) <= long_ago_ns
 

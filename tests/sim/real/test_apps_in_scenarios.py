@@ -13,7 +13,7 @@ import tomli_w
 
 from quorker.cli import main
 from quorker_core.errors import InvalidInput
-from quorker_sim import run
+from quorker_sim import NotTested, run
 from quorker_sim.cases.replay import replay_line, token_of
 from quorker_sim.cases.scenario import load, parse, save
 from quorker_sim.cluster.oracles import schedules
@@ -218,6 +218,11 @@ def test_retry_knows_the_bases_of_an_error():
     result = shop(enqueue("pay", 1), failing("pay", error="tests.sim.real.scenario_shop.CardDeclined"))
     assert ends(result, "pay") == [("Failed", 1)]
     assert "CardDeclined, which its `Retry` excludes" in result.tell()
+
+
+def test_fault_of_a_task_that_strikes_no_attempt_is_not_tested():
+    with pytest.raises(NotTested, match="failing-task at 0s had no effect: no attempt of its task"):
+        shop(enqueue("notify", 1), failing("notify", args=[2]))
 
 
 def test_timeout_stops_the_work():

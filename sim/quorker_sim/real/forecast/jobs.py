@@ -74,6 +74,8 @@ class ScenarioRunner(TaskRunner):
         work_ms, fault = 0, None
         if not process.site.is_calm:
             work_ms, fault = declarations.plan_of(grant, self.workload.faults_of(process.name))
+        if fault:
+            self.workload.felt.add(fault)
         async with self.attempt(grant):
             seconds = self.work_seconds(work_ms / 1000)
             self._recorder.on_work(grant.token, round(seconds * 1000 * MS))
@@ -122,6 +124,7 @@ class ScenarioWorkload(CommandWorkload):
         self.clocks_are_set = trio.Event()
         self.story_has_ended = trio.Event()
         self.task_faults: list[tuple[Fault, list[str]]] = []
+        self.felt: set[Fault] = set()  # the faults of tasks that have struck an attempt
         self.crashed: set[Process] = set()  # by a job
         self.refusal: AppRefused | None = None
         self._deployment = deployment

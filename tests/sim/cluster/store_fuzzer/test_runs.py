@@ -36,7 +36,8 @@ def case_with(*names, model=False):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [*range(24), 91_007, 91_099])  # These have schedules with headers.
+# The last seeds have schedules with headers, and a new state for a failed job in the history.
+@pytest.mark.parametrize("seed", [*range(24), 91_007, 91_099, 91_074])
 def test_random_traffic_breaks_no_guarantee(seed):
     assert run_case(expand(seed, STORE)).violation is None
 

@@ -175,8 +175,9 @@ def test_final_states_of_real_jobs_are_compared():
 def test_real_jobs_that_have_expired_count_with_their_last_state():
     brief = {"retention": "100ms", "retry": {"max": 0}}
     lines = enqueue("pay", 1, using=brief), enqueue("mail", 1, using=brief), failing("mail")
-    table = file(*lines, members=1, app=DRAWN_APP, until="4s")
-    both = "1 Failed, 1 Succeeded"
+    fetched = at(0.1, "offer"), at(1, "fetch", work="100ms")
+    table = file(*lines, *fetched, members=1, app=DRAWN_APP, until="4s")
+    both = "1 Failed, 2 Succeeded"
     rows = run_deployment(parse(table), 0, print).comparison.rows
     assert ("Final states of the jobs", both, both, True) in rows
 

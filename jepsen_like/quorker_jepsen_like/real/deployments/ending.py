@@ -17,6 +17,7 @@ import trio
 
 from quorker.admin import reads
 from quorker.demo.ledger import read_ledger
+from quorker.demo.story import read_jobs
 from quorker_core.errors import QuorkerError
 from quorker_core.jobs.operators.statistics import COUNTED
 from quorker_core.jobs.records.lifecycle import ENQUEUED, PROCESSING, SCHEDULED
@@ -47,11 +48,14 @@ class Left(NamedTuple):
     ms: int = 0
 
 
-async def final_states(connection: Connection) -> dict[str, int]:
-    """Return how many jobs are in each state. A job that has expired counts with its last state."""
+async def final_states(connection: Connection, offered: Sequence[str]) -> dict[str, int]:
+    """Return how many jobs are in each state. A job that has expired counts with its last state.
+    The store's totals lack the `offered` jobs, whose states the storage API sets."""
+    found = await read_jobs(connection, [*offered]) if offered else {}
+    of_offered = Counter(str(job.state) for job in found.values() if job is not None)
     counts = dict(await reads.run(connection, reads.state_counts()))
     for state, key in COUNTED.items():
-        counts[state] = (await connection.query("counter", {"key": key})).value
+        counts[state] = (await connection.query("counter", {"key": key})).value + of_offered[state]
     return {state: count for state, count in counts.items() if count}
 
 
@@ -111,7 +115,7 @@ class ObservedEnding:
         if address is not None:
             with trio.move_on_after(ANSWER_SECONDS), suppress(QuorkerError):
                 async with open_client([address], name="observer", observer=True) as leader:
-                    counts = await final_states(leader)
+                    counts = await final_states(leader, sorted(self._record.offered))
                     _, self._fetches = (await leader.query("queue_counts", {"queue": OFFERED})).value
                     if any(each.kind in OF_TASKS for each in self._case.plan) or self._clock_wt:
                         self._sort_out(await waiting_jobs(leader))

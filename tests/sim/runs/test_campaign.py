@@ -9,6 +9,7 @@ import pytest
 from quorker_sim.cases.case import FaultKind
 from quorker_sim.cases.expansion import FILES, JOBS, SHORT, Profile, expand
 from quorker_sim.cases.expansion_faults import DAMAGE_OF_LOGS
+from quorker_sim.cases.fault_table import KINDS
 from quorker_sim.cases.replay import seed_line
 from quorker_sim.runs.cluster import run_case
 
@@ -39,7 +40,7 @@ def test_campaign_reaches_all_required_rare_situations() -> None:
         FaultKind.DOWNGRADE,
         *DAMAGE_OF_LOGS,
     }
-    wanted = {f"fault {kind}" for kind in FaultKind if kind not in elsewhere}
+    wanted = {f"fault {kind}" for kind in KINDS if kind not in elsewhere}
     wanted |= {"truncated", "truncated several", "snapshot saved", "snapshot installed", "fsync failed"}
     assert wanted <= seen
 

@@ -112,14 +112,15 @@ class ObservedEnding:
     async def _states(self) -> Mapping[str, int] | None:
         """Return the leader's count of the jobs in each state, or None without an answer."""
         address = self._cluster.addresses.get(await self._cluster.leader() or 0)
-        if address is not None:
-            with trio.move_on_after(ANSWER_SECONDS), suppress(QuorkerError):
-                async with open_client([address], name="observer", observer=True) as leader:
-                    counts = await final_states(leader, sorted(self._record.offered))
-                    _, self._fetches = (await leader.query("queue_counts", {"queue": OFFERED})).value
-                    if any(each.kind in OF_TASKS for each in self._case.plan) or self._clock_wt:
-                        self._sort_out(await waiting_jobs(leader))
-                    return counts
+        if address is None:
+            return None
+        with trio.move_on_after(ANSWER_SECONDS), suppress(QuorkerError):
+            async with open_client([address], name="observer", observer=True) as leader:
+                counts = await final_states(leader, sorted(self._record.offered))
+                _, self._fetches = (await leader.query("queue_counts", {"queue": OFFERED})).value
+                if any(each.kind in OF_TASKS for each in self._case.plan) or self._clock_wt:
+                    self._sort_out(await waiting_jobs(leader))
+                return counts
         return None
 
     def _sort_out(self, jobs: Sequence[WaitingJob]) -> None:

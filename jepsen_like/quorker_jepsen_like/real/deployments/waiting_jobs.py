@@ -61,9 +61,13 @@ async def keep_ending_waits(connection: Connection) -> None:
     behind a failed job, until cancelled."""
     while True:
         for job in await waiting_jobs(connection):
-            with suppress(Rejected):  # The job has moved on meanwhile.
-                if "rate" in job.blockers or job.is_behind_failure:
-                    await connection.submit(c.DeleteJob(job.id, (job.state,)))
-                elif job.state == SCHEDULED:
-                    await connection.submit(c.RequeueJob(job.id, (SCHEDULED,)))
+            await _end_wait(connection, job)
         await trio.sleep(1)
+
+
+async def _end_wait(connection: Connection, job: WaitingJob) -> None:
+    with suppress(Rejected):  # The job has moved on meanwhile.
+        if "rate" in job.blockers or job.is_behind_failure:
+            await connection.submit(c.DeleteJob(job.id, (job.state,)))
+        elif job.state == SCHEDULED:
+            await connection.submit(c.RequeueJob(job.id, (SCHEDULED,)))

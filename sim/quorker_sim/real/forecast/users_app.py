@@ -11,7 +11,6 @@ imported, until one of their files changes or a scenario of another folder runs.
 from __future__ import annotations
 
 import importlib
-import os
 import sys
 import traceback
 from collections.abc import Callable, Generator
@@ -90,7 +89,7 @@ def _is_ours(path: Path) -> bool:
 
 
 def _place_of(error: BaseException) -> str:
-    places = [each for each in traceback.extract_tb(error.__traceback__) if os.path.exists(each.filename)]
+    places = [each for each in traceback.extract_tb(error.__traceback__) if Path(each.filename).exists()]
     if isinstance(error, SyntaxError) or not places:
         return ""
     return f" in {places[-1].filename}, line {places[-1].lineno}"
@@ -181,6 +180,6 @@ def _first_on_path(folder: Path) -> Generator[None]:
     try:
         yield
     finally:
-        for added in (str(folder), os.getcwd()):  # `load_app` adds the second.
+        for added in (str(folder), str(Path.cwd())):  # `load_app` adds the second.
             if sys.path.count(added) > before.count(added):
                 sys.path.remove(added)

@@ -97,20 +97,28 @@ class TaskWords:
 
     def news(self, changes: Changes) -> Iterator[tuple[Job, str]]:
         """Yield each job of an App that takes a further call or has to wait, and its words."""
+        if self._facts.has_app:
+            yield from self._further_calls(changes)
+            yield from self._new_waits(changes)
+
+    def _further_calls(self, changes: Changes) -> Iterator[tuple[Job, str]]:
+        for _, command, value, refusal, _ in changes.commands:
+            if not isinstance(command, c.EnqueueUnique) or refusal:
+                continue
+            for new, holder, existed in zip(command.jobs, *value, strict=True):
+                if existed and (job := self._ledger.store.jobs.get(holder)):
+                    call = _value(clipped(self._facts.task_calls.get(name_of(new), "a call")))
+                    is_merged = new.start and new.start.debounce
+                    words = (
+                        "takes over {}, which is debounced"
+                        if is_merged
+                        else "has the unique key of {}, so that call makes no job"
+                    )
+                    yield job, fill(words, call)
+
+    def _new_waits(self, changes: Changes) -> Iterator[tuple[Job, str]]:
         store = self._ledger.store
-        for _, command, value, refusal, _ in changes.commands if self._facts.has_app else ():
-            if isinstance(command, c.EnqueueUnique) and not refusal:
-                for new, holder, existed in zip(command.jobs, *value, strict=True):
-                    if existed and (job := store.jobs.get(holder)):
-                        call = _value(clipped(self._facts.task_calls.get(name_of(new), "a call")))
-                        is_merged = new.start and new.start.debounce
-                        words = (
-                            "takes over {}, which is debounced"
-                            if is_merged
-                            else "has the unique key of {}, so that call makes no job"
-                        )
-                        yield job, fill(words, call)
-        for job in changes.jobs if self._facts.has_app else ():
+        for job in changes.jobs:
             if job.state != ENQUEUED:
                 self._waiting.discard(job.id)
             elif job.spec.start and job.id not in self._waiting:

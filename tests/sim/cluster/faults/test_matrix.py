@@ -10,7 +10,7 @@ import pytest
 
 from quorker_sim import Oracle, Simulation
 from quorker_sim.cases.case import Case, DiskKnobs, JobsKnobs, NetworkKnobs
-from quorker_sim.cases.fault_table import RULES, On
+from quorker_sim.cases.fault_table import KINDS, RULES, On
 from quorker_sim.world.units import MS
 from quorker_transport.machine import this_machine
 from tests.sim.cluster.faults import symptoms
@@ -177,8 +177,8 @@ def cells(*, supported):
     return [
         pytest.param(on, str(kind), id=f"{kind}-{on.name}", marks=pytest.mark.slow)
         for on in (On.MACHINE, On.HOSTS, On.APP, On.PROGRAMS)
-        for kind, rule in RULES.items()
-        if (on in rule.on) == supported
+        for kind in KINDS
+        if (on in RULES[kind].on) == supported
     ]
 
 

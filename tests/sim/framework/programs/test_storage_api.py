@@ -38,18 +38,22 @@ async def submit(storage, state="Enqueued", queue="default"):
         await transaction.commit()
 
 
+async def finish(storage, fetched, acknowledges_first):
+    async with storage.create_write_transaction() as transaction:
+        if acknowledges_first:
+            await fetched.remove_from_queue()
+        else:
+            transaction.remove_from_queue(fetched)
+        transaction.set_job_state(fetched.job_id, State("Succeeded"))
+        await transaction.commit()
+
+
 async def serve(storage, work_seconds=0.1, acknowledges_first=False):
     while True:
         try:
             async with await storage.fetch_next_job("default") as fetched, fetched.renewing():
                 await trio.sleep(work_seconds)
-                async with storage.create_write_transaction() as transaction:
-                    if acknowledges_first:
-                        await fetched.remove_from_queue()
-                    else:
-                        transaction.remove_from_queue(fetched)
-                    transaction.set_job_state(fetched.job_id, State("Succeeded"))
-                    await transaction.commit()
+                await finish(storage, fetched, acknowledges_first)
         except (NotApplied, Unknown, Rejected, LeaseLost):
             await trio.sleep(0.1)
 

@@ -62,7 +62,7 @@ async def test_moving_a_slider_in_a_notebook_changes_its_plot(jupyter, open_chro
         box = await page.run(
             "[...document.querySelectorAll('.noUi-base')].at(-1).getBoundingClientRect().toJSON()"
         )
-        place = {"x": box["x"] + box["width"] / 10, "y": box["y"] + box["height"] / 2}
+        place = {"x": box["x"] + box["width"] / 3, "y": box["y"] + box["height"] / 2}
         for kind in ("mousePressed", "mouseReleased"):
             await page.call("Input.dispatchMouseEvent", type=kind, button="left", clickCount=1, **place)
         await page.wait_for(f"{PLOT}.src != {address!r} && {PLOT}.naturalWidth")

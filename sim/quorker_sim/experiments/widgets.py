@@ -140,6 +140,11 @@ def _strikes_workers(case: Case, fault: str) -> bool:
     return WORDS_OF_DEPLOYMENTS[fault].of_workers if case.deployment else fault in OF_CLIENTS
 
 
+def _has_workers(case: Case) -> bool:
+    callers = 1 if case.deployment else 0  # The last client of a deployment only makes calls.
+    return case.jobs is not None and case.jobs.clients > callers
+
+
 def _controls(case: Case) -> dict[str, Widget]:
     if not case.plan:
         raise InvalidInput("this run has no fault to change: add a [[plan]] table to its scenario")
@@ -159,15 +164,16 @@ def _controls(case: Case) -> dict[str, Widget]:
         end_ms = max(end_ms, SLIDER_MS)
         for_ms = SLIDER_MS if fault.for_ns >= FOREVER_NS else for_ms
         target = ", ".join(fault.group) or target
+    targets = ("leader", "follower", "holder") if _has_workers(case) else ("leader", "follower")
     controls = {
         "seed": _slider("Seed", case.seed, 0, 100),
         **_timeouts(case),
         "fault": _menu("Fault", name, faults),
-        "target": _menu("Fault strikes", target, ("leader", "follower") + (("holder",) if case.jobs else ())),
+        "target": _menu("Fault strikes", target, targets),
         "at_ms": _slider("Fault starts at, ms", fault.at_ns // MS, 0, end_ms - 1),
         "for_ms": _slider("Fault lasts, ms", for_ms, 1, end_ms),
     }
-    if case.jobs is not None:
+    if case.jobs is not None and _has_workers(case):
         shortest_ms = TIMINGS["fast"].session_ttl_ms if case.real and case.timing else 1_000
         controls["lease_ms"] = _slider("Lease, ms", case.jobs.ttl_ms, shortest_ms, LEASE_MAX_MS)
     return controls
@@ -241,9 +247,9 @@ def _changed(case: Case, values: FieldValues) -> Case:
     heartbeat_ms = values.get("heartbeat_ms", case.raft.heartbeat_ms)
     raft = replace(case.raft, election_ms=values["election_ms"], heartbeat_ms=heartbeat_ms)
     if case.deployment:
-        case = with_jobs(
-            replace(case, plan=(_changed_line(case, values), *case.plan[1:])), ttl_ms=values["lease_ms"]
-        )
+        case = replace(case, plan=(_changed_line(case, values), *case.plan[1:]))
+        if "lease_ms" in values:
+            case = with_jobs(case, ttl_ms=values["lease_ms"])
         return replace(
             case, seed=values["seed"], raft=raft, plan=by_time(case.plan), chaos_ns=max(1, planned_ns(case))
         )
@@ -254,7 +260,8 @@ def _changed(case: Case, values: FieldValues) -> Case:
     first, *others = case.plan
     first = replace(first, kind=kind, target=target, at_ns=values["at_ms"] * MS, for_ns=values["for_ms"] * MS)
     first = first if kind in OF_CLIENTS and target is Target.ANY else replace(first, client=0)
-    if case.jobs is not None:  # The recovery may have to wait for the longer lease, and its renewal.
+    if case.jobs is not None and "lease_ms" in values:
+        # The recovery may have to wait for the longer lease, and its renewal.
         longer_ns = max(0, values["lease_ms"] - case.jobs.ttl_ms) * MS
         case = replace(case, calm_ns=min(HOUR_NS, case.calm_ns + 2 * longer_ns))
         case = with_jobs(case, ttl_ms=values["lease_ms"])

@@ -70,6 +70,16 @@ def test_scenario_with_jobs_has_controls_for_the_lease_and_its_holder(widgets):
     assert (len(frozen.leases()), len(plotted[0].leases())) == (2, 1)
 
 
+@pytest.mark.parametrize("workers", [0, 1])
+def test_cluster_has_controls_for_the_lease_and_its_holder_only_with_workers(widgets, workers):
+    plan = [{"kind": "kill", "target": "leader", "at": "1s", "for": "1s"}]
+    killed = run({"cluster": {"workers": workers}, "plan": plan})
+    panel, verdict, _ = widgets.explore(killed, for_ms=500).children
+    controls = {control.description: control for control in panel.children}
+    assert ("Lease, ms" in controls) == ("holder" in controls["Fault strikes"].options) == bool(workers)
+    assert verdict.value == "All guarantees hold."
+
+
 def test_explore_starts_with_the_given_values_and_says_why_a_picture_is_missing(widgets, crash):
     panel, verdict, picture = widgets.explore(crash, Run.plot_lease, fault="pause", for_ms=7).children
     assert [control.value for control in panel.children][3:] == ["pause", "leader", 150, 7]

@@ -167,7 +167,7 @@ class _Hiding:
         if is_marked and value.data != value:  # Other data than a map is only wrapped in one.
             return value
         is_known = not is_marked or value.mark.classes[0].partition(":")[2] in self._declared.classes
-        entries = {}
+        entries: dict[object, object] = {}
         for key, entry in value.items():
             indexes = [part for each in places for part in each.of_key(key)]
             if not is_known and set(indexes) <= {_PLAIN}:

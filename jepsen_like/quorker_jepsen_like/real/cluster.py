@@ -99,7 +99,8 @@ class LinkedCluster(ProcessCluster):
         routes = self.routes(self.links.seen_by(node, self.all_addresses[node]))
         devices = {"seed": f"{self._seed} {node}", "address": self.all_addresses[node], "routes": routes}
         config = {**self.config, "lease": self.leases[node]} if node in self.leases else self.config
-        settings = {"controls": str(self.controls[node].path), "devices": devices, "config": config}
+        controls = str(self.controls[node].path)
+        settings: dict[str, object] = {"controls": controls, "devices": devices, "config": config}
         if self.knobs and node in self.working:
             settings["agent"] = str(self.agent_path(node))
             settings["jobs"] = f"n{node}", str(self.orders_path)

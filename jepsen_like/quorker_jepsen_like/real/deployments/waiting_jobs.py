@@ -43,7 +43,8 @@ async def waiting_jobs(connection: Connection) -> list[WaitingJob]:
     for job_id, job in sorted((await read_jobs(connection, [row.id for row in rows])).items()):
         if job is not None and job.state in UNFINISHED.states:
             answer = await connection.query("job_blockers", {"job_id": job_id})
-            blockers = {each.code: each for each in map(BlockerRow.of, answer.value or ())}
+            held_by = map(BlockerRow.of, answer.value or ())
+            blockers: dict[BlockerCode, BlockerRow] = {each.code: each for each in held_by}
             found.append(WaitingJob(job_id, str(job.state), int(job.headers.get(SLOT_HEADER, 0)), blockers))
     return found
 

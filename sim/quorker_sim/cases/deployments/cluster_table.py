@@ -78,9 +78,9 @@ class ClusterTable:
         if not all(part.isidentifier() for part in (*module.split("."), name)):
             values.refuse("app", 'must be MODULE:NAME, such as "tasks:app" for `app` in tasks.py')
         where = f"{values.where}.work"
-        table = values.given.get("work", {})
-        if not isinstance(table, dict):
+        if not isinstance(values.given.get("work", {}), dict):
             values.refuse("work", 'must give the time for each task, as { pay = "2s" }')
+        table = table_at(values.given.get("work", {}), where)
         times = Values(table, where, dict.fromkeys(table, Key(None, "")))
         work = tuple(TaskWork(task, times.ms(task)) for task in table)
         return replace(knobs, app=app, work=work, clock_wt=self._clock_wt())

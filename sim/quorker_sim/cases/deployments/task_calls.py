@@ -7,14 +7,14 @@ from __future__ import annotations
 
 import json
 from datetime import date, datetime, time
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 
 from quorker_core.errors import InvalidInput
 from quorker_sim.cases.deployments.values import Values, table_at
 
 BUILT_IN_TASK: Final = "task"
 COUNTER: Final = "$n"
-OF_DATES: Final[dict[str, Any]] = {"$datetime": datetime, "$date": date, "$time": time}
+OF_DATES: Final[dict[str, type[date | time]]] = {"$datetime": datetime, "$date": date, "$time": time}
 OWN_KEYS: Final = {"delay": "delay", "priority": "priority", "enqueue_timeout": "wait_for"}
 """Maps the options of `using` for which an `enqueue` has a key to that key."""
 NEED_HANDLES: Final = ("after", "on", "batch", "enqueue_on_commit")
@@ -79,7 +79,7 @@ def call_in(values: Values, number: int, *, has_app: bool) -> str:
     if not isinstance(task := values["task"], str):
         values.refuse("task", "must be the name of a task, in quotes")
     given = _counted(values.given.get("args", []), number)
-    if not isinstance(given, list | dict):
+    if type(given) not in (list, dict):
         values.refuse("args", "must be a list of arguments, or a table of them by name")
     using = _counted(table_at(values.given.get("using", {}), f"{values.where}.using"), number)
     for option in using:
@@ -89,7 +89,9 @@ def call_in(values: Values, number: int, *, has_app: bool) -> str:
             values.refuse("using", f"has {option!r}, and the line has `{OWN_KEYS[option]}`; leave one out")
     if "priority" in values:
         using["priority"] = values["priority"]
-    args, kwargs = ([], given) if isinstance(given, dict) else (given, {})
+    is_by_name = isinstance(values.given.get("args"), dict)
+    args: list[Any] = [] if is_by_name else given
+    kwargs: dict[str, Any] = given if is_by_name else {}
     try:
         return TaskCall(task, args, kwargs, using, values.where).encoded()
     except TypeError as error:
@@ -99,9 +101,9 @@ def call_in(values: Values, number: int, *, has_app: bool) -> str:
 def _counted(value: Any, number: int) -> Any:
     """Return a copy with the number in place of each "$n"."""
     if isinstance(value, dict):
-        return {key: _counted(each, number) for key, each in value.items()}
+        return {key: _counted(each, number) for key, each in cast("dict[str, object]", value).items()}
     if isinstance(value, list):
-        return [_counted(each, number) for each in value]
+        return [_counted(each, number) for each in cast("list[object]", value)]
     if isinstance(value, str):
         return number if value == COUNTER else value.replace(COUNTER, str(number))
     return value

@@ -6,6 +6,8 @@ function of a task, hook, filter, outbox, folder or connection that anything cou
 `App` gets further features.
 """
 
+# pyright: reportPrivateUsage=false
+
 from __future__ import annotations
 
 import sys

@@ -86,7 +86,8 @@ class UnplannedEvents:
             (op.kind, f"n{op.node}") == (change, name) and op.at_ns <= now_ns for op in self._site.case.ops
         )
         is_refused = before.is_running and self._deployment.computers[name].cannot_rejoin
-        is_crashed = before.process in self._crashed or self._deployment.processes.get(name) in self._crashed
+        processes = (before.process, self._deployment.processes.get(name))
+        is_crashed = any(each in self._crashed for each in processes if each is not None)
         return (
             is_crashed
             or is_shutting_down

@@ -163,7 +163,10 @@ class GuardedApp:
         )
 
     def _clock(self) -> Clock | None:
-        return Clock(self._read_clock, lambda _: None) if _is_calling.get() else None
+        return Clock(self._read_clock, self._skip_sleep) if _is_calling.get() else None
+
+    def _skip_sleep(self, _seconds: float) -> None:
+        pass
 
     def _read_clock(self, is_wall: bool, _: str) -> int:
         process = this_machine().devices

@@ -64,7 +64,8 @@ class StorageStory:
 
     def _tell(self, who: str, words: str, traits: Trait = NO_TRAIT, **details: Any) -> None:
         note = Note(converted(words, harmless), Trait.STATEMENT | traits)
-        self._site.tell(who, EventKind.NOTE, note, **{"outlined": 1, "session": who, **details})
+        details = {"outlined": 1, "session": who, **details}
+        self._site.tell(who, EventKind.NOTE, note, **details)
 
     def _tell_caller(self, process: Process, words: str, traits: Trait = NO_TRAIT) -> None:
         if not process.is_dead:

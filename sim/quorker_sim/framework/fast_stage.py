@@ -28,9 +28,7 @@ class FastStage(Phases[HostT]):
         return [*self.nodes.values()][: None if self.case.cold_start else self.case.voters]
 
     def live(self) -> None:
-        kernel = self.world.kernel
         traps = self.world.traps
-        budget = self.case.events_max
         for node in self.voters:
             node.start()  # A trap may strike here, because no other start finds an empty disk.
         self._traps = traps.armed.copy(), traps.reached.copy()
@@ -39,8 +37,14 @@ class FastStage(Phases[HostT]):
             self.heal()
             self.world.network.connect()
         self.begin()
-        course = kernel.process(self.timeline.run())
-        renewed_ns = 0
+        self.finish(self.timeline.run())
+
+    def finish(self, script: ProcessGenerator) -> None:
+        """Run the world until this script has ended."""
+        kernel = self.world.kernel
+        budget = self.case.events_max
+        course = kernel.process(script)
+        renewed_ns = kernel.now
         while not kernel.finish(course, budget):
             if kernel.now - renewed_ns < SECOND:
                 raise budget_spent(f"{budget} events within a second at {kernel.now} ns")

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import ipaddress
 import os
+import shlex
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
@@ -43,6 +44,7 @@ STARTING: Final = (
     *("subprocess.Popen", "os.system", "os.posix_spawn", "os.fork", "os.forkpty", "os.exec"),
     *("os.spawn", "os.startfile", "_winapi.CreateProcess"),  # of Windows
 )
+PROGRAM_AT: Final = {"os.posix_spawn": 0, "os.exec": 0, "os.spawn": 1, "os.startfile": 0}
 EVENTS: Final = frozenset((*PATHS, *CONNECTING, *LOOKING_UP, *STARTING))
 WRITERS_OF_BYTECODE: Final = ("importlib._bootstrap_external", "_pytest.assertion.rewrite")
 LOOPBACK: Final = ("localhost", "127.0.0.1", "::1")
@@ -57,6 +59,7 @@ class Effect(NamedTuple):
     path: str = ""  # if it changes a file
     address: Any = None  # if it reaches a server: a host and a port, or the path of a Unix socket
     database: str = ""  # on that server, if the driver tells
+    program: str = ""  # if it starts a process with another program
 
     def __str__(self) -> str:
         return f"{self.doing} {self.target}"
@@ -68,6 +71,19 @@ STARTING_PROCESS: Final = Effect("start", "starting", "a real process")
 def reaching(address: Any) -> Effect:
     """Return the effect of a connection to the address of a socket."""
     return Effect("reach", "reaching", f"the real address {address!r}", address=address)
+
+
+def starting(event: str, args: tuple[Any, ...]) -> Effect:
+    """Return the effect of an audit event that starts a process."""
+    if event == "os.system":
+        program = os.environ.get("COMSPEC", "/bin/sh")
+    elif event == "subprocess.Popen":
+        program = args[0] or shlex.split(args[1], posix=False)[0].strip('"')  # Windows has only the line.
+    elif event in PROGRAM_AT:
+        program = args[PROGRAM_AT[event]]
+    else:
+        return STARTING_PROCESS
+    return STARTING_PROCESS._replace(program=os.fsdecode(program))
 
 
 def changing(path: str) -> Effect:
@@ -92,7 +108,7 @@ def remedy_for(effect: Effect, advice: str) -> str:
 def effects_of(event: str, args: tuple[Any, ...]) -> list[Effect]:
     """Return the effects of one of the `EVENTS`. Reading and caching bytecode have none."""
     if event in STARTING:
-        return [STARTING_PROCESS]
+        return [starting(event, args)]
     if event in LOOKING_UP:
         host = args[0][0] if isinstance(args[0], tuple) else args[0]  # pyright: ignore[reportUnknownVariableType]
         if not host or (event not in REVERSE_LOOKUPS and _is_address(cast("object", host))):

@@ -14,7 +14,7 @@ import socket
 import sys
 import tempfile
 import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from contextvars import ContextVar
@@ -67,8 +67,9 @@ class Stopped(BaseException):
 
 
 class Guard:
-    """Stops the code of one run before each effect that it may not have. Logging may have any, and
-    an import may change files and start processes, as it would at the top of the test.
+    """Stops the code of one run before each effect that it may not have. The packages in `exempt`
+    may have any, and an import may change files and start processes, as it would at the top of the
+    test.
 
     `allows` says whether an effect is allowed. `culprit` returns the name of the simulated code
     that calls, or "" for other code. `refuse` gets that name and the effect, and returns the error
@@ -84,7 +85,9 @@ class Guard:
         refuse: Callable[[str, Effect], Exception],
         expected: Sequence[ExpectedError] = (),
         is_own: Callable[[FrameType], bool] = lambda _: False,
+        exempt: Collection[str] = LOGGERS,
     ) -> None:
+        self.exempt = exempt
         self.culprit = culprit
         self.refusal: Exception | None = None
         self._allows = allows
@@ -111,10 +114,10 @@ class Guard:
         if _run(None, partial(self._allows, effect)):
             return
         modules = {*_calling_modules()}
-        is_logging = any(module.partition(".")[0] in LOGGERS for module in modules)
+        is_exempt = any(module.partition(".")[0] in self.exempt for module in modules)
         of_others = takewhile(lambda frame: not self._is_own(frame), guarded_frames())
         is_importing = any(frame.f_globals.get("__name__") == IMPORTER for frame in of_others)
-        if is_logging or (is_importing and effect.address is None):
+        if is_exempt or (is_importing and effect.address is None):
             return
         self.refusal = self.refusal or self._refuse(name, effect)
         raise Stopped(f"{name} was kept from {effect}")
@@ -245,10 +248,10 @@ def _make_pair(real: Any, /, *args: Any, **named: Any) -> Any:
 
 def _followed(call: Callable[..., T]) -> Callable[..., T]:
     """Return a function that keeps the guard of the caller in another thread, even after the run.
-    A thread that an import or a logger starts serves the test too."""
+    A thread that an import or an exempt package starts serves the test too."""
     watch = _watch.get()
     name = "" if watch is None else watch.culprit()
-    if watch is None or not name or not {IMPORTER, *LOGGERS}.isdisjoint(_calling_modules()):
+    if watch is None or not name or not {IMPORTER, *watch.guard.exempt}.isdisjoint(_calling_modules()):
         return call
     return partial(_run, _Watch(watch.guard, lambda: name), call)
 

@@ -88,8 +88,9 @@ def try_faults(
         expected_errors: The classes of errors that tasks, steps, requests or fakes raise on
             purpose.
         allow_real: The servers that every run may really use, as "host:port" or "host", or as the
-            path of a Unix socket. A connection to any other server stops the test. Files, SQLite
-            and Django's test database need no entry.
+            path of a Unix socket, and the paths of the programs that it may start. Any other
+            connection or program stops the test. Files, SQLite and Django's test database need no
+            entry.
     """
     __tracebackhide__ = True
     require_assertions()
@@ -309,8 +310,9 @@ def survives(
         expected_errors: The classes of errors that tasks, steps, requests or fakes raise on
             purpose.
         allow_real: The servers that every run may really use, as "host:port" or "host", or as the
-            path of a Unix socket. A connection to any other server stops the test. Files, SQLite
-            and Django's test database need no entry.
+            path of a Unix socket, and the paths of the programs that it may start. Any other
+            connection or program stops the test. Files, SQLite and Django's test database need no
+            entry.
     """
     if inspect.isfunction(app):
         return survives()(app)

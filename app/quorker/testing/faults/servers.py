@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import shutil
 import sys
 from collections.abc import Iterator, Sequence
 from functools import partial
@@ -20,14 +22,21 @@ PORTS: Final = {"postgresql": POSTGRES_PORT, "mysql": MYSQL_PORT, "oracle": 1521
 
 
 def guard_of_servers(allowed: AllowedReal, expected: Sequence[ExpectedError]) -> Guard:
-    """Return the guard of one run. It allows files, SQLite and processes."""
-    return Guard(partial(_allows, allowed), _culprit, _refusal, expected)
+    """Return the guard of one run. It allows files and SQLite. A log handler may send mail,
+    and another program may connect unseen, so both are guarded."""
+    return Guard(partial(_allows, allowed), _culprit, _refusal, expected, exempt=())
 
 
 def _allows(allowed: AllowedReal, effect: Effect) -> bool:
+    if effect.program:
+        return allowed.allows_path(_path_of(effect.program))
     if effect.address is None or allowed.allows(effect):
         return True
     return any(_leads_to(database, effect) for database in _test_databases())
+
+
+def _path_of(program: str) -> str:
+    return os.path.abspath(shutil.which(program) or program)
 
 
 def _test_databases() -> Iterator[Any]:
@@ -61,6 +70,11 @@ def _culprit() -> str:
 
 def _refusal(name: str, effect: Effect) -> Exception:
     line = user_line() or "an unknown line"
+    if effect.program:
+        return TestingStopped(
+            f"{name} would start {effect.program} at {line}, which could reach a real server: {ADVICE}, "
+            f"or pass allow_real=[{_path_of(effect.program)!r}] if every run may really start it"
+        )
     return TestingStopped(
         f"{name} would {effect.verb} {effect.target} at {line}: {remedy_for(effect, ADVICE)}"
     )

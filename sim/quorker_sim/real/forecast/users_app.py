@@ -145,7 +145,7 @@ class GuardedApp:
         of_others = takewhile(lambda frame: not self._is_own(frame), frames)
         files = (Path(frame.f_code.co_filename) for frame in of_others)
         is_of_library = any(INSTALLED.intersection(each.parts) and not _is_ours(each) for each in files)
-        return effect is STARTING_PROCESS and is_of_library and self._is_importing
+        return effect.verb == STARTING_PROCESS.verb and is_of_library and self._is_importing
 
     def _culprit(self) -> str:
         return self._knobs.app if _is_calling.get() else ""

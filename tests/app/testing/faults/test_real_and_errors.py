@@ -2,6 +2,8 @@
 
 import asyncio
 import logging
+import os
+import re
 import socket
 import sqlite3
 import subprocess
@@ -10,6 +12,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from datetime import UTC, datetime
+from logging.handlers import SMTPHandler
 from time import sleep
 from types import SimpleNamespace
 
@@ -56,7 +59,14 @@ def in_pool(*address):
         pool.submit(socket.create_connection, address).result()
 
 
+def in_log_handler(host, port):
+    """Only a replay logs, so this calls the handler itself."""
+    handler = SMTPHandler((host, port), "shop@example.test", "admin@example.test", "an error")
+    handler.handle(logging.makeLogRecord({}))
+
+
 WAYS = {
+    "log handler": in_log_handler,
     "socket": lambda *address: socket.create_connection(address).close(),
     "pool": in_pool,
     "psycopg": lambda host, port: __import__("psycopg").connect(host=host, port=port, connect_timeout=2),
@@ -85,6 +95,24 @@ def test_connection_from_before_the_test_is_refused_unless_it_is_allowed(server)
             explore(lambda _: old.sendall(b"no"))
         explore(lambda _: old.sendall(b"y"), allow_real=["localhost"])
         assert peer.recv(1) == b"y"
+
+
+STARTS = {
+    "run": lambda path: subprocess.run(["touch", path], check=True),
+    "shell": lambda path: subprocess.run(f"touch {path}", shell=True, check=True),
+    "system": lambda path: os.system(f"touch {path}"),
+    "spawn": lambda path: os.waitpid(os.posix_spawnp("touch", ["touch", path], {}), 0),
+}
+
+
+@pytest.mark.parametrize("way", STARTS)
+def test_other_program_starts_only_with_the_printed_remedy(way, tmp_path):
+    made = tmp_path / "made"
+    with pytest.raises(Stopped, match=r"work\(\) would start .* at test_real_and_errors.py") as caught:
+        explore(lambda _: STARTS[way](made))
+    assert not made.exists()
+    explore(lambda _: STARTS[way](made), allow_real=re.findall(r"allow_real=\['(.*)'\]", str(caught.value)))
+    assert made.exists()
 
 
 def test_files_and_sqlite_stay_usable(tmp_path):

@@ -17,6 +17,7 @@ from quorker_sim.framework.programs.processes.hosts import ProgramDeployment
 from quorker_sim.framework.programs.processes.process import ProgramProcess
 from quorker_sim.framework.programs.verdict.lines import class_and_line
 from quorker_sim.framework.programs.verdict.waits import Stack, place_of, stack_of, trio_stacks
+from quorker_sim.framework.silent_hosts import ANSWERED, IF_INTENDED
 from quorker_sim.real.cancellation import CallCancelled, cancellable
 from quorker_sim.real.devices import Process
 from quorker_sim.stories.events import EventKind
@@ -26,8 +27,6 @@ from quorker_sim.world.violation import Violation, error_repr
 
 HANG_SECONDS: Final = 5  # In `check`, a call with a shorter timeout may be a poll.
 PLACES_MAX: Final = 5  # in the story, for each process
-ANSWERED: Final = "calls end after the faults"
-IF_INTENDED: Final = "if it waits on purpose, pass expected_errors=[TimeoutError]"
 
 
 class Caller:

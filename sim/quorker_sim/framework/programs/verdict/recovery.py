@@ -21,12 +21,11 @@ import trio
 from quorker_core.errors import Unknown
 from quorker_sim.cases.units import duration_text
 from quorker_sim.framework.handles import PATIENT_MS, ClientCall, SimulatedCluster, request_words
-from quorker_sim.framework.programs.processes.caller import ANSWERED, IF_INTENDED, Caller, tell_waits
+from quorker_sim.framework.programs.processes.caller import Caller, tell_waits
 from quorker_sim.framework.programs.processes.hosts import ProgramDeployment
-from quorker_sim.world.units import SECOND
+from quorker_sim.framework.silent_hosts import ANSWERED, IF_INTENDED, PATIENCE_NS
 from quorker_sim.world.violation import Violation
 
-PATIENCE_NS: Final = 120 * SECOND  # Many servers wait a minute for a silent client, or for a lease.
 PAUSE_SECONDS: Final = 1  # between two rounds of calls; it doubles
 FAILURES_IN_A_ROW: Final = 3
 

@@ -52,7 +52,7 @@ _NO_CLUSTER: Final = cast("Gateway", None)  # Making a row only calls filters, a
 
 class NewRow(NamedTuple):
     """Has the columns that `add` writes. The table also has a rising `id`, and `problem`, which
-    says why a row was set aside. `task` is only for people who read the table."""
+    says why a row was set aside. `task` names the first job's task."""
 
     row_key: str
     version: int

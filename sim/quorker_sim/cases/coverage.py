@@ -171,7 +171,8 @@ OTHER_TURNS: Final = (
     "idle tenant was passed", "tenant got a further slot", "job waited in its line", "debounced call merged",
     "rule changed for a waiting job", "job parked", "signal received", "step undone",
     "job with step records ran again", "job with step records cancelled", "enqueue of a body replayed",
-    "chain with a duplicate refused", "shared child outlived its parent",
+    "chain with a duplicate refused", "continuation with a duplicate refused",
+    "shared child outlived its parent",
     "replay with changed code", "result read from the history", "cluster restored", "new leader committed", "stale read",
 )  # fmt: skip
 """Runs also record these situations, but a campaign is not required to reach them."""

@@ -16,6 +16,7 @@ from quorker import JobFailed, current_job
 from quorker.admin import audit, history
 from quorker.admin.reads import run
 from quorker.dashboard import asgi, once
+from quorker.dashboard.pages import job_changes
 from quorker.dashboard.site import ROUTES
 from quorker_jepsen_like.waiting import poll
 from tests.app.dashboard.conftest import Seen
@@ -236,6 +237,21 @@ async def test_job_that_starts_to_wait_in_another_state_can_still_be_cancelled(s
         await send(site.second, await opened(site.second, f"/jobs/{job.id}", f"/jobs/{job.id}/run"))
         assert await job.astate() == "Enqueued"
         assert "Cancelled." in await send(site.first, form)
+
+
+async def test_job_that_changes_just_after_its_form_was_checked_is_left_alone(shop, open_two, monkeypatch):
+    real = job_changes._continuations_of
+
+    async def with_a_change_in_between(*args):
+        await job.adelete()
+        return await real(*args)
+
+    async with open_two() as site:
+        job = shop.job(site.names["failed"])
+        form = await opened(site.first, f"/jobs/{job.id}", f"/jobs/{job.id}/requeue")
+        monkeypatch.setattr(job_changes, "_continuations_of", with_a_change_in_between)
+        assert "Nothing was changed" in await send(site.first, form)
+        assert await job.astate() == "Deleted"
 
 
 @pytest.mark.parametrize("action", ["requeue", "delete"])

@@ -4,11 +4,12 @@ from collections import Counter, namedtuple
 from dataclasses import dataclass, make_dataclass
 from decimal import Decimal
 from typing import Any
+from uuid import UUID, uuid4
 
 import msgspec
 import pytest
 from django.utils.datastructures import MultiValueDict
-from pydantic import BaseModel, Field, RootModel, computed_field, create_model
+from pydantic import BaseModel, Field, RootModel, computed_field, create_model, model_validator
 from typing_extensions import TypedDict
 from werkzeug.datastructures import MultiDict
 
@@ -153,6 +154,33 @@ def test_worker_leaves_a_job_with_an_unknown_field_of_a_typed_dict_or_a_row(app,
     assert job_arguments(annotated(value=sent), packed)[0] == [value]
     with pytest.raises(BadPayload, match="arrives without"):
         job_arguments(annotated(value=bare_record(shape, "order")[0]), packed)
+
+
+def with_validator(mode, *fields):
+    """Return a model whose validator reads the former name of the field `amount`."""
+
+    def before(cls, data):
+        return {"amount": data["sum"], **data} if "sum" in data else data
+
+    def wrap(cls, data, handler):
+        return handler(before(cls, data))
+
+    validators = {"renamed": model_validator(mode=mode)(before if mode == "before" else wrap)}
+    made = (UUID, Field(default_factory=uuid4))
+    return create_model("Refund", __validators__=validators, id=made, **dict.fromkeys(fields, (int, 0)))
+
+
+@pytest.mark.parametrize("mode", ["before", "wrap"])
+@pytest.mark.parametrize("amount", [0, 5])
+def test_worker_leaves_a_job_with_a_field_that_its_validator_does_not_read(app, mode, amount):
+    def arrived(key):
+        sent = model(key)
+        packed = app.task(annotated(value=sent), name=key).new_job(sent(**{key: amount})).args
+        return job_arguments(annotated(value=with_validator(mode, "amount")), packed)[0][0]
+
+    assert arrived("sum").amount == amount
+    with pytest.raises(BadPayload, match="arrives without its field 'cents'"):
+        arrived("cents")
 
 
 def model(*fields):

@@ -27,7 +27,7 @@ from quorker.dashboard.job_actions import ACTIONS, JobButton
 from quorker.dashboard.once import StaleForm, once
 from quorker.dashboard.pages.rendering import address, bare_page, page, redirect
 from quorker.dashboard.routing import SiteRequest, message_of, route, status_of
-from quorker.dashboard.shown_states import job_state
+from quorker.dashboard.shown_states import digest, job_state
 from quorker.values.payload import PAYLOAD_BYTES_MAX
 from quorker.values.printable import printable
 from quorker_core.errors import InvalidInput, QuorkerError, Rejected
@@ -49,12 +49,21 @@ def job_page(request: SiteRequest, _: Form) -> str:
     return address("", f"/jobs/{request.path_params['job_id']}")
 
 
-async def read_job_state(request: SiteRequest, _: Form, action: str = "") -> object:
-    """Return the current state of a job for `action`, or else for the action in the path."""
-    if not action:
-        _action(request)  # An unknown action is not found, whatever the state is.
+async def read_job_state(request: SiteRequest, _: Form, action: str) -> object:
+    """Return the current state of a job for `action`."""
     job = await request.run(reads.job(request.path_params["job_id"]))
-    return await request.sources.compute(partial(job_state, job, action or request.path_params["action"]))
+    return await request.sources.compute(partial(job_state, job, action))
+
+
+async def _shown_states(request: SiteRequest, action: JobButton, form: Form) -> changes.States:
+    """Return the states in which the store may change the job of a form. A worker may change the
+    job after it is read here, so the store compares the state again. Raises `StaleForm`."""
+    name = request.path_params["action"]
+    await request.run(reads.clock("linearizable"))  # The connected member catches up.
+    job = await request.run(reads.job(request.path_params["job_id"]))
+    if form["shown"] != await request.sources.compute(lambda: digest(job_state(job, name))):
+        raise StaleForm
+    return (job.state,) if name != "cancel" and job.state in action.states else action.states
 
 
 async def confirm_one(request: SiteRequest) -> Response:
@@ -88,8 +97,10 @@ async def change_one(request: SiteRequest) -> Response:
     """Change a job, and return to its page. Raises `JobNotFound`."""
     action = _action(request)
     job_id = request.path_params["job_id"]
-    _require_announced(await _continuations_of(request, action, [job_id]), await read_form(request))
-    result = await request.run(changes.change_job(request.actor, action.verb, job_id, action.states))
+    form = await read_form(request)
+    states = await _shown_states(request, action, form)
+    _require_announced(await _continuations_of(request, action, [job_id]), form)
+    result = await request.run(changes.change_job(request.actor, action.verb, job_id, states))
     # If a deleted job could not be restored, show the reason as an error, because the reason tells
     # the user what to do.
     if action.verb is RESTORE and result.ending == "skipped":
@@ -314,5 +325,5 @@ ROUTES: Final = (
         get=show_editor,
         post=once(edit, job_page, partial(read_job_state, action="edit"), EDIT_BYTES_MAX),
     ),
-    route("/jobs/{job_id}/{action}", get=confirm_one, post=once(change_one, job_page, read_job_state)),
+    route("/jobs/{job_id}/{action}", get=confirm_one, post=once(change_one, job_page, None)),
 )

@@ -20,6 +20,7 @@ from quorker_core.jobs.options.continuations import check_parents, create_contin
 from quorker_core.jobs.options.deadlines import set_deadlines
 from quorker_core.jobs.options.key_scopes import key_name
 from quorker_core.jobs.options.unique_keys import clear_key, holder_for
+from quorker_core.jobs.records.lifecycle import is_hopeless, is_met
 from quorker_core.jobs.tables import Tables
 from quorker_core.jobs.tenants.quotas import check_quotas, origins_of
 from quorker_core.packing import Decoded
@@ -56,22 +57,38 @@ def check_targets(tables: Tables, jobs: tuple[NewJob, ...]) -> Reply | None:
 
 
 def check_chains(tables: Tables, jobs: tuple[NewJob, ...]) -> Reply | None:
-    """Return a refusal if a job that should wait for a new job of this command is a duplicate of
-    one that does not. That job could run before the new one."""
-    later = [(at, spec) for at, spec in enumerate(jobs) if spec.unique_key and spec.parent_id[:1] == "#"]
+    """Return a refusal if a job that should wait for a parent is a duplicate of one that does not.
+    That job could run before the parent."""
+    later = [(at, spec) for at, spec in enumerate(jobs) if spec.unique_key and spec.parent_id]
     if not later or not tables.at_level.keeps_chains_whole:
         return None
     origins = [*origins_of(tables, jobs)]
     parents = [origins[int(spec.parent_id[1:])] if spec.parent_id[:1] == "#" else None for spec in jobs]
     for at, spec in later:
         origin = origins[at]
-        if parents[at] is not None and (origin is None or parents[origin] != parents[at]):
+        if spec.parent_id[0] == "#":
+            is_torn = parents[at] is not None and (origin is None or parents[origin] != parents[at])
+        else:
+            is_torn = _loses_parent(tables, spec, None if origin is None else jobs[origin])
+        if is_torn:
             return rejected(
                 "key_held",
                 f"a job of {spec.task} in a chain has the unique key of another job, which would not wait "
                 "for this chain: enqueue the chain when that job has ended, or give the call another key",
             )
     return None
+
+
+def _loses_parent(tables: Tables, spec: NewJob, twin: NewJob | None) -> bool:
+    """Return whether a call would wait for an existing parent, unlike the job that answers it.
+    `twin` is the call of this command that creates that job, or None if the job exists."""
+    state = tables.state_of_parent(spec.parent_id) or ""
+    if is_met(spec.on, state) or is_hopeless(spec.on, state):
+        return False
+    if twin is not None:
+        return twin.parent_id != spec.parent_id
+    holder = tables.jobs.get(holder_for(tables, spec) or "")
+    return holder is not None and holder.spec.parent_id != spec.parent_id
 
 
 def make_jobs(tables: Tables, jobs: tuple[NewJob, ...]) -> tuple[str, ...]:

@@ -58,7 +58,7 @@ class Level:
     # A quota counts a job that gets its unique key because an earlier job of the same command, a
     # continuation, is deleted at once.
     counts_freed_keys: bool = False
-    # A chain is refused if a job of it is a duplicate, although the job that it waits for is new.
+    # A chain is refused if a job of it is a duplicate, although its parent is new or has not ended.
     keeps_chains_whole: bool = False
     spares_shared_children: bool = False  # a child that another caller has enqueued too is not cancelled
     scopes_keys: bool = False  # the unique key of a job with `UNIQUE_HEADER` has a group and a tenant

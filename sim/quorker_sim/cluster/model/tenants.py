@@ -77,8 +77,8 @@ def _to_create(state: ModelState, jobs: Sequence[c.NewJob]) -> list[c.NewJob]:
 
 
 def chain_refusal(state: ModelState, jobs: Sequence[c.NewJob]) -> str | None:
-    """Return the refusal of a chain in which a new job is followed by a duplicate of a job that
-    does not wait for it."""
+    """Return the refusal of a chain in which a new or unfinished job is followed by a duplicate of
+    a job that does not wait for it."""
     if state.level < 9:
         return None
     creators = _creators(state, jobs)
@@ -87,6 +87,18 @@ def chain_refusal(state: ModelState, jobs: Sequence[c.NewJob]) -> str | None:
         parent = "" if at is None else jobs[at].parent_id
         return creators[int(parent[1:])] if parent[:1] == "#" else None
 
+    def keeps_old_parent(spec: c.NewJob, creator: int | None) -> bool:
+        found = state.state_of(spec.parent_id) if spec.parent_id[:1] not in ("", "#") else None
+        if found in (None, "Succeeded", "Deleted") or found in RELEASES[spec.on]:
+            return True
+        if creator is not None:
+            return jobs[creator].parent_id == spec.parent_id
+        holder = state.jobs.get(holder_for(state, spec) or "")
+        return holder is None or holder.parent == spec.parent_id
+
+    if not all(map(keeps_old_parent, jobs, creators)):
+        state.note("continuation with a duplicate refused")
+        return "key_held"
     if all(new_parent(at) in (None, new_parent(creator)) for at, creator in enumerate(creators)):
         return None
     state.note("chain with a duplicate refused")

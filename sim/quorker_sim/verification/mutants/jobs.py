@@ -527,6 +527,9 @@ BATCHES: Final = (
     bug("chains-are-torn-apart", "A later job of a chain merges into a job that does not wait for the chain.",
         instead(enqueue_options, "check_chains", always(None)),
         oracles=MODEL, case=cases.store_alone("commands")),
+    bug("continuations-lose-their-parents", "A continuation merges into a job that does not wait for its parent.",
+        instead(enqueue_options, "_loses_parent", always(False)),
+        oracles=MODEL, case=cases.store_alone("commands")),
 )  # fmt: skip
 
 # ---------------------------------------------------------------------- when jobs start

@@ -31,6 +31,19 @@ def test_chain_is_refused_if_only_a_later_job_is_a_duplicate(existing, chain, le
     assert ({*pair.store.jobs} == {*ids}) == (level == 9)
 
 
+@pytest.mark.parametrize("level", [8, 9])
+def test_continuation_of_an_existing_job_merges_only_into_a_job_that_waits_for_it(level):
+    pair = RestartingPair(level)
+    one, other = pair.do(c.EnqueueJobs((PLAIN, PLAIN)))
+    of_one, of_other = LATER._replace(parent_id=one), LATER._replace(parent_id=other)
+    assert (pair.do(c.EnqueueJobs((of_one, of_other))) == "key_held") == (level == 9)
+    ids = pair.do(c.EnqueueJobs((of_one,)))
+    assert pair.do(c.EnqueueJobs((of_one,))) == ids
+    assert pair.do(c.EnqueueJobs((of_other,))) == ("key_held" if level == 9 else ids)
+    pair.do(c.DeleteJob(other))
+    assert pair.do(c.EnqueueJobs((of_other._replace(on="any"),))) == ids
+
+
 def test_chains_of_a_batch_cannot_share_only_a_later_job():
     assert RestartingPair().do(c.EnqueueBatch("b", (PLAIN, after(0), PLAIN, after(2)))) == "key_held"
 

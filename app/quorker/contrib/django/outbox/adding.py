@@ -137,7 +137,7 @@ class Outbox(BaseOutbox):
             )
         from quorker.contrib.django.outbox.table import Table
 
-        return Table(self.name, self.app_name)
+        return Table(self.name, self._own_app)
 
 
 def _pool_supplies_login(settings: dict[str, Any]) -> bool:

@@ -7,14 +7,20 @@ from collections.abc import Collection, Sequence
 from django.db import connections
 from django.db.models import Count, Max, Min, Q
 
+from quorker.application import App
 from quorker.contrib.django.outbox.models import OutboxRow
+from quorker.contrib.django_app import app as default_app
 from quorker.outbox import ROW_VERSION, TABLE_NAME, NewRow, Row, Summary
 
 
 class Table:
-    """Implements `OutboxTable` for the database with this alias, and the App with this name."""
+    """Implements `OutboxTable` for the database with this alias, and for this App.
 
-    def __init__(self, database: str, app: str) -> None:
+    All projects without an App of their own have one of the same name. So that App takes only the
+    rows of its own tasks.
+    """
+
+    def __init__(self, database: str, app: App) -> None:
         self._app = app
         self._database = database
         self._rows = OutboxRow.objects.using(database)
@@ -24,12 +30,16 @@ class Table:
 
     def read(self, count: int, except_tenants: Collection[str]) -> list[Row]:
         rows = self._rows.filter(problem=None, version__lte=ROW_VERSION).exclude(tenant__in=[*except_tenants])
-        rows = rows.filter(Q(app=self._app) | Q(app=None))
+        rows = rows.filter(self._is_own() | Q(app=None))
         return [Row(*values) for values in rows.order_by("id").values_list(*Row._fields)[:count]]
 
     def other_apps(self, before_ms: int) -> list[str]:
         rows = self._rows.filter(problem=None, added_ms__lt=before_ms, app__isnull=False)
-        return [*rows.exclude(app=self._app).values_list("app", flat=True).distinct()]
+        return [*rows.exclude(self._is_own()).values_list("app", flat=True).distinct()]
+
+    def _is_own(self) -> Q:
+        has_name = Q(app=self._app.name)
+        return has_name & Q(task__in=[*self._app.tasks]) if self._app is default_app else has_name
 
     def delete(self, rows: Sequence[Row]) -> None:
         """Delete with plain SQL, because `QuerySet.delete` holds its locks until a second statement

@@ -86,6 +86,15 @@ class OutboxTests(TestCase):
         self.quorker.drain()
         assert (ran, OutboxRow.objects.get().app) == ([None, app.name], "billing")
 
+    def test_row_of_another_project_without_an_app_of_its_own_is_left_and_named(self):
+        outbox.add(pack, "theirs")
+        OutboxRow.objects.update(task="billing.tasks.charge", added_ms=7)
+        outbox.add(mail, "ours")
+        self.quorker.drain()
+        assert (ran, OutboxRow.objects.get().task) == (["ours"], "billing.tasks.charge")
+        with outbox.open_table() as table:
+            assert table.other_apps(8) == ["django"]
+
     def test_transaction_of_only_another_database_gives_a_warning(self):
         with self.assertLogs("quorker", "WARNING") as logged, transaction.atomic("orders"):
             outbox.add(pack, "tea")

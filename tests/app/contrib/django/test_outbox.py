@@ -9,7 +9,7 @@ import pytest
 def test_outbox_in_a_django_project(run):
     done = run("python", Path(__file__).with_name("project") / "with_outbox.py")
     assert done.returncode == 0, done.stdout + done.stderr
-    assert "Ran 9 tests" in done.stderr
+    assert "Ran 10 tests" in done.stderr
 
 
 @pytest.mark.slow

@@ -11,7 +11,7 @@ COPY sim sim
 COPY app app
 COPY jepsen_like jepsen_like
 RUN python3 -m venv /venv \
-    && /venv/bin/pip install --no-cache-dir --constraint constraints.txt ".[cli,metrics]"
+    && /venv/bin/pip install --no-cache-dir --constraint constraints.txt ".[cli,metrics]" tzdata
 
 FROM $PYTHON
 COPY --from=build /venv /venv

@@ -171,7 +171,7 @@ def test_job_that_is_enqueued_by_name_gets_the_options_of_its_task(app, quorker)
     run_operation_sync(publish(app.tasks), app.gateway())
     options = {}, {"ordered": "{key}"}
     requests = [JobRequest(task="index", args=["a"], kwargs={}, options=each) for each in options]
-    same, other = run_operation_sync(prepare_jobs(requests, None), app.gateway())
+    same, other = run_operation_sync(prepare_jobs(requests, None), app.gateway()).jobs
     assert same == index.new_job("a")
     assert other.start.key == "docs/{key}"
 
@@ -182,7 +182,7 @@ def test_overriding_the_ordered_key_keeps_the_group_and_failure_rule_of_the_task
 
     run_operation_sync(publish(app.tasks), app.gateway())
     request = JobRequest(task="index", args=["a"], kwargs={}, options={"ordered": "b"})
-    (by_name,) = run_operation_sync(prepare_jobs([request], None), app.gateway())
+    (by_name,) = run_operation_sync(prepare_jobs([request], None), app.gateway()).jobs
     assert by_name.start == index.using(ordered="b").new_job("a").start == index.new_job("b").start
     assert index.using(ordered=Ordered("b")).new_job("a").start.key == "index/b"
 

@@ -18,7 +18,8 @@ from dataclasses import asdict, dataclass, field, replace
 from functools import partial
 from inspect import Parameter, Signature
 from string import Formatter
-from typing import Final
+from types import NoneType
+from typing import Final, Literal, get_origin
 
 from quorker.admin.declared_secrets import UNDECLARED, SecretPlaces, places_of
 from quorker.admin.parsing import Json
@@ -27,8 +28,10 @@ from quorker.client.operations import Operation
 from quorker.limits import ArgumentKey, Debounce, Limit, Ordered, Rate
 from quorker.options import JobSettings
 from quorker.tasks import RegisteredTask
+from quorker.values.aliases import Annotation, UserFunction
+from quorker.values.annotations import annotations_of
 from quorker.values.checks import in_seconds
-from quorker.values.hints import positional
+from quorker.values.hints import is_object, is_record, plain_members, positional
 from quorker_core.errors import InvalidInput, OutOfSpace, Rejected
 from quorker_core.jobs.commands.catalogue import SetRangeInHash
 from quorker_core.jobs.commands.new_job import RetentionByEnd, RetryPolicy
@@ -49,7 +52,8 @@ class DeclaredTask:
     """Holds the description of a task that its workers have published. `unknown` names the options
     that cannot be applied without the app's code. `order` has the settings of the option `ordered`
     without the key, so `order` is set even if computing the key needs the app's code. `keyless` has
-    the same for the limits and the debounce, by their fields in `JobSettings`."""
+    the same for the limits and the debounce, by their fields in `JobSettings`. `texts` names the
+    parameters that take only text."""
 
     name: str
     signature: Signature
@@ -58,6 +62,7 @@ class DeclaredTask:
     order: Ordered | None = None
     keyless: Mapping[str, Json] = field(default_factory=dict[str, Json])
     secrets: SecretPlaces = UNDECLARED
+    texts: tuple[str, ...] = ()
 
     def mismatch(self, args: Sequence[object], kwargs: Mapping[str, object]) -> str:
         """Return why the task cannot be called with these arguments, or "" if it can."""
@@ -105,6 +110,21 @@ def parameter_names(task: str) -> Operation[list[str]]:
     return [each.name for each in positional(found.signature)] if found else []
 
 
+def text_parameters(function: UserFunction) -> list[str]:
+    """Return the names of the parameters whose annotation allows no list and no object of JSON."""
+    hints = annotations_of(function).hints
+    return [name for name, hint in hints.items() if name != "return" and _is_text(hint)]
+
+
+def _is_text(hint: Annotation) -> bool:
+    return all(
+        each in (str, bytes, NoneType)
+        or get_origin(each) is Literal
+        or (is_object(each) and not is_record(each))
+        for each in plain_members(hint)
+    )
+
+
 def check_arguments(task: str, args: Sequence[object], kwargs: Mapping[str, object]) -> Operation[None]:
     """Raise `InvalidInput` if the task is known and cannot be called with these arguments."""
     found = yield from find_task(task)
@@ -143,7 +163,7 @@ def _describe(task: RegisteredTask) -> str:
     keyless = {name: _to_json(value) for name, value in keyless_options(task.options).items()}
     description = {"parameters": parameters, "options": own, "unknown": unknown, "keyless": keyless}
     secrets = places_of(task.function, task.signature).to_json()
-    return json.dumps({**description, "secrets": secrets, **order})
+    return json.dumps({**description, "secrets": secrets, "texts": text_parameters(task.function), **order})
 
 
 def _parse(name: str, found: Mapping[str, Json]) -> DeclaredTask:
@@ -165,7 +185,8 @@ def _parse(name: str, found: Mapping[str, Json]) -> DeclaredTask:
     keyless = {option: _from_json(value) for option, value in found.get("keyless", {}).items()}
     keyless |= keyless_options(settings)  # Earlier releases publish no `keyless`.
     secrets = SecretPlaces.from_json(found["secrets"]) if "secrets" in found else UNDECLARED
-    return DeclaredTask(name, Signature(parameters), settings, unknown, order, keyless, secrets)
+    texts = tuple(found.get("texts", ()))
+    return DeclaredTask(name, Signature(parameters), settings, unknown, order, keyless, secrets, texts)
 
 
 def _to_json(value: object) -> object:

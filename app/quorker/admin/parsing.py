@@ -15,6 +15,7 @@ Json: TypeAlias = Any
 """A value that was parsed from JSON or TOML, and whose shape has not been checked yet."""
 
 NAMES_SHOWN: Final = 10
+BYTE_ORDER_MARK: Final = "\ufeff"  # A shell passes it on from a file, as in "$(cat order.json)".
 
 
 def suggestion(name: str, known: Iterable[str]) -> str:
@@ -29,6 +30,7 @@ def suggestion(name: str, known: Iterable[str]) -> str:
 def argument(text: str) -> Json:
     """Parse text as JSON, or return the text itself if it is not valid JSON. Raises `InvalidInput`
     if the value is nested too deeply."""
+    text = text.removeprefix(BYTE_ORDER_MARK)
     try:
         return json.loads(text)
     except ValueError:

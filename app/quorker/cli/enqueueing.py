@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 from datetime import datetime
+from inspect import Signature
 from typing import Annotated, Final
 
 import trio
@@ -19,7 +20,7 @@ from quorker.application import load_app
 from quorker.cli.options import AppOption, ClientOptions
 from quorker.cli.output import print_note, print_result
 from quorker.cli.resources import read_back
-from quorker.cli.task_arguments import read_call
+from quorker.cli.task_arguments import read_call, refuse_broken_call
 from quorker.cli.values import AS_DURATION, DurationOption, instant, option, waiting_time
 from quorker.client import audit
 from quorker.client.blockers import is_served
@@ -85,8 +86,9 @@ async def enqueue(
     """Enqueue a job of TASK and print its id.
 
     The job gets the options that its task declares, if a worker with that task has ever started.
-    Arguments are JSON (42, true, '[1, 2]') or else text. With --app, they are parsed according to
-    the task's annotations.
+    Arguments are JSON (42, true, '[1, 2]') or else text. A word that begins with { or [ must be
+    valid JSON, unless its parameter is a str. With --app, all words are parsed according to the
+    task's annotations.
 
     The command needs your code, in --app or QUORKER_APP, only if no worker has ever had the task,
     or if a key comes from a function and you do not give it. Put `--` before arguments that begin
@@ -100,9 +102,12 @@ async def enqueue(
     unkeyed = replace(request, options={**request.options, "limit_key": None})
     new = new_job(request if local else unkeyed, local)
     async with client.connect(writes=True) as connection:
-        is_checked = job.app is not None or (not job.unchecked and await run(connection, is_known(new.task)))
         declared = None if local else await run(connection, find_task(task))
+        asking = is_known(task, declared, "Use --unchecked")
+        is_checked = job.app is not None or (not job.unchecked and await run(connection, asking))
         if not local:
+            signature, texts = (declared.signature, declared.texts) if declared else (Signature(), ())
+            refuse_broken_call(args, job.kw, signature, texts)
             new = new_job(request, declared)
         if declared and (why := declared.mismatch(request.args, request.kwargs)):
             print_note(f"the job will wait for a worker with other code, because {why}")

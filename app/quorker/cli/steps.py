@@ -12,6 +12,7 @@ from quorker.admin.text import count_text, duration_text, instant_text
 from quorker.cli.options import ChangeOptions, ClientOptions, PageOptions
 from quorker.cli.output import Columns, print_note, print_result, print_rows
 from quorker.cli.resources import read, write
+from quorker.cli.task_arguments import refuse_broken_json
 from quorker.cli.values import option
 from quorker.values.checks import shortened
 from quorker_core.errors import InvalidInput
@@ -51,8 +52,10 @@ async def signal(
 ) -> None:
     """Send a signal to a durable job, which keeps it until it calls `current_job.receive(NAME)`.
 
-    VALUE is JSON (42, true, '{"by": "ada"}') or else text.
+    VALUE is JSON (42, true, '{"by": "ada"}') or else text. If it begins with { or [, it must be
+    valid JSON.
     """
+    refuse_broken_json(value, "the value")
     await write(client, steps.signal(client.actor, job_id, name, argument(value), unique))
     print_result(client.output, {"id": job_id, "signal": name}, f"{job_id}  has the signal {name}")
 

@@ -4,29 +4,30 @@ A word has up to three readings: as JSON, as text, and as a Python constant such
 annotation of its parameter chooses among them, so `15550100` is text for a `str` and a number for
 an `int`. If no reading fits, or if it is not clear which one was meant, a note says so, and the
 word is read as JSON or else as text. Annotations are only hints, so the task may well accept it.
+Only a word that begins like a list or an object, but is no valid JSON, is refused.
 """
 
 from __future__ import annotations
 
-import ast
 import inspect
+import json
 import os
-import re
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from types import NoneType
-from typing import Annotated, Any, Final, Literal, Optional, get_args, get_origin, is_typeddict
+from typing import Any, Final, Literal, NamedTuple, Optional, get_args, get_origin, is_typeddict
 
-from quorker.admin.parsing import argument, exact_json
+from quorker.admin.declared_tasks import text_parameters
+from quorker.admin.parsing import BYTE_ORDER_MARK, argument, exact_json
 from quorker.cli.output import print_note
 from quorker.values.annotations import annotations_of
 from quorker.values.conversion import is_convertible
-from quorker.values.hints import is_object, item_types, members, positional
+from quorker.values.hints import is_object, item_types, plain_members, positional
 from quorker_core.errors import InvalidInput
 from quorker_core.packing import UserValue
 from quorker_core.signatures import signature_of
 
 _CONSTANTS: Final = {"True": True, "False": False, "None": None}
-_BROKEN_JSON: Final = re.compile(r'\s*[\[{]+\s*"')
+_AS_TEXT: Final = "To pass it as text, write it as a JSON string: '\"...\"'"
 _SCALARS: Final[Mapping[object, tuple[type, ...]]] = {
     **{kind: (kind,) for kind in (bool, int, str, bytes, NoneType)},
     float: (float, int),
@@ -38,12 +39,7 @@ def read_call(
 ) -> tuple[list[object], dict[str, object]]:
     """Parse command line words into a task's positional and keyword arguments. `function` is the
     task's function, or None if the app was not loaded. Raises `InvalidInput`."""
-    named = _split_keywords(keywords)
     signature = inspect.Signature() if function is None else signature_of(function)
-    by_kind = {each.kind: each for each in signature.parameters.values()}
-    rest = by_kind.get(inspect.Parameter.VAR_POSITIONAL)
-    others = by_kind.get(inspect.Parameter.VAR_KEYWORD)
-    by_index = dict(enumerate(positional(signature)))
 
     def read(word: str, parameter: inspect.Parameter | None, name: str) -> object:
         wanted = object if function is None or parameter is None else _annotation_of(parameter, function)
@@ -54,13 +50,66 @@ def read_call(
             print_note(f"{doubt}. The job gets a value of the type {type(value).__name__}")
             return value
 
-    args = [
-        read(word, by_index.get(index, rest), by_index[index].name if index in by_index else f"args[{index}]")
+    if function is not None:
+        refuse_broken_call(words, keywords, signature, text_parameters(function))
+    by_position, by_name = _with_parameters(words, keywords, signature)
+    return [read(*each) for each in by_position], {each.name: read(*each) for each in by_name}
+
+
+def refuse_broken_call(
+    words: Sequence[str], keywords: Sequence[str], signature: inspect.Signature, texts: Collection[str]
+) -> None:
+    """Apply `refuse_broken_json` to all arguments, except those of the parameters in `texts`."""
+    by_position, by_name = _with_parameters(words, keywords, signature)
+    for word, parameter, name in (*by_position, *by_name):
+        if parameter is None or parameter.name not in texts:
+            refuse_broken_json(word, f"argument {name}")
+
+
+def refuse_broken_json(word: str, what: str) -> None:
+    """Raise `InvalidInput` if a word begins like a list or an object, but is no valid JSON. The
+    error omits the word, because it may be hidden."""
+    word = word.removeprefix(BYTE_ORDER_MARK)
+    if not word.lstrip().startswith(("{", "[")):
+        return
+    try:
+        json.loads(word)
+    except RecursionError:
+        raise InvalidInput(f"{what} is nested too deeply for JSON") from None
+    except ValueError as error:
+        raise InvalidInput(
+            f'{what} is not valid JSON ({error}): write ["a"] or {{"a": 1}}, inside single quotes for the '
+            f"shell. {_AS_TEXT}"
+        ) from None
+
+
+class _Word(NamedTuple):
+    text: str
+    parameter: inspect.Parameter | None
+    name: str
+
+
+def _with_parameters(
+    words: Sequence[str], keywords: Sequence[str], signature: inspect.Signature
+) -> tuple[list[_Word], list[_Word]]:
+    """Return the positional and the keyword arguments, without a byte order mark."""
+    by_kind = {each.kind: each for each in signature.parameters.values()}
+    rest = by_kind.get(inspect.Parameter.VAR_POSITIONAL)
+    others = by_kind.get(inspect.Parameter.VAR_KEYWORD)
+    by_index = dict(enumerate(positional(signature)))
+    by_position = [
+        _Word(
+            word.removeprefix(BYTE_ORDER_MARK),
+            by_index.get(index, rest),
+            by_index[index].name if index in by_index else f"args[{index}]",
+        )
         for index, word in enumerate(words)
     ]
-    return args, {
-        name: read(word, signature.parameters.get(name, others), name) for name, word in named.items()
-    }
+    by_name = [
+        _Word(word.removeprefix(BYTE_ORDER_MARK), signature.parameters.get(name, others), name)
+        for name, word in _split_keywords(keywords).items()
+    ]
+    return by_position, by_name
 
 
 def _split_keywords(texts: Sequence[str]) -> dict[str, str]:
@@ -87,26 +136,28 @@ def _read_word(word: str, wanted: object, name: str) -> object:
     annotation `wanted`. Raises `InvalidInput` if the intended value is unclear. The error omits the
     word, because the argument may be hidden."""
     is_text = _fits(word, wanted)
-    if is_text and any(map(is_object, _options(wanted))) and str not in _options(wanted):
+    if is_text and any(map(is_object, plain_members(wanted))) and str not in plain_members(wanted):
         return word  # Keep it as text, because a Decimal would lose digits as a JSON number.
     try:
         value = exact_json(word)
     except InvalidInput as error:
-        if any(option is not str and option is not NoneType for option in _options(wanted)):
+        if any(option is not str and option is not NoneType for option in plain_members(wanted)):
             raise InvalidInput(f"argument {name}: {error}") from None
     except RecursionError:
         raise InvalidInput(f"argument {name} is nested too deeply for JSON") from None
     except ValueError:
-        if word in _CONSTANTS and not is_text and _fits(_CONSTANTS[word], wanted):
-            return _CONSTANTS[word]
-        if is_text:
-            _refuse_almost_json(word, wanted, name)
+        if word in _CONSTANTS and _fits(_CONSTANTS[word], wanted):
+            if not is_text:
+                return _CONSTANTS[word]
+            raise InvalidInput(
+                f"argument {name} is not valid JSON: write true, false or null. {_AS_TEXT}"
+            ) from None
     else:
         if _fits(value, wanted):
             return value
     if is_text:
         return word
-    if bytes in _options(wanted):
+    if bytes in plain_members(wanted):
         return os.fsencode(word)
     shown = wanted.__name__ if inspect.isclass(wanted) else str(wanted).replace("typing.", "")
     raise InvalidInput(
@@ -115,36 +166,8 @@ def _read_word(word: str, wanted: object, name: str) -> object:
     )
 
 
-def _refuse_almost_json(word: str, wanted: object, name: str) -> None:
-    """Raise `InvalidInput` for text that was most likely meant to be another value."""
-    try:
-        meant: object = _CONSTANTS[word] if word in _CONSTANTS else _python_container(word)
-    except (ValueError, TypeError, SyntaxError, RecursionError, MemoryError):
-        if not _BROKEN_JSON.match(word):
-            return
-        meant = {} if word.lstrip().startswith("{") else []
-    if _fits(meant, wanted):
-        raise InvalidInput(
-            f'argument {name} is not valid JSON: write true, false, null, ["a"] or '
-            f'{{"a": 1}}. To pass it as text, write it as a JSON string: \'"..."\''
-        )
-
-
-def _python_container(word: str) -> object:
-    if not word.startswith(("[", "{")):
-        raise ValueError(word)
-    return ast.literal_eval(word)
-
-
-def _options(wanted: object) -> list[object]:
-    """Return the types that an annotation allows. Unions are flattened, and `Annotated`, `NewType`
-    and type aliases are unwrapped."""
-    options: list[Any] = members(wanted)
-    return [get_args(each)[0] if get_origin(each) is Annotated else each for each in options]
-
-
 def _fits(value: object, wanted: object) -> bool:
-    return any(_fits_option(value, option) for option in _options(wanted))
+    return any(_fits_option(value, option) for option in plain_members(wanted))
 
 
 def _fits_option(value: UserValue, wanted: object) -> bool:

@@ -62,9 +62,9 @@ def make_site(clients: OpensClients, connection: Connection, access: Access | No
     sources = Sources(clients, connection)
     site = Starlette(
         routes=[
+            Mount("/api/v1", make_api(sources)),  # First, because routes are tried in order.
             *ROUTES,
             *(_login_routes(access) if access else []),
-            Mount("/api/v1", make_api(sources)),
             Mount("/static", StaticFiles(packages=[("quorker.dashboard", "static")])),
         ],
         middleware=[Middleware(Guard, access=access), Middleware(SharedAnswers)],

@@ -1,6 +1,6 @@
-"""The steps of an attempt: call the task, decide its outcome, and store a large result.
+"""The steps of an attempt: call the task, and decide its outcome.
 
-`Worker._run` lists them in order. `reports` has the last step.
+`Worker._run` lists them in order. `large_results` and `reports` have the last steps.
 """
 
 from __future__ import annotations
@@ -52,7 +52,6 @@ from quorker.values.references import MARK
 from quorker.worker.backlog import GrantedJob, PrefetchRun
 from quorker.worker.children import Done
 from quorker.worker.executor import RunsAttempts, load_arguments
-from quorker.worker.large_values import store_result
 from quorker.worker.pool import Interrupted, StillLoading
 from quorker.worker.reloaders import WorkerGateway
 from quorker.worker.reports import POSTPONE_MS, is_closing
@@ -220,13 +219,6 @@ class Attempts:
             self._lapses.clear()
         self._lapses[job.grant.job_id] += 1
         return self._lapses[job.grant.job_id] >= LAPSES_MAX
-
-    async def store_large_result(self, job: GrantedJob, outcome: Outcome) -> Outcome:
-        """Return the outcome to report, after moving a large result to a file."""
-        url = self._app.large_values
-        if not url or not isinstance(outcome, Succeed) or len(outcome.packed) <= self._app.payload_bytes_max:
-            return outcome
-        return await store_result(self._gateway, url, job, outcome.packed)
 
 
 def stop_running(job: GrantedJob, reason: str, *, with_grace: bool = False) -> None:

@@ -51,7 +51,7 @@ class GrantedJob:
     make_context: Callable[[GrantedJob], JobContext]
     began: float | None = None
     ended: float | None = None  # Set if the outcome has waited in the pipe of a worker process.
-    scope: ReusedScope | None = None  # Set while the attempt runs.
+    scope: ReusedScope | trio.CancelScope | None = None  # Set while the attempt runs or waits.
     interrupt: trio.CancelScope | None = None  # Set while a task runs that can get a grace period.
     stop_reason: str = ""
     has_lost_lease: bool = False

@@ -34,7 +34,7 @@ async def published(app, memory, **options):
 
 async def by_name(connection, *args, **options):
     request = JobRequest(task="charge", args=args, kwargs={}, options=options)
-    return (await run(connection, prepare_jobs([request], None)))[0]
+    return (await run(connection, prepare_jobs([request], None))).jobs[0]
 
 
 @pytest.mark.parametrize(
@@ -146,7 +146,7 @@ async def test_json_for_a_secret_field_reaches_the_task_and_is_not_shown(app, me
     args = [{"user": "ann", "password": "PW-new"}]
     request = JobRequest(task="log_in", args=args, kwargs={}, options={})
     jobs = {
-        "by name": (await run(connection, prepare_jobs([request], None)))[0],
+        "by name": (await run(connection, prepare_jobs([request], None))).jobs[0],
         "with the app": new_job(request, task),
         "edit": task.new_job(Login(user="ann")),
     }

@@ -56,16 +56,18 @@ async def nothing() -> None:
 async def test_workers_announce_their_tasks(app: App, memory: MemoryStore, serve: Serve) -> None:
     app.task(name="mail.send")(nothing)
     asking = memory.connect()
-    assert not await run(asking, is_known("nope")), "there is no worker"
+    assert not await run(asking, is_known("nope", None, "Use --unchecked")), "there is no worker"
     async with serve(app):
         (worker,) = await app.workers.alist()
         assert worker.tasks == ("mail.send",)
         assert (await app.monitoring.astatistics())["workers"] == 1, "the one that asks takes no jobs"
-        assert await run(asking, is_known("mail.send"))
+        assert await run(asking, is_known("mail.send", None, "Use --unchecked"))
         with pytest.raises(InvalidInput, match=r"Did you mean 'mail\.send'"):
-            await run(asking, is_known("mail.sent"))
+            await run(asking, is_known("mail.sent", None, "Use --unchecked"))
         await asking.submit(AnnounceServer("by storage API", 1, ("default",)))
-        assert not await run(asking, is_known("mail.sent")), "nobody knows what that one can run"
+        assert not await run(asking, is_known("mail.sent", None, "Use --unchecked")), (
+            "nobody knows what that one can run"
+        )
 
 
 @pytest.mark.trio
@@ -77,7 +79,7 @@ async def test_worker_with_too_many_tasks_announces_no_task_names(
     async with serve(app):
         (worker,) = await app.workers.alist()
         assert (worker.slots > 0, worker.tasks) == (True, ())
-        assert not await run(memory.connect(), is_known("nope"))
+        assert not await run(memory.connect(), is_known("nope", None, "Use --unchecked"))
         (job,) = await app.aenqueue_many([app.tasks["t7"].call()])
         assert await job.aresult() is None
 

@@ -9,8 +9,10 @@ from typing import Annotated, Any, Literal, NewType, TypedDict
 import pytest
 
 from quorker import InvalidInput
+from quorker.admin.declared_tasks import find_task, publish
 from quorker.admin.parsing import argument
-from quorker.cli.task_arguments import read_call
+from quorker.cli.task_arguments import read_call, refuse_broken_call
+from quorker.client.operations import run_operation_sync
 
 
 @dataclass
@@ -56,7 +58,11 @@ def read(word, annotation):
         ('[{"number": 1}]', list[Order], [{"number": 1}]),
         ('[1, "a"]', tuple[int, str], [1, "a"]),
         ('{"city": "Ulm"}', Address, {"city": "Ulm"}),
-        ("[urgent] call back", Any, "[urgent] call back"),
+        ("[urgent] call back", str | None, "[urgent] call back"),
+        ('"[urgent] call back"', Any, "[urgent] call back"),
+        ("{a", bytes, b"{a"),
+        ('\ufeff{"city": "Ulm"}', Address, {"city": "Ulm"}),
+        ("\ufeffUlm", str, "Ulm"),
         ("42", "NotImported", 42),
     ],
 )
@@ -86,16 +92,36 @@ def test_argument_that_does_not_fit_its_type_is_passed_with_a_note(word, annotat
     assert "argument value does not fit, because the task takes" in capsys.readouterr().err
 
 
-@pytest.mark.parametrize("word", ["False", "None", "['a']", "{'a': 1}", '{"a": 1', '["a",]'])
-def test_malformed_json_is_passed_as_text_with_a_note_without_the_app(word, capsys):
+@pytest.mark.parametrize("word", ["False", "None"])
+def test_constant_of_python_is_passed_as_text_with_a_note_without_the_app(word, capsys):
     assert read_call([], [f"flag={word}"], None) == ([], {"flag": word})
     assert "argument flag is not valid JSON" in capsys.readouterr().err
 
 
-@pytest.mark.parametrize("word", ["s3cret", "['s3cret']"])
-def test_note_does_not_quote_an_argument_because_it_may_be_hidden(word, capsys):
-    read(word, int)
-    read(word, object)
+@pytest.mark.parametrize("annotation", [Any, dict, Order, str | list[str], int])
+@pytest.mark.parametrize(
+    "word", ["['s3cret']", "{s3cret: 1}", ' \n["s3cret",]', "\ufeff{\u201cs3cret\u201d: 1}"]
+)
+def test_broken_json_is_refused_without_quoting_it(word, annotation):
+    with pytest.raises(InvalidInput, match=r"argument value is not valid JSON.*as a JSON string") as raised:
+        read(word, annotation)
+    assert "s3cret" not in str(raised.value)
+
+
+def test_without_the_app_only_a_declared_text_may_look_like_json(app):
+    @app.task
+    async def mail(subject: str, order: dict, **more: str): ...
+
+    with app.testing():
+        run_operation_sync(publish(app.tasks), app.gateway())
+        found = run_operation_sync(find_task(mail.name), app.gateway())
+    refuse_broken_call(["[urgent]", "{}"], ["note={"], found.signature, found.texts)
+    with pytest.raises(InvalidInput, match="argument order is not valid JSON"):
+        refuse_broken_call(["[urgent]"], ["order={"], found.signature, found.texts)
+
+
+def test_note_does_not_quote_an_argument_because_it_may_be_hidden(capsys):
+    read("s3cret", int)
     note = capsys.readouterr().err
     assert "The job gets a value of the type str" in note
     assert "s3cret" not in note

@@ -13,10 +13,12 @@ from fsspec.implementations.memory import MemoryFileSystem
 
 from quorker import NO_RETRY, App, current_job
 from quorker.client import large_values
-from quorker.errors import BadPayload
+from quorker.client.operations import run_operation_sync
+from quorker.errors import BadPayload, JobFailed
 from quorker.values import folders
-from quorker.worker import large_values as results
+from quorker.worker import large_results as results
 from quorker_core.errors import NotApplied
+from quorker_jepsen_like.waiting import until
 
 LARGE = b"x" * 100_000
 
@@ -91,8 +93,7 @@ def test_reading_a_hanging_argument_file_gives_up_before_the_timeout_of_the_job(
 
 @pytest.mark.slow
 def test_large_result_reaches_a_continuation_after_an_outage_of_the_file_storage(app, tmp_path, monkeypatch):
-    monkeypatch.setattr(results, "WRITE_PAUSES", (0,))
-    monkeypatch.setattr(results, "OUTAGE_PAUSE_SECONDS", 0)
+    monkeypatch.setattr(results, "FIRST_PAUSE_SECONDS", 0.01)
     monkeypatch.setattr(large_values, "RETRY_SECONDS", 0)
     for name in ("pipe_file", "cat_file"):
         monkeypatch.setattr(MemoryFileSystem, name, failing_at_first(getattr(MemoryFileSystem, name)))
@@ -199,3 +200,93 @@ def test_outage_that_outlasts_the_timeout_of_a_job_spends_no_attempt(app, tmp_pa
     with app.node(tmp_path / "data", profile="fast", workers=1):
         assert tuple(write.call().then(read).enqueue().result(50)) == (len(LARGE), 1)
     assert starts.count(method) >= 2
+
+
+class Forbidden:
+    """Makes all writes to the file system in memory fail while `error` is set."""
+
+    def __init__(self, monkeypatch, error):
+        self.error = error
+        working = MemoryFileSystem.pipe_file
+
+        def write(*args, **kwargs):
+            if self.error is not None:
+                raise self.error
+            return working(*args, **kwargs)
+
+        monkeypatch.setattr(MemoryFileSystem, "pipe_file", write)
+        for name, seconds in {
+            "SLOT_SECONDS": 0.05,
+            "FIRST_PAUSE_SECONDS": 0.01,
+            "PAUSE_SECONDS_MAX": 0.02,
+        }.items():
+            monkeypatch.setattr(results, name, seconds)
+
+
+def counting(tmp_path, **options):
+    app, runs = App("large", large_values=f"memory://{tmp_path}"), []
+
+    @app.task(runs_in="thread", **options)
+    def sized(size):
+        runs.append(size)
+        return b"x" * size
+
+    return app, sized, runs
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("error", [OSError("403"), PermissionError("ExpiredToken")])
+@pytest.mark.parametrize("limit", ["WAITING_MAX", "WAITING_BYTES_MAX"])
+def test_unwritten_results_free_their_slots_up_to_a_limit_and_keep_their_leases(
+    tmp_path, monkeypatch, error, limit
+):
+    monkeypatch.setattr(results, limit, 2 if limit == "WAITING_MAX" else 250_000)
+    bucket = Forbidden(monkeypatch, error)
+    app, sized, runs = counting(tmp_path)
+    with app.node(tmp_path / "data", profile="fast", workers=1):
+        jobs = [sized.enqueue(len(LARGE)) for _ in range(2)]
+        assert sized.enqueue(1).result(60) == b"x"
+        jobs.append(sized.enqueue(len(LARGE)))
+        behind = sized.enqueue(2)
+        until(lambda: len(runs) == 4)
+        with pytest.raises(TimeoutError):
+            behind.result(0.5)
+        assert [job.state() for job in jobs] == ["Processing"] * 3
+        bucket.error = None
+        assert app.results([*jobs, behind], timeout=60) == [LARGE] * 3 + [b"xx"]
+    assert len(runs) == 5
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("timeout", [None, 60])
+def test_job_whose_result_is_never_written_fails_in_the_end(tmp_path, monkeypatch, timeout):
+    monkeypatch.setattr(results, "PATIENCE_SECONDS", 1.5)
+    monkeypatch.setattr(results, "OVERTIME_SECONDS", -59.7)
+    Forbidden(monkeypatch, OSError("403"))
+    app, sized, runs = counting(tmp_path, timeout=timeout)
+    with (
+        app.node(tmp_path / "data", profile="fast", workers=1),
+        pytest.raises(JobFailed, match=r"did its work.*403"),
+    ):
+        sized.enqueue(len(LARGE)).result(60)
+    assert len(runs) == 1 if timeout is None else len(runs) <= 5
+
+
+def test_wait_for_the_result_of_a_parent_ends_without_a_timeout(app, tmp_path, monkeypatch):
+    monkeypatch.setattr(large_values, "CALL_SECONDS", 0.05)
+    monkeypatch.setattr(large_values, "RETRY_SECONDS", 0.01)
+    reference = folders.write(app.large_values, f"{'0' * 32}/result=job/{'0' * 32}", LARGE)
+    with (
+        outage(tmp_path / "values" / reference.path, "down"),
+        pytest.raises(large_values.ArgumentsUnavailable),
+    ):
+        run_operation_sync(large_values.load_patiently(reference.encode(), lambda: True, None), None)
+
+
+def test_file_system_whose_connection_has_failed_is_opened_anew(tmp_path, monkeypatch):
+    url = f"memory://{tmp_path}"
+    before, _ = fsspec.url_to_fs(url)
+    Forbidden(monkeypatch, OSError("Socket is closed"))
+    with pytest.raises(folders.FolderUnavailable):
+        folders.write(url, "name", LARGE)
+    assert fsspec.url_to_fs(url)[0] is not before

@@ -88,10 +88,19 @@ def _read_secrets(path: Path, successor: Path) -> tuple[bytes, ...]:
     read first, so that it is not missed if its file is renamed to `path` meanwhile."""
     try:
         try:
-            later = [successor.read_bytes()]
+            later = _read_secret(successor)
         except FileNotFoundError:
-            later = []
-        found = [path.read_bytes(), *later]
+            later = ()
+        return _read_secret(path) + later
     except OSError as error:
         raise ConfigurationError(f"cannot read the secret file: {error}") from None
-    return check_secrets(found)
+
+
+def _read_secret(path: Path) -> tuple[bytes, ...]:
+    data = path.read_bytes()
+    try:
+        return check_secrets([data])
+    except ConfigurationError as error:
+        raise ConfigurationError(
+            f"the secret file {path} is {'too short' if data else 'empty'}; {error}"
+        ) from None

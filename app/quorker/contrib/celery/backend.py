@@ -6,7 +6,9 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+from collections.abc import Generator, Sequence
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from functools import partial
 from inspect import getmembers, isfunction
 from secrets import token_hex
@@ -43,12 +45,27 @@ WHOLE: Final = "whole"
 """This field of a stored result refers to the parts that have the whole result. The field `value`
 then lacks what Celery has added."""
 ADDED_BY_CELERY: Final[dict[str, object]] = {"children": [], "args": None, "kwargs": None}
+_presumed_new: Final = ContextVar("the key of a result that is presumed not to exist", default="")
+
+
+class _MayExist(Exception):
+    """A result was not stored, because its task may have a state already."""
+
+
+@contextmanager
+def _presuming_new(key: str) -> Generator[None]:
+    before = _presumed_new.set(key)
+    try:
+        yield
+    finally:
+        _presumed_new.reset(before)
 
 
 class ResultBackend(_base.BaseKeyValueStoreBackend, _asynchronous.AsyncBackendMixin):  # type: ignore[misc]
     key_t = str
     supports_autoexpire = True
     supports_native_join = True
+    _last_stored = ""  # the id of a task
 
     def __init__(self, *args: Untyped, url: str = "", **kwargs: object) -> None:
         super().__init__(*args, url=url, **kwargs)
@@ -80,11 +97,19 @@ class ResultBackend(_base.BaseKeyValueStoreBackend, _asynchronous.AsyncBackendMi
     def exception_safe_to_retry(self, exc: BaseException) -> bool:
         return isinstance(exc, NotApplied | Unknown)
 
-    def store_result(self, *args: Untyped, **kwargs: Untyped) -> Untyped:
-        """Store a state, which Celery does by reading and then writing. The worker's main process
-        calls this too, outside of any task."""
+    def store_result(self, task_id: str, *args: Untyped, **kwargs: Untyped) -> Untyped:
+        """Store a state. The worker's main process calls this too, outside of any task.
+
+        Celery reads the old state first, so that it never overwrites a success. Most tasks have no
+        old state. So the first try skips that read, and writes only if there is none.
+        """
+        store = partial(super().store_result, task_id, *args, **kwargs)
+        is_known, self._last_stored = task_id == self._last_stored, task_id
         with patiently():
-            return super().store_result(*args, **kwargs)
+            if not is_known:
+                with suppress(_MayExist), _presuming_new(self.get_key_for_task(task_id)):
+                    return store()
+            return store()
 
     # ------------------------------------------------------------------ keys and values
 
@@ -102,6 +127,8 @@ class ResultBackend(_base.BaseKeyValueStoreBackend, _asynchronous.AsyncBackendMi
         return text
 
     def get(self, key: str) -> str | bytes | None:
+        if key == _presumed_new.get():
+            return None
         return self.payload_of(self.client.query("hash_entries", key=shortened(key)))
 
     def mget(self, keys: Sequence[str]) -> list[str | bytes | None]:
@@ -130,7 +157,10 @@ class ResultBackend(_base.BaseKeyValueStoreBackend, _asynchronous.AsyncBackendMi
         evictable = bool(state) and not is_group
         text = _as_text(value)
         fields = {VALUE: text, "state": str(state)}
+        is_new = key == _presumed_new.get()
         if len(text) > bounds.WIDE_VALUE_MAX:
+            if is_new:  # A refused write would leave its parts behind.
+                raise _MayExist
             if is_group:
                 fields[VALUE] = ""
             elif state:
@@ -145,7 +175,8 @@ class ResultBackend(_base.BaseKeyValueStoreBackend, _asynchronous.AsyncBackendMi
             # Change this field with each progress update, so that a waiting caller notices the
             # update.
             fields["version"] = token_hex(4)
-        store_value(self.client, key, fields, ttl_ms, evictable=evictable)
+        if not store_value(self.client, key, fields, ttl_ms, evictable=evictable, only_if_new=is_new):
+            raise _MayExist
 
     def _own_result(self, value: str | bytes) -> str:
         """Return a serialized result without what Celery has added to it."""

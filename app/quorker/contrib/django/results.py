@@ -4,6 +4,7 @@ with the signals that Django expects."""
 from __future__ import annotations
 
 import builtins
+import copy
 import inspect
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -149,8 +150,8 @@ def running_result(task: AnyTask, job: JobContext, args: Args, kwargs: Kwargs) -
     return result
 
 
-def change(result: AnyResult, **fields: object) -> None:
-    """Set fields of a result object, which Django has frozen."""
+def change(result: AnyResult | AnyTask, **fields: object) -> None:
+    """Set fields of a result or a task, which Django has frozen."""
     for name, value in fields.items():
         object.__setattr__(result, name, value)
 
@@ -203,9 +204,8 @@ def _add_details(result: AnyResult, details: JobDetailRow, backend: str) -> None
         if "error_type" in state.data
     )
     run_after = _instant(details.at_wt / 1000) if details.at_wt else None
-    task = result.task.using(
-        priority=details.priority, queue_name=details.queue, run_after=run_after, backend=backend
-    )
+    task = copy.copy(result.task)  # `using` would refuse a queue that is not in the setting QUEUES.
+    change(task, priority=details.priority, queue_name=details.queue, run_after=run_after, backend=backend)
     change(result, task=task)
 
 

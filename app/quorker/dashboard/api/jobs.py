@@ -12,16 +12,15 @@ from starlette.responses import Response
 
 from quorker.admin import bulk, changes, kinds, reads, steps
 from quorker.admin.changes import REQUEUE, JobVerb
-from quorker.admin.declared_tasks import find_task
 from quorker.admin.editing import edit_job
 from quorker.admin.enqueueing import (
     IDEMPOTENCY_SECONDS,
     JobRequest,
+    PreparedJobs,
     key_of_item,
     naming_job,
     prepare_jobs,
     submit_prepared,
-    surprises,
 )
 from quorker.admin.parsing import Json
 from quorker.admin.search import JobSearch, count_jobs, search_page, time_limit
@@ -42,7 +41,6 @@ from quorker.values.checks import parse_duration
 from quorker.values.payload import DEPTH_MAX, measure_depth
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands.bounds import JOBS_PER_COMMAND_MAX
-from quorker_core.jobs.commands.catalogue import NewJob
 from quorker_core.jobs.queries.search import COUNTED_BY
 
 JOBS_PER_PAGE: Final = 50
@@ -64,7 +62,7 @@ async def enqueue(request: SiteRequest) -> Response:
     fields = fields_of(body, schemas.NEW_JOB, "a job")
     job = _job_request(body, request.headers.get("idempotency-key"))
     prepared = await request.run(prepare_jobs([job], _remedy(fields)))
-    (job_id,), notes = await _submit(request, [job], prepared)
+    (job_id,), notes = await _submit(request, prepared)
     return json_response(
         responses.EnqueuedResponse(id=job_id, **notes), 201, Location=f"{root_of(request)}/jobs/{job_id}"
     )
@@ -82,7 +80,7 @@ async def enqueue_many(request: SiteRequest) -> object:
             fields_of(item, schemas.JOB_CALL, "a job", "the item")
             jobs.append(_job_request(item, key and key_of_item(key, index)))
     prepared = await request.sources.run_in_thread(prepare_jobs(jobs, _remedy(fields)))
-    ids, notes = await _submit(request, jobs, prepared)
+    ids, notes = await _submit(request, prepared)
     return responses.EnqueuedManyResponse(ids=ids, **notes)
 
 
@@ -92,14 +90,12 @@ def _remedy(fields: Mapping[str, Json]) -> str | None:
 
 
 async def _submit(
-    request: SiteRequest, asked: Sequence[JobRequest], jobs: Sequence[NewJob]
+    request: SiteRequest, prepared: PreparedJobs
 ) -> tuple[Sequence[str], Mapping[str, Sequence[str]]]:
     """Enqueue the jobs. Return their ids, and the field `warnings` if an option was not applied."""
     is_idempotent = "idempotency-key" in request.headers
-    tasks = {name: await request.run(find_task(name)) for name in {job.task for job in jobs}}
-    warnings = {warning for each in asked for warning in surprises(each, tasks[each.task])}
-    ids = await request.run(submit_prepared(request.actor, jobs, is_idempotent))
-    return ids, {"warnings": sorted(warnings)} if warnings else {}
+    ids = await request.run(submit_prepared(request.actor, prepared.jobs, is_idempotent))
+    return ids, {"warnings": prepared.warnings} if prepared.warnings else {}
 
 
 def _job_request(body: Mapping[str, Json], key: str | None) -> JobRequest:

@@ -126,7 +126,7 @@ def encodable(what: str, value: str) -> None:
     try:
         value.encode()
     except UnicodeEncodeError:
-        refuse(what, "has a lone surrogate")
+        refuse(what, "has a lone surrogate, as text has that was not saved as UTF-8")
 
 
 def matching(what: str, pattern: str, high: int, low: int = 1) -> Check[str]:
@@ -345,6 +345,7 @@ MaybeBatchId: TypeAlias = Annotated[str, MAYBE_BATCH_ID]
 Args: TypeAlias = Annotated[bytes, ARGS]
 Result: TypeAlias = Annotated[bytes, RESULT]
 Key: TypeAlias = Annotated[str, KEY]
+Keys: TypeAlias = Annotated[tuple[str, ...], many("keys", KEY, 0, VALUES_PER_COMMAND_MAX)]
 Text: TypeAlias = Annotated[str, MEMBER]
 MaybeText: TypeAlias = Annotated[str | None, MAYBE_MEMBER]
 Texts: TypeAlias = Annotated[tuple[str, ...], MEMBERS]

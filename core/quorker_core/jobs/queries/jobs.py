@@ -12,7 +12,7 @@ from itertools import chain, islice
 from typing import Annotated, Final
 
 from quorker_core.jobs.commands import bounds
-from quorker_core.jobs.commands.bounds import Key, Name, QueueNames, StateName, TaskName
+from quorker_core.jobs.commands.bounds import Key, Keys, Name, QueueNames, StateName, TaskName
 from quorker_core.jobs.commands.job_log import EMPTY
 from quorker_core.jobs.commands.new_job import HIDDEN_HEADER
 from quorker_core.jobs.commands.wire_form import Wire, to_wire
@@ -448,6 +448,11 @@ def unique_key_holder(
     return next(iter(found.values()), None)
 
 
+def unique_key_holders(tables: Tables, keys: Keys) -> list[str | None]:
+    """Return `unique_key_holder` for each key."""
+    return [unique_key_holder(tables, key) for key in keys]
+
+
 def _ambiguity(one: tuple[str, str], other: tuple[str, str]) -> str:
     at, what = (0, "task") if one[0] != other[0] else (1, "tenant")
     return (
@@ -461,6 +466,6 @@ QUERIES: Final = {
     for each in (
         job, state, job_parameter, job_parameters, job_details, new_job, job_journal, jobs_by_state, jobs_by_task, jobs_by_tag,
         state_count, scheduled_jobs, scheduled_count, enqueued_jobs, fetched_jobs, queue_counts, has_waiting,
-        unique_key_holder, job_results,
+        unique_key_holder, unique_key_holders, job_results,
     )
 }  # fmt: skip

@@ -254,15 +254,18 @@ def _normalized_field(cron: str, name: str, part: str) -> str:
 
 
 def _normalized_term(name: str, term: str) -> str:
-    """Expand a range that wraps around: `22-2` becomes `22,23,0,1,2`."""
+    """Expand a range that wraps around: `22-2` becomes `22,23,0,1,2`. Shorten `1-1/2` to `1`,
+    because cronsim would read it as from 1 to the end."""
     found = _RANGE.fullmatch(term)
     if found is None:
         return term
     first, last = FIELDS[name]
     known = {text: str(value) for value, text in enumerate(NAMES.get(name, ()), first)}
     begin, end, step = (known.get(text or "1", text or "1") for text in found.groups())
-    if not (begin + end).isdecimal() or not first <= int(end) < int(begin) <= last or step == "0":
+    if not (begin + end).isdecimal() or not first <= int(end) <= int(begin) <= last or not int(step):
         return term
+    if int(begin) == int(end):
+        return begin
     values = [*range(int(begin), last + 1), *range(first, int(end) + 1)]
     return ",".join(map(str, values[:: int(step)]))
 

@@ -328,7 +328,14 @@ class Lists(KeyedTable[ListRow]):
     def remove(self, key: str, value: str) -> int:
         """Remove all occurrences of a value from a list, and return how many there were."""
         found = self._rows.get(key)
-        return 0 if found is None else self._keep(key, [item for item in found.items if item != value])
+        count = 0 if found is None else found.items.count(value)
+        if found is not None and count == len(found.items):
+            self.drop(key)
+        elif found is not None and count:
+            row = self._writable(key, found)
+            self._grow(row, -count * (ITEM_BYTES + len(value)))
+            row.items[:] = [item for item in row.items if item != value]
+        return count
 
     def trim(self, key: str, start: int, end: int) -> int:
         """Keep the items from index `start` to `end` inclusive, counted from the newest. Return how
@@ -337,13 +344,14 @@ class Lists(KeyedTable[ListRow]):
         if found is None:
             return 0
         low, high = _oldest_first(len(found.items), max(start, 0), end + 1)
-        if not low < high == len(found.items):
-            return self._keep(key, found.items[low:high])
-        if low:  # Only the oldest items go, as in the audit trail, so the others are not measured again.
+        gone = found.items if low >= high else found.items[:low] + found.items[high:]
+        if low >= high:
+            self.drop(key)
+        elif gone:
             row = self._writable(key, found)
-            self._grow(row, -ListRow.of(row.items[:low]).size)
-            del row.items[:low]
-        return low
+            self._grow(row, -ListRow.of(gone).size)
+            del row.items[high:], row.items[:low]
+        return len(gone)
 
     def page(self, key: str, start: int, stop: int) -> list[str]:
         """Return the items from index `start` (>= 0) to `stop` (exclusive), newest first."""
@@ -352,17 +360,6 @@ class Lists(KeyedTable[ListRow]):
             return []
         low, high = _oldest_first(len(row.items), start, stop)
         return row.items[low:high][::-1]
-
-    def _keep(self, key: str, items: list[str]) -> int:
-        old = self._rows[key]
-        removed = len(old.items) - len(items)
-        if not items:
-            self.drop(key)
-        elif removed:
-            row = self._rows[key] = ListRow.of(items)
-            row.version = self._version
-            self._usage.bytes += row.size - old.size
-        return removed
 
 
 class Hashes(KeyedTable[HashRow]):

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Annotated, Final, TypeAlias
 
 from quorker_core.jobs.commands import bounds
-from quorker_core.jobs.commands.bounds import Key, Text
+from quorker_core.jobs.commands.bounds import Key, Keys, Text
 from quorker_core.jobs.queries.form import QueryError, query
 from quorker_core.jobs.tables import Tables
 
@@ -19,9 +19,6 @@ REPLY_CHARS_MAX: Final = 512 * 1024
 Rank: TypeAlias = Annotated[int, bounds.whole("rank", -(2**63), bounds.INT64_MAX)]
 Score: TypeAlias = Annotated[float, bounds.real("score")]
 Limit: TypeAlias = Annotated[int, bounds.whole("limit", 1, bounds.INT64_MAX)]
-Keys: TypeAlias = Annotated[
-    tuple[str, ...], bounds.many("keys", bounds.KEY, 0, bounds.VALUES_PER_COMMAND_MAX)
-]
 
 
 def set_items(tables: Tables, key: Key) -> list[str]:

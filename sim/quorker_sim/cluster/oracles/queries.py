@@ -196,6 +196,7 @@ class Survey:
             job = store.jobs.get(store.unique_keys[name].job_id)
             if len(ids) < 2:
                 self._expect("unique_key_holder", ids[0] if ids else None, key=text)
+                self._expect("unique_key_holders", [None, ids[0] if ids else None], keys=(MISSING, text))
             elif job and job.id in ids and all(each in store.jobs for each in ids):
                 tenant = _rules(job).tenant
                 if sum(_rules(store.jobs[each]).tenant == tenant for each in ids) == 1:

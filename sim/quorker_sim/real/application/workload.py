@@ -17,7 +17,7 @@ from quorker.admin import changes, history
 from quorker.admin.backups import resume_restored
 from quorker.admin.reads import run
 from quorker.client.operations import run_async
-from quorker.worker.large_values import sweep
+from quorker.worker.sweeping import sweep
 from quorker_core.errors import OperationError
 from quorker_core.history.ranges import Ranges, contains, without
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE

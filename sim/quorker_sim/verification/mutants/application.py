@@ -283,7 +283,7 @@ DURABLE_JOBS: Final = (
     bug("returned-signals-come-last", "A requeue returns the received signals behind the unread ones.",
         around(Steps, "add_signal", _add_as_newest), oracles=(RECEIVED,), budget=30, case=durable_clients),
     bug("sweep-ignores-step-records", "A sweep removes the large results of steps.",
-        instead("quorker.worker.large_values", "stored_record", always(StepRecord("empty"))),
+        instead("quorker.worker.sweeping", "stored_record", always(StepRecord("empty"))),
         oracles=(RECORDED,), case=with_bodies),
     bug("completion-ignores-the-cancel", "A job that was cancelled during its last run succeeds.",
         around(lifecycle, "divert_end", _divert_only(failures=True)), oracles=(CANCELLED,), budget=30, case=durable_clients),

@@ -39,7 +39,7 @@ NOT_SIMULATED: Final = (
 """The real stack runs little or nothing of these files of the transport."""
 WORKER_FILES: Final = (
     "locks.py", "worker/attempts.py", "worker/backlog.py", "worker/executor.py", "worker/grace.py",
-    "worker/large_values.py", "worker/reports.py", "worker/scopes.py", "worker/worker.py",
+    "worker/large_results.py", "worker/sweeping.py", "worker/reports.py", "worker/scopes.py", "worker/worker.py",
 )  # fmt: skip
 """The real stack runs these files of the worker. It has no child processes and no watchdog."""
 CHECKING_FILES: Final = ("raft/invariants.py",)

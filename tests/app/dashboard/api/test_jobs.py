@@ -180,6 +180,22 @@ async def test_wrong_requests_are_explained(open_dashboard):
 
 
 @pytest.mark.trio
+@pytest.mark.parametrize("count", [1, 200])
+async def test_enqueue_asks_only_for_its_task_and_its_keys(shop, open_embedded, monkeypatch, count):
+    asked, request = [], sources._DashboardGateway.request
+
+    async def noting(gateway, each):
+        asked.append(getattr(each, "name", None))
+        return await request(gateway, each)
+
+    async with open_embedded() as (browser, _):
+        monkeypatch.setattr(sources._DashboardGateway, "request", noting)
+        jobs = [{"task": "welcome", "args": [number], "delay": "1h"} for number in range(count)]
+        sent = await browser.post("/api/v1/jobs/bulk", json={"jobs": jobs}, headers={"Idempotency-Key": "k"})
+    assert len(sent.json()["ids"]) == count
+    assert [*filter(None, asked)] == ["hash_value", "has_task", *["unique_key_holders"] * (count > 1)]
+
+
 async def test_bulk_enqueue_stores_all_jobs_once_or_stores_none(shop, open_embedded):
     jobs = [{"task": "welcome", "args": [number], "headers": {"tenant": "eu"}} for number in range(3)]
     async with open_embedded() as (browser, _):

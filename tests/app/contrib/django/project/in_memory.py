@@ -144,6 +144,11 @@ def test_django_task_can_join_a_batch_after_conversion_with_as_app_task(quorker)
     assert sorted(echo.get_result(job.id).return_value for job in quorker.jobs()) == ["first", "last"]
 
 
+def test_result_of_a_job_in_a_queue_that_the_backend_does_not_list_can_be_read(quorker):
+    job = as_app_task(echo).using(queue="slow").enqueue(1)
+    assert (echo.get_result(job.id).task.queue_name, echo.queue_name != "slow") == ("slow", True)
+
+
 def test_async_django_task_runs_in_a_test(quorker):
     result = async_echo.enqueue(5)
     quorker.drain()

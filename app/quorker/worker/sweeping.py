@@ -1,4 +1,4 @@
-"""Stores large results, and removes the files of large values that no job refers to.
+"""Removes the files of large values that no job refers to.
 
 A sweep lists the cluster's directory and asks the job store which files are in use. So it does not
 matter how a file lost its job, or whether it ever had one. An unused file first gets a marker with
@@ -14,38 +14,27 @@ its old files forever.
 
 from __future__ import annotations
 
-import math
 import re
-from itertools import chain, repeat
 from typing import Final, NamedTuple
 from urllib.parse import unquote
 
 import trio
 
 from quorker.client.gateway import Gateway, QueryRequest
-from quorker.client.large_values import cluster_directory, in_thread, replace_field, store
+from quorker.client.large_values import cluster_directory, in_thread, replace_field
 from quorker.client.operations import PAGE_ROWS, Operation, run_operation
 from quorker.client.step_records import stored_record
-from quorker.context import timeout_seconds
-from quorker.errors import ResultNotStored
-from quorker.filters import Fail, GiveBack, Succeed
 from quorker.values import folders
-from quorker.values.failure import describe
-from quorker.values.references import PATH, PREFIX, LargeValue, reference_in
-from quorker.worker.backlog import GrantedJob
-from quorker_core.errors import InvalidInput, NotApplied, QuorkerError, Rejected
+from quorker.values.references import PATH, PREFIX, reference_in
+from quorker_core.errors import InvalidInput, NotApplied, Rejected
 from quorker_core.history.queries import AT_MEMBER_QUERY, STATUS_QUERY
 from quorker_core.jobs.restore_keys import LARGE_VALUES_KEY
 from quorker_transport.loggers import get_logger
-from quorker_transport.machine import this_machine
 
 logger = get_logger("quorker.worker")
 
 SWEEP_MS: Final = 3_600_000
 CHECK_SECONDS: Final = 60.0
-WRITE_PAUSES: Final = (0.0, 1.0, 5.0, 25.0)  # seconds before each attempt to write a result
-OUTAGE_PAUSE_SECONDS: Final = 10.0
-OVERTIME_SECONDS: Final = 25.0  # The store waits 30 seconds beyond the timeout of a job.
 _FILE: Final = re.compile(rf"({PATH})(?:\.unused-(\d+)|{re.escape(folders.READ_BY)}([\w-]+))?")
 
 
@@ -59,41 +48,6 @@ class _Markers(NamedTuple):
     def is_due(self, lt: int) -> bool:
         """Return whether the file has been unused since this log time."""
         return bool(self.unused_lts) and max(self.unused_lts) <= lt
-
-
-async def store_result(
-    gateway: Gateway, url: str, job: GrantedJob, packed: bytes
-) -> Succeed | Fail | GiveBack:
-    """Write a result to a file, and return the outcome to report. The job has done its work, so
-    only the write is retried. During an outage, that goes on until the job is stopped, or until the
-    store is about to count the attempt as timed out."""
-    timeout = timeout_seconds(job.grant) or math.inf
-    now = this_machine().job_clock.monotonic()
-    with trio.move_on_after(max(0.0, job.arrived + timeout + OVERTIME_SECONDS - now)):
-        return await _write_result(gateway, url, job, packed)
-    return GiveBack(0)
-
-
-async def _write_result(
-    gateway: Gateway, url: str, job: GrantedJob, packed: bytes
-) -> Succeed | Fail | GiveBack:
-    job_id = job.grant.job_id
-    why = ""
-    failures = 0
-    pauses = chain(WRITE_PAUSES, repeat(OUTAGE_PAUSE_SECONDS))
-    while failures < len(WRITE_PAUSES):
-        await trio.sleep(next(pauses))
-        try:
-            reference = await run_operation(store(url, "result", job_id, packed), gateway)
-            return Succeed(LargeValue.of(reference, packed))
-        except folders.FolderUnavailable as error:
-            if job.stop_reason:
-                return GiveBack(0)
-            logger.warning("job %s waits to store its result, because %s", job_id, error)
-        except (OSError, QuorkerError) as error:
-            why = f"its result could not be written to App(large_values=...): {error}"
-            failures = failures + 1
-    return Fail(describe(ResultNotStored(f"the job did its work, but {why}")), may_retry=False)
 
 
 async def sweep_regularly(gateway: Gateway, url: str, grace_ms: int) -> None:

@@ -186,6 +186,16 @@ async def test_pages_name_the_continuations_of_deleted_jobs_in_all_steps(shop, o
         assert "Deleted 2 jobs That also deleted 4 continuations." in done.text
 
 
+async def test_confirmation_of_a_restore_says_that_continuations_return_too(shop, open_cluster):
+    async with open_cluster() as cluster:
+        await chains(shop, 2)
+        await cluster.run("job delete --state failed --yes")
+        asked = (await cluster.browser.get("/jobs/*/restore?all=on&q=state:deleted task:receipt")).text
+        assert "Restore 2 jobs" in asked
+        assert "also restores the continuations that were deleted with them" in asked
+        assert "Restored 6 jobs" in (await submit(cluster, asked)).text
+
+
 async def test_selected_continuation_counts_once_and_not_as_changed_meanwhile(shop, open_cluster):
     welcome = shop.tasks["welcome"]
     async with open_cluster() as cluster:
@@ -323,6 +333,7 @@ async def test_rule_form_keeps_a_burst_and_removes_a_cleared_setting(shop, open_
         assert (await change(rate="1/s"))[1] == {"concurrency": 3, "rate": "1/s", "burst": 5}
         assert "No setting was changed" in (await change())[0]
         assert '"Jobs that may run at a time" is 0: must be' in (await change(concurrency="0"))[0]
+        assert "\"Rate, such as 10/s or 1/30s\" is 'x': write" in (await change(rate="x"))[0]
         assert (await change(concurrency="", burst="4"))[1] == {"rate": "1/s", "burst": 4}
         assert (await change(concurrency="2", rate=""))[1] == {"concurrency": 2}
         asked = (await cluster.browser.get("/limits/reset?name=export")).text

@@ -89,7 +89,7 @@ async def change(kind: Kind, request: SiteRequest) -> Response:
 
 def _with_label(message: str) -> str:
     """Replace the name of a setting at the start of an error with the label of its field."""
-    found = re.fullmatch(r"(\w+)=(.*?): \w+: (.*)", message)
+    found = re.fullmatch(r"(\w+)=(.*?): (?:\w+: )?(.*)", message)
     if not found or found[1] not in LABELS:
         return message
     return f'"{LABELS[found[1]]}" is {found[2]}: {found[3]}'

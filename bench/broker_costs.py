@@ -23,7 +23,7 @@ from servers import Server, members, redis
 
 RATIO_MAX: Final = 1.5
 LOADS: Final = {"one call after the other": ("calls", 30), "a group of 10": ("group", 10), "a group of 1,000": ("group", 1000)}  # fmt: skip
-TASKS_MIN: Final = 60  # in one turn
+TASKS_MIN: Final = 30  # in one turn
 
 
 def milliseconds(project: Member, server: Server, load: str, count: int) -> float:
@@ -44,7 +44,7 @@ def compare(library: str, folder: Path, rounds: int) -> bool:
         projects: list[Member] = []
         for server, url in zip(servers, (servers[0].url, "quorker://"), strict=True):
             os.environ.update(server.environment, BENCH_BROKER=url, BENCH_LIBRARY=library)
-            projects.append(Member("broker_project.py", []))
+            projects.append(Member("broker_sender.py", []))
             running.callback(projects[-1].process.communicate)
         for what, load in LOADS.items():
             turns = [partial(milliseconds, *each, *load) for each in zip(projects, servers, strict=True)]

@@ -19,7 +19,7 @@ from functools import partial
 from inspect import Parameter, Signature
 from string import Formatter
 from types import NoneType
-from typing import Final, Literal, get_origin
+from typing import Final, Literal
 
 from quorker.admin.declared_secrets import UNDECLARED, SecretPlaces, places_of
 from quorker.admin.parsing import Json
@@ -31,7 +31,7 @@ from quorker.tasks import RegisteredTask
 from quorker.values.aliases import Annotation, UserFunction
 from quorker.values.annotations import annotations_of
 from quorker.values.checks import in_seconds
-from quorker.values.hints import is_object, is_record, plain_members, positional
+from quorker.values.hints import is_object, is_record, plain_members, positional, split
 from quorker_core.errors import InvalidInput, OutOfSpace, Rejected
 from quorker_core.jobs.commands.catalogue import SetRangeInHash
 from quorker_core.jobs.commands.new_job import RetentionByEnd, RetryPolicy
@@ -119,7 +119,7 @@ def text_parameters(function: UserFunction) -> list[str]:
 def _is_text(hint: Annotation) -> bool:
     return all(
         each in (str, bytes, NoneType)
-        or get_origin(each) is Literal
+        or split(each)[0] is Literal
         or (is_object(each) and not is_record(each))
         for each in plain_members(hint)
     )

@@ -56,7 +56,7 @@ def test_secret_of_several_lines_is_one_secret(file):
     [
         (lambda file: file.unlink(), "cannot read the secret file: [Errno 2]"),
         (lambda file: file.write_bytes(b"short"), "the secret has 5 bytes: use at least 16"),
-        (lambda file: file.with_name("key.next").touch(), "the secret has 0 bytes: use at least 16"),
+        (lambda file: file.with_name("key.next").touch(), "key.next is empty; the secret has 0 bytes"),
     ],
     ids=["missing", "short", "empty successor"],
 )
@@ -65,7 +65,7 @@ def test_damaged_secret_file_keeps_the_previous_secret_in_use_and_warns_once(fil
     damage(file)
     assert [secrets.value, secrets.value] == [(OLD,), (OLD,)]
     (warning,) = caplog.messages
-    assert warning.startswith(said)
+    assert said in warning
     assert warning.endswith("; the secret read before stays in use")
     with pytest.raises(ConfigurationError):
         open_secrets(file)

@@ -10,6 +10,7 @@ import pytest
 from quorker.admin import bulk
 from quorker.admin.declared_tasks import publish
 from quorker.admin.reads import run
+from quorker.dashboard import sources
 
 pytestmark = pytest.mark.slow
 

@@ -15,7 +15,7 @@ if os.environ["BENCH_LIBRARY"] == "celery":
     from celery import Celery, group
 
     app = Celery("bench", broker=URL, backend=URL)
-    WORKER = "-m celery -q -A broker_project worker --concurrency 2 --loglevel ERROR"
+    WORKER = "-m celery -q -A broker_sender worker --concurrency 2 --loglevel ERROR"
 
     @app.task(name="double")
     def double(number: int) -> int:
@@ -39,7 +39,7 @@ else:
     broker = RedisBroker(url=URL) if is_redis else QuorkerBroker(URL)
     broker.add_middleware(Results(backend=RedisBackend(url=URL) if is_redis else QuorkerResults(URL)))
     dramatiq.set_broker(broker)
-    WORKER = "-m dramatiq broker_project --processes 1 --log-file /dev/null"
+    WORKER = "-m dramatiq broker_sender --processes 1 --log-file /dev/null"
 
     @dramatiq.actor(actor_name="double", store_results=True)
     def actor(number: int) -> int:

@@ -38,7 +38,7 @@ INSTALLATIONS = "project/installations/*"
 FAULT_MATRIX = "sim/cluster/faults/test_matrix.py"
 REMOTE_SEARCHES = ("sim/runs/remote/*",)
 USERS_OF_DASK = (
-    "app/quorker/cli/sim/*.py",
+    "sim/quorker_sim/commands/*.py",
     f"{SIM}/experiments/sweeps.py",
     f"{SIM}/framework/seed_runs.py",
     f"{SIM}/runs/processes.py",
@@ -61,13 +61,13 @@ ALSO = {
     "examples/*": ["e2e/examples/*", "project/installations/test_make_targets.py"],
     "core/*": [*SIMULATED_CLUSTER, *REAL_CLUSTER, "sim/runs/*"],
     "core/quorker_core/jobs/*": ["sim/cluster/store_fuzzer/*", "sim/cluster/model/*"],
-    "core/quorker_core/raft/*": ["sim/verification/exhaustive/*"],
+    "core/quorker_core/raft/*": ["sim/campaigns/exhaustive/*"],
     "transport/*": [*SIMULATED_CLUSTER, *REAL_CLUSTER, "sim/real/*", "platforms/*"],
     "app/*": ["project/test_guide.py", "project/test_typing.py", "platforms/*"],
     "app/*outbox*": ["e2e/outbox/*", "e2e/examples/test_outbox*"],
-    "app/pytest_quorker.py": ["project/test_installed.py"],
+    "*/pytest_quorker*.py": ["app/test_pytest*", "project/test_installed.py"],
     "app/quorker/cli/*": ["project/test_command_guide.py", "jepsen_like/test_rehearsal.py"],
-    "app/quorker/cli/sim/*": PRINTED_RUNS,
+    "sim/quorker_sim/commands/*": PRINTED_RUNS,
     "app/quorker/client/*": ["sim/real/*", "e2e/cluster/*"],
     "app/quorker/durable/*": ["sim/real/*", "released/sleeping/*", "e2e/*/test_durable*"],
     "app/quorker/values/*": ["released/sleeping/*"],
@@ -81,7 +81,7 @@ ALSO = {
     **dict.fromkeys(USERS_OF_DASK, REMOTE_SEARCHES),
     f"{SIM}/framework/*": [*PRINTED_RUNS, FAULT_MATRIX, "e2e/examples/*"],
     f"{SIM}/stories/*": [*PRINTED_RUNS, "sim/stories/*", "sim/scenarios/*"],
-    f"{SIM}/verification/*": ["app/cli/sim/*"],
+    f"{SIM}/verification/*": ["sim/commands/*", "sim/campaigns/*"],
     "tests/released/*": ["released/*"],
 }
 """Patterns of changed files, and patterns of tests that use these files without naming them."""

@@ -114,15 +114,6 @@ def test_only_written_keys_are_named(keys, named):
     assert (obstacles(scenario), left_out(scenario)) == ({}, named)
 
 
-@pytest.mark.parametrize("timing", ["fast", "default"])
-def test_conversion_for_the_real_stack_names_only_written_keys(timing, tmp_path, capsys):
-    (file := tmp_path / "mine.toml").write_text(
-        f'timing = "{timing}"\njobs = {{ piece = 9, reliable = true }}'
-    )
-    assert main(["sim", "run", str(file), "--real", "--seed", "-1"]) == EXIT_USAGE  # ends before the run
-    assert "these settings do not apply: jobs.piece\n" in capsys.readouterr().err
-
-
 @pytest.mark.slow
 def test_reliable_jobs_of_the_real_stack_take_exactly_their_work(monkeypatch):
     worked = []

@@ -16,12 +16,12 @@ from quorker.dashboard.api.parsing import BODY_BYTES_MAX
 from quorker.dashboard.api.schemas import LIMIT_MAX
 from quorker.dashboard.api.streams import EVENT_STREAMS, EXPORTS
 from quorker.dashboard.pages.backups import BACKUPS
-from quorker.dashboard.pages.faults import UPLOADS
-from quorker.dashboard.timeline import recordings
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.bounds import JOBS_PER_COMMAND_MAX
 from quorker_jepsen_like.waiting import wait_until
 from quorker_sim.stories.diagram import page_of
+from quorker_sim.timeline import recordings
+from quorker_sim.timeline.page import UPLOADS
 from tests.app.dashboard.pages.test_faults import small_story
 from tests.support.calls import enqueue
 from tests.support.documented_limits import reaches

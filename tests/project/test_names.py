@@ -12,7 +12,7 @@ from unittest.mock import Mock
 
 import pytest
 
-import pytest_quorker
+import pytest_quorker_sim
 import quorker
 import quorker_sim
 from quorker import App, machines, monitoring, options, steps, task_options
@@ -145,7 +145,7 @@ def test_options_with_the_same_help_text_have_the_same_name():
 @cache
 def known_options():
     parser = Mock()
-    pytest_quorker.pytest_addoption(parser)
+    pytest_quorker_sim.pytest_addoption(parser)
     of_pytest = {call.args[0] for call in parser.getgroup().addoption.call_args_list}
     return set().union(*commands().values(), of_pytest, OF_OTHERS)
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from quorker.cli.sim.verify import FIRST_MAX
+from quorker_sim.commands.verify import FIRST_MAX
 from quorker_sim.verification.guarantees.schedule import CASES_OFFSET
 
 pytestmark = pytest.mark.slow

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from importlib.metadata import distribution
 from typing import Final
 
 from starlette.applications import Starlette
@@ -19,7 +20,6 @@ from quorker.dashboard.guard import Access, Guard, page_after_login
 from quorker.dashboard.pages import (
     backups,
     batches,
-    faults,
     job_changes,
     jobs,
     logs,
@@ -38,6 +38,8 @@ from quorker.dashboard.sources import Sources
 from quorker_core.errors import QuorkerError, Rejected
 from quorker_transport.connection import Connection
 
+ADDED: Final = distribution("quorker").entry_points.select(group="quorker.pages")
+"""The routes that the simulator adds, which stands above the app."""
 ROUTES: Final = (
     *overview.ROUTES,
     *jobs.ROUTES,
@@ -50,7 +52,7 @@ ROUTES: Final = (
     *store.ROUTES,
     *backups.ROUTES,  # Before `members`, whose /cluster/STEP would match them too.
     *members.ROUTES,
-    *faults.ROUTES,
+    *(each for added in ADDED for each in added.load()),
     *logs.ROUTES,
 )
 TITLES: Final = {400: "Invalid request", 404: "Not found", 409: "Refused", 503: "Temporarily unavailable"}

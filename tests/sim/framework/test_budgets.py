@@ -113,10 +113,10 @@ def test_command_gives_cheap_simulations_more_seeds_and_cores_on_request(kind, c
         budgets.append(budget)
         raise InvalidInput("enough")
 
-    monkeypatch.setattr("quorker.cli.sim.check.searches_at", lambda _: (asking(kind), None))
-    monkeypatch.setattr("quorker.cli.sim.check.left_out", lambda *_: [])
-    monkeypatch.setattr("quorker.cli.sim.check.search_within", note)
-    monkeypatch.setattr("quorker.cli.sim.runs.usable_cpus", lambda: 6)
+    monkeypatch.setattr("quorker_sim.commands.searches.searches_at", lambda _: (asking(kind), None))
+    monkeypatch.setattr("quorker_sim.commands.searches.left_out", lambda *_: [])
+    monkeypatch.setattr("quorker_sim.commands.searches.search_within", note)
+    monkeypatch.setattr("quorker_sim.commands.runs.usable_cpus", lambda: 6)
     main(["sim", "test", FILE, "--first", "5"])
     main(["sim", "test", FILE, "--time", "2m", "--jobs", "0"])
     assert [(each.seeds, each.seconds, each.jobs) for each in budgets] == [

@@ -8,12 +8,12 @@ from collections import Counter
 import pytest
 import trio
 
-from quorker.cli.sim.check import run_tests
 from quorker_core import self_checks
 from quorker_core.errors import InvalidInput
 from quorker_sim import ExactlyOnce, NotTested, Oracle, Simulation, Stream, Violation, Workload
 from quorker_sim.cases.course import CourseChanged
 from quorker_sim.cases.replay import token_of
+from quorker_sim.commands.searches import run_tests
 from quorker_sim.world.warning import SimulationWarning
 from tests.sim.framework.targets import TARGETS
 

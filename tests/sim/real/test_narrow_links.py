@@ -4,11 +4,11 @@ from dataclasses import replace
 
 import pytest
 
+from quorker_sim.campaigns.score.runs_of_verify import runs_of_verify
 from quorker_sim.cases import narrow_link_trials as trials
 from quorker_sim.cases.case import Fault, FaultKind, NetworkKnobs, by_time
 from quorker_sim.real import devices, narrow_links
 from quorker_sim.runs.cluster import run_case
-from quorker_sim.verification.guarantees.scored_runs import runs_of_verify
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.mutant import planted
 from quorker_sim.verification.mutants.narrow_links import NARROW_LINKS

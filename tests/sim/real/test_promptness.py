@@ -5,12 +5,12 @@ from dataclasses import replace
 import pytest
 
 from quorker_sim import run
+from quorker_sim.campaigns.score.runs_of_verify import runs_of_verify
 from quorker_sim.cases import wait_trials
 from quorker_sim.real import promptness
 from quorker_sim.real.conditions import Conditions
 from quorker_sim.real.forecast.run import ForecastCluster
 from quorker_sim.runs.cluster import run_case
-from quorker_sim.verification.guarantees.scored_runs import runs_of_verify
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.mutant import planted
 from quorker_sim.verification.mutants.waits import WAITS

@@ -41,9 +41,9 @@ from quorker_sim.runs.processes import (
 )
 from quorker_sim.runs.remote import Remote, Work
 from quorker_sim.runs.reports import traceback_of
+from quorker_sim.verification.functions import function_probe
 from quorker_sim.verification.guarantees.sources import source_named
 from quorker_sim.verification.mutants.catalogue import with_bug
-from quorker_sim.verification.score.functions import function_probe
 from quorker_sim.world.stuck import Hang
 from quorker_sim.world.violation import Violation
 

@@ -14,8 +14,8 @@ import pytest
 import trustme
 
 from quorker import NO_RETRY, App, InvalidInput, Retry
-from quorker.cli.sim.check import run_tests
 from quorker_sim import Simulation, Workload
+from quorker_sim.commands.searches import run_tests
 from quorker_sim.framework import seed_runs
 from quorker_sim.framework.search import Search
 from tests.sim.framework.programs.running import run_call

@@ -7,11 +7,11 @@ from unittest.mock import patch
 
 import pytest
 
-from quorker.cli.sim import runs
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.records import job_map
 from quorker_sim import run
 from quorker_sim.cases.expansion import PROFILES, expand
+from quorker_sim.commands import runs
 from quorker_sim.real.log import CommittedLog
 from quorker_sim.runs import cluster
 from quorker_sim.runs.narrated import narrated

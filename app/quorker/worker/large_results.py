@@ -119,8 +119,17 @@ class LargeResults:
             if len(self._waiting) < WAITING_MAX and sum(self._waiting) + size <= WAITING_BYTES_MAX:
                 break
             seconds = PAUSE_SECONDS_MAX
-        with self._counting(size), self._gateway.connection.lend_slot(job.grant.queue):
+        with self._counting(size):
             on_slot_freed()
+            if not job.has_lost_lease:
+                await self._lend_slot(job, writing)
+            await writing.done.wait()
+
+    async def _lend_slot(self, job: GrantedJob, writing: _Writing) -> None:
+        """Take another job until the writing or the lease ends. The store itself frees the slot of
+        a job without a lease, although its write may still hang."""
+        with trio.CancelScope() as lending, self._gateway.connection.lend_slot(job.grant.queue):
+            job.on_lost_lease += (lending.cancel,)
             await writing.done.wait()
 
     @contextmanager

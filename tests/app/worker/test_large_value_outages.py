@@ -6,12 +6,13 @@ A file that links to itself stands for a bucket that is down, and a named pipe f
 import os
 import threading
 from contextlib import contextmanager
+from contextvars import ContextVar
 
 import fsspec
 import pytest
 from fsspec.implementations.memory import MemoryFileSystem
 
-from quorker import NO_RETRY, App, current_job
+from quorker import NO_RETRY, App, Filter, current_job
 from quorker.client import large_values
 from quorker.client.operations import run_operation_sync
 from quorker.errors import BadPayload, JobFailed
@@ -19,6 +20,7 @@ from quorker.values import folders
 from quorker.worker import large_results as results
 from quorker_core.errors import NotApplied
 from quorker_jepsen_like.waiting import until
+from quorker_transport.client.session_driver import JobReceiver
 
 LARGE = b"x" * 100_000
 
@@ -270,6 +272,42 @@ def test_job_whose_result_is_never_written_fails_in_the_end(tmp_path, monkeypatc
     ):
         sized.enqueue(len(LARGE)).result(60)
     assert len(runs) == 1 if timeout is None else len(runs) <= 5
+
+
+@pytest.mark.slow
+def test_cancelled_job_whose_write_hangs_leaves_no_extra_slot(tmp_path, monkeypatch):
+    monkeypatch.setattr(results, "SLOT_SECONDS", 0.05)
+    thawed = threading.Event()
+    monkeypatch.setattr(MemoryFileSystem, "pipe_file", lambda *_: thawed.wait())
+    monkeypatch.setattr(large_values, "CALL_SECONDS", 600)
+    taken_back = signal_of(monkeypatch, JobReceiver, "take_back")
+    app, sized, _ = counting(tmp_path)
+    with app.node(tmp_path / "data", profile="fast", workers=1):
+        try:
+            job = sized.enqueue(len(LARGE))
+            assert sized.enqueue(1).result(60) == b"x"
+            job.cancel()
+            assert taken_back.wait(20)
+        finally:
+            thawed.set()
+
+
+@pytest.mark.slow
+def test_hooks_of_a_job_with_a_large_result_share_their_context(app, tmp_path):
+    tenant, tokens, after = ContextVar("tenant", default="nobody"), [], []
+
+    class Tenant(Filter):
+        def performing(self, event):
+            tokens.append(tenant.set("ann"))
+
+        def applied(self, event):
+            tenant.reset(tokens.pop())
+            after.append(tenant.get())
+
+    task = app.task(runs_in="thread", filters=[Tenant()])(make)
+    with app.node(tmp_path / "data", profile="fast", workers=1):
+        assert task.enqueue().result(60) == LARGE
+    assert after == ["nobody"]
 
 
 def test_wait_for_the_result_of_a_parent_ends_without_a_timeout(app, tmp_path, monkeypatch):

@@ -183,6 +183,15 @@ def test_worker_leaves_a_job_with_a_field_that_its_validator_does_not_read(app, 
         arrived("cents")
 
 
+def test_worker_leaves_a_job_with_an_unread_field_although_its_validator_makes_up_a_value(app):
+    with_id = model_validator(mode="before")(lambda cls, data: {"id": uuid4(), **data})
+    known = create_model("Refund", __validators__={"with_id": with_id}, id=(UUID, ...), amount=(int, 0))
+    sent = model("amount", "cents")
+    packed = app.task(annotated(value=sent)).new_job(sent(amount=1, cents=2)).args
+    with pytest.raises(BadPayload, match="arrives without its field 'cents'"):
+        job_arguments(annotated(value=known), packed)
+
+
 def model(*fields):
     return create_model("Refund", **dict.fromkeys(fields, (int, 0)))
 

@@ -73,8 +73,8 @@ def check_chains(tables: Tables, jobs: tuple[NewJob, ...]) -> Reply | None:
         if is_torn:
             return rejected(
                 "key_held",
-                f"a job of {spec.task} in a chain has the unique key of another job, which would not wait "
-                "for this chain: enqueue the chain when that job has ended, or give the call another key",
+                f"a job of {spec.task} has the unique key of another job, which would not wait for the same "
+                "parent or batch: enqueue it when the key is free again, or give the call another key",
             )
     return None
 

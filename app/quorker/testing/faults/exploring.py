@@ -16,6 +16,7 @@ from itertools import chain, takewhile
 from typing import Any, Final, TypeAlias, overload
 
 from quorker.tasks import AppHost
+from quorker.testing.draining import TestingStopped
 from quorker.testing.faults.plan import FAULTS, FaultPoint, Plan, from_replay, to_replay
 from quorker.testing.faults.servers import guard_of_servers
 from quorker.testing.faults.simulation import FaultSimulation
@@ -195,6 +196,8 @@ class Explorer:
         number = self._runs
         smallest = self._smallest(ran)
         again = self._run(smallest.plan)
+        if isinstance(again.error, TestingStopped):  # Only this run logs, and a handler may connect.
+            again = smallest
         error = again.error or ran.error
         error.add_note(report(again if again.error else smallest, number, is_steady=again.error is not None))
         raise error

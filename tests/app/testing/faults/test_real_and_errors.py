@@ -298,3 +298,18 @@ assert len(followed) >= 3 and all(followed), followed
 """
     (tmp_path / "threads.py").write_text(program)
     subprocess.run([sys.executable, tmp_path / "threads.py"], check=True, timeout=100)
+
+
+def test_log_handler_that_is_stopped_in_the_last_run_does_not_hide_the_failure(server, monkeypatch):
+    logger = logging.getLogger("mailing shop")
+    handler = SMTPHandler(server.getsockname(), "shop@example.test", "admin@example.test", "an error")
+    monkeypatch.setattr(logger, "handlers", [handler])
+
+    def act(_):
+        logger.error("charging")
+        raise AssertionError("charged twice")
+
+    with pytest.raises(AssertionError, match="charged twice"):
+        explore(act)
+    with pytest.raises(BlockingIOError):
+        server.accept()

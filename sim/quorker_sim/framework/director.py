@@ -159,6 +159,7 @@ class Director:
         """Run the final checks. Workloads come first, so that the oracles see their last calls."""
         self.cluster.timeout_ms = PATIENT_MS
         self.cluster.is_checking = True
+        self.cluster.calls_before_checks = len(self.cluster.history)
         self._expect_use()
         for name, oracle in sorted(self._oracles.items(), key=lambda item: not isinstance(item[1], Workload)):
             yield from _as_process(name, oracle.check, self.cluster.clients[0])

@@ -129,6 +129,7 @@ class SimulatedCluster(ABC):
         self.on_stuck: Callable[[], None] = lambda: None  # may add to the story why something hangs
         self.timeout_ms = PATIENT_MS
         self.is_checking = False  # whether the `check` methods have begun
+        self.calls_before_checks = 0
         self.faults_end_ns: int | None = None  # of the faults that have begun
         self.journal: Journal | None = None
         self.undecided = 0  # how many oracles have reached no verdict

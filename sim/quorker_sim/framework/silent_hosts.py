@@ -1,7 +1,8 @@
 """Confirms, after the user's checks, that the hosts of a protocol answer again.
 
-If the last request of a run has got no answer, the client repeats it, and the last requests that
-succeeded. These repetitions are not in the history, and their effects are not judged.
+If the last request of a run has got no answer, and no request of the checks has, the client repeats
+it, and the first and the last requests that succeeded. These repetitions are not in the history,
+and their effects are not judged.
 
 A single host may rightly be silent, as a backup is, and a single request may rightly wait, as for a
 lock. So each request goes to all hosts of the class that first got it, and any answer is enough.
@@ -22,7 +23,7 @@ from quorker_sim.world.violation import Violation
 ANSWERED: Final = "calls end after the faults"
 IF_INTENDED: Final = "if it waits on purpose, pass expected_errors=[TimeoutError]"
 PATIENCE_NS: Final = 120 * SECOND  # Many servers wait a minute for a silent client, or for a lease.
-REPEATED: Final = 10  # requests that have succeeded
+REPEATED: Final = 5  # of the first and of the last requests that have succeeded
 
 
 class SilentHosts:
@@ -37,13 +38,16 @@ class SilentHosts:
         self._cluster = cluster
         self._classes = classes
         self._ask = ask
-        self._working = [call for call in cluster.history if call.ok][-REPEATED:]
+        working = [call for call in cluster.history if call.ok]
+        self._working = [*dict.fromkeys(working[:REPEATED] + working[-REPEATED:])]
         self._answered = cluster.env.event()
         self.violation: Violation | None = None
 
     @property
     def is_suspect(self) -> bool:
-        return bool(self._working) and self._cluster.history[-1].unknown
+        history = self._cluster.history
+        has_answered = any(call.ok for call in history[self._cluster.calls_before_checks :])
+        return bool(self._working) and history[-1].unknown and not has_answered
 
     def confirm(self) -> ProcessGenerator:
         """Set `violation` unless a host answers."""

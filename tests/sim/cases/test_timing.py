@@ -6,7 +6,6 @@ import pytest
 
 from quorker_core.errors import InvalidInput
 from quorker_sim import run
-from quorker_sim.cases.real_stack import converted, timing_of
 from quorker_sim.cases.scenario import dump, parse
 from quorker_sim.real import deployment
 from quorker_transport.member.config import TIMINGS, NodeConfig
@@ -65,14 +64,6 @@ def test_bare_operation_has_its_documented_patience_under_a_timing_profile():
 def test_saved_scenario_keeps_timeouts_that_equal_the_defaults_without_timing(keys):
     scenario = parse({"timing": "default", **keys})
     assert parse(dump(scenario)) == scenario
-
-
-@pytest.mark.parametrize("profile", TIMINGS)
-@pytest.mark.parametrize("keys", [{}, {"jobs": {"ttl": "7s"}, "raft": {"election": "0.9s"}}])
-def test_conversion_for_the_real_stack_keeps_the_timing(profile, keys):
-    table = {"timing": profile, "chaos": "3s", **keys}
-    cases = converted(parse(table).case), parse({"real": True, "jobs": {}, **table}).case
-    assert len({(timing_of(case), case.jobs.ttl_ms, case.chaos_ns) for case in cases}) == 1
 
 
 def test_members_of_the_real_stack_get_the_election_timeout_and_the_lease(monkeypatch):

@@ -81,5 +81,27 @@ def test_silence_of_one_host_one_minute_or_one_request_passes(classes):
     assert run(*classes).violation is None
 
 
+class Queue(Server):
+    items = 0
+
+    def serves(self, request):
+        self.items = self.items + 1 if request == "put" else self.items - 1
+        return self.items >= 0
+
+
+class Draining(AroundCrash):
+    def setup(self, client):
+        for _ in range(20):
+            yield client.ask(1, "put")
+
+    def check(self, client):
+        while (yield client.ask(1, "take", timeout_ms=100)).ok:
+            pass
+
+
+def test_check_may_drain_a_blocking_queue():
+    assert run(Queue, workload=Draining).violation is None
+
+
 def test_repeated_request_may_break_an_assertion():
     assert run(Strict, workload=Twice).violation is None

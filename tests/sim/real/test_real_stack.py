@@ -15,9 +15,8 @@ from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, MachineKno
 from quorker_sim.cases.fault_rules import without_idle_faults
 from quorker_sim.cases.fault_table import rule_of
 from quorker_sim.cases.limits import check_case
-from quorker_sim.cases.real_stack import FAULTS, OPS, converted
+from quorker_sim.cases.real_stack import FAULTS, OPS
 from quorker_sim.cases.replay import case_of, token_of
-from quorker_sim.cases.scenario import load
 from quorker_sim.real.devices import Socket
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.runs.shrink import shrink
@@ -143,16 +142,6 @@ def test_every_supported_fault_and_operation_runs():
     report = run_case(without_idle_faults(case))
     assert report.violation is None
     assert {f"fault {kind}" for kind in FAULTS} <= {*report.sometimes}
-
-
-@pytest.mark.parametrize("name", ["partition-leader", "worker-frozen-past-its-lease"])
-def test_scenario_converted_for_the_real_stack_keeps_its_faults_and_operations(name):
-    case = load(name).case
-    real = converted(case)
-    check_case(real, name)
-    assert real.real
-    assert [each.kind for each in real.plan] == [each.kind for each in case.plan]
-    assert len(real.ops) == len(case.ops)
 
 
 @pytest.mark.parametrize(

@@ -22,7 +22,7 @@ from quorker_jepsen_like.waiting import wait_until
 from quorker_sim.stories.diagram import page_of
 from quorker_sim.timeline import recordings
 from quorker_sim.timeline.page import UPLOADS
-from tests.app.dashboard.pages.test_faults import small_story
+from tests.app.dashboard.pages.test_timeline import small_story
 from tests.support.calls import enqueue
 from tests.support.documented_limits import reaches
 from tests.support.local_cluster import local_cluster

@@ -9,6 +9,7 @@ from quorker_sim.world.violation import About
 
 SOURCE = Path(quorker_sim.__file__).parent
 OF_USERS_CODE = (
+    "commands/",
     "framework/",
     "cluster/oracles/machines.py",
     "runs/machine_cluster.py",

@@ -5,7 +5,8 @@ errors waiting can fix, so all errors are treated alike, and only times decide:
 
 * After `SLOT_SECONDS`, the worker takes another job. The finished job keeps its lease. Its result
   stays in memory, so only a limited number of jobs give up their slots.
-* After `PATIENCE_SECONDS`, the job fails with `ResultNotStored`.
+* After `PATIENCE_SECONDS`, the job fails with `ResultNotStored`. In `app.testing()` it does so at the
+  first of these times, because `drain` would take a longer wait for a job that sleeps forever.
 * The store ends a lease soon after the job's own timeout. Just before that, the job returns to its
   queue without a failure. The worker remembers since when it has tried, so that the job runs again
   less and less often, and still fails in the end.
@@ -20,7 +21,7 @@ from typing import Final
 
 import trio
 
-from quorker.client.large_values import store
+from quorker.client.large_values import in_virtual_time, store
 from quorker.client.operations import run_operation
 from quorker.context import timeout_seconds
 from quorker.errors import ResultNotStored
@@ -72,15 +73,16 @@ class LargeResults:
         now = self._clock.monotonic()
         first_try = self._first_tries.pop(job.grant.job_id, now)
         lease_end = job.arrived + (timeout_seconds(job.grant) or math.inf) + OVERTIME_SECONDS
+        end = first_try + (SLOT_SECONDS if in_virtual_time.get() else PATIENCE_SECONDS)
         writing = _Writing()
         with trio.move_on_after(max(0.0, lease_end - now)):
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._write, job, packed, first_try + PATIENCE_SECONDS, writing)
+                nursery.start_soon(self._write, job, packed, end, writing)
                 await self._wait(job, len(packed), writing, on_slot_freed)
                 nursery.cancel_scope.cancel()
         if writing.outcome is not None:
             return writing.outcome
-        if not job.stop_reason and self._clock.monotonic() >= first_try + PATIENCE_SECONDS:
+        if not job.stop_reason and self._clock.monotonic() >= end:
             return _failure(writing.problem)
         if len(self._first_tries) >= REMEMBERED_MAX:
             del self._first_tries[next(iter(self._first_tries))]

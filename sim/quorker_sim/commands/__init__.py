@@ -1,6 +1,6 @@
 """`quorker sim` is the command line of the simulator. The app finds it through an entry point.
 
-This module works without the `sim` extra; the others are only loaded for a command of this group.
+This module works without the `sim` extra; the others need it.
 """
 
 from __future__ import annotations
@@ -14,30 +14,34 @@ from cyclopts import Parameter
 from quorker_core.errors import ConfigurationError
 
 HELP = "Run, replay and search simulated clusters."
-MODULE = "quorker_sim.commands.program"
+NEEDS_EXTRA = 'the simulator needs an extra: pip install "quorker[sim]"'
 
 
 def is_installed() -> bool:
     return importlib.util.find_spec("simpy") is not None
 
 
-def register(program: Program) -> None:
-    """Add the `sim` commands, or a command that names the missing extra."""
+def load_program() -> Program:
+    """Return the `sim` commands, or a command that names the missing extra."""
     if not is_installed():
-        program.command(missing, name="sim")
-    else:
-        program.command(f"{MODULE}:sim_program", name="sim", help=HELP)
+        return Program(
+            name="sim",
+            help=HELP,
+            help_epilogue=NEEDS_EXTRA,
+            default_command=missing,
+            result_action="return_value",
+        )
+    from quorker_sim.commands.program import sim_program
+
+    return sim_program
 
 
 def take_process() -> None:
-    """Load the commands, and tell the simulator that this process was started for one of them."""
-    if is_installed():
-        from quorker_sim.runs.real_process import OWN_PROCESS
+    """Tell the simulator that this process was started for one of its commands."""
+    from quorker_sim.runs.real_process import OWN_PROCESS
 
-        importlib.import_module(MODULE)
-        OWN_PROCESS.set()
+    OWN_PROCESS.set()
 
 
 def missing(*_: Annotated[str, Parameter(allow_leading_hyphen=True)]) -> int:
-    """Run, replay and search simulated clusters. Needs `pip install "quorker[sim]"`."""
-    raise ConfigurationError('the simulator needs an extra: pip install "quorker[sim]"')
+    raise ConfigurationError(NEEDS_EXTRA)

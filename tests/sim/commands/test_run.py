@@ -354,7 +354,7 @@ def test_sim_without_its_extra_says_what_to_install(capsys: Capture, monkeypatch
 
     monkeypatch.setattr(importlib.util, "find_spec", find_all_but_simpy)
     program = Program(name="quorker", result_action="return_value")
-    sim.register(program)
+    program.command(sim.load_program())
     code = exit_code_of(lambda: program(["sim", "run", "x", "--seed", "3"], exit_on_error=False))
     assert code == EXIT_USAGE
     assert capsys.readouterr().err == 'quorker: the simulator needs an extra: pip install "quorker[sim]"\n'

@@ -189,7 +189,8 @@ async def test_enqueue_asks_only_for_its_task_and_its_keys(shop, open_embedded, 
         asked.append(getattr(each, "name", None))
         return await request(gateway, each)
 
-    async with open_embedded() as (browser, _):
+    async with open_embedded(workers=1) as (browser, _):
+        await (await shop.tasks["welcome"].aenqueue(0)).aresult(60)
         monkeypatch.setattr(sources._DashboardGateway, "request", noting)
         jobs = [{"task": "welcome", "args": [number], "delay": "1h"} for number in range(count)]
         sent = await browser.post("/api/v1/jobs/bulk", json={"jobs": jobs}, headers={"Idempotency-Key": "k"})
@@ -197,6 +198,7 @@ async def test_enqueue_asks_only_for_its_task_and_its_keys(shop, open_embedded, 
     assert [*filter(None, asked)] == ["hash_value", "has_task", *["unique_key_holders"] * (count > 1)]
 
 
+@pytest.mark.trio
 async def test_bulk_enqueue_stores_all_jobs_once_or_stores_none(shop, open_embedded):
     jobs = [{"task": "welcome", "args": [number], "headers": {"tenant": "eu"}} for number in range(3)]
     async with open_embedded() as (browser, _):

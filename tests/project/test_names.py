@@ -20,6 +20,7 @@ from quorker.body_scope import DurableCalls
 from quorker.cli import celery_words
 from quorker.cli.program import program
 from quorker.testing import AppUnderTest, survives
+from quorker_sim.campaigns.__main__ import program as campaigns
 from tests.support import manual
 
 pytestmark = pytest.mark.slow
@@ -147,7 +148,11 @@ def known_options():
     parser = Mock()
     pytest_quorker_sim.pytest_addoption(parser)
     of_pytest = {call.args[0] for call in parser.getgroup().addoption.call_args_list}
-    return set().union(*commands().values(), of_pytest, OF_OTHERS)
+    verbs = [campaigns[name] for name in campaigns if not name.startswith("-")]
+    of_campaigns = {
+        name for verb in verbs for each in verb.assemble_argument_collection() for name in each.names
+    }
+    return set().union(*commands().values(), of_pytest, of_campaigns, OF_OTHERS)
 
 
 def unknown_options(text):

@@ -5,8 +5,7 @@ errors waiting can fix, so all errors are treated alike, and only times decide:
 
 * After `SLOT_SECONDS`, the worker takes another job. The finished job keeps its lease. Its result
   stays in memory, so only a limited number of jobs give up their slots.
-* After `PATIENCE_SECONDS`, the job fails with `ResultNotStored`. In `app.testing()` it does so at the
-  first of these times, because `drain` would take a longer wait for a job that sleeps forever.
+* After `PATIENCE_SECONDS`, the job fails with `ResultNotStored`.
 * The store ends a lease soon after the job's own timeout. Just before that, the job returns to its
   queue without a failure. The worker remembers since when it has tried, so that the job runs again
   less and less often, and still fails in the end.
@@ -21,7 +20,7 @@ from typing import Final
 
 import trio
 
-from quorker.client.large_values import in_virtual_time, store
+from quorker.client.large_values import store
 from quorker.client.operations import run_operation
 from quorker.context import timeout_seconds
 from quorker.errors import ResultNotStored
@@ -62,7 +61,6 @@ class LargeResults:
     def __init__(self, gateway: WorkerGateway, url: str) -> None:
         self._gateway = gateway
         self._url = url
-        self._clock = this_machine().job_clock
         self._waiting: list[int] = []  # the sizes of the results whose jobs have given up their slots
         self._first_tries: dict[str, float] = {}  # of the jobs that were given back, by their ids
 
@@ -70,19 +68,18 @@ class LargeResults:
         self, job: GrantedJob, packed: bytes, on_slot_freed: Callable[[], None]
     ) -> Succeed | Fail | GiveBack:
         """Write a result, and return the outcome to report."""
-        now = self._clock.monotonic()
+        now = trio.current_time()
         first_try = self._first_tries.pop(job.grant.job_id, now)
         lease_end = job.arrived + (timeout_seconds(job.grant) or math.inf) + OVERTIME_SECONDS
-        end = first_try + (SLOT_SECONDS if in_virtual_time.get() else PATIENCE_SECONDS)
         writing = _Writing()
-        with trio.move_on_after(max(0.0, lease_end - now)):
+        with trio.move_on_after(max(0.0, lease_end - this_machine().job_clock.monotonic())):
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._write, job, packed, end, writing)
+                nursery.start_soon(self._write, job, packed, first_try + PATIENCE_SECONDS, writing)
                 await self._wait(job, len(packed), writing, on_slot_freed)
                 nursery.cancel_scope.cancel()
         if writing.outcome is not None:
             return writing.outcome
-        if not job.stop_reason and self._clock.monotonic() >= end:
+        if not job.stop_reason and trio.current_time() >= first_try + PATIENCE_SECONDS:
             return _failure(writing.problem)
         if len(self._first_tries) >= REMEMBERED_MAX:
             del self._first_tries[next(iter(self._first_tries))]
@@ -102,7 +99,7 @@ class LargeResults:
                 writing.problem = str(error)
                 if job.stop_reason:
                     break
-                if self._clock.monotonic() >= end:
+                if trio.current_time() >= end:
                     writing.outcome = _failure(writing.problem)
                 else:
                     await _sleep_unless_stopped(job, pause)

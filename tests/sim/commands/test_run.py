@@ -312,7 +312,7 @@ def test_help_lists_every_subcommand(capsys: Capture) -> None:
     for verb in VERBS:
         assert f" {verb.__name__.replace('_', '-')} " in told
     places = [
-        told.index(each) for each in ("Test your own code", " test ", "Run scenarios", " fuzz ", " score ")
+        told.index(each) for each in ("Test your own code", " test ", "Run scenarios", " fuzz ", " mutants ")
     ]
     assert places == sorted(places)
 

@@ -1,6 +1,7 @@
 """A run of quorker's own code always ends with a report, and only a real hang is called one."""
 
 import asyncio
+import gc
 import signal
 import sys
 import threading
@@ -32,9 +33,12 @@ on_both_engines = pytest.mark.parametrize("case", [Case(), REAL], ids=["twins", 
 
 @pytest.fixture
 def impatient(monkeypatch):
-    """The bugs lower the limit when they begin, so that no pause of the collector counts."""
+    """The bugs lower the limit when they begin, and a pause of the collector must not count as a hang."""
     for name, seconds in (("HANG", watchdog.HANG_SECONDS), ("UNWIND", 0.2), ("LOOK", 0.01)):
         monkeypatch.setattr(watchdog, f"{name}_SECONDS", seconds)
+    gc.disable()
+    yield
+    gc.enable()
 
 
 def spin(*_):

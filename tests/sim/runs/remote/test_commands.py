@@ -7,8 +7,10 @@ import signal
 import socket
 import subprocess
 import sys
+from contextlib import suppress
 from pathlib import Path
 
+import psutil
 import pytest
 import trustme
 
@@ -189,22 +191,26 @@ def test_time_limit_of_a_campaign_counts_the_runs_of_unfinished_slices(cluster):
     """The time is over when the file `stop` exists."""
     stop = f"{ENDLESS_CHUNKS}; import os; f._has_passed = lambda _: os.path.exists('stop')"
     search = start("fuzz --profile short --time 1h -o json", cluster, setup=stop)
-    wait_for(lambda: any(each.cpu_times().user > 1 for each in forks_of_slices(cluster)))
+    wait_for(lambda: busy_forks_of_slices(cluster))
     Path("stop").touch()
     done = finish(search)
     assert (done.returncode, json.loads(done.stdout)["runs"] > 0) == (0, True)
     wait_for(lambda: not cluster.descendants())
 
 
-def forks_of_slices(cluster):
-    started = cluster.descendants()
-    return [each for each in started if each.ppid() in [parent.pid for parent in started]]
+def busy_forks_of_slices(cluster):
+    started, busy = cluster.descendants(), []
+    for each in started:
+        with suppress(psutil.NoSuchProcess):  # A short process may have ended since it was listed.
+            if each.ppid() in [parent.pid for parent in started] and each.cpu_times().user > 1:
+                busy.append(each)
+    return busy
 
 
 def test_killed_process_of_a_campaign_is_named_with_its_seed(cluster):
     search = start("fuzz --profile short --time 1h -o json", cluster, setup=ENDLESS_CHUNKS)
-    wait_for(lambda: sum(each.cpu_times().user > 1 for each in forks_of_slices(cluster)) == 2)
-    for each in forks_of_slices(cluster):
+    wait_for(lambda: len(busy_forks_of_slices(cluster)) == 2)
+    for each in busy_forks_of_slices(cluster):
         each.kill()
     done = finish(search)
     (failure,) = json.loads(done.stdout)["failures"]

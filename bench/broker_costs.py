@@ -18,7 +18,7 @@ from typing import Final
 
 from deployments import cpu_seconds
 from member_protocol import Member
-from rounds import in_turns, parser_of, spread
+from rounds import in_turns, parser_of, print_ratio
 from servers import Server, members, redis
 
 RATIO_MAX: Final = 1.5
@@ -49,11 +49,7 @@ def compare(library: str, folder: Path, rounds: int) -> bool:
         for what, load in LOADS.items():
             turns = [partial(milliseconds, *each, *load) for each in zip(projects, servers, strict=True)]
             theirs, ours = zip(*in_turns(turns, rounds), strict=True)
-            ratios = [own / other for own, other in zip(ours, theirs, strict=True)]
-            print(
-                f"{library}, {what}\n  Redis{spread([*theirs])}\n  member{spread([*ours])}\n  ratio{spread(ratios)}"
-            )
-            is_met &= sorted(ratios)[len(ratios) // 2] <= RATIO_MAX
+            is_met &= print_ratio(f"{library}, {what}", {"member": ours, "Redis": theirs}) <= RATIO_MAX
     return is_met
 
 

@@ -23,7 +23,7 @@ from uuid import uuid4
 
 from deployments import cpu_seconds
 from member_protocol import DASHBOARD_TOKEN
-from rounds import in_turns, parser_of, spread
+from rounds import in_turns, parser_of, print_ratio
 from servers import members, started
 
 from quorker import App
@@ -119,11 +119,9 @@ def compare(folder: Path, workers: int, rounds: int) -> bool:
                 ),
             ]
             http, python = zip(*in_turns(turns, rounds), strict=True)
-            ratios = [own / other for own, other in zip(http, python, strict=True)]
-            print(
-                f"{workers} workers, {size} jobs\n  HTTP{spread([*http])}\n  Python{spread([*python])}\n  ratio{spread(ratios)}"
+            is_met &= (
+                print_ratio(f"{workers} workers, {size} jobs", {"HTTP": http, "Python": python}) <= RATIO_MAX
             )
-            is_met &= sorted(ratios)[len(ratios) // 2] <= RATIO_MAX
     return is_met
 
 

@@ -51,6 +51,17 @@ def spread(values: list[float]) -> str:
     return f"{statistics.median(values):12,.3f}  ({min(values):,.3f} .. {max(values):,.3f})"
 
 
+def print_ratio(title: str, figures: dict[str, Sequence[float]]) -> float:
+    """Print two series of rounds, and the ratio of the first to the second. Return its median."""
+    ratios = [own / other for own, other in zip(*figures.values(), strict=True)]
+    print(
+        title,
+        *(f"  {name:8}{spread([*each])}" for name, each in {**figures, "ratio": ratios}.items()),
+        sep="\n",
+    )
+    return statistics.median(ratios)
+
+
 def table(rounds: list[Round]) -> list[str]:
     """Return a table row for each measurement."""
     columns = zip(*map(_figures, rounds), strict=True)

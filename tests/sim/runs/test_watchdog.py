@@ -33,7 +33,7 @@ on_both_engines = pytest.mark.parametrize("case", [Case(), REAL], ids=["twins", 
 
 @pytest.fixture
 def impatient(monkeypatch):
-    """The bugs lower the limit when they begin, and a pause of the collector must not count as a hang."""
+    """The bugs lower the limit when they begin, and no pause of the collector may count."""
     for name, seconds in (("HANG", watchdog.HANG_SECONDS), ("UNWIND", 0.2), ("LOOK", 0.01)):
         monkeypatch.setattr(watchdog, f"{name}_SECONDS", seconds)
     gc.disable()

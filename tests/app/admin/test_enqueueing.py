@@ -31,7 +31,7 @@ SEND, BOTH, SILENT = ("send",), ("report", "send"), ()
     ],
 )
 def test_task_is_known_when_one_worker_has_it(announced: tuple[tuple[str, ...], ...], known: bool) -> None:
-    assert is_among("send", announced) is known
+    assert is_among("send", announced, "Use --unchecked") is known
 
 
 @pytest.mark.parametrize(
@@ -40,12 +40,12 @@ def test_task_is_known_when_one_worker_has_it(announced: tuple[tuple[str, ...], 
 )
 def test_unknown_task_is_refused_with_a_suggestion(task: str, hint: str) -> None:
     with pytest.raises(InvalidInput, match=rf"no worker has task '{task}'\. {hint} Use --unchecked"):
-        is_among(task, [SEND, BOTH])
+        is_among(task, [SEND, BOTH], "Use --unchecked")
 
 
 def test_error_for_an_unknown_task_lists_only_the_first_known_tasks() -> None:
     with pytest.raises(InvalidInput, match=r"Known: t0, t1, t10, .* and 20 more"):
-        is_among("nope", [[f"t{number}" for number in range(30)]])
+        is_among("nope", [[f"t{number}" for number in range(30)]], "Use --unchecked")
 
 
 async def nothing() -> None:

@@ -109,8 +109,21 @@ class _Trial:
         self._set(audit=not draw.below(AUDIT_EVERY))
 
     def planned(self) -> Case:
-        getattr(self, f"_{self._trouble.name.lower()}")()
-        getattr(self, f"_{self._held.name.lower()}")()
+        troubles = {
+            Trouble.CUT_OFF: self._cut_off, Trouble.CANCELLED: self._cancelled,
+            Trouble.NEW_LEADER: self._new_leader, Trouble.FROZEN: self._frozen,
+            Trouble.RECONNECTED: self._reconnected, Trouble.SHUT_DOWN: self._shut_down,
+            Trouble.SNAPSHOT: self._snapshot, Trouble.KILLED: self._killed,
+            Trouble.NO_LEADER: self._no_leader, Trouble.NO_WORKER: self._no_worker,
+            Trouble.LONG_OUTAGE: self._long_outage,
+        }  # fmt: skip
+        holds = {
+            Held.LOCK: self._lock, Held.RUNNING: self._running, Held.PREFETCHED: self._prefetched,
+            Held.FETCH: self._fetch, Held.LENDING: self._lending, Held.ARRIVING: self._arriving,
+            Held.RENEWED: self._renewed,
+        }  # fmt: skip
+        troubles[self._trouble]()
+        holds[self._held]()
         if self._jobs.clients == CROWD:
             self._keep_all_busy()
         elif self._case.application and self._trouble is not Trouble.NO_WORKER:

@@ -1,7 +1,7 @@
 """Lists the names of all oracles, with what each promises, and what its violation would cost.
 
-Programs and saved scenario files know some oracles by a name with a code in brackets. People
-read the name without the code, and only as a label. Sentences use the promise, or `blame.py`.
+Programs and saved scenario files know some oracles by a name with the code of a guarantee in
+brackets. People read the name without the code, and only as a label. Sentences use the promise, or `blame.py`.
 
 `tests/oracles.toml` names the test that makes each oracle report a violation.
 """
@@ -18,8 +18,8 @@ OF_RAFT: Final = {
     "one vote": "a member votes for one candidate in a term, across restarts",
     "no say": "a member that may have lost data neither votes nor acknowledges entries",
     "leader is a voter": "a leader is a voter of its own configuration",
-    "elected by majorities [R10]": "a leader has the votes of a majority of each voter set of its configuration",
-    "one change at a time [R10]": "a configuration change is proposed only when the one before it is committed",
+    "elected by majorities": "a leader has the votes of a majority of each voter set of its configuration",
+    "one change at a time": "a configuration change is proposed only when the one before it is committed",
     "leader completeness": "a new leader has every committed entry",
     "log matching": "logs that have the same term at an index are equal up to that index",
     "state-machine safety": "no two members commit or apply different entries at one index",
@@ -60,12 +60,12 @@ OF_RAFT: Final = {
 }
 OF_JOBS: Final = {
     # jobs, leases, locks, time
-    "acknowledged is not lost [J1]": "every acknowledged job is in the store",
+    "acknowledged is not lost": "every acknowledged job is in the store",
     "acknowledged is not lost [D1]": "the disks of a majority return everything committed",
-    "no job from nowhere [J2]": "the store has only jobs that a client has requested",
-    "one holder [J3]": "only one worker holds the lease of a job",
-    "one holder [J10]": "a lock has one holder",
-    "completed once [J7]": "the store accepts only one completion of a job",
+    "no job from nowhere": "the store has only jobs that a client has requested",
+    "one holder": "only one worker holds the lease of a job",
+    "one holder [T2]": "a lock has one holder",
+    "completed once": "the store accepts only one completion of a job",
     "fenced [T4]": "the store refuses the report of a worker whose lease has ended",
     "no job for who is gone [T5]": "a leader that knows that a member is gone grants it no job",
     "no overlap [T3]": "the holder of a job or lock stops at its local deadline, before the next holder starts",
@@ -94,23 +94,23 @@ OF_JOBS: Final = {
     "leases end in time [T5]": "a leader ends expired sessions, locks and fetches soon",
     "not before it is due [T6]": "nothing scheduled runs early",
     "due jobs do not wait [T6]": "once all clocks are right, no due job waits longer than its lag allows",
-    "a slot fires once [J13]": "slots of a recurring job fire at most once, in order",
-    "only slots of its schedule [J13]": "a recurring job fires only slots of its latest schedule",
-    "no slot before it is due [J13]": "a slot fires when the leader's wall clock has reached it",
-    "missed slots as declared [J13]": "missed slots become one job, one each, or none, as declared",
+    "a slot fires once": "slots of a recurring job fire at most once, in order",
+    "only slots of its schedule": "a recurring job fires only slots of its latest schedule",
+    "no slot before it is due": "a slot fires when the leader's wall clock has reached it",
+    "missed slots as declared": "missed slots become one job, one each, or none, as declared",
     "not before its time [T2]": "a session expires only after it was silent for its time to live",
     "leases last [T2]": "a lease never ends before its time to live has passed since its last renewal",
     "a member and its address are one": "the address table contains exactly the members",
     "told ends are true": "no member or client calls a session ended before the log ended it",
     "one job per key": "a unique key stands for one job until it ends, or starts if requested",
     "started once": "a client starts a job at most once for each time that it gets the job",
-    "batches are whole [J19]": "a batch of jobs is made with all its members and callbacks, or not at all",
-    "callbacks come last [J20]": "a callback runs once, after the members ended as required",
-    "callbacks come [J20]": "no callback waits after its members ended as required",
-    "only ended jobs make room [J24]": "a full store evicts only ended jobs that nothing needs, before it refuses",
-    "within its limit [J21]": "no more jobs of a key run at once than its concurrency limit allows",
-    "within its rate [J22]": "no more jobs of a key start in any period than its rate and burst allow",
-    "not too late [J23]": "no job starts for the first time after its latest start",
+    "batches are whole": "a batch of jobs is made with all its members and callbacks, or not at all",
+    "callbacks come last": "a callback runs once, after the members ended as required",
+    "callbacks come": "no callback waits after its members ended as required",
+    "only ended jobs make room": "a full store evicts only ended jobs that nothing needs, before it refuses",
+    "within its limit": "no more jobs of a key run at once than its concurrency limit allows",
+    "within its rate": "no more jobs of a key start in any period than its rate and burst allow",
+    "not too late": "no job starts for the first time after its latest start",
     "tenants take turns [F1]": "other tenants overtake a waiting tenant that runs nothing no more often than the weights allow",
     "no slot idles for fairness [F2]": "no slot is free while a tenant has a job that may start",
     "in the order of its key [F3]": "no ordered job starts while an earlier job with its key is ahead of it",
@@ -135,7 +135,7 @@ OF_JOBS: Final = {
     "builds apply what they get": "no member gets a log, an entry or a snapshot of a level that it does not support",
     "queries match the records": "each query answers what a scan of the store's records finds",
     "store invariant": "the store's derived data matches its records",
-    "bounded memory [L6]": "queues and logs stay within their limits, and nothing waits in a healthy cluster",
+    "bounded memory": "queues and logs stay within their limits, and nothing waits in a healthy cluster",
     "bounded work per entry": "dispatch and maintenance make a bounded number of operations in one entry",
     "bounded work between snapshots": "a snapshot begins when the log has grown enough, and not earlier without need",
     "every time to live ends": "without clients, every record with a time to live is deleted, and then maintenance stops",

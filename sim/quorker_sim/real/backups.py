@@ -36,7 +36,7 @@ from quorker_transport.history.sqlite import FILE
 from quorker_transport.machine import running_on
 from quorker_transport.member.backup import write_first_state
 
-LOST: Final = "acknowledged is not lost [J1]"
+LOST: Final = "acknowledged is not lost"
 WRITE_SECONDS: Final = 0.03  # for each part of a backup, so that the cluster changes meanwhile
 
 

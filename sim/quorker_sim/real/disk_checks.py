@@ -229,7 +229,7 @@ class MemberWatch:
                 confirmed[self.node.node_id, record.transfer] = 0
             case SnapshotChunk() if record.offset > confirmed[self.node.node_id, record.transfer] + window:
                 problem = f"{self._name} sends over {window} bytes of a snapshot that n{to} has not confirmed"
-                raise Violation("bounded memory [L6]", problem, who=(self._name, f"n{to}"))
+                raise Violation("bounded memory", problem, who=(self._name, f"n{to}"))
             case SnapshotResult(ok=False):
                 self._site.note("snapshot refused")
             case SnapshotResult():

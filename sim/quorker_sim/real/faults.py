@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import errno
-from collections.abc import Generator, Sequence
+from collections.abc import Awaitable, Callable, Generator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from functools import partial
@@ -41,9 +41,8 @@ OF_PROCESSES: Final = (
 
 
 class Strike:
-    """Performs one fault. The method named after the fault's kind starts the fault, and adds
-    callbacks that end it to `_undo`. If that method still runs when the fault ends, it is
-    cancelled."""
+    """Performs one fault. Its method in `_ways` starts the fault, and adds callbacks that end it
+    to `_undo`. If that method still runs when the fault ends, it is cancelled."""
 
     _process: Process  # the process that the fault strikes
     _length_ns: int
@@ -91,8 +90,32 @@ class Strike:
         with ExitStack() as ending, trio.move_on_after(fault.for_ns / SECOND):
             ending.callback(site.overlaps.begin(fault.kind, target, self._undo.close))
             self._undo.callback(site.tell, NEMESIS, EventKind.FAULT_END, start.end_text, began, began=began)
-            await getattr(self, fault.kind.name.lower())()
+            await self._ways()[fault.kind]()
             await trio.sleep_forever()
+
+    def _ways(self) -> dict[FaultKind, Callable[[], Awaitable[None]]]:
+        """Return the method that starts each kind of fault."""
+        return {
+            K.CRASH: self.crash, K.CLIENT_CRASH: self.crash, K.SILENT_CRASH: self.silent_crash,
+            K.POWER_CUT: self.power_cut, K.WIPE: self.wipe, K.ROLL_BACK: self.roll_back,
+            K.FILE_ROT: self.file_rot, K.FILE_STALE: self.file_rot, K.FILE_MISDIRECTED: self.file_rot,
+            K.LOSE_SUFFIX: self.file_rot, K.SPOIL_SNAPSHOT: self.file_rot, K.DIVERGE: self.diverge,
+            K.STOP: self.stop, K.UPGRADE: self.upgrade, K.DOWNGRADE: self.upgrade, K.PAUSE: self.pause,
+            K.CLIENT_PAUSE: self.pause, K.TRANSFER: self.transfer, K.CAMPAIGN: self.campaign,
+            K.SNAPSHOT: self.snapshot, K.CLIENT_CANCEL: self.client_cancel, K.DISK_SLOW: self.disk_slow,
+            K.DISK_STALL: self.disk_stall, K.FILE_FULL: self.file_full, K.FSYNC_ERROR: self.fsync_error,
+            K.FILE_ERROR: self.file_error, K.CLOCK_RATE: self.clock_rate,
+            K.CLIENT_CLOCK_RATE: self.clock_rate, K.WALL_JUMP: self.wall_jump,
+            K.CLIENT_WALL_JUMP: self.wall_jump, K.WALL_STEP: self.wall_jump,
+            K.CLOCK_WRONG_FOR_GOOD: self.clock_wrong_for_good, K.WALL_STROBE: self.wall_strobe,
+            K.WALL_SLEW: self.wall_slew, K.WALL_FREEZE: self.wall_slew, K.ISOLATE: self.isolate,
+            K.CLOG: self.isolate, K.CLIENT_ISOLATE: self.client_isolate, K.DEAF: self.deaf, K.MUTE: self.mute,
+            K.LINK: self.link, K.SPLIT: self.split, K.BRIDGE: self.bridge, K.RING: self.ring,
+            K.LINE_STALL: self.line_stall, K.LINE_DROP: self.line_drop,
+            K.CONNECTION_DROP: self.connection_drop, K.FLAPPING: self.flapping, K.SWIZZLE: self.swizzle,
+            K.THROTTLE: self.throttle, K.CLIENT_THROTTLE: self.client_throttle, K.SLOW_PAIR: self.slow_pair,
+            K.CONNECTION_RESET: self.connection_reset, K.LINE_RESET: self.connection_reset,
+        }  # fmt: skip
 
     def _count(self, name: str, position: int | None) -> None:
         self._site.begun.add(position)
@@ -233,8 +256,6 @@ class Strike:
             self._undo.callback(self._deployment.start, process.name)
         damage_files(process, lambda files: DAMAGE[fault.kind](files, mix(fault.amount)))
 
-    file_stale = file_misdirected = lose_suffix = spoil_snapshot = file_rot
-
     async def diverge(self) -> None:
         """Change a counter in the target's store, as faulty memory would."""
         replica = self._deployment.nodes[self._process.name].replica
@@ -250,8 +271,6 @@ class Strike:
         level = deployment.knobs.upgrades_to if self._fault.kind is K.UPGRADE else deployment.knobs.supports
         if level >= deployment.level_in_logs():
             deployment.install(self._process.name, level, crashes=self._fault.amount == 1)
-
-    downgrade = upgrade
 
     async def pause(self) -> None:
         def end() -> None:
@@ -283,9 +302,6 @@ class Strike:
         moments = self._process.computer.cancels_at
         moments.append(self._fault.amount)
         self._undo.callback(moments.remove, self._fault.amount)
-
-    client_crash = crash
-    client_pause = pause
 
     # ------------------------------------------------------------------ disks
 
@@ -360,10 +376,6 @@ class Strike:
             now_ns(), STOPPED_PPM if self._fault.kind is K.WALL_FREEZE else self._fault.amount
         )
         self._undo.callback(lambda: clock.set_wall_rate(now_ns(), 0))
-
-    client_clock_rate = clock_rate
-    wall_freeze = wall_slew
-    client_wall_jump = wall_step = wall_jump
 
     # ------------------------------------------------------------------ the network
 
@@ -448,9 +460,6 @@ class Strike:
             if (socket.other.process.name in self._members) == of_members:
                 socket.close()
                 socket.other.close()
-
-    clog = isolate
-    line_reset = connection_reset
 
     async def _cut(self, links: list[Link]) -> None:
         """Hold back all bytes on these links until cancelled."""

@@ -56,7 +56,7 @@ def test_leader_with_a_failed_disk_transfers_leadership() -> None:
 
 
 def test_messages_that_wait_for_a_failed_write_are_never_sent() -> None:
-    """Known bug S1, S3: acknowledge only what the disk has confirmed, and never repeat a failed
+    """A known bug: acknowledge only what the disk has confirmed, and never repeat a failed
     write."""
     raft = member(term=2)
     raft.step(AppendEntries(2, 1, 2, 1, 1, entries_of(2, 2, 1), 1))
@@ -120,7 +120,7 @@ def test_other_members_continue_without_the_failed_one() -> None:
 
 
 def test_leader_with_a_stalled_disk_transfers_leadership() -> None:
-    """Known bug S9: a leader whose disk hangs must not block the cluster."""
+    """A known bug: a leader whose disk hangs must not block the cluster."""
     raft = settled_leader()
     raft.disk_latency(TIMEOUT)
     assert raft.role is Role.LEADER

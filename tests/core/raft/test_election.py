@@ -69,7 +69,7 @@ def test_pre_vote_does_not_reset_the_election_timer() -> None:
 
 
 def test_pre_vote_of_an_old_term_is_refused_with_the_current_one() -> None:
-    """Known bug E5: if it were ignored, a member that once had a higher term could wait for
+    """A known bug: if it were ignored, a member that once had a higher term could wait for
     ever."""
     raft = member(term=4)
     raft.step(RequestVote(2, 1, 3, 9, 9, pre_vote=True))
@@ -86,7 +86,7 @@ def test_refused_pre_vote_raises_the_term_of_the_candidate() -> None:
 
 
 def test_answers_to_the_pre_vote_do_not_count_in_the_election() -> None:
-    """Known bug E4: an answer to a pre-vote says nothing about the real vote."""
+    """A known bug: an answer to a pre-vote says nothing about the real vote."""
     raft = candidate()
     raft.step(VoteResponse(2, 1, raft.term, granted=True, pre_vote=True))
     assert raft.role is Role.CANDIDATE
@@ -124,7 +124,7 @@ def test_returning_member_does_not_unseat_the_leader() -> None:
 
 
 def test_repeated_vote_counts_once() -> None:
-    """Known bug E3: votes are counted by voter."""
+    """A known bug: votes are counted by voter."""
     raft = candidate(conf_state=ConfState((1, 2, 3, 4, 5)))
     for _ in range(3):
         raft.step(VoteResponse(2, 1, raft.term, granted=True))
@@ -146,7 +146,7 @@ def test_votes_of_non_members_and_learners_do_not_count() -> None:
 
 
 def test_learner_answers_vote_requests() -> None:
-    """Known bug E10: it may have been promoted without knowing it yet."""
+    """A known bug: it may have been promoted without knowing it yet."""
     raft = member(conf_state=ConfState((2, 3), learners=(1,)))
     raft.step(RequestVote(2, 1, 5, 9, 9))
     assert [answer.granted for answer in heard(raft, VoteResponse)] == [True]
@@ -208,7 +208,7 @@ def test_vote_request_of_a_leadership_transfer_is_granted_despite_an_active_lead
 
 
 def test_leader_of_an_old_term_is_answered_with_the_current_term() -> None:
-    """Known bug E6: without an answer at our term, the old leader would send forever and we would
+    """A known bug: without an answer at our term, the old leader would send forever and we would
     never follow anyone."""
     raft = member(term=5)
     raft.step(Heartbeat(2, 1, 3, 1))
@@ -233,7 +233,7 @@ def test_non_voter_always_answers_a_leader_of_an_old_term(conf_state: ConfState)
 
 
 def test_restarted_member_waits_for_old_leader_leases_to_expire_before_it_votes() -> None:
-    """Known bug E14: under lease reads it may have promised a leader not to vote for another."""
+    """A known bug: under lease reads it may have promised a leader not to vote for another."""
     raft = member(term=4, lease_reads=True)
     raft.step(RequestVote(2, 1, 5, 9, 9))
     assert said(raft) == []
@@ -316,7 +316,7 @@ def test_long_clock_jump_starts_one_election() -> None:
 
 
 def test_timeout_is_drawn_anew_at_every_change_of_role() -> None:
-    """Known bug E12: with a fixed draw two members could split the vote for ever."""
+    """A known bug: with a fixed draw two members could split the vote for ever."""
     raft = member(seed=2)
     draws: list[int] = []
     for _ in range(20):
@@ -374,7 +374,7 @@ def test_only_a_follower_obeys_a_timeout_now_message() -> None:
 
 
 def test_candidate_learns_the_commit_index_from_a_refused_vote() -> None:
-    """Known bug M3: with an even number of voters, a demoted voter rejected a candidate that had
+    """A known bug: with an even number of voters, a demoted voter rejected a candidate that had
     not seen the demotion committed, and the cluster stayed without a leader. A rejection carries
     the commit index."""
     raft = candidate([2, 2], term=2)

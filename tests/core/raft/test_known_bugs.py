@@ -1,8 +1,7 @@
 """Bugs that other implementations shipped, as scenarios of several members.
 
-The letters are those of the catalogue (elections, log, storage, snapshots, membership, reads). Bugs
-that show in a single answer are tested beside that answer, under the same letter. `ELSEWHERE` names
-the tests of those that belong to a disk, a store or a cluster.
+Bugs that show in a single answer are tested beside that answer. `ELSEWHERE` names the tests of those
+that belong to a disk, a store or a cluster.
 """
 
 from __future__ import annotations
@@ -34,23 +33,23 @@ from tests.support.raft_members import TIMEOUT, VOTERS, Cluster, accept, flush, 
 
 TESTS: Final = Path(__file__).resolve().parents[2]
 ELSEWHERE: Final = {
-    "E2 a second thread raises the term": "project/test_tidy.py::test_core_does_no_io",
-    "E8 a removed member disrupts": "core/raft/test_paper_cluster.py::test_6_a_removed_server_does_not_disrupt_the_cluster",
-    "S4 a rename that is not synced": "core/disk/test_crash_states.py::test_crash_check_fails_if_the_storage_leaves_out_a_sync",
-    "S5 damage is taken for a torn end": (
+    "a second thread raises the term": "project/test_tidy.py::test_core_does_no_io",
+    "a removed member disrupts": "core/raft/test_paper_cluster.py::test_6_a_removed_server_does_not_disrupt_the_cluster",
+    "a rename that is not synced": "core/disk/test_crash_states.py::test_crash_check_fails_if_the_storage_leaves_out_a_sync",
+    "damage is taken for a torn end": (
         "core/disk/test_damage.py::test_flipped_bit_loses_at_most_the_last_written_batch"
     ),
-    "S7 one damaged member takes everybody's data": "core/disk/test_set_aside.py::test_no_kind_of_damage_allows_a_second_vote_in_one_term",
-    "S10 what was applied and its index differ": (
+    "one damaged member takes everybody's data": "core/disk/test_set_aside.py::test_no_kind_of_damage_allows_a_second_vote_in_one_term",
+    "what was applied and its index differ": (
         "core/jobs/test_replicas.py::test_replica_restored_from_a_snapshot_at_any_point_stays_equal"
     ),
-    "S11 term and vote are two writes": "core/disk/test_crash_states.py::test_storage_recovers_from_every_state_that_a_crash_can_leave",
-    "S12 a full disk leaves half a record": "core/disk/test_storage_errors.py::test_full_disk_refuses_a_batch_until_there_is_space",
-    "N5 a snapshot without the sessions": "core/jobs/kernel/test_sessions.py::test_replies_survive_a_restore",
-    "M4 an id is used again": (
+    "term and vote are two writes": "core/disk/test_crash_states.py::test_storage_recovers_from_every_state_that_a_crash_can_leave",
+    "a full disk leaves half a record": "core/disk/test_storage_errors.py::test_full_disk_refuses_a_batch_until_there_is_space",
+    "a snapshot without the sessions": "core/jobs/kernel/test_sessions.py::test_replies_survive_a_restore",
+    "an id is used again": (
         "core/wire/test_roster.py::test_members_with_a_wrong_identity_are_refused_with_an_alarm"
     ),
-    "R4 leases by the wall clock": (
+    "leases by the wall clock": (
         "core/jobs/test_time.py::test_wall_clock_an_hour_ahead_expires_no_lease_lock_or_session"
     ),
 }
@@ -85,7 +84,7 @@ def propose(cluster: Cluster, node: int, *items: bytes) -> None:
 # Elections
 
 
-def test_e1_vote_is_remembered_by_a_voter_that_crashed() -> None:
+def test_vote_is_remembered_by_a_voter_that_crashed() -> None:
     cluster = Cluster(3, pre_vote=False)
     cluster[1].campaign()
     step(cluster, 1)
@@ -100,7 +99,7 @@ def test_e1_vote_is_remembered_by_a_voter_that_crashed() -> None:
     assert [getattr(message, "granted", None) for message in to_3] == [False]
 
 
-def test_e1_vote_is_not_sent_before_it_is_written() -> None:
+def test_vote_is_not_sent_before_it_is_written() -> None:
     cluster = Cluster(3, pre_vote=False)
     cluster[2].step(RequestVote(1, 2, 2, 1, 1))
     cluster.perform(2)
@@ -109,7 +108,7 @@ def test_e1_vote_is_not_sent_before_it_is_written() -> None:
     assert cluster[2].voted_for == 0
 
 
-def test_e5_member_of_a_higher_term_rejoins_the_cluster() -> None:
+def test_member_of_a_higher_term_rejoins_the_cluster() -> None:
     cluster = Cluster(3)
     cluster.elect(1)
     cluster.isolate(3)
@@ -125,7 +124,7 @@ def test_e5_member_of_a_higher_term_rejoins_the_cluster() -> None:
     assert cluster.members[3].data() == [b"x"]
 
 
-def test_e7_one_broken_link_does_not_unseat_the_leader() -> None:
+def test_one_broken_link_does_not_unseat_the_leader() -> None:
     cluster = Cluster(3)
     cluster.elect(1)
     cluster.cut = {(1, 3), (3, 1)}
@@ -134,7 +133,7 @@ def test_e7_one_broken_link_does_not_unseat_the_leader() -> None:
     assert (cluster.leaders(), cluster[1].term) == ([1], term)
 
 
-def test_e7_leader_that_receives_no_messages_is_replaced() -> None:
+def test_leader_that_receives_no_messages_is_replaced() -> None:
     cluster = Cluster(3)
     cluster.elect(1)
     cluster.cut = {(2, 1), (3, 1)}
@@ -143,7 +142,7 @@ def test_e7_leader_that_receives_no_messages_is_replaced() -> None:
     assert len(cluster.leaders()) == 1
 
 
-def test_e11_vote_is_granted_again_to_the_same_candidate_if_the_response_was_lost() -> None:
+def test_vote_is_granted_again_to_the_same_candidate_if_the_response_was_lost() -> None:
     cluster = Cluster(3, pre_vote=False)
     cluster.isolate(3)
     cluster[1].campaign()
@@ -156,7 +155,7 @@ def test_e11_vote_is_granted_again_to_the_same_candidate_if_the_response_was_los
     assert cluster.leaders() == [1]
 
 
-def test_e13_candidate_requests_no_votes_before_its_log_and_vote_are_durable() -> None:
+def test_candidate_requests_no_votes_before_its_log_and_vote_are_durable() -> None:
     """A candidate asks for votes once its own is durable, so a crash before leaves no old grant."""
     cluster = Cluster(3, pre_vote=False)
     cluster[1].step(AppendEntries(2, 1, 2, 1, 1, (Entry(2, 2, b"x"),), 1))
@@ -171,7 +170,7 @@ def test_e13_candidate_requests_no_votes_before_its_log_and_vote_are_durable() -
 # Log and commit
 
 
-def test_l1_entry_of_an_older_term_is_not_committed_by_counting_replicas() -> None:
+def test_entry_of_an_older_term_is_not_committed_by_counting_replicas() -> None:
     cluster = Cluster(3, pre_vote=False)
     cluster.elect(1)
     cluster.isolate(1)
@@ -198,7 +197,7 @@ def test_l1_entry_of_an_older_term_is_not_committed_by_counting_replicas() -> No
     assert cluster[1].commit_index < old
 
 
-def test_l2_stale_append_truncates_nothing() -> None:
+def test_stale_append_truncates_nothing() -> None:
     cluster = Cluster(3)
     cluster.elect(1)
     propose(cluster, 1, b"a")
@@ -214,7 +213,7 @@ def test_l2_stale_append_truncates_nothing() -> None:
     assert cluster[2].last_index == cluster[1].last_index
 
 
-def test_l3_entries_after_a_conflict_are_truncated() -> None:
+def test_entries_after_a_conflict_are_truncated() -> None:
     cluster = Cluster(3)
     cluster.elect(1)
     cluster.isolate(1)
@@ -227,7 +226,7 @@ def test_l3_entries_after_a_conflict_are_truncated() -> None:
 
 
 @pytest.mark.parametrize("order", list(permutations(((2, 5), (3, 3), (4, 4), (5, 6)))), ids=str)
-def test_l8_order_of_acknowledgements_does_not_matter(
+def test_order_of_acknowledgements_does_not_matter(
     order: tuple[tuple[int, int], ...],
 ) -> None:
     raft = leader(conf_state=ConfState((1, 2, 3, 4, 5)))
@@ -242,7 +241,7 @@ def test_l8_order_of_acknowledgements_does_not_matter(
         assert raft.commit_index == max(counted, default=1)
 
 
-def test_l9_leader_does_not_count_itself_for_an_entry_that_it_has_not_synced() -> None:
+def test_leader_does_not_count_itself_for_an_entry_that_it_has_not_synced() -> None:
     """With two voters the leader's own disk decides."""
     cluster = Cluster(2)
     cluster.elect(1)
@@ -256,7 +255,7 @@ def test_l9_leader_does_not_count_itself_for_an_entry_that_it_has_not_synced() -
     assert (before, cluster[1].commit_index) == (cluster[1].last_index - 1, cluster[1].last_index)
 
 
-def test_l12_replication_resumes_when_every_append_in_flight_is_lost() -> None:
+def test_replication_resumes_when_every_append_in_flight_is_lost() -> None:
     cluster = Cluster(3, max_inflight_messages=2)
     cluster.elect(1)
     cluster.cut = {(1, 3)}
@@ -267,7 +266,7 @@ def test_l12_replication_resumes_when_every_append_in_flight_is_lost() -> None:
     assert cluster[3].last_index == cluster[1].last_index
 
 
-def test_l14_stored_commit_index_beyond_the_log_is_lowered() -> None:
+def test_stored_commit_index_beyond_the_log_is_lowered() -> None:
     base = SnapshotMeta(1, 1, ConfState(VOTERS))
     raft = Raft(RaftConfig(1, TIMEOUT), DurableState(HardState(3, 0, 9), base, (Entry(3, 2),)))
     assert (raft.commit_index, raft.last_index) == (2, 2)
@@ -276,7 +275,7 @@ def test_l14_stored_commit_index_beyond_the_log_is_lowered() -> None:
 # Storage
 
 
-def test_s1_acknowledged_entry_survives_any_crash() -> None:
+def test_acknowledged_entry_survives_any_crash() -> None:
     cluster = Cluster(3)
     cluster.elect(1)
     cluster.isolate(3)
@@ -289,7 +288,7 @@ def test_s1_acknowledged_entry_survives_any_crash() -> None:
     assert cluster.members[2].data() == [b"acknowledged"]
 
 
-def test_s2_new_term_and_its_entries_are_stored_in_one_write() -> None:
+def test_new_term_and_its_entries_are_stored_in_one_write() -> None:
     cluster = Cluster(3)
     cluster[1].step(AppendEntries(2, 1, 7, 1, 1, (Entry(7, 2),), 1))
     cluster.perform(1)
@@ -301,7 +300,7 @@ def test_s2_new_term_and_its_entries_are_stored_in_one_write() -> None:
 # Membership
 
 
-def test_m1_new_leader_changes_no_members_before_its_first_commit() -> None:
+def test_new_leader_changes_no_members_before_its_first_commit() -> None:
     cluster = Cluster(4)
     cluster.elect(1)
     cluster.isolate(1)
@@ -318,7 +317,7 @@ def test_m1_new_leader_changes_no_members_before_its_first_commit() -> None:
     assert all(entry.term >= new.term for entry in new.log.entries(3, 99))
 
 
-def test_m2_member_with_an_outdated_configuration_does_not_campaign() -> None:
+def test_member_with_an_outdated_configuration_does_not_campaign() -> None:
     cluster = Cluster(3)
     leader = cluster.elect(1)
     for node in (4, 5):
@@ -338,7 +337,7 @@ def test_m2_member_with_an_outdated_configuration_does_not_campaign() -> None:
 # Reads
 
 
-def test_r2_isolated_leader_serves_no_stale_read() -> None:
+def test_isolated_leader_serves_no_stale_read() -> None:
     cluster = Cluster(3)
     cluster.elect(1)
     cluster.isolate(1)
@@ -351,7 +350,7 @@ def test_r2_isolated_leader_serves_no_stale_read() -> None:
     assert of_kind(cluster.members[1].log, ReadReady) == []
 
 
-def test_r3_late_answer_to_an_old_round_confirms_no_new_read() -> None:
+def test_late_answer_to_an_old_round_confirms_no_new_read() -> None:
     """This holds even if the same member leads again in a later term, because rounds are numbered
     per term."""
     cluster = Cluster(3, pre_vote=False)

@@ -163,7 +163,7 @@ def test_second_change_is_refused_while_one_is_pending() -> None:
 
 
 def test_new_leader_refuses_changes_until_its_log_is_applied() -> None:
-    """Known bug M1: the leader waits until everything that it found in its log is applied."""
+    """A known bug: the leader waits until everything that it found in its log is applied."""
     raft = leader([2, 2])
     assert refused(raft, add(4)) == [Dropped(9, DropReason.CONFIG_PENDING, 1)]
     accept_all(raft)
@@ -210,7 +210,7 @@ def test_forwarded_changes_are_checked_like_local_ones() -> None:
 
 
 def test_member_with_an_unapplied_committed_change_does_not_campaign() -> None:
-    """Known bug M2: two members with configurations two changes apart could both win an
+    """A known bug: two members with configurations two changes apart could both win an
     election."""
     raft = member(term=2)
     raft.step(AppendEntries(2, 1, 2, 1, 1, (config_entry(2, 2, add(4)),), 2))
@@ -245,7 +245,7 @@ def test_second_membership_change_in_a_log_proves_that_the_first_is_committed() 
 
 
 def test_removed_leader_drops_proposals_whether_or_not_it_steps_down() -> None:
-    """Known bug M6: a removed leader must not keep accepting proposals."""
+    """A known bug: a removed leader must not keep accepting proposals."""
     stays = settled_leader(step_down_on_removal=False)
     goes = settled_leader()
     for raft in (stays, goes):
@@ -258,7 +258,7 @@ def test_removed_leader_drops_proposals_whether_or_not_it_steps_down() -> None:
 
 
 def test_demoted_leader_steps_down() -> None:
-    """Known bug E9: a leader must step down when it loses its vote."""
+    """A known bug: a leader must step down when it loses its vote."""
     raft = settled_leader()
     raft.propose_config(change(ChangeKind.ADD_LEARNER, 1), 1)
     commit_all(raft)
@@ -280,7 +280,7 @@ def test_change_of_several_members_uses_a_joint_configuration_that_ends_automati
 
 
 def test_new_leader_ends_the_joint_configuration_of_its_predecessor() -> None:
-    """Known bug M3: the old leader crashes as soon as the change is committed."""
+    """A known bug: the old leader crashes as soon as the change is committed."""
     cluster = Cluster(3)
     raft = cluster.elect(1)
     raft.propose_config(change(ChangeKind.REMOVE, 1, 3), 1)
@@ -327,7 +327,7 @@ def test_transfer_to_a_removed_member_is_cancelled(node: int) -> None:
 
 
 def test_remaining_voter_becomes_leader_although_it_missed_the_commit_of_the_leaders_demotion() -> None:
-    """Known bug M3, even size: only the demoted leader, with its longer log, knows that this is
+    """A known bug, even size: only the demoted leader, with its longer log, knows that this is
     committed."""
     cluster = Cluster(2)
     raft = cluster.elect(2)

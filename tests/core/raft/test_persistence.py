@@ -137,7 +137,7 @@ def test_vote_is_sent_only_after_it_is_written() -> None:
 
 
 def test_vote_requests_wait_for_the_candidates_own_vote() -> None:
-    """Known bug E13: else an old grant could be counted for a log that lost its unwritten end in a
+    """A known bug: else an old grant could be counted for a log that lost its unwritten end in a
     crash."""
     raft = member()
     raft.campaign()
@@ -252,7 +252,7 @@ def test_entries_replaced_before_they_are_written_need_no_truncation_on_disk() -
 
 
 def test_late_acknowledgement_does_not_cover_truncated_entries() -> None:
-    """Known bug L10: the late confirmation of an overwritten write proves nothing about its
+    """A known bug: the late confirmation of an overwritten write proves nothing about its
     entries."""
     raft = member(term=2)
     receive(raft, 3, (1, 1), entries_of(3, 2, 3))

@@ -59,7 +59,7 @@ def test_heartbeat_round_confirms_only_reads_requested_before_it() -> None:
 
 
 def test_repeated_heartbeat_response_confirms_no_new_read() -> None:
-    """Known bug R3: rounds are the leader's numbers, so an answer to an old one cannot pass for a
+    """A known bug: rounds are the leader's numbers, so an answer to an old one cannot pass for a
     new one."""
     raft = settled_leader()
     raft.read(5)
@@ -139,7 +139,7 @@ def test_single_member_serves_reads_at_once() -> None:
 
 
 def test_single_member_serves_no_read_before_its_first_commit() -> None:
-    """Known bug R1: after a restart the commit index lags behind what was acknowledged."""
+    """A known bug: after a restart the commit index lags behind what was acknowledged."""
     raft = member([2, 2, 2], conf_state=ConfState((1,)))
     raft.campaign()
     raft.drain()

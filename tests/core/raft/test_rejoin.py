@@ -160,7 +160,7 @@ def test_rejoining_member_confirms_no_read() -> None:
 
 
 def test_acknowledgements_sent_before_a_member_lost_its_data_do_not_count() -> None:
-    """Known bug L7, S8: acknowledgements, in flight or remembered, of entries that the disk has
+    """A known bug: acknowledgements, in flight or remembered, of entries that the disk has
     lost."""
     raft = settled_leader()
     raft.propose([b"x"], 1)

@@ -170,7 +170,7 @@ def test_window_is_limited_by_bytes_too() -> None:
 
 
 def test_replication_resumes_after_a_whole_window_is_lost() -> None:
-    """Known bug L12: each heartbeat sends one empty append past a full window; its rejection
+    """A known bug: each heartbeat sends one empty append past a full window; its rejection
     restarts."""
     raft = settled_leader(max_inflight_messages=2)
     base = raft.last_index
@@ -213,7 +213,7 @@ def test_stale_rejection_is_ignored() -> None:
 
 
 def test_next_index_stays_above_the_match_index() -> None:
-    """Known bug L11: however low the hint of a rejection is."""
+    """A known bug: however low the hint of a rejection is."""
     raft = settled_leader()
     raft.propose([b"a"], 1)
     said(raft)
@@ -223,7 +223,7 @@ def test_next_index_stays_above_the_match_index() -> None:
 
 
 def test_leader_skips_terms_that_the_follower_lacks() -> None:
-    """Known bug L13: one probe per term in conflict, not one per entry."""
+    """A known bug: one probe per term in conflict, not one per entry."""
     raft = leader([3] * 20 + [5] * 20)
     reject(raft, 2, raft.last_index - 1, 30, 4)
     (probe,) = appends(raft)
@@ -237,7 +237,7 @@ def test_acknowledgement_beyond_our_log_is_ignored() -> None:
 
 
 def test_late_acknowledgement_lowers_no_match_index() -> None:
-    """Known bug L6: match and commit only rise within a term."""
+    """A known bug: match and commit only rise within a term."""
     raft = settled_leader()
     accept(raft, 2, 1)
     assert raft.progress[2].match_index == raft.last_index
@@ -247,7 +247,7 @@ def test_late_acknowledgement_lowers_no_match_index() -> None:
 
 
 def test_answers_from_before_a_member_was_removed_and_added_again_do_not_count() -> None:
-    """Known bug L7: a member removed and added again in one term may lack what it acknowledged
+    """A known bug: a member removed and added again in one term may lack what it acknowledged
     before."""
     raft = settled_leader(conf_state=ConfState((1, 2), learners=(3,)))
     old = raft.progress[3].session
@@ -336,14 +336,14 @@ def test_heartbeat_commits_what_the_follower_acknowledged() -> None:
 
 
 def test_follower_commits_only_entries_that_the_append_has_matched() -> None:
-    """Known bug L4: the follower's last entry may come from another leader."""
+    """A known bug: the follower's last entry may come from another leader."""
     raft = member([2, 2, 2], term=3)
     append(raft, (2, 2), commit=4)
     assert raft.commit_index == 2
 
 
 def test_append_below_the_commit_index_is_answered_with_the_commit_index() -> None:
-    """Known bug L5: compacted entries below the commit index are not a conflict."""
+    """A known bug: compacted entries below the commit index are not a conflict."""
     raft = member([2, 2, 2], term=3, commit=4)
     flush(raft)
     compact(raft, keep_from=5)

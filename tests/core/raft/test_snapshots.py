@@ -178,7 +178,7 @@ def test_snapshot_is_written_then_installed_then_acknowledged() -> None:
 
 
 def test_entries_after_a_snapshot_are_applied_only_after_the_snapshot_is_installed() -> None:
-    """Known bug N3: nothing is applied on top of a state that is not there."""
+    """A known bug: nothing is applied on top of a state that is not there."""
     raft = member(term=2)
     offer(raft)
     raft.step(AppendEntries(2, 1, 2, 9, 2, entries_of(2, 10, 2), 11))
@@ -191,7 +191,7 @@ def test_entries_after_a_snapshot_are_applied_only_after_the_snapshot_is_install
 
 
 def test_member_that_installs_a_snapshot_does_not_campaign() -> None:
-    """Known bug N7: a member must not campaign while it installs a snapshot."""
+    """A known bug: a member must not campaign while it installs a snapshot."""
     raft = member(term=2)
     offer(raft)
     raft.drain()
@@ -201,7 +201,7 @@ def test_member_that_installs_a_snapshot_does_not_campaign() -> None:
 
 
 def test_older_snapshot_never_replaces_a_newer_log() -> None:
-    """Known bug N1: a snapshot may have been delayed, or sent twice."""
+    """A known bug: a snapshot may have been delayed, or sent twice."""
     raft = member(term=2)
     offer(raft)
     flush(raft)
@@ -213,7 +213,7 @@ def test_older_snapshot_never_replaces_a_newer_log() -> None:
 
 
 def test_snapshot_replaces_a_suffix_that_contradicts_it() -> None:
-    """Known bug N2: an entry at the snapshot's index, of another term, must not stay."""
+    """A known bug: an entry at the snapshot's index, of another term, must not stay."""
     raft = member([1] * 12, term=2)
     beat(raft, commit=3)
     flush(raft)
@@ -241,7 +241,7 @@ def test_answer_to_an_unused_snapshot_does_not_acknowledge_the_entries_after_it(
 
 
 def test_second_snapshot_that_arrives_while_the_first_is_written_is_installed() -> None:
-    """Known bug N6: the second comes while the first is being written."""
+    """A known bug: the second comes while the first is being written."""
     raft = member(term=2)
     offer(raft)
     first = raft.drain()
@@ -271,7 +271,7 @@ def test_apply_in_progress_may_finish_after_a_snapshot_arrives() -> None:
 
 
 def test_member_adopts_the_configuration_of_an_installed_snapshot() -> None:
-    """Known bug N4: a member must adopt the configuration of an installed snapshot."""
+    """A known bug: a member must adopt the configuration of an installed snapshot."""
     raft = member(term=2)
     offer(raft, SnapshotMeta(9, 2, ConfState((1, 2, 4), learners=(5,))))
     flush(raft)

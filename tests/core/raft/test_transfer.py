@@ -34,7 +34,7 @@ def test_up_to_date_target_is_asked_to_campaign_at_once() -> None:
 
 
 def test_target_that_is_behind_is_brought_up_to_date_first() -> None:
-    """Known bug E15: the target must have the whole log before it campaigns."""
+    """A known bug: the target must have the whole log before it campaigns."""
     raft = settled_leader()
     raft.propose([b"x"], 1)
     flush(raft)

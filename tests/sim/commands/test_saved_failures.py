@@ -233,3 +233,8 @@ def test_path_from_hypothesis_to_a_regression_file_works_as_the_page_says(tmp_pa
 def test_scenario_may_name_an_oracle_with_or_without_its_code(name):
     expect = parse(f'voters = 1\n[expect]\noutcome = "violation"\noracle = "{name}"').expect
     assert (expect.names("fenced [T4]"), expect.names("one vote")) == (True, False)
+
+
+def test_scenario_of_an_earlier_release_may_name_an_oracle_with_a_code_that_is_gone():
+    expect = parse('voters = 1\n[expect]\noutcome = "violation"\noracle = "not too late [J23]"').expect
+    assert (expect.names("not too late"), expect.names("one vote")) == (True, False)

@@ -21,10 +21,10 @@ from quorker_sim.verification.mutants.mutant import planted
 pytestmark = pytest.mark.slow
 
 RULES: Final = {
-    "slots-fire-early": "no slot before it is due [J13]",
-    "once-fires-all": "missed slots as declared [J13]",
+    "slots-fire-early": "no slot before it is due",
+    "once-fires-all": "missed slots as declared",
     "callbacks-come-early": "witness [C1]",  # The reference model sees it first.
-    "limits-are-off-by-one": "within its limit [J21]",
+    "limits-are-off-by-one": "within its limit",
     "unique-keys-are-not-looked-up": "one job per key",
     "tokens-are-used-again": "tokens grow [C6]",
     "scheduled-jobs-start-early": "not before it is due [T6]",

@@ -44,7 +44,7 @@ SAFEGUARDS: Final[Mapping[str, Safeguard]] = {
         "a member syncs its log before it acknowledges an entry",
         (
             "state-machine safety", "election safety", "replicas are equal [C5]",
-            "acknowledged is not lost [J1]", "linearizable read [C4]", "reads never go back [C4]",
+            "acknowledged is not lost", "linearizable read [C4]", "reads never go back [C4]",
             "acknowledged is not lost [D1]",
         ),
         frozenset(ORACLES) - {"event budget"},

@@ -16,6 +16,7 @@ from quorker_core.jobs.records.lifecycle import ENDED
 from quorker_core.jobs.store import JobStore
 from quorker_sim.cases.case import Op, OpKind
 from quorker_sim.cluster.clients.drawn_requests import DrawnRequests
+from quorker_sim.cluster.clients.requests import K, Ways
 from quorker_sim.cluster.oracles.queries import SURVEY
 from quorker_sim.stories.facts import name_in
 from quorker_sim.world.randomness import Stream
@@ -30,6 +31,9 @@ IN_PROPOSAL: Final = "aimed at a job that an uncommitted entry names"
 
 class AimedRequests(DrawnRequests):
     """Performs the operations `bulk`, `aim` and `survey`."""
+
+    def ways(self) -> Ways:
+        return {**super().ways(), K.BULK: self.bulk, K.SURVEY: self.survey, K.AIM: self.aim}
 
     def bulk(self, op: Op) -> None:
         """Enqueue plain jobs of one queue in one command, as real clients do under load."""

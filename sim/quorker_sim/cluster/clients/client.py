@@ -26,7 +26,7 @@ from quorker_sim.cluster.clients.aimed_requests import AimedRequests
 from quorker_sim.cluster.clients.job_requests import JobRequests
 from quorker_sim.cluster.clients.ordering import PLAIN, POISON, EnqueuingClient, is_cut_short
 from quorker_sim.cluster.clients.recorder import CallRecorder
-from quorker_sim.cluster.clients.requests import OUTCOME_MS, StoreRequests, handler_of
+from quorker_sim.cluster.clients.requests import OUTCOME_MS, StoreRequests
 from quorker_sim.cluster.clients.scripted_fetch import ScriptedFetch
 from quorker_sim.cluster.clients.scripts import disturbs_fetches
 from quorker_sim.cluster.clients.session_client import Dialer, SessionClient
@@ -91,6 +91,10 @@ class SimClient(SessionClient, EnqueuingClient):
             StorageApiRequests(self, world.case),
             self.drawn_requests,
         )
+        self._ways = {kind: way for group in self._requests for kind, way in group.ways().items()}
+        self._ways |= {OpKind.ENQUEUE: self.enqueue, OpKind.LOCK: self._lock, OpKind.CLOSE: self._close}
+        if self._knobs.reliable:
+            self._ways[OpKind.FETCH] = self._fetch
         self._beliefs = beliefs
         self._work_key = key(world.case.seed, "work", number)
         # In runs with drawn jobs, this worker also asks for more jobs whenever its slots are full.
@@ -367,11 +371,7 @@ class SimClient(SessionClient, EnqueuingClient):
         self._world.trace.record(self._world.kernel.now, What.CLIENT, self.id, op.draw)
         if self._world.trace.story is not None:
             self._world.trace.story.enter(f"c{self.id}", EventKind.OPERATION, asked_to(op))
-        own = {OpKind.ENQUEUE: self.enqueue, OpKind.LOCK: self._lock, OpKind.CLOSE: self._close}
-        if self._knobs.reliable:
-            own[OpKind.FETCH] = self._fetch
-        way = own.get(op.kind) or handler_of(self._requests, op.kind)
-        self.recorder.perform(op.kind, partial(way, op))
+        self.recorder.perform(op.kind, partial(self._ways[op.kind], op))
         self._send_pending()
 
     def probe(self) -> Order:

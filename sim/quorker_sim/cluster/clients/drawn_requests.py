@@ -18,7 +18,7 @@ from quorker_core.packing import Decoded
 from quorker_sim.cases.case import QUEUES, Case, JobsKnobs, Op, OpKind
 from quorker_sim.cases.data import TypeHint
 from quorker_sim.cluster.clients.ordering import POISON
-from quorker_sim.cluster.clients.requests import OUTCOME_MS, Requester, Requests
+from quorker_sim.cluster.clients.requests import OUTCOME_MS, K, Requester, Requests, Ways
 from quorker_sim.cluster.oracles.general.calls import enqueued_by
 from quorker_sim.cluster.store_fuzzer.commands import DrawnCommands
 from quorker_sim.cluster.store_fuzzer.declarations import fields_of
@@ -140,14 +140,18 @@ class DrawnRequests(Requests):
         if key(case.seed, "patience", client.id) % 3:
             self.patience_ms = OUTCOME_MS  # Otherwise an election would drop most commands.
 
+    def ways(self) -> Ways:
+        return {
+            K.JOBS: self.jobs, K.BLEND: self.jobs, K.TENANT: self.tenant, K.ORDERED: self.ordered,
+            K.DEBOUNCE: self.debounce, K.SET_RULE: self.set_rule, K.COMMAND: self.command,
+        }  # fmt: skip
+
     def jobs(self, op: Op, *always: str) -> None:
         """Enqueue a series of jobs, with short pauses. All jobs get the options in `always`."""
         draw = self.draw(op, "jobs")
         pause_ms = draw.choice((0, 1, 10, 40))
         for position in range(draw.between(1, 3)):
             self.client.later(position * pause_ms, partial(self._send, c.EnqueueJobs, draw, "", always))
-
-    blend = jobs
 
     def tenant(self, op: Op) -> None:
         self.jobs(op, "start.tenant")

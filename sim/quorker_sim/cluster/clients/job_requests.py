@@ -13,7 +13,7 @@ from quorker_core.jobs.commands.bounds import MISFIRE, ON, UNTIL_START
 from quorker_core.jobs.commands.catalogue import Command
 from quorker_core.packing import Decoded
 from quorker_sim.cases.case import Case, FaultKind, Op, OpKind
-from quorker_sim.cluster.clients.requests import Made, Requester, Requests
+from quorker_sim.cluster.clients.requests import K, Made, Requester, Requests, Ways
 from quorker_sim.cluster.model.strange import DURATION_MAX, EXTREME, MALFORMED
 from quorker_sim.stories.facts import EDITED
 from quorker_sim.world.randomness import Stream
@@ -45,6 +45,15 @@ class JobRequests(Requests):
         self._batches: list[str] = []
         self._least_ms = spread_ms(case) // CAUGHT_UP_MAX
         self._strange = 0  # how many malformed commands were sent so far
+
+    def ways(self) -> Ways:
+        return {
+            K.SEND: self.send, K.SPREAD: self.spread, K.DELETE: self.delete, K.REQUEUE: self.requeue,
+            K.EDIT: self.edit, K.ADMINISTER: self.administer, K.RESCHEDULE: self.reschedule,
+            K.CHAIN: self.chain, K.BRIEF: self.brief, K.BATCH: self.batch, K.MEDLEY: self.medley,
+            K.JOIN: self.join, K.CALL_OFF: self.call_off, K.LIMITED: self.limited, K.RECUR: self.recur,
+            K.STRANGE: self.strange,
+        }  # fmt: skip
 
     def forget(self) -> None:
         self._batches.clear()

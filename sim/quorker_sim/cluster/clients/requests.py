@@ -1,7 +1,6 @@
 """Sends requests about queues, collections, locks, reads and the client's running jobs.
 
-The method named after an operation's kind performs it. Its details are given, or drawn from a
-number of the case. Oracles judge the answers.
+The details of an operation are given, or drawn from a number of the case. Oracles judge the answers.
 """
 
 from __future__ import annotations
@@ -35,7 +34,9 @@ TASKS: Final = (("mail.send", "report"), ("report", "task"), ("task",))
 """Workers declare one of these task lists. Most jobs have the task name "task". A simulated worker
 runs any job that it gets, whatever it declared."""
 
+K = OpKind
 Made: TypeAlias = tuple[c.NewJob, Order]
+Ways: TypeAlias = dict[OpKind, Callable[[Op], object]]
 
 
 class Requester(Protocol):
@@ -71,6 +72,10 @@ class Requests:
     def __init__(self, client: Requester, case: Case) -> None:
         self.client = client
         self.case = case
+
+    def ways(self) -> Ways:
+        """Return the method that performs each kind of operation of this group."""
+        raise NotImplementedError
 
     def forget(self) -> None:
         """Forget what the process knew, because it crashed."""
@@ -119,6 +124,14 @@ class StoreRequests(Requests):
         self._numbers = 0
         self._given_up: set[int] = set()  # the tickets of locks that the client no longer waits for
         self._reported: c.JobGrant | None = None
+
+    def ways(self) -> Ways:
+        return {
+            K.PAUSE_QUEUE: self.pause_queue, K.PULL: self.pull, K.INCREMENT: self.increment,
+            K.COLLECT: self.collect, K.LEASED_LOCK: self.leased_lock, K.CANCEL_FETCH: self.cancel_fetch,
+            K.CANCEL_LOCK: self.cancel_lock, K.READ_LOCAL: self.read_local, K.READ_LINEAR: self.read_linear,
+            K.JOURNAL: self.journal, K.DIVIDE: self.divide, K.PAUSE_SERVER: self.pause_server,
+        }  # fmt: skip
 
     def forget(self) -> None:
         self._reads.clear()
@@ -310,10 +323,3 @@ class StoreRequests(Requests):
 
 def counter_of(op: Op) -> str:
     return op.counter or KEYS[op.draw & 1]
-
-
-def handler_of(groups: Sequence[Requests], kind: OpKind) -> Callable[[Op], object]:
-    """Return the method that performs this kind of operation."""
-    name = kind.name.lower()
-    handler: Callable[[Op], object] = next(getattr(each, name) for each in groups if hasattr(each, name))
-    return handler

@@ -13,7 +13,7 @@ from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.packing import Decoded
 from quorker_sim.cases.case import Case, Op
-from quorker_sim.cluster.clients.requests import OUTCOME_MS, Requester, Requests
+from quorker_sim.cluster.clients.requests import OUTCOME_MS, K, Requester, Requests, Ways
 from quorker_sim.cluster.clients.scripts import CREATE, enqueueing
 from quorker_sim.world.randomness import Stream
 
@@ -36,6 +36,12 @@ class StorageApiRequests(Requests):
         self._tokens: list[int] = []
         self._lock_tokens: list[int] = []
         self._made: list[str] = []
+
+    def ways(self) -> Ways:
+        return {
+            K.READ_JOB: self.read_job, K.OFFER: self.offer, K.FETCH: self.fetch, K.MIX_UP: self.mix_up,
+            K.OWNED_LOCK: self.owned_lock, K.CONTRACT: self.contract,
+        }  # fmt: skip
 
     def forget(self) -> None:
         for known in (self._tokens, self._lock_tokens, self._made):

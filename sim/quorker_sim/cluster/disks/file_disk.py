@@ -642,7 +642,7 @@ class FileDisk(SimDisk):
             )
         if len(self.fs.open_paths) > OPEN_FILES_MAX and not self.damaged:
             raise Violation(
-                "bounded memory [L6]",
+                "bounded memory",
                 f"{self.name} keeps more than {OPEN_FILES_MAX} files open: {format_record(self.fs.open_paths)}",
                 file=self.lane,
             )

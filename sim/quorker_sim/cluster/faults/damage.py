@@ -48,6 +48,12 @@ class LogDamage(Faults):
         super().__init__(world, nodes)
         self._empty = next(iter(nodes.values())).disk.durable.state
 
+    def strikes(self) -> dict[FaultKind, Strike]:
+        return {
+            FaultKind.LOSE_SUFFIX: self.lose_suffix, FaultKind.SPOIL_SNAPSHOT: self.spoil_snapshot,
+            FaultKind.WIPE: self.wipe, FaultKind.ROLL_BACK: self.roll_back,
+        }  # fmt: skip
+
     def lose_suffix(self, node: MemberHost, fault: Fault) -> End | None:
         def lose(durable: DurableLog) -> None:
             _damage_files(durable, RecordFiles.with_damaged_log)
@@ -138,6 +144,15 @@ class FileFaults(Faults):
         for disk in disks:
             disk.on_recovered = partial(check_damaged_copy, disks, draw)
 
+    def strikes(self) -> dict[FaultKind, Strike]:
+        return {
+            FaultKind.FILE_ERROR: self.file_error, FaultKind.FILE_FULL: self.file_full,
+            FaultKind.FILE_ROT: self.file_rot, FaultKind.FILE_MISDIRECTED: self.file_rot,
+            FaultKind.FILE_STALE: self.file_rot, FaultKind.LOSE_SUFFIX: self.file_rot,
+            FaultKind.SPOIL_SNAPSHOT: self.file_rot, FaultKind.WIPE: self.wipe,
+            FaultKind.ROLL_BACK: self.roll_back,
+        }  # fmt: skip
+
     def file_error(self, node: MemberHost, _: Fault) -> None:
         _files_of(node).trouble.failing_write = True
 
@@ -148,8 +163,6 @@ class FileFaults(Faults):
 
     def file_rot(self, node: MemberHost, fault: Fault) -> End | None:
         return self._damage(node, fault, DAMAGE[fault.kind])
-
-    file_misdirected = file_stale = lose_suffix = spoil_snapshot = file_rot
 
     def wipe(self, node: MemberHost, fault: Fault) -> End | None:
         if not self._can_afford(node):

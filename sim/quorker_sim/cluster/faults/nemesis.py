@@ -155,6 +155,19 @@ class HostFaults(Faults):
     """Injects the faults of processes, disks and clocks. Wall clocks can jump, but monotonic clocks
     cannot."""
 
+    def strikes(self) -> dict[FaultKind, Strike]:
+        return {
+            FaultKind.CRASH: self.crash, FaultKind.STOP: self.stop, FaultKind.POWER_CUT: self.power_cut,
+            FaultKind.PAUSE: self.pause, FaultKind.SLOW_NODE: self.slow_node,
+            FaultKind.SLOW_APPLIER: self.slow_applier, FaultKind.TRANSFER: self.transfer,
+            FaultKind.CAMPAIGN: self.campaign, FaultKind.SNAPSHOT: self.snapshot,
+            FaultKind.DISK_STALL: self.disk_stall, FaultKind.DISK_SLOW: self.disk_slow,
+            FaultKind.FSYNC_ERROR: self.fsync_error, FaultKind.CLOCK_RATE: self.clock_rate,
+            FaultKind.WALL_JUMP: self.wall_jump, FaultKind.WALL_STEP: self.wall_jump,
+            FaultKind.CLOCK_WRONG_FOR_GOOD: self.clock_wrong_for_good, FaultKind.WALL_SLEW: self.wall_slew,
+            FaultKind.WALL_FREEZE: self.wall_freeze, FaultKind.WALL_STROBE: self.wall_strobe,
+        }  # fmt: skip
+
     def crash(self, node: MemberHost, fault: Fault) -> End | None:
         if node.raft is None:
             return missed
@@ -227,8 +240,6 @@ class HostFaults(Faults):
 
     def wall_jump(self, node: MemberHost, fault: Fault) -> None:
         node.clock.jump_wall(fault.amount)
-
-    wall_step = wall_jump
 
     def clock_wrong_for_good(self, node: MemberHost, fault: Fault) -> End:
         nodes = list(self._nodes.values()) if fault.target is Target.ALL else [node]

@@ -31,15 +31,15 @@ def missed() -> None:
 
 
 class Faults:
-    """Provides the base class for a group of faults. The method that is named after a kind of fault
-    starts it."""
+    """Provides the base class for a group of faults."""
 
     def __init__(self, world: SimWorld, nodes: Mapping[NodeId, MemberHost]) -> None:
         self._world = world
         self._nodes = nodes
 
     def strikes(self) -> dict[FaultKind, Strike]:
-        return {kind: getattr(self, name) for kind in FaultKind if hasattr(self, name := kind.name.lower())}
+        """Return the method that starts each kind of fault of this group."""
+        raise NotImplementedError
 
     def scan(self) -> None:
         """Check the effects of these faults at the end of the run."""
@@ -67,10 +67,14 @@ class Faults:
 class NetworkFaults(Faults):
     """Starts the faults of links. The network heals by itself at the end of the chaos phase."""
 
-    # ------------------------------------------------------------------ cuts
-
     def strikes(self) -> dict[FaultKind, Strike]:
-        return super().strikes() | dict.fromkeys(PARTITIONS, self._partition)
+        return {
+            **dict.fromkeys(PARTITIONS, self._partition), K.FLAPPING: self.flapping, K.CLOG: self.clog,
+            K.SWIZZLE: self.swizzle, K.FILTER: self.filter, K.THROTTLE: self.throttle,
+            K.SLOW_PAIR: self.slow_pair, K.CONNECTION_RESET: self.connection_reset,
+        }  # fmt: skip
+
+    # ------------------------------------------------------------------ cuts
 
     def _partition(self, node: MemberHost, fault: Fault) -> End:
         return self._cut(links_cut_by(fault, node.id, list(self._nodes), self._world.case.seed))

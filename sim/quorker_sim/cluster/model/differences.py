@@ -23,15 +23,15 @@ MAINTAINED: Final = (
 LEASES: Final = 2
 LOCKS: Final = 3
 OBSTACLES: Final = {
-    "not too late [J23]": "its latest start has passed",
-    "one holder [J3]": "a worker already holds it",
+    "not too late": "its latest start has passed",
+    "one holder": "a worker already holds it",
     "not before it is due [T6]": "it is not due yet",
-    "callbacks come last [J20]": "its batch has not released this callback",
-    "completed once [J7]": "it has already succeeded",
+    "callbacks come last": "its batch has not released this callback",
+    "completed once": "it has already succeeded",
     "in the order of its key [F3]": "an earlier job of its key has not ended",
     "rules hold at once [F5]": "a changed rule forbids its start",
-    "within its limit [J21]": "its concurrency limit is reached",
-    "within its rate [J22]": "its rate limit is reached",
+    "within its limit": "its concurrency limit is reached",
+    "within its rate": "its rate limit is reached",
 }
 """Says why a job must not start, for each result of `what_forbids`."""
 

@@ -274,17 +274,17 @@ def what_forbids(state: ModelState, job_id: str) -> str:
     """Return the name of the guarantee that starting this job would break, or ""."""
     job = state.jobs.get(job_id)
     if job_id in state.too_late or (job is not None and 0 < job.start_by <= state.wt):
-        return "not too late [J23]"
+        return "not too late"
     if job is None:
         return ""
     if state.holder(job_id) is not None:
-        return "one holder [J3]"
+        return "one holder"
     if job.due_wt > state.wt and not 0 < job.due_lt <= state.lt:
         return "not before it is due [T6]"
     if state.is_callback(job) and job.state not in ("Enqueued", "Scheduled"):
-        return "callbacks come last [J20]"
+        return "callbacks come last"
     if job.state == "Succeeded":
-        return "completed once [J7]"
+        return "completed once"
     return _what_limits(state, job)
 
 
@@ -295,8 +295,8 @@ def _what_limits(state: ModelState, job: ModelJob) -> str:
     if is_stopped(state, options) or (options != job.spec.start and not has_capacity(state, options)):
         return "rules hold at once [F5]"
     if is_at_limit(state, options):
-        return "within its limit [J21]"
-    return "" if has_capacity(state, options) else "within its rate [J22]"
+        return "within its limit"
+    return "" if has_capacity(state, options) else "within its rate"
 
 
 # -------------------------------------------------------------------- lending a place under a limit

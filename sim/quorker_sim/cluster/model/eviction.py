@@ -19,7 +19,7 @@ from quorker_sim.stories.events import LOG
 from quorker_sim.world.phrases import listed
 from quorker_sim.world.violation import Violation
 
-ENDED_JOBS_GO: Final = "only ended jobs make room [J24]"
+ENDED_JOBS_GO: Final = "only ended jobs make room"
 
 
 def begin_evicting(state: ModelState) -> None:

@@ -4,11 +4,11 @@ Each reply has its log index, so linearizability needs no search [C1]. The model
 tokens from the store, and shares no rule with it. A difference breaks the promise that the model
 names, or else `witness [C1]`. Beyond single replies the model judges:
 
-* grants follow the order of the queues, by priority and age [J11], and a job has one state [J17];
-* counters, retention and expiry are the same everywhere [J12, J18];
-* callbacks of a batch always come, once, after its members' ends [J20];
-* limits, rates and latest starts hold for each start [J21, J22, J23];
-* jobs are evicted for new ones only when nothing needs them any more [J24];
+* grants follow the order of the queues, by priority and age, and a job has one state;
+* counters, retention and expiry are the same everywhere;
+* callbacks of a batch always come, once, after its members' ends;
+* limits, rates and latest starts hold for each start;
+* jobs are evicted for new ones only when nothing needs them any more;
 * tenants take turns, keys keep their order, and debounce and changed rules apply [F1 to F5].
 """
 
@@ -232,7 +232,7 @@ class ReferenceModel(ModelCommands):
         state = self.state
         promise = what_forbids(state, grant.job_id) if grant is not None else ""
         if grant is None and expected and state.is_callback(state.jobs[expected[1]]):
-            promise = "callbacks come [J20]"
+            promise = "callbacks come"
         elif grant is None and expected and state.own_options_of(expected[1]).tenant:
             promise = "no slot idles for fairness [F2]"
         actual = "grants no job" if grant is None else f"grants job {grant.job_id} to session {to}"

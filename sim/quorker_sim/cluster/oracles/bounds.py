@@ -93,7 +93,7 @@ class MeteredStore(JobStore):
 
 
 WORK: Final = "bounded work between snapshots"
-MEMORY: Final = "bounded memory [L6]"
+MEMORY: Final = "bounded memory"
 
 
 class LogBounds:

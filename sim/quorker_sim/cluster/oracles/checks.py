@@ -158,7 +158,7 @@ class Oracles:
             by = [voter for voter in voters if voter == node_id or seen[voter].granted.get(term) == node_id]
             if 2 * len(by) <= len(voters):
                 raise Violation(
-                    "elected by majorities [R10]",
+                    "elected by majorities",
                     f"n{node_id} leads term {term} with the votes of {format_members(by)}, "
                     f"but needs a majority of {format_members(voters)}",
                     term=term,
@@ -312,7 +312,7 @@ class Oracles:
             earlier, before = self._written[index, term]
             if earlier.kind is not NORMAL and earlier.kind is not LEVEL:
                 raise Violation(
-                    "one change at a time [R10]",
+                    "one change at a time",
                     f"n{node_id} changes the members in entry {change.index}, but the change in entry {index} is not committed",
                     entry=(index, change.index),
                 )

@@ -1,4 +1,4 @@
-"""Checks that members and clients keep their memory within limits [L6].
+"""Checks that members and clients keep their memory within limits.
 
 A member with a job store is checked every sixteenth time that it becomes idle. The check covers all
 bounded queues, their byte counts and the stored replies of sessions. After a snapshot, the log in
@@ -119,7 +119,7 @@ def weigh_client(client_id: int, session: ClientSession) -> None:
     the results of its jobs."""
     if session.unanswered > AT_REST:
         raise Violation(
-            "bounded memory [L6]",
+            "bounded memory",
             f"c{client_id} waits for {session.unanswered} answers at rest, but should wait for at most {AT_REST}",
             session=session.session_id,
         )
@@ -128,7 +128,7 @@ def weigh_client(client_id: int, session: ClientSession) -> None:
 def _at_most(node_id: int, what: str, count: int, limit: int) -> None:
     if count > limit:
         raise Violation(
-            "bounded memory [L6]",
+            "bounded memory",
             f"n{node_id} holds {count} {what}, but may hold at most {limit}",
             who=f"n{node_id}",
         )
@@ -137,7 +137,7 @@ def _at_most(node_id: int, what: str, count: int, limit: int) -> None:
 def _exactly(node_id: int, what: str, count: int, wanted: int) -> None:
     if count != wanted:
         raise Violation(
-            "bounded memory [L6]",
+            "bounded memory",
             f"n{node_id} holds {count} {what}, but should hold {wanted}",
             who=f"n{node_id}",
         )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -86,6 +86,23 @@ class Actions:
         self._draw = draw
         self._calls = 0
         self._user = ApiUser(program, draw, self._call)
+
+    def by_name(self) -> dict[str, Callable[[], Awaitable[None]]]:
+        return {
+            "enqueue": self.enqueue, "workflow": self.workflow, "chain": self.chain, "batch": self.batch,
+            "burst": self.burst, "revise": self.revise, "schedule": self.schedule, "change": self.change,
+            "recall": self.recall, "bulk": self.bulk, "limit": self.limit, "retain": self.retain,
+            "read": self.read, "search": self.search, "monitor": self.monitor,
+            "storage-api": self.storage_api, "api": self.api, "fill": self.fill,
+            "restart-worker": self.restart_worker, "lock": self.lock, "work": self.work,
+            "prefetch": self.prefetch, "lend": self.lend, "fetch": self.fetch, "revoke": self.revoke,
+            "free-lock": self.free_lock, "renewed-fetch": self.renewed_fetch, "stop-worker": self.stop_worker,
+            "timed-work": self.timed_work, "session-lock": self.session_lock, "lend-mutex": self.lend_mutex,
+            "brief-locks": self.brief_locks, "brief-fetches": self.brief_fetches,
+            "storage-lock": self.storage_lock, "lock-line": self.lock_line,
+            "shorten-timeouts": self.shorten_timeouts, "eventful-lock": self.eventful_lock,
+            "fetch-line": self.fetch_line, "race-recalls": self.race_recalls,
+        }  # fmt: skip
 
     def _call(
         self, tasks: Sequence[str] = PLAIN_TASKS, without: Collection[str] = (), **given: Any

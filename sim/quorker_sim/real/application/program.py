@@ -29,7 +29,7 @@ from quorker_sim.world.text import Tag, fill, tagged, token
 from quorker_sim.world.violation import Violation
 from quorker_transport.connection import Connection
 
-WITHIN_LIMIT: Final = "within its limit [J21]"
+WITHIN_LIMIT: Final = "within its limit"
 Work: TypeAlias = Callable[[], Awaitable[object]]
 this_program: Final = ContextVar["Program"]("simulated program")
 

@@ -34,7 +34,7 @@ from quorker_sim.world.violation import About, Violation
 
 HEADER: Final = "call"
 ENDED: Final = (SUCCEEDED, FAILED, DELETED, QUARANTINED)
-LOST: Final = "acknowledged is not lost [J1]"
+LOST: Final = "acknowledged is not lost"
 KEPT: Final = "finished jobs are kept [D6]"
 AS_SENT: Final = "tasks get what was sent"
 IN_BOUNDS: Final = "workers keep their bounds"
@@ -127,7 +127,7 @@ class JobTimeline:
         call = self._intents.calls.get(name_of(job))
         if call is None:
             problem = f"the store has {job.id}, which no client has enqueued: {format_record(job.spec)}"
-            raise Violation("no job from nowhere [J2]", problem, job=job.id)
+            raise Violation("no job from nowhere", problem, job=job.id)
         return call
 
     def parents_of(self, job: Job) -> list[Job]:
@@ -342,7 +342,7 @@ class JobTimeline:
                 if other.state == PROCESSING and its.limit == call.limit and not its.waits_for_child
             ]
             problem = f"{job.id} starts beside {listed(running)}, beyond their limit of {limit[1]}"
-            require(len(running) < limit[1], "within its limit [J21]", problem, job=(job.id, *running))
+            require(len(running) < limit[1], "within its limit", problem, job=(job.id, *running))
 
     def _keeps_its_place(self, job_id: str) -> bool:
         job = self.jobs[job_id]

@@ -185,7 +185,7 @@ class AppWorkload(RealWorkload):
             "eventful-fetch": partial(hold_eventful_fetch, program, choice, draw),
             "misconnect": partial(misconnect, program, name, draw),
         }
-        client.start(others.get(action) or getattr(Actions(program, name, draw), action.replace("-", "_")))
+        client.start(others.get(action) or Actions(program, name, draw).by_name()[action])
 
     def _is_done_by_operator(self, op: Op) -> bool:
         """Start the action and return True if the operator performs it. Return False if a client

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from quorker.retry import Retry
     from quorker.worker.worker import Worker
 
-LOST: Final = "acknowledged is not lost [J1]"
+LOST: Final = "acknowledged is not lost"
 KEPT: Final = "finished jobs are kept [D6]"
 MISREAD: Final = (KEPT, "readers get what was stored", LOST)
 
@@ -155,10 +155,10 @@ OF_THE_APP: Final = (
     bug("worker-ignores-timeouts", "A worker lets a task run beyond its timeout.",
         instead("quorker.worker.attempts", "timeout_seconds", always(None)), oracles=("workers keep their bounds",), case=of_product),
     bug("busy-parent-lends-its-place", "A job lends its permit under a limit while one of its subtasks works.",
-        instead("quorker.client.lending._Wait", "_why_busy", always("")), oracles=("within its limit [J21]",),
+        instead("quorker.client.lending._Wait", "_why_busy", always("")), oracles=("within its limit",),
         budget=40, case=of_enqueues),
     bug("parent-leaves-its-place-lent", "A job continues after a timeout while its borrower still works.",
-        instead("quorker.client.lending._Wait", "_take_back", _do_nothing), oracles=("within its limit [J21]",),
+        instead("quorker.client.lending._Wait", "_take_back", _do_nothing), oracles=("within its limit",),
         budget=40, case=of_enqueues),
     bug("prefetched-jobs-return-reversed", "A worker returns the oldest of its held jobs first.",
         before("quorker.worker.worker.Worker", "_release_held", _reverse_held), oracles=("workers keep their bounds",),

@@ -117,7 +117,7 @@ def _refuse_forwarded(member: Member[SimConnection], _: NodeId) -> None:
         member._on_refused(Refused(group, own_id, DropReason.LEADER_CHANGED, retry_ms))
 
 
-TOO_MUCH: Final = ("bounded memory [L6]",)
+TOO_MUCH: Final = ("bounded memory",)
 LATE: Final = ("leases end in time [T5]",)
 AGREE: Final = "members agree on their state [C5]"
 LOADED_WRONGLY: Final = (AGREE, *MODEL, *DIFFERENT)
@@ -392,7 +392,7 @@ CLIENT: Final = (
         around(SessionClient, "on_refused", _refuse_without_delay), oracles=("event budget",), case=cases.busy),
     bug("arguments-are-cut-short", "Arguments are sent without their last byte.",
         around(client_session, "encode", _encode_shortened),
-        oracles=("no job from nowhere [J2]",), budget=10, case=cases.busy),
+        oracles=("no job from nowhere",), budget=10, case=cases.busy),
     bug("numbers-are-used-again", "The number of an abandoned command, and its answer, go to the next one.",
         after(ClientSession, "_settle", _reuse_number),
         oracles=(*WRONG_ANSWER, *DISHONEST),  # The first command counts as refused, but took effect.

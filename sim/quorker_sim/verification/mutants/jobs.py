@@ -135,9 +135,9 @@ def _view_later(take: Callable[..., Argument], store: JobStore) -> SimpleNamespa
 
 
 FENCED: Final = ("fenced [T4]",)
-ONE_HOLDER: Final = "one holder [J3]"
+ONE_HOLDER: Final = "one holder"
 UNFINISHED: Final = ("liveness", "store invariant")
-EVICTION: Final = ("only ended jobs make room [J24]",)
+EVICTION: Final = ("only ended jobs make room",)
 
 STORE: Final = (
     bug("stale-reports-are-accepted", "A completion is accepted from any former holder of the job.",
@@ -154,7 +154,7 @@ STORE: Final = (
         _unfenced(c.ReleaseJob), oracles=FENCED, budget=100, case=cases.busy, known="Faktory, asynq 1089"),
     bug("granted-jobs-stay-in-the-queue", "A granted job stays in its queue, for the next worker.",
         instead(dispatch, "take_next", _take_and_leave),
-        oracles=(ONE_HOLDER, "not too late [J23]"), case=cases.busy),
+        oracles=(ONE_HOLDER, "not too late"), case=cases.busy),
     bug("tokens-are-used-again", "Entries share their tokens with their neighbours in the log.",
         around(Tables, "begin", lambda begin, tables, index, outcome: begin(tables, index & ~1, outcome)),
         oracles=("tokens grow [C6]", "started once", "real time [C1]"),  # The bug also gives sessions the same ids.
@@ -163,7 +163,7 @@ STORE: Final = (
         instead(control, "revoke", always(None)), oracles=(ONE_HOLDER, *FENCED, *MODEL), case=cases.busy),
     bug("acknowledged-jobs-are-dropped", "Some jobs whose enqueue was acknowledged are missing.",
         instead(COMMAND_HANDLERS, c.EnqueueJobs.OP, _drop_some),
-        oracles=("acknowledged is not lost [J1]", *MODEL), case=cases.busy, known="dkron 998, NATS 7549"),
+        oracles=("acknowledged is not lost", *MODEL), case=cases.busy, known="dkron 998, NATS 7549"),
     bug("lost-jobs-are-not-put-back", "A job whose worker vanished does not return to its queue.",
         instead(sessions, "lose", lambda tables, lease, _: leases.free(tables, lease)),
         oracles=(*UNFINISHED, *MODEL), case=cases.busy, known="dkron 1210: jobs stop after an election"),
@@ -181,7 +181,7 @@ STORE: Final = (
         oracles=("not before it is due [T6]",), case=cases.busy_at_level_3),
     bug("timeouts-come-early", "A job times out long before the time that it was given.",
         _leased_as(_time_out_early),
-        oracles=("no overlap [T3]", *MODEL, "within its limit [J21]"),  # The next job of its key starts too early.
+        oracles=("no overlap [T3]", *MODEL, "within its limit"),  # The next job of its key starts too early.
         budget=100, case=cases.busy),
     bug("unique-keys-are-not-looked-up", "A unique key is not looked up: each request makes a new job.",
         instead(enqueue_options, "holder_for", always(None)), oracles=("one job per key",), budget=100, case=cases.busy),
@@ -199,7 +199,7 @@ STORE: Final = (
         known="sidekiq-unique-jobs: locks that are left behind"),
     bug("deleted-jobs-run", "A deleted job stays in its queue, and runs anyway.",
         instead(QueueTable, "remove_job", always(0)), instead(dispatch, "take_next", _take_deleted),
-        oracles=("entries make sense", *MODEL, "not too late [J23]"),  # The job may have been deleted because it expired.
+        oracles=("entries make sense", *MODEL, "not too late"),  # The job may have been deleted because it expired.
         budget=250, case=cases.busy, known="a queue and a record that are changed apart"),
     bug("deleted-jobs-stay-in-the-queue", "A deleted job keeps its entry in the queue, and has two when it is requeued.",
         instead(control, "withdraw", _revoke_only),
@@ -213,7 +213,7 @@ STORE: Final = (
         oracles=DIFFERENT, case=cases.busy, known="etcd 13766: a state that is newer than its index"),
     bug("completed-jobs-run-again-unwatched", "Some completions count as releases, so the job runs again.",
         around(COMMAND_HANDLERS, c.CompleteJob.OP, _complete_or_release),
-        oracles=("completed once [J7]",), case=cases.busy),
+        oracles=("completed once",), case=cases.busy),
     bug("replies-are-sorted", "The replies of an entry are sorted by session, not by command.",
         around(KernelStore, "apply", _sort_replies), oracles=("answers in order",), case=cases.busy),
     bug("waiting-jobs-make-room", "A full store evicts jobs that have not ended.",
@@ -272,7 +272,7 @@ def _give_away_lock(tables: Tables, command: c.TryLock | c.Unlock) -> None:
 CONTRACT: Final = (
     bug("ended-jobs-are-requeued", "A fetched job that has ended returns to its queue, and never expires.",
         around(fetching, "take_back", _return_ended),
-        oracles=(*MODEL, "completed once [J7]"), budget=200, case=cases.by_contract,
+        oracles=(*MODEL, "completed once"), budget=200, case=cases.by_contract,
         known="Hangfire storages that requeue by queue row alone"),
     bug("renewals-are-forgotten", "A fetched job times out as if it had never been renewed.",
         instead(storage_api.HANDLERS, c.RenewFetched.OP, lambda tables, command: command.token in tables.leases.fetched),
@@ -318,9 +318,9 @@ def _resume_from_now(changed: Original, tables: Tables, old: Recurring | None, c
     return entry._replace(plan_wt=tables.wt, next_wt=0) if old and old.suspended else entry
 
 
-ONCE: Final = "a slot fires once [J13]"
-REAL: Final = "only slots of its schedule [J13]"
-AS_DECLARED: Final = "missed slots as declared [J13]"
+ONCE: Final = "a slot fires once"
+REAL: Final = "only slots of its schedule"
+AS_DECLARED: Final = "missed slots as declared"
 EARLY_MS: Final = 40
 
 RECURRING: Final = (
@@ -366,7 +366,7 @@ RECURRING: Final = (
     bug("slots-fire-early", "Slots fire a little before their time.",
         around(maintenance, "due_steps", lambda due_steps, tables, wt: due_steps(tables, wt + EARLY_MS)),
         keeping(recurring, "_fits", "wt", lambda wt: wt + EARLY_MS),
-        oracles=("no slot before it is due [J13]",), case=cases.keeping_time),
+        oracles=("no slot before it is due",), case=cases.keeping_time),
 )  # fmt: skip
 
 # ---------------------------------------------------------------------- sessions and locks
@@ -441,7 +441,7 @@ SESSIONS: Final = (
         around(KernelStore, "_apply_session_commands", _renew_if_new), oracles=TOO_SHORT, budget=150, case=cases.cut_off),
     bug("anybody-releases-locks", "Any session can release a lock.",
         around(COMMAND_HANDLERS, c.ReleaseLock.OP, _release_for_anybody),
-        oracles=("one holder [J10]", "no overlap [T3]", *MODEL), budget=320, case=cases.cut_off,
+        oracles=("one holder [T2]", "no overlap [T3]", *MODEL), budget=320, case=cases.cut_off,
         known="Hangfire.Raft: locks without a fence"),
     bug("the-dead-wait-for-locks", "A session that ends stays in the queue for a lock.",
         before(JobStore, "on_session_end", lambda tables, session: session.waits.clear()),
@@ -503,7 +503,7 @@ def _forget_failed(tables: Tables, old: JobBatch, new: JobBatch) -> None:
         tables.unresolved.pop(new.reference, None)
 
 
-LAST: Final = "callbacks come last [J20]"
+LAST: Final = "callbacks come last"
 
 BATCHES: Final = (
     bug("callbacks-come-early", "The callbacks start when all members but one have ended.",
@@ -511,13 +511,13 @@ BATCHES: Final = (
         known="celery 5612, 1881, 2324, 1662: chords that fire early or never"),
     bug("callbacks-never-come", "A batch whose last member fails leaves its callbacks waiting.",
         after(members, "settle_batch", _forget_failed),
-        oracles=("callbacks come [J20]", *MODEL, "store invariant", "liveness"), case=cases.in_batches),
+        oracles=("callbacks come", *MODEL, "store invariant", "liveness"), case=cases.in_batches),
     bug("callbacks-come-again", "A batch that ends again after a retry starts its callbacks again.",
         after(joined, "recount", _release_again),
         oracles=(LAST, *MODEL), budget=60, case=cases.in_batches),
     bug("refused-batches-are-half-made", "A refused batch leaves the members that were made before.",
         around(COMMAND_HANDLERS, c.EnqueueBatch.OP, _make_first),
-        oracles=("batches are whole [J19]", *MODEL), budget=60, case=cases.in_batches),
+        oracles=("batches are whole", *MODEL), budget=60, case=cases.in_batches),
     bug("expired-members-do-not-count", "An expired member no longer counts: a failed batch succeeds.",
         instead(capacity, "forget_member", _uncount),
         oracles=(LAST, *MODEL, "store invariant"), budget=200, case=cases.in_batches),
@@ -553,9 +553,9 @@ def _forget_rates(store: JobStore) -> None:
         limiter.closed = False
 
 
-LIMIT: Final = ("within its limit [J21]",)
-RATE: Final = ("within its rate [J22]",)
-LATE: Final = ("not too late [J23]",)
+LIMIT: Final = ("within its limit",)
+RATE: Final = ("within its rate",)
+LATE: Final = ("not too late",)
 STUCK: Final = ("liveness", "store invariant", *MODEL)
 
 STARTS: Final = (

@@ -270,7 +270,7 @@ COMBINATIONS: Final = (
         known="quorker 0.3.0"),
     bug("places-are-lent-at-any-time", "A job starts with the permit of a waiting job although it is not its turn.",
         instead(lending, "_is_ready", lambda tables, job, rules: job.state == "Enqueued"),
-        oracles=("within its limit [J21]", IN_ORDER, *MODEL), case=store_alone("tenants")),
+        oracles=("within its limit", IN_ORDER, *MODEL), case=store_alone("tenants")),
     bug("edits-change-no-arguments", "An edit of a job is acknowledged, and the job runs with its former arguments.",
         instead(control, "replace_call", lambda tables, job, call: job),
         oracles=(ACCOUNTED, *MODEL), budget=12, case=store_alone("operators")),

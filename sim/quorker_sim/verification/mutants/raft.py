@@ -73,7 +73,7 @@ def _half_elects(voters: JointVoters, votes: dict[int, bool]) -> VoteResult:
     return VoteResult.WON if won else VoteResult.PENDING
 
 
-ELECTED: Final = "elected by majorities [R10]"
+ELECTED: Final = "elected by majorities"
 TWO_LEADERS: Final = (ELECTED, "election safety", "leader completeness")
 INCOMPLETE: Final = ("leader completeness", "state-machine safety")
 
@@ -343,7 +343,7 @@ MARKS: Final = (
 # ---------------------------------------------------------------------- membership
 
 
-ONE_CHANGE: Final = "one change at a time [R10]"
+ONE_CHANGE: Final = "one change at a time"
 SPLIT: Final = (ELECTED, "election safety", "leader completeness", "state-machine safety", "invariant")
 
 MEMBERSHIP: Final = (

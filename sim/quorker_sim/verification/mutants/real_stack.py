@@ -58,7 +58,7 @@ ROUTE: Final = "quorker_transport.client.route"
 DRIVER: Final = "quorker_transport.member.driver.Driver"
 WRITER: Final = "quorker_transport.member.log_writer.LogWriter"
 
-LOST: Final = "acknowledged is not lost [J1]"
+LOST: Final = "acknowledged is not lost"
 LATE_HOLDER: Final = ("no overlap [T3]",)
 LATE_END: Final = ("leases end in time [T5]",)
 LEFT_BEHIND: Final = ("calls leave nothing behind",)
@@ -306,7 +306,7 @@ REAL_STACK: Final = (
     bug("real-shutdown-releases-running-jobs", "After the grace period, a worker returns its jobs without stopping them.",
         around("quorker.worker.backlog.GrantedJob", "stop", _stop_unless_shut_down), oracles=LATE_HOLDER, case=no_worker_trial),
     bug("real-lender-continues-after-a-cancel", "A job that cancels its own wait continues while its permit is lent.",
-        instead("quorker.client.lending", "_finish_on_trio", lambda wait: wait.end()), oracles=("within its limit [J21]",), budget=30, case=lending_trial),
+        instead("quorker.client.lending", "_finish_on_trio", lambda wait: wait.end()), oracles=("within its limit",), budget=30, case=lending_trial),
     bug("real-connection-counts-as-renewal", "A new connection restarts the local deadline, even without a leader.",
         after(ClientSession, "on_reconnected", _trust_the_connection), oracles=LATE_HOLDER, budget=30, case=trial, known="curator 980"),
     bug("real-new-leader-extends-sessions", "A new leader ends no session for one time to live.",

@@ -22,7 +22,7 @@ from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind
 from quorker_sim.cases.scenario import load
 from quorker_sim.cluster.clients.client import SimClient
 from quorker_sim.cluster.clients.job_requests import STRANGE, record_of
-from quorker_sim.cluster.clients.requests import StoreRequests, handler_of
+from quorker_sim.cluster.clients.requests import StoreRequests
 from quorker_sim.cluster.model.reference_model import ReferenceModel
 from quorker_sim.cluster.model.strange import EXTREME, MALFORMED
 from quorker_sim.runs.cluster import run_case
@@ -67,7 +67,7 @@ class Thinking:
 def asked(kind: OpKind) -> tuple[Thinking, StoreRequests]:
     client = Thinking()
     asks = StoreRequests(client, Case(1))
-    handler_of([asks], kind)(Op(0, kind, 1))
+    asks.ways()[kind](Op(0, kind, 1))
     return client, asks
 
 

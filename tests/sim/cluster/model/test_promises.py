@@ -9,8 +9,8 @@ from quorker_core.jobs.commands.bounds import UNTIL_START
 from tests.support.store_and_model import RETRY, grants, pair, rejects, says, says_nothing
 
 __all__ = ["pair"]  # re-exports the fixture
-BATCH = "batches are whole [J19]"
-LAST = "callbacks come last [J20]"
+BATCH = "batches are whole"
+LAST = "callbacks come last"
 
 
 def keyed(**fields):
@@ -23,7 +23,7 @@ def keyed(**fields):
 def test_oracle_rejects_granting_a_job_that_a_worker_already_holds(pair):
     pair.worker(1)
     (job,) = pair.jobs(1)
-    rejects(lambda: pair.do(tamper=grants(job)), promise="one holder [J3]")
+    rejects(lambda: pair.do(tamper=grants(job)), promise="one holder")
 
 
 def test_report_with_an_old_token_is_refused(pair):
@@ -42,7 +42,7 @@ def test_completed_job_runs_again_only_after_a_requeue(pair):
     pair.complete(job)
     pair.do(c.RequeueJob(job))
     pair.complete(job)
-    rejects(lambda: pair.do(tamper=grants(job, session)), promise="completed once [J7]")
+    rejects(lambda: pair.do(tamper=grants(job, session)), promise="completed once")
 
 
 def test_completion_is_accepted_once(pair):
@@ -50,7 +50,7 @@ def test_completion_is_accepted_once(pair):
     (job,) = pair.jobs(1)
     token = pair.token(job)
     pair.complete(job)
-    rejects(lambda: pair.do(c.CompleteJob(job, token), tamper=says((0, None))), promise="completed once [J7]")
+    rejects(lambda: pair.do(c.CompleteJob(job, token), tamper=says((0, None))), promise="completed once")
 
 
 @pytest.mark.parametrize("fields", [{"delay_ms": 100}, {"at_wt": 100}])
@@ -106,7 +106,7 @@ def test_oracle_rejects_a_lock_whose_fencing_token_does_not_increase(pair, comma
 def test_oracle_rejects_a_second_holder_of_a_lock(pair, command, answer):
     one, other = pair.worker(0), pair.worker(0)
     pair.do(c.AcquireLock("r"), session=one)
-    rejects(lambda: pair.do(command, session=other, tamper=says((0, answer))), promise="one holder [J10]")
+    rejects(lambda: pair.do(command, session=other, tamper=says((0, answer))), promise="one holder [T2]")
 
 
 def test_lock_may_be_released_and_acquired_again_within_one_log_entry(pair):
@@ -245,7 +245,7 @@ def test_oracle_notices_a_callback_that_is_not_released(pair):
     session = pair.worker(1)
     members, _ = make(pair, members=1)
     end = c.CompleteJob(members["m1"], pair.token(members["m1"]))
-    rejects(lambda: pair.do(end, session=session, tamper=says_nothing), promise="callbacks come [J20]")
+    rejects(lambda: pair.do(end, session=session, tamper=says_nothing), promise="callbacks come")
 
 
 # ---------------------------------------------------------------------- limits and latest starts
@@ -263,7 +263,7 @@ def test_job_does_not_start_while_its_concurrency_limit_is_reached(pair, rules):
     session = pair.worker(3)
     _, job = limited(pair, *rules)
     assert "limit of a key reached" in pair.noted or rules[0].limit == 2
-    rejects(lambda: pair.do(tamper=grants(job, session)), promise="within its limit [J21]")
+    rejects(lambda: pair.do(tamper=grants(job, session)), promise="within its limit")
 
 
 def test_pulled_and_fetched_jobs_count_against_a_concurrency_limit(pair):
@@ -272,7 +272,7 @@ def test_pulled_and_fetched_jobs_count_against_a_concurrency_limit(pair):
     assert [wire[0] for wire in pair.do(c.FetchJobs(("default",), 3), session=session)] == [pulled]
     answer = (0, (waiting, "default", 1 << 40))
     fetch = c.FetchNext(("default",))
-    rejects(lambda: pair.do(fetch, tamper=says(answer)), promise="within its limit [J21]")
+    rejects(lambda: pair.do(fetch, tamper=says(answer)), promise="within its limit")
 
 
 def test_job_that_waits_for_a_concurrency_limit_starts_when_the_running_job_ends(pair):
@@ -293,7 +293,7 @@ def test_no_more_jobs_start_than_rate_and_burst_allow(pair, burst):
     jobs = limited(pair, *[c.StartOptions("k", 0, 1, 100, burst=burst)] * (burst + 2))
     assert [bool(pair.token(job)) for job in jobs] == [True] * burst + [False, False]
     pair.lt = 99
-    rejects(lambda: pair.do(tamper=grants(jobs[-1], session)), promise="within its rate [J22]")
+    rejects(lambda: pair.do(tamper=grants(jobs[-1], session)), promise="within its rate")
 
 
 def test_rate_limited_jobs_start_at_the_allowed_rate(pair):
@@ -314,7 +314,7 @@ def test_job_does_not_start_after_its_start_deadline(pair, rules, fields):
     pair.do(c.ReleaseDue())
     session = pair.worker(1)
     assert pair.store.jobs[job].state == "Deleted"
-    rejects(lambda: pair.do(tamper=grants(job, session)), promise="not too late [J23]")
+    rejects(lambda: pair.do(tamper=grants(job, session)), promise="not too late")
 
 
 def test_retried_and_manually_requeued_jobs_have_no_start_deadline(pair):
@@ -351,7 +351,7 @@ def test_only_ended_jobs_are_evicted(pair, gone):
         lambda: pair.do(
             c.EnqueueJobs((c.NewJob("t"),)), tamper=lambda outcome: outcome.evicted.__init__(ids)
         ),
-        promise="only ended jobs make room [J24]",
+        promise="only ended jobs make room",
     )
 
 

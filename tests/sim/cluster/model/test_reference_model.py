@@ -49,7 +49,7 @@ def test_model_rejects_a_wrong_reply_to_a_command(pair, command, reply):
 
 
 def test_model_rejects_a_transaction_that_is_applied_despite_a_failed_precondition(pair):
-    """A failed precondition refuses all of it [J14]."""
+    """A failed precondition refuses all of it."""
     command = c.Transaction((c.JobInState("nobody", ()),), (c.IncrementCounter("k", 1),))
     rejects(lambda: pair.do(command, tamper=says((0, (1,)))), "the store answers ")
 
@@ -73,7 +73,6 @@ def misdirect(outcome):
 
 @pytest.mark.parametrize("tamper", [reverse, misdirect, says_nothing])
 def test_wrong_order_or_receiver_of_grants_is_rejected(pair, tamper):
-    """This checks guarantee J11."""
     pair.worker(2)
     rejects(lambda: pair.do(c.EnqueueJobs((c.NewJob("t"), c.NewJob("t"))), tamper=tamper), "grants ")
 
@@ -106,7 +105,7 @@ def test_model_rejects_missing_or_unexpected_notices_to_sessions(pair):
 
 @pytest.mark.parametrize("what", ["job", "state", "queue", "counter", "lock", "session", "key"])
 def test_model_rejects_a_store_whose_final_state_differs(pair, what):
-    """Each job has one state [J17], and all counts are right [J12]."""
+    """Each job has one state, and all counts are right."""
     session = pair.worker(0)
     one, two = pair.jobs(2)
     pair.jobs(1, unique_key="u")

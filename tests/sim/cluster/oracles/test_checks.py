@@ -114,26 +114,26 @@ def test_correct_run_is_accepted(trial: Trial) -> None:
 
 
 def test_leader_without_a_majority_of_votes_is_rejected(trial: Trial) -> None:
-    rejects("elected by majorities [R10]", lambda: trial.lead(1, 2, voters=()))
+    rejects("elected by majorities", lambda: trial.lead(1, 2, voters=()))
 
 
 def test_oracle_rejects_a_leader_elected_by_only_the_new_voters_of_a_joint_configuration(
     trial: Trial,
 ) -> None:
     trial.members[1].conf_state = ConfState((1, 2), voters_outgoing=(1, 3))
-    rejects("elected by majorities [R10]", lambda: trial.lead(1, 2, voters=(2,)))
+    rejects("elected by majorities", lambda: trial.lead(1, 2, voters=(2,)))
     trial.lead(1, 2, voters=(2, 3))
 
 
 def test_votes_for_another_candidate_do_not_count(trial: Trial) -> None:
     trial.oracles.seen[2].granted[2] = 3
-    rejects("elected by majorities [R10]", lambda: trial.lead(1, 2))
+    rejects("elected by majorities", lambda: trial.lead(1, 2))
 
 
 def test_membership_change_while_another_is_uncommitted_is_rejected(trial: Trial) -> None:
     trial.lead(1, 2)
     trial.write(1, change(2), entry(3))
-    rejects("one change at a time [R10]", lambda: trial.write(1, change(4)))
+    rejects("one change at a time", lambda: trial.write(1, change(4)))
 
 
 def test_membership_change_after_a_committed_one_is_accepted(trial: Trial) -> None:

@@ -74,7 +74,7 @@ def rejects(oracle, act):
 
 def test_oracle_rejects_a_job_that_no_client_enqueued(log):
     log.apply(EnqueueJobs((log.order(b"a"),)))
-    rejects("no job from nowhere [J2]", lambda: log.apply(EnqueueJobs((NewJob("task", b"?"),))))
+    rejects("no job from nowhere", lambda: log.apply(EnqueueJobs((NewJob("task", b"?"),))))
 
 
 def test_oracle_rejects_a_reply_with_the_sequence_number_of_another_command(log):
@@ -166,7 +166,7 @@ def store_of(*payloads):
 def test_acknowledged_job_that_is_lost_is_rejected(log):
     log.order(b"a", "acknowledged")
     log.jobs.scan(store_of(b"a"))
-    rejects("acknowledged is not lost [J1]", lambda: log.jobs.scan(store_of()))
+    rejects("acknowledged is not lost", lambda: log.jobs.scan(store_of()))
 
 
 def test_job_that_exists_twice_is_rejected(log):
@@ -190,12 +190,10 @@ def test_oracle_rejects_a_batch_of_which_only_some_jobs_exist(log):
         log.jobs.orders[payload] = order
     store = store_of(b"m1")
     orders[0].ids = list(store.jobs)
-    rejects("batches are whole [J19]", lambda: log.jobs.scan(store))
+    rejects("batches are whole", lambda: log.jobs.scan(store))
     log.jobs.model = None
     grant = Notice(7, "job", JobGrant("m2", 10, "default", "task", b"m2", 1, 0, 0, 1))
-    rejects(
-        "batches are whole [J19]", lambda: log.apply(tamper=lambda outcome: outcome.notices.append(grant))
-    )
+    rejects("batches are whole", lambda: log.apply(tamper=lambda outcome: outcome.notices.append(grant)))
 
 
 def test_oracle_lists_the_unfinished_jobs_of_a_store(log):

@@ -80,19 +80,19 @@ def test_triggered_job_must_have_the_declared_headers(log: Log) -> None:
     log.schedules.on_command(c.TriggerRecurring("r"), (0, "J1"), 60, 1)
     log.schedules.follow_wall({"J1"})
     log.grant("J1", kind="report", recurring="r")
-    rejects("only slots of its schedule [J13]", lambda: log.grant("J1", recurring="r"))
+    rejects("only slots of its schedule", lambda: log.grant("J1", recurring="r"))
 
 
 def test_slot_that_fires_twice_is_rejected(log: Log) -> None:
     log.declare()
     log.fire(150, at=150)
-    rejects("a slot fires once [J13]", lambda: log.fire(150, at=160))
+    rejects("a slot fires once", lambda: log.fire(150, at=160))
 
 
 def test_slot_that_fires_after_a_later_one_is_rejected(log: Log) -> None:
     log.declare(misfire="skip", grace_ms=1000)
     log.fire(150, 250, at=250)
-    rejects("a slot fires once [J13]", lambda: log.fire(150, at=251))
+    rejects("a slot fires once", lambda: log.fire(150, at=251))
 
 
 def test_slot_that_fires_again_after_its_schedule_is_recreated_is_rejected(log: Log) -> None:
@@ -100,50 +100,50 @@ def test_slot_that_fires_again_after_its_schedule_is_recreated_is_rejected(log: 
     log.fire(150, at=150)
     log.schedules.on_command(c.RemoveRecurring("r"), (0, True), 150, 1)
     log.declare(50)
-    rejects("a slot fires once [J13]", lambda: log.fire(150, at=160))
+    rejects("a slot fires once", lambda: log.fire(150, at=160))
 
 
 @pytest.mark.parametrize("slot", [151, 200, 50])
 def test_oracle_rejects_a_schedule_that_fires_at_an_unscheduled_time(log: Log, slot: int) -> None:
     log.declare()
-    rejects("only slots of its schedule [J13]", lambda: log.fire(slot, at=250))
+    rejects("only slots of its schedule", lambda: log.fire(slot, at=250))
 
 
 def test_oracle_rejects_firing_at_a_time_that_the_cron_expression_does_not_match(log: Log) -> None:
     log.declare(cron="*/2 * * * * *")
     log.fire(2000, at=2100)
-    rejects("only slots of its schedule [J13]", lambda: log.fire(3000, at=3100))
+    rejects("only slots of its schedule", lambda: log.fire(3000, at=3100))
 
 
 def test_oracle_rejects_firing_a_cron_expression_that_matches_no_time(log: Log) -> None:
     log.declare(cron="61 * * * *")
-    rejects("only slots of its schedule [J13]", lambda: log.fire(2000, at=2100))
+    rejects("only slots of its schedule", lambda: log.fire(2000, at=2100))
 
 
 def test_oracle_rejects_firing_a_slot_of_a_schedule_that_was_replaced(log: Log) -> None:
     log.declare()
     log.declare(100)
-    rejects("only slots of its schedule [J13]", lambda: log.fire(150, at=150))
+    rejects("only slots of its schedule", lambda: log.fire(150, at=150))
 
 
 def test_slot_of_an_unknown_schedule_is_rejected(log: Log) -> None:
-    rejects("only slots of its schedule [J13]", lambda: log.fire(150, at=150))
+    rejects("only slots of its schedule", lambda: log.fire(150, at=150))
     log.declare()
     log.schedules.on_command(c.RemoveRecurring("r"), (0, True), 140, 1)
-    rejects("only slots of its schedule [J13]", lambda: log.fire(150, at=150))
+    rejects("only slots of its schedule", lambda: log.fire(150, at=150))
 
 
 def test_slot_of_a_paused_schedule_is_rejected(log: Log) -> None:
     log.declare()
     log.pause(140, paused=True)
-    rejects("only slots of its schedule [J13]", lambda: log.fire(150, at=150))
+    rejects("only slots of its schedule", lambda: log.fire(150, at=150))
 
 
 def test_slot_that_passed_during_a_pause_is_rejected(log: Log) -> None:
     log.declare(misfire="all")
     log.pause(140, paused=True)
     log.pause(260, paused=False)
-    rejects("only slots of its schedule [J13]", lambda: log.fire(250, at=260))
+    rejects("only slots of its schedule", lambda: log.fire(250, at=260))
     log.fire(350, at=350)
 
 
@@ -151,34 +151,34 @@ def test_paused_schedule_stays_paused_when_it_is_declared_again(log: Log) -> Non
     log.declare()
     log.pause(60, paused=True)
     log.declare(70)
-    rejects("only slots of its schedule [J13]", lambda: log.fire(170, at=170))
+    rejects("only slots of its schedule", lambda: log.fire(170, at=170))
 
 
 def test_slot_that_fires_before_its_time_is_rejected(log: Log) -> None:
     log.declare()
-    rejects("no slot before it is due [J13]", lambda: log.fire(150, at=149))
+    rejects("no slot before it is due", lambda: log.fire(150, at=149))
 
 
 def test_misfire_all_that_omits_a_slot_is_rejected(log: Log) -> None:
     log.declare(misfire="all")
     log.fire(150, 250, at=260)
-    rejects("missed slots as declared [J13]", lambda: log.fire(450, at=460))
+    rejects("missed slots as declared", lambda: log.fire(450, at=460))
 
 
 def test_misfire_once_that_fires_an_old_slot_is_rejected(log: Log) -> None:
     log.declare(misfire="once")
-    rejects("missed slots as declared [J13]", lambda: log.fire(150, at=250))
+    rejects("missed slots as declared", lambda: log.fire(150, at=250))
 
 
 def test_misfire_skip_that_fires_a_late_slot_is_rejected(log: Log) -> None:
     log.declare(misfire="skip", grace_ms=150)
     log.fire(150, at=300)
-    rejects("missed slots as declared [J13]", lambda: log.fire(250, at=401))
+    rejects("missed slots as declared", lambda: log.fire(250, at=401))
 
 
 def test_misfire_skip_that_omits_a_recent_slot_is_rejected(log: Log) -> None:
     log.declare(misfire="skip", grace_ms=150)
-    rejects("missed slots as declared [J13]", lambda: log.fire(250, at=300))
+    rejects("missed slots as declared", lambda: log.fire(250, at=300))
     log.fire(350, at=420)
 
 
@@ -188,7 +188,7 @@ def test_interval_schedule_may_restart_at_any_time_after_the_clock_was_set_back(
     log.fire(5_100, at=5_150)
     log.schedules.on_set_back()
     log.fire(333, at=340)
-    rejects("only slots of its schedule [J13]", lambda: log.fire(450, at=460))
+    rejects("only slots of its schedule", lambda: log.fire(450, at=460))
     log.fire(433, at=460)
     log.schedules.on_command(c.RemoveRecurring("r"), (0, True), 200, 1)
     log.declare(200, misfire="all")
@@ -201,7 +201,7 @@ def test_cron_slot_that_fires_again_after_the_clock_was_set_back_is_rejected(log
     log.fire(2_000, at=2_000)
     log.fire(9_000, at=9_000)
     log.schedules.on_set_back()
-    rejects("a slot fires once [J13]", lambda: log.fire(2_000, at=2_100))
+    rejects("a slot fires once", lambda: log.fire(2_000, at=2_100))
     log.schedules.on_set_back()
     log.fire(3_000, at=3_100)
     log.fire(8_000, at=8_100)
@@ -216,7 +216,7 @@ def test_slots_from_before_the_upgrade_fire_again_only_if_the_store_forgot_them(
     log.schedules.follow_wall({"J2"})
     log.schedules.on_set_back()
     log.fire(1_000, at=1_100)
-    rejects("a slot fires once [J13]", lambda: log.fire(2_000, at=2_100))
+    rejects("a slot fires once", lambda: log.fire(2_000, at=2_100))
     log.fire(3_000, at=3_000)
     log.fire(8_000, at=8_000)
 
@@ -233,10 +233,10 @@ def test_pause_after_the_clock_was_set_back_begins_at_the_new_time(log: Log) -> 
 def test_oracle_rejects_a_recurring_job_that_is_granted_with_a_wrong_slot_time(log: Log) -> None:
     log.declare()
     log.fire(150, at=150)
-    rejects("only slots of its schedule [J13]", lambda: log.grant("J1", recurring="r", slot="250"))
-    rejects("only slots of its schedule [J13]", lambda: log.grant("J1"))
+    rejects("only slots of its schedule", lambda: log.grant("J1", recurring="r", slot="250"))
+    rejects("only slots of its schedule", lambda: log.grant("J1"))
     log.schedules.on_command(c.TriggerRecurring("r"), (0, "J9"), 160, 1)
-    rejects("only slots of its schedule [J13]", lambda: log.grant("J9", recurring="r", slot="150"))
+    rejects("only slots of its schedule", lambda: log.grant("J9", recurring="r", slot="150"))
     log.grant("J9", recurring="r")
 
 

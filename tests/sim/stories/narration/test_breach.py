@@ -64,11 +64,11 @@ NARROW_CASES = {
 SHARED = {
     "a loaded store continues identically": "wake-ups-widen-the-quota",
     "commit within log": "one-too-many-is-committed",
-    "elected by majorities [R10]": "vote-quorum-too-small",
+    "elected by majorities": "vote-quorum-too-small",
     "in the order of its key [F3]": "debounced-calls-overtake",
     "jobs end as declared": "replay-changes-the-winner",
     "leader completeness": "vote-for-the-longest-log",
-    "one holder [J3]": "granted-jobs-stay-in-the-queue",
+    "one holder": "granted-jobs-stay-in-the-queue",
     "one vote": "a-pre-vote-frees-the-vote",
 }
 
@@ -209,7 +209,7 @@ def test_story_leaves_out_the_backups_that_have_no_part_in_the_breach(monkeypatc
     back_up = Operator.back_up
 
     async def fail_in_other_work():
-        raise Violation("acknowledged is not lost [J1]", "an audit fails")
+        raise Violation("acknowledged is not lost", "an audit fails")
 
     async def back_up_and_plan(operator):
         await back_up(operator)

@@ -26,8 +26,8 @@ from quorker_sim.cluster.oracles.general.job_groups import JobGroups
 from quorker_sim.world.phrases import format_duration
 from quorker_sim.world.violation import Violation
 
-LIMITED: Final = "within its limit [J21]"
-PACED: Final = "within its rate [J22]"
+LIMITED: Final = "within its limit"
+PACED: Final = "within its rate"
 TURNS: Final = "tenants take turns [F1]"
 BUSY: Final = "no slot idles for fairness [F2]"
 AT_ONCE: Final = "rules hold at once [F5]"

@@ -10,7 +10,7 @@ from pathlib import Path
 from zipfile import ZIP_DEFLATED, ZipFile
 
 PYODIDE = Path(sys.prefix) / "node_modules/pyodide"  # `make playground` installs it
-PACKAGES = ("quorker_core", "quorker_sim", "msgpack", "cronsim", "simpy", "tomli_w")
+PACKAGES = ("quorker_core", "quorker_sim", "quorker.isolation", "msgpack", "cronsim", "simpy", "tomli_w")
 
 
 def add_runtime(page: Path) -> None:
@@ -23,7 +23,7 @@ def add_runtime(page: Path) -> None:
             for file in sorted(
                 [*folder.rglob("*.py"), *folder.rglob("*.toml")]
             ):  # msgpack works without its C extension
-                archive.write(file, file.relative_to(folder.parent))
+                archive.write(file, Path(*name.split("."), file.relative_to(folder)))
 
 
 if __name__ == "__main__":

@@ -16,6 +16,7 @@ from types import CoroutineType, FrameType
 from typing import TYPE_CHECKING, Final, cast
 
 from quorker.durable.loops import Caller, coroutine_of
+from quorker.isolation import is_of_simulator
 from quorker_transport.assumptions import assumption
 
 if TYPE_CHECKING:
@@ -41,7 +42,9 @@ def is_called_by_user() -> bool:
     """Return whether the user's code has called the calling function. A test or a simulation may
     have put wrappers of the simulator between them."""
     callers = stack(sys._getframe(2))  # pyright: ignore[reportPrivateUsage]
-    return is_users(next(each for each in callers if package_of(each) != "quorker_sim"))
+    return is_users(
+        next(each for each in callers if not is_of_simulator(str(each.f_globals.get("__name__"))))
+    )
 
 
 def _is_branch_entry(frame: FrameType) -> bool:

@@ -8,6 +8,7 @@ from typing import Annotated, Final
 
 from quorker.cli.output import print_json, print_result
 from quorker.cli.values import check_range, option
+from quorker.isolation.not_tested import require_assertions
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_sim.campaigns.exhaustive.search import STATES_MAX, Scope, search
 from quorker_sim.cases.case import Case
@@ -15,7 +16,6 @@ from quorker_sim.cases.expansion import PROFILES
 from quorker_sim.commands.runs import Bug, Output, Source, WhichRun, warn_unused
 from quorker_sim.runs import determinism
 from quorker_sim.verification.mutants.catalogue import with_bug
-from quorker_sim.world.not_tested import require_assertions
 
 SEEDS: Final = 3  # `check-determinism` runs this many seeds of each profile.
 COUNT_MAX: Final = 7

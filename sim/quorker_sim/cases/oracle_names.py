@@ -1,7 +1,8 @@
 """Lists the names of all oracles, with what each promises, and what its violation would cost.
 
 Programs and saved scenario files know some oracles by a name with the code of a guarantee in
-brackets. People read the name without the code, and only as a label. Sentences use the promise, or `blame.py`.
+brackets. People read the name without the code, and only as a label. Sentences use the promise, or
+`blame.py`.
 
 `tests/oracles.toml` names the test that makes each oracle report a violation.
 """

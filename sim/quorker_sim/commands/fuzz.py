@@ -13,6 +13,7 @@ from cyclopts import Parameter
 
 from quorker.cli.output import print_fields, print_json, print_note
 from quorker.cli.values import DurationOption, option
+from quorker.isolation.not_tested import require_assertions
 from quorker_core.errors import EXIT_INTERRUPTED, EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_sim.cases.blame import breach_label
 from quorker_sim.cases.case import Case
@@ -47,7 +48,6 @@ from quorker_sim.verification.guarantees.fuzz import (
 )
 from quorker_sim.verification.guarantees.table import GUARANTEES
 from quorker_sim.verification.mutants.catalogue import with_bug
-from quorker_sim.world.not_tested import require_assertions
 from quorker_sim.world.phrases import counted
 
 SEEDS: Final = 1000  # Each profile runs this many seeds unless --seeds or --time is given.

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, TypeAlias
 
 from quorker.cli.output import Format, print_result
+from quorker.isolation.not_tested import NotTested
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_sim.cases.replay import file_line
 from quorker_sim.framework.named_searches import searches_at
@@ -15,7 +16,6 @@ from quorker_sim.framework.races.saved import read_saved
 from quorker_sim.framework.seed_runs import Budget
 from quorker_sim.framework.tracebacks import traceback_lines
 from quorker_sim.runs.processes import interrupts_wait
-from quorker_sim.world.not_tested import NotTested
 from quorker_sim.world.violation import Violation, hints_of, plain_name
 
 if TYPE_CHECKING:

@@ -17,6 +17,7 @@ from typing import Annotated, Final
 
 from quorker.cli.output import Format, print_json, print_table
 from quorker.cli.values import option
+from quorker.isolation.not_tested import NotTested, require_assertions
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_sim.cases.arguments import ArgumentKind, require_kind
 from quorker_sim.cases.blame import breach_words
@@ -67,7 +68,6 @@ from quorker_sim.verification.mutants.catalogue import MUTANTS, fast, mutant_nam
 from quorker_sim.verification.mutants.hunt import lost_mutant, overlooked, replay, run_with
 from quorker_sim.verification.mutants.matrix import Row
 from quorker_sim.verification.mutants.mutant import Mutant
-from quorker_sim.world.not_tested import NotTested, require_assertions
 from quorker_sim.world.phrases import counted
 from quorker_sim.world.violation import plain_name
 from quorker_sim.world.warning import warn

@@ -20,6 +20,7 @@ from cyclopts import Parameter
 
 from quorker.cli.output import Format, print_fields, print_json, print_note, print_result, print_table
 from quorker.cli.values import DurationOption, check_range, option
+from quorker.isolation.not_tested import SKIPS_ASSERTIONS
 from quorker.runtime.cpus import usable_cpus
 from quorker_core.errors import EXIT_INTERRUPTED, EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_core.wire.recording import Recording, read_recording
@@ -56,7 +57,6 @@ from quorker_sim.stories.explain import explain as explanation
 from quorker_sim.stories.recordings.story import MemberStory, ending_of, merged, tell
 from quorker_sim.stories.story import Story
 from quorker_sim.verification.mutants.catalogue import with_bug
-from quorker_sim.world.not_tested import SKIPS_ASSERTIONS
 from quorker_sim.world.phrases import counted
 from quorker_sim.world.warning import warn
 

@@ -13,6 +13,7 @@ from typing import Annotated, Final, NamedTuple
 
 from quorker.cli.output import print_json, print_note, print_result
 from quorker.cli.values import DurationOption, option
+from quorker.isolation.not_tested import NotTested, require_assertions
 from quorker.values.printable import printable
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_sim.cases.case import RunReport
@@ -46,7 +47,6 @@ from quorker_sim.runs.failures import CaseFailure, shrink_and_save
 from quorker_sim.runs.processes import interrupts_wait
 from quorker_sim.runs.remote import remote_of
 from quorker_sim.runs.shrink import describe
-from quorker_sim.world.not_tested import NotTested, require_assertions
 from quorker_sim.world.violation import Violation
 from quorker_sim.world.warning import printed_warnings, warn
 

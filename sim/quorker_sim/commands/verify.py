@@ -11,6 +11,7 @@ from typing import Annotated, Final
 
 from quorker.cli.output import print_json, print_table
 from quorker.cli.values import DurationOption, check_range, option
+from quorker.isolation.not_tested import require_assertions
 from quorker_core.errors import EXIT_INTERRUPTED, EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_sim.cases.arguments import require_kind
 from quorker_sim.commands.fuzz import FuzzOptions, ShrinkTime, failure_document, run_campaign, shrink_and_tell
@@ -22,7 +23,6 @@ from quorker_sim.verification.guarantees.sources import SourceKind
 from quorker_sim.verification.guarantees.table import GROUPS, GUARANTEES, Guarantee, selected
 from quorker_sim.verification.guarantees.verdicts import Row, Verdict, rows_of
 from quorker_sim.verification.mutants.catalogue import mutant_named
-from quorker_sim.world.not_tested import require_assertions
 from quorker_sim.world.phrases import counted
 
 FIRST_MAX: Final = 10**15  # Some aimed cases multiply their seed.

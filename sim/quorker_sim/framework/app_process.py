@@ -16,6 +16,7 @@ import trio
 
 from quorker import App
 from quorker.client.gateway import Gateway, LoopGateway, async_library
+from quorker.isolation.error_rule import fails_test, leaves_of
 from quorker.tasks import RegisteredTask, Task, result_limit
 from quorker.values.failure import Failure
 from quorker.values.folders import register_folder
@@ -25,7 +26,6 @@ from quorker.worker.executor import Executor, RunsAttempts
 from quorker.worker.loops import AsyncioLoop
 from quorker_sim.framework.programs.processes.process import ProgramProcess
 from quorker_sim.real.app_support import Members, replacements
-from quorker_sim.world.error_rule import fails_test, leaves_of
 from quorker_sim.world.text import Tag, fill, tagged
 from quorker_transport.connection import Connection
 from quorker_transport.machine import running_on, this_machine

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import sys
 
-from quorker_sim.world.not_tested import NotTested
+from quorker.isolation.not_tested import NotTested
 
 
 def is_in_example() -> bool:

@@ -11,6 +11,9 @@ from typing import Final, Self
 import simpy
 from simpy.events import ProcessGenerator
 
+from quorker.isolation.effects import AllowedReal, Effect
+from quorker.isolation.error_rule import ExpectedError, is_expected
+from quorker.isolation.guard import Guard, guarded_frames
 from quorker_core.errors import InvalidInput
 from quorker_core.member.hosted_machine import HostedMachine
 from quorker_core.member.machine_store import check_machine
@@ -33,9 +36,6 @@ from quorker_sim.framework.timeline import Resolve, Timeline
 from quorker_sim.runs.machine_cluster import MachineCluster
 from quorker_sim.runs.reports import report_of
 from quorker_sim.stories.trace import Trace
-from quorker_sim.world.effects import AllowedReal, Effect
-from quorker_sim.world.error_rule import ExpectedError, is_expected
-from quorker_sim.world.guard import Guard, guarded_frames
 from quorker_sim.world.units import MS, SECOND
 
 CALM_NS: Final = 15 * SECOND

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
+from quorker.isolation.effects import Effect, remedy_for
+from quorker.isolation.guard import guarded_frames
 from quorker_sim.framework.programs.verdict.lines import place_of_call
-from quorker_sim.world.effects import Effect, remedy_for
-from quorker_sim.world.guard import guarded_frames
 from quorker_sim.world.violation import Violation
 
 STAYING: Final = "code stays in the simulation"

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
+from quorker.isolation.not_tested import NotTested
 from quorker_sim.cases.case import (
     RunReport,
 )
@@ -27,7 +28,6 @@ from quorker_sim.framework.simulation_run import (
 from quorker_sim.framework.summary import count_lines, harmless
 from quorker_sim.runs.interpreter import ChildFailed
 from quorker_sim.runs.remote import differs_on_a_worker
-from quorker_sim.world.not_tested import NotTested
 from quorker_sim.world.violation import Violation
 from quorker_sim.world.warning import warn
 

@@ -10,6 +10,7 @@ from itertools import zip_longest
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from quorker.isolation.not_tested import NotTested, require_assertions
 from quorker_sim.cases.case import (
     Case,
     RunReport,
@@ -28,7 +29,6 @@ from quorker_sim.stories.outline import full_outline
 from quorker_sim.stories.pictures.methods import Pictures
 from quorker_sim.stories.story import Story, line_of
 from quorker_sim.stories.trace import Trace
-from quorker_sim.world.not_tested import NotTested, require_assertions
 from quorker_sim.world.violation import Violation
 from quorker_sim.world.warning import warn
 

@@ -6,9 +6,12 @@ from pathlib import Path
 from traceback import StackSummary, TracebackException
 from typing import Final
 
+import quorker.isolation
+import quorker_sim
 from quorker_sim.world.violation import Violation
 
-OF_SIMULATOR: Final = (str(Path(__file__).parents[1]), "<frozen runpy>", "<frozen importlib")
+FOLDERS: Final = (*quorker_sim.__path__, *quorker.isolation.__path__)
+OF_SIMULATOR: Final = (*FOLDERS, "<frozen runpy>", "<frozen importlib")
 OF_THREADS: Final = ("outcome", "_impl.py")  # It passes on the error of a simulated thread.
 
 

@@ -16,9 +16,9 @@ from contextlib import ExitStack
 from contextvars import ContextVar
 from typing import Any, Final, TypeVar
 
-from quorker_sim.world.imported_names import ImportedNames
+from quorker.isolation.imported_names import ImportedNames
+from quorker.isolation.replacements import Replacements, replace
 from quorker_sim.world.randomness import key
-from quorker_sim.world.replacements import Replacements, replace
 
 T = TypeVar("T")
 

@@ -9,6 +9,8 @@ from pathlib import Path
 from traceback import walk_tb
 from typing import Final, Self, TypeAlias, TypedDict, Unpack, cast
 
+from quorker.isolation import Finding
+
 Reference: TypeAlias = tuple[str, int | str]  # a key of `About` and one value
 
 _CODE: Final = re.compile(r" \[[A-Z]\d+\]$")
@@ -79,7 +81,7 @@ def subjects_of(**about: Unpack[About]) -> frozenset[Reference]:
     )
 
 
-class Violation(Exception):
+class Violation(Finding):
     """Raised when a run breaks a guarantee. `oracle` identifies the guarantee, and `detail` says
     what was observed.
 

@@ -9,6 +9,8 @@ from contextlib import contextmanager
 from traceback import walk_stack
 from typing import Any
 
+from quorker.isolation import is_of_simulator
+
 
 class SimulationWarning(UserWarning):
     """Warns of something that does not change the verdict, such as a run that is not deterministic,
@@ -22,8 +24,8 @@ class SimulationWarning(UserWarning):
 def warn(text: str) -> None:
     """Issue a `SimulationWarning` at the line that has called the simulator."""
     frames = walk_stack(sys._getframe())  # pyright: ignore[reportPrivateUsage]
-    packages = (frame.f_globals.get("__name__", "").partition(".")[0] for frame, _ in frames)
-    level = next((level for level, package in enumerate(packages, 1) if package != "quorker_sim"), 1)
+    modules = (frame.f_globals.get("__name__", "") for frame, _ in frames)
+    level = next((level for level, module in enumerate(modules, 1) if not is_of_simulator(module)), 1)
     warnings.warn(text, SimulationWarning, stacklevel=level)
 
 

@@ -1,7 +1,7 @@
 """Bugs that other implementations shipped, as scenarios of several members.
 
-Bugs that show in a single answer are tested beside that answer. `ELSEWHERE` names the tests of those
-that belong to a disk, a store or a cluster.
+Bugs that show in a single answer are tested beside that answer. `ELSEWHERE` names the tests of
+those that belong to a disk, a store or a cluster.
 """
 
 from __future__ import annotations

@@ -20,6 +20,7 @@ from quorker.client.gateway import QueryRequest, Request, WaitFinished, sync_cod
 from quorker.client.lending import wait_in_task
 from quorker.context import enter_job, timeout_seconds
 from quorker.durable.runner import durable_function
+from quorker.isolation.error_rule import BLUNDERS, MISTAKES, ErrorClasses
 from quorker.tasks import RegisteredTask
 from quorker.testing.faults.event_loops import VirtualLoop, VirtualSelector, wait
 from quorker.testing.faults.plan import (
@@ -45,7 +46,6 @@ from quorker.worker.children import Done
 from quorker.worker.step_watch import PROCESS_DIED
 from quorker_core.errors import NotApplied
 from quorker_core.packing import Decoded
-from quorker_sim.world.error_rule import BLUNDERS, MISTAKES, ErrorClasses
 from quorker_transport.member.memory import MemoryConnection
 
 T = TypeVar("T")

@@ -18,9 +18,9 @@ import greenback
 import trio
 
 from quorker.client.gateway import sync_code
+from quorker.isolation.dates import Clock, following
 from quorker.testing.loop_state import NO_LOOP, LoopState, as_trio_task, seeming
 from quorker.values.aliases import UserFunction
-from quorker_sim.world.dates import Clock, following
 
 T = TypeVar("T")
 

@@ -15,6 +15,9 @@ from dataclasses import dataclass
 from itertools import chain, takewhile
 from typing import Any, Final, TypeAlias, overload
 
+from quorker.isolation.effects import AllowedReal, RealThings
+from quorker.isolation.error_rule import ExpectedErrors, expected_classes
+from quorker.isolation.not_tested import require_assertions
 from quorker.tasks import AppHost
 from quorker.testing.draining import TestingStopped
 from quorker.testing.faults.plan import FAULTS, FaultPoint, Plan, from_replay, to_replay
@@ -25,9 +28,6 @@ from quorker.testing.faults.world import World, open_world
 from quorker.testing.loop_state import NO_LOOP, seeming
 from quorker_core.errors import ConfigurationError, InvalidInput
 from quorker_core.signatures import signature_of
-from quorker_sim.world.effects import AllowedReal, RealThings
-from quorker_sim.world.error_rule import ExpectedErrors, expected_classes
-from quorker_sim.world.not_tested import require_assertions
 from quorker_transport.loggers import get_logger
 
 Scenario: TypeAlias = Callable[[World], object]

@@ -9,13 +9,13 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Any, Final
 
+from quorker.isolation.drivers import MYSQL_PORT, POSTGRES_PORT
+from quorker.isolation.effects import AllowedReal, Effect, plain_host, remedy_for
+from quorker.isolation.error_rule import ExpectedError
+from quorker.isolation.guard import Guard
 from quorker.testing.draining import TestingStopped
 from quorker.testing.faults.caller import here
 from quorker.testing.faults.story import user_line
-from quorker_sim.world.drivers import MYSQL_PORT, POSTGRES_PORT
-from quorker_sim.world.effects import AllowedReal, Effect, plain_host, remedy_for
-from quorker_sim.world.error_rule import ExpectedError
-from quorker_sim.world.guard import Guard
 
 ADVICE: Final = "replace the service by a fake, with world.outside(...)"
 PORTS: Final = {"postgresql": POSTGRES_PORT, "mysql": MYSQL_PORT, "oracle": 1521}

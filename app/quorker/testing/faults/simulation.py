@@ -20,6 +20,19 @@ import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
 from quorker.errors import JobFailed, StepFailed
+from quorker.isolation.dates import Clock
+from quorker.isolation.error_rule import (
+    BLUNDERS,
+    MISTAKES,
+    ErrorClasses,
+    ExpectedError,
+    fails_test,
+    is_among,
+    is_expected,
+    leaves_of,
+    unraised_error,
+)
+from quorker.isolation.guard import Stopped
 from quorker.options import WorkerSettings
 from quorker.runtime.loop_choice import enter_internal_loop
 from quorker.tasks import AppHost
@@ -37,24 +50,11 @@ from quorker.worker.worker import serve_jobs
 from quorker_core.jobs.commands.catalogue import JobGrant
 from quorker_core.jobs.records.lifecycle import SCHEDULED, TAKEABLE
 from quorker_core.packing import UserValue
-from quorker_sim.world.dates import Clock
-from quorker_sim.world.error_rule import (
-    BLUNDERS,
-    MISTAKES,
-    ErrorClasses,
-    ExpectedError,
-    fails_test,
-    is_among,
-    is_expected,
-    leaves_of,
-    unraised_error,
-)
-from quorker_sim.world.guard import Stopped
-from quorker_sim.world.units import MS
 from quorker_transport.member.memory import MemoryStore
 from quorker_transport.task_order import tasks_ordered_by
 
 RESTART_SECONDS: Final = 5.0
+MS: Final = 1_000_000  # in nanoseconds
 IDLE_MS_MAX: Final = 3600 * 1000
 ON_PURPOSE: Final = "If the code raises this error on purpose, pass expected_errors=[{}]."
 ARGUMENTS: Final = re.compile(r"\(.*|\[.*\]|(?<= = ).*")

@@ -9,12 +9,11 @@ from pathlib import Path
 from types import FrameType
 from typing import Final, Literal, NamedTuple, TypeAlias
 
+from quorker.isolation.error_rule import LIBRARIES
 from quorker.testing.faults.plan import short
-from quorker_sim.world import guard
-from quorker_sim.world.error_rule import LIBRARIES
 
 LINES_MAX: Final = 20
-_OWN: Final = (str(Path(__file__).parents[2]), str(Path(guard.__file__).parent))
+_OWN: Final = (str(Path(__file__).parents[2]),)
 _NOT_OF_USERS: Final = (*_OWN, *LIBRARIES, "<")
 
 

@@ -9,6 +9,7 @@ from datetime import UTC, datetime
 from typing import Any, ParamSpec, TypeVar, Unpack
 
 from quorker.client.gateway import refuse_blocking
+from quorker.isolation.error_rule import ExpectedError
 from quorker.tasks import AppHost
 from quorker.testing.app_under_test import JobRow, Span, declare, job_rows, span_ms
 from quorker.testing.faults.event_loops import replaced
@@ -19,7 +20,6 @@ from quorker.testing.memory_gateway import MemoryGateway
 from quorker.values.checks import Duration, JobState
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.schedules.commands import SetRecurring
-from quorker_sim.world.error_rule import ExpectedError
 from quorker_transport.member.memory import MemoryConnection
 
 P = ParamSpec("P")

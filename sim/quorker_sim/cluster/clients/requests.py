@@ -1,6 +1,7 @@
 """Sends requests about queues, collections, locks, reads and the client's running jobs.
 
-The details of an operation are given, or drawn from a number of the case. Oracles judge the answers.
+The details of an operation are given, or drawn from a number of the case. Oracles judge the
+answers.
 """
 
 from __future__ import annotations

@@ -27,7 +27,7 @@ from quorker_sim.cluster.disks.disk import DurableLog, SimDisk
 from quorker_sim.cluster.disks.file_disk import DiskCopy, FileDisk
 from quorker_sim.cluster.disks.record_files import RecordFiles
 from quorker_sim.cluster.faults.damaged_copies import check_damaged_copy
-from quorker_sim.cluster.faults.network import End, Faults, missed
+from quorker_sim.cluster.faults.network import End, Faults, Strike, missed
 from quorker_sim.cluster.members.host import MemberHost
 from quorker_sim.cluster.members.world import SimWorld
 from quorker_sim.cluster.oracles.checks import FIRST, majorities_of

@@ -10,9 +10,9 @@ from dataclasses import fields, is_dataclass
 from decimal import Decimal
 from typing import Any, Final, NamedTuple, cast
 
+from quorker.isolation.error_rule import leaves_of
 from quorker_sim.framework.programs.network.http_exchanges import Exchange, recorded
 from quorker_sim.framework.programs.verdict.lines import line_of
-from quorker_sim.world.error_rule import leaves_of
 from quorker_sim.world.violation import Violation, error_repr
 
 RETURNED: Final = "ok"

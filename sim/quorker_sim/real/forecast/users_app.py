@@ -24,13 +24,13 @@ from types import FrameType
 from typing import Final, TypeVar
 
 from quorker.application import App, load_app
+from quorker.isolation.dates import Clock, following
+from quorker.isolation.effects import STARTING_PROCESS, Effect
+from quorker.isolation.guard import Guard, guarded_frames
 from quorker_core.errors import QuorkerError
 from quorker_sim.cases.case import DeploymentKnobs
 from quorker_sim.cases.deployments.task_calls import AppRefused
 from quorker_sim.real.devices import Process, Site
-from quorker_sim.world.dates import Clock, following
-from quorker_sim.world.effects import STARTING_PROCESS, Effect
-from quorker_sim.world.guard import Guard, guarded_frames
 from quorker_sim.world.host_randomness import HostRandomness, replacing
 from quorker_sim.world.units import MS
 from quorker_transport.machine import this_machine

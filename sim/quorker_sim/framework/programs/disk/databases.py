@@ -28,6 +28,8 @@ from typing import Any, Final, TypeVar
 from urllib.parse import parse_qsl, quote, unquote, urlencode, urlsplit
 from weakref import WeakSet, ref
 
+from quorker.isolation.effects import Effect
+from quorker.isolation.immutable_types import replaced_methods
 from quorker_sim.cases.case import Step
 from quorker_sim.framework.programs.disk import files, guard, overlay
 from quorker_sim.framework.programs.disk.attaching import (
@@ -41,8 +43,6 @@ from quorker_sim.framework.programs.threading.switching import crash_point, die,
 from quorker_sim.framework.programs.time.timeouts import duration_of
 from quorker_sim.real.threads import in_loop
 from quorker_sim.stories.events import EventKind, Note, Trait
-from quorker_sim.world.effects import Effect
-from quorker_sim.world.immutable_types import replaced_methods
 from quorker_sim.world.text import Tag, tagged
 from quorker_sim.world.units import SECOND
 from quorker_transport.machine import REAL, running_on

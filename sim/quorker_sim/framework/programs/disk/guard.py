@@ -1,6 +1,6 @@
 """Stops a program that gets past the replaced functions to a real file or a real server.
 
-This module listens to the audit hook of `quorker_sim.world.guard`. It does nothing unless the
+This module listens to the audit hook of `quorker.isolation.guard`. It does nothing unless the
 caller is a program, or the cleanup of what a program has left behind. It also hides /dev/tty.
 Sending and starting a thread raise no audit event, so their replacements call `CHECKS`.
 """
@@ -19,11 +19,7 @@ from socket import gethostname
 from threading import get_ident
 from typing import Any, Final, TypeVar
 
-from quorker_sim.framework.programs.disk import terminal
-from quorker_sim.framework.programs.disk.overlay import real_path_of
-from quorker_sim.framework.programs.disk.turns import TURNS
-from quorker_sim.framework.programs.processes.process import ProgramProcess, current, here, refuse
-from quorker_sim.world.effects import (
+from quorker.isolation.effects import (
     LOOPBACK,
     STARTING,
     Effect,
@@ -31,7 +27,11 @@ from quorker_sim.world.effects import (
     effects_of_sending,
     is_in_bytecode_cache,
 )
-from quorker_sim.world.guard import listen
+from quorker.isolation.guard import listen
+from quorker_sim.framework.programs.disk import terminal
+from quorker_sim.framework.programs.disk.overlay import real_path_of
+from quorker_sim.framework.programs.disk.turns import TURNS
+from quorker_sim.framework.programs.processes.process import ProgramProcess, current, here, refuse
 from quorker_transport.machine import REAL, running_on
 
 T = TypeVar("T")

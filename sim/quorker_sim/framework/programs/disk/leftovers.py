@@ -21,10 +21,10 @@ from contextlib import contextmanager, nullcontext, suppress
 from traceback import clear_frames
 from typing import Any, Final, cast
 
+from quorker.isolation.effects import Effect
 from quorker_sim.framework.programs.disk import finalizers, garbage, guard
 from quorker_sim.framework.programs.processes.memory import Memory, MemorySwitch
 from quorker_sim.framework.programs.processes.process import current, here
-from quorker_sim.world.effects import Effect
 
 RUNS_PER_FULL_COLLECTION: Final = 25  # Explicit collections keep Python from starting its own.
 GROWTH_MAX: Final = 1.5  # of Python's memory between two full collections

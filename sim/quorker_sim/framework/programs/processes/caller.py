@@ -11,6 +11,7 @@ from typing import Any, Final
 
 import trio
 
+from quorker.isolation.error_rule import leaves_of
 from quorker_core.errors import InvalidInput, NotApplied, Rejected, Unknown
 from quorker_sim.framework.handles import TIMEOUT_MS, Done, SimulatedCluster
 from quorker_sim.framework.programs.processes.hosts import ProgramDeployment
@@ -22,7 +23,6 @@ from quorker_sim.real.cancellation import CallCancelled, cancellable
 from quorker_sim.real.devices import Process
 from quorker_sim.stories.events import EventKind
 from quorker_sim.stories.trace import What
-from quorker_sim.world.error_rule import leaves_of
 from quorker_sim.world.violation import Violation, error_repr
 
 HANG_SECONDS: Final = 5  # In `check`, a call with a shorter timeout may be a poll.

@@ -13,6 +13,7 @@ from collections.abc import Callable
 from contextvars import Context
 from functools import partial
 
+from quorker.isolation.error_rule import unraised_error
 from quorker.telemetry.task_logging import log_failure
 from quorker.values.failure import Failure, RaisedFailure
 from quorker_core.jobs.commands.catalogue import JobGrant
@@ -20,7 +21,6 @@ from quorker_sim.framework.programs.processes.process import POWER_LOSS, Program
 from quorker_sim.real.history_disk import HistoryDisk
 from quorker_sim.real.member_process import MemberProcess
 from quorker_sim.stories.events import Note
-from quorker_sim.world.error_rule import unraised_error
 from quorker_transport.machine import running_on, this_machine
 from quorker_transport.member.node import Node
 

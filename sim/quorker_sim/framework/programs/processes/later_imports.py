@@ -15,12 +15,12 @@ from traceback import walk_tb
 from types import FrameType, FunctionType, ModuleType
 from typing import Any, Final
 
+from quorker.isolation.error_rule import follows_io_error
 from quorker_sim.framework.programs.processes.memory import importers_of, is_always_shared
 from quorker_sim.framework.programs.processes.named import NamedProgram
 from quorker_sim.framework.programs.processes.own_packages import OF_SIMULATOR
 from quorker_sim.framework.programs.processes.process import ProgramProcess
 from quorker_sim.framework.programs.verdict.lines import is_users
-from quorker_sim.world.error_rule import follows_io_error
 
 SQLALCHEMY: Final = "sqlalchemy"  # It keeps listeners, and survives a second import although it is compiled.
 _have_started: Final[set[str]] = set()  # the programs of earlier runs, which used the same libraries

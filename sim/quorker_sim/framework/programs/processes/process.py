@@ -23,6 +23,8 @@ from weakref import WeakKeyDictionary
 
 import trio
 
+from quorker.isolation.effects import NOTHING_REAL
+from quorker.isolation.error_rule import leaves_of
 from quorker_sim.cases.case import Fault, Step
 from quorker_sim.framework.programs.processes.main_thread import MainThread
 from quorker_sim.framework.programs.processes.memory import Memory, MemorySwitch
@@ -35,8 +37,6 @@ from quorker_sim.framework.summary import harmless
 from quorker_sim.real.devices import Computer, Directory, Process, Site
 from quorker_sim.real.threads import SimulatedThread, call_in_loop, has_turn, in_loop, is_simulated_thread
 from quorker_sim.stories.events import NEMESIS, NOTHING, EventData, EventKind, Note, Trait
-from quorker_sim.world.effects import NOTHING_REAL
-from quorker_sim.world.error_rule import leaves_of
 from quorker_sim.world.randomness import key
 from quorker_sim.world.units import SECOND
 from quorker_sim.world.violation import Violation

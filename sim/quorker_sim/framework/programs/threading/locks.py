@@ -21,12 +21,12 @@ from types import FrameType
 from typing import Any, Final
 from unittest.mock import patch
 
+from quorker.isolation.immutable_types import replaced_methods
 from quorker_sim.framework.programs.processes.process import ProgramProcess, count_call, current
 from quorker_sim.framework.programs.threading.switching import is_collecting, pause, wait_until, wake
 from quorker_sim.framework.programs.time.standstill import LOOKS
 from quorker_sim.framework.programs.verdict.waits import is_users_frame
 from quorker_sim.real.threads import is_simulated_thread
-from quorker_sim.world.immutable_types import replaced_methods
 
 LOCK: Final[Any] = type(threading.Lock())
 REENTRANT: Final[Any] = type(threading.RLock())

@@ -17,11 +17,11 @@ from typing import Any, Final, TypeVar
 import trio
 
 from quorker.client.job_threads import shares_objects
+from quorker.isolation.error_rule import fails_test
 from quorker_sim.framework.programs.processes.process import ProgramProcess, here, refuse
 from quorker_sim.framework.programs.threading.switching import die, pause, wait_until, wake
 from quorker_sim.framework.programs.verdict.lines import this_thread, users_line
 from quorker_sim.real.threads import PATIENCE_SECONDS, Nap, SimulatedThread, in_loop
-from quorker_sim.world.error_rule import fails_test
 from quorker_sim.world.violation import Violation
 from quorker_transport.machine import REAL, running_on
 

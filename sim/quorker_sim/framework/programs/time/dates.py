@@ -5,9 +5,9 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
+from quorker.isolation import dates
 from quorker_sim.framework.programs.processes.process import count_call, current, here
 from quorker_sim.framework.programs.time.standstill import LOOKS
-from quorker_sim.world import dates
 
 
 def _read(is_wall: bool, _: str) -> int:

@@ -24,14 +24,7 @@ from typing import Any, Final
 from weakref import WeakValueDictionary
 
 from quorker.errors import JobFailed, StepFailed
-from quorker_sim.framework.evidence import Evidence
-from quorker_sim.framework.programs.verdict.before_faults import Incidents, has_healthy_world
-from quorker_sim.framework.programs.verdict.lines import class_and_line, line_of
-from quorker_sim.framework.programs.verdict.waits import is_users_frame
-from quorker_sim.real.devices import Process
-from quorker_sim.real.threads import in_loop
-from quorker_sim.stories.events import ENDS, EventKind, Note, Trait
-from quorker_sim.world.error_rule import (
+from quorker.isolation.error_rule import (
     BLUNDERS,
     MISTAKES,
     OF_FAULTS,
@@ -44,6 +37,13 @@ from quorker_sim.world.error_rule import (
     is_expected,
     leaves_of,
 )
+from quorker_sim.framework.evidence import Evidence
+from quorker_sim.framework.programs.verdict.before_faults import Incidents, has_healthy_world
+from quorker_sim.framework.programs.verdict.lines import class_and_line, line_of
+from quorker_sim.framework.programs.verdict.waits import is_users_frame
+from quorker_sim.real.devices import Process
+from quorker_sim.real.threads import in_loop
+from quorker_sim.stories.events import ENDS, EventKind, Note, Trait
 from quorker_sim.world.violation import Violation, error_repr
 from quorker_transport.assumptions import assumption
 

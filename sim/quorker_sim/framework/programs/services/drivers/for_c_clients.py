@@ -5,11 +5,11 @@ from __future__ import annotations
 import os
 from typing import Any, Final
 
+from quorker.isolation.drivers import address_of
+from quorker.isolation.effects import Effect
 from quorker_sim.framework.programs.disk.guard import responsible_process, stop_escape
 from quorker_sim.framework.programs.network.sockets import USE_A_FAKE
 from quorker_sim.framework.programs.services.drivers.patches import Patches
-from quorker_sim.world.drivers import address_of
-from quorker_sim.world.effects import Effect
 
 LAST_ENDPOINT: Final = 32  # ZMQ_LAST_ENDPOINT
 

@@ -14,11 +14,11 @@ from functools import cache, partial
 from selectors import EVENT_READ, EVENT_WRITE
 from typing import Any, Final
 
+from quorker.isolation.immutable_types import slots_can_be_replaced
 from quorker_sim.framework.programs.processes.process import current
 from quorker_sim.framework.programs.services.drivers.patches import Patches, refuse_old_connection, switched
 from quorker_sim.framework.programs.services.drivers.relay import Relay, Relays, is_real
 from quorker_sim.framework.programs.services.drivers.settings import Settings
-from quorker_sim.world.immutable_types import slots_can_be_replaced
 
 OF_CONNECTION: Final = (
     "__enter__ commit rollback reset poll set_session set_isolation_level set_client_encoding "

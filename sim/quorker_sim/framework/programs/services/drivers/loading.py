@@ -7,6 +7,7 @@ from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from typing import Any, Final
 
+from quorker.isolation.replacements import patch_modules
 from quorker_sim.framework.programs.services.drivers.for_c_clients import patch_pycurl, patch_zmq
 from quorker_sim.framework.programs.services.drivers.for_green_threads import forbid_monkey_patches
 from quorker_sim.framework.programs.services.drivers.for_prometheus import patch_registry
@@ -16,7 +17,6 @@ from quorker_sim.framework.programs.services.drivers.for_sockets import patch_as
 from quorker_sim.framework.programs.services.drivers.for_sqlalchemy import patch_engine, patch_events
 from quorker_sim.framework.programs.services.drivers.patches import Patches
 from quorker_sim.framework.programs.services.drivers.relay import Relays
-from quorker_sim.world.replacements import patch_modules
 
 PATCHES: Final[dict[str, Callable[[Any, Patches, Relays], None]]] = {
     **dict.fromkeys(("psycopg_binary.pq", "psycopg_c.pq", "psycopg.pq.pq_ctypes"), patch_pq),

@@ -7,9 +7,9 @@ from contextlib import ExitStack
 from functools import partial, wraps
 from typing import Any, NoReturn
 
+from quorker.isolation.immutable_types import set_attribute
 from quorker_sim.framework.programs.disk.guard import stop_unsimulated_code
 from quorker_sim.framework.programs.processes.process import current, refuse
-from quorker_sim.world.immutable_types import set_attribute
 
 
 class Patches(ExitStack):

@@ -19,6 +19,7 @@ from traceback import walk_stack
 from typing import Any, Final
 from urllib.parse import unquote, urlsplit
 
+from quorker.isolation.effects import STREAMS
 from quorker_sim.framework.programs.disk import reads
 from quorker_sim.framework.programs.disk.turns import TURNS
 from quorker_sim.framework.programs.processes.process import current
@@ -31,7 +32,6 @@ from quorker_sim.framework.programs.services.kept.inputs import (
     Input,
     Survey,
 )
-from quorker_sim.world.effects import STREAMS
 from quorker_transport.machine import REAL, running_on
 
 PROGRAMS: Final = "quorker_sim.framework.programs"

@@ -1,6 +1,6 @@
 """Holds the classes of errors by which all simulations, and `@survives`, judge users' code.
 
-This module needs no simpy. `framework.programs.verdict.errors` explains the rule.
+`quorker_sim.framework.programs.verdict.errors` explains the rule.
 """
 
 from __future__ import annotations
@@ -11,8 +11,8 @@ import sysconfig
 from collections.abc import Iterable, Sequence
 from typing import Any, Final, TypeAlias, cast
 
+from quorker.isolation import Finding
 from quorker_core.errors import InvalidInput, NotApplied, Rejected, Unknown
-from quorker_sim.world.violation import Violation
 
 ErrorClasses: TypeAlias = tuple[type[BaseException], ...]
 ExpectedError: TypeAlias = type[BaseException] | int
@@ -45,7 +45,7 @@ def expected_classes(expected: ExpectedErrors) -> tuple[ExpectedError, ...]:
 def is_expected(error: BaseException, expected: Iterable[ExpectedError]) -> bool:
     """Compare names, because a host with its own modules has its own copy of each class."""
     names = {_name_of(each) for each in expected if not isinstance(each, int)}
-    return not isinstance(error, Violation) and not names.isdisjoint(map(_name_of, type(error).__mro__))
+    return not isinstance(error, Finding) and not names.isdisjoint(map(_name_of, type(error).__mro__))
 
 
 def is_among(error: BaseException, classes: ErrorClasses) -> bool:

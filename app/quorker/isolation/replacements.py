@@ -11,7 +11,7 @@ from importlib.machinery import ModuleSpec
 from types import ModuleType
 from typing import Any, Final
 
-from quorker_sim.world.immutable_types import set_attribute
+from quorker.isolation.immutable_types import set_attribute
 
 _ABSENT: Final = object()
 

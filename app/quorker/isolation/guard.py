@@ -25,10 +25,10 @@ from types import FrameType
 from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 from weakref import WeakSet
 
-from quorker_sim.world.drivers import CALLS
-from quorker_sim.world.effects import EVENTS, LOOKING_UP, Effect, effects_of, reaching
-from quorker_sim.world.error_rule import ExpectedError, is_caught_typo, is_expected
-from quorker_sim.world.replacements import Replacements, patch_modules, replace
+from quorker.isolation.drivers import CALLS
+from quorker.isolation.effects import EVENTS, LOOKING_UP, Effect, effects_of, reaching
+from quorker.isolation.error_rule import ExpectedError, is_caught_typo, is_expected
+from quorker.isolation.replacements import Replacements, patch_modules, replace
 
 T = TypeVar("T")
 LOGGERS: Final = ("logging", "loguru")

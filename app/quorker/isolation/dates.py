@@ -15,17 +15,18 @@ from datetime import UTC, date, datetime, tzinfo
 from functools import partial
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from quorker_sim.world.immutable_types import replaced_methods
-from quorker_sim.world.imported_names import ImportedNames
-from quorker_sim.world.replacements import Replacements, replace
-from quorker_sim.world.units import SECOND
+from quorker.isolation import is_of_simulator
+from quorker.isolation.immutable_types import replaced_methods
+from quorker.isolation.imported_names import ImportedNames
+from quorker.isolation.replacements import Replacements, replace
 
 ReadClock: TypeAlias = Callable[[bool, str], int]
 """Returns the nanoseconds of the wall clock, or else of the monotonic clock. The second argument
 names the function that asks, such as "time.time"."""
 Replacement: TypeAlias = Callable[..., Any]
+SECOND: Final = 1_000_000_000
 OF_WALL: Final = [getattr(time, name) for name in ("CLOCK_REALTIME", "CLOCK_TAI") if hasattr(time, name)]
-NOT_SEARCHED: Final = sys.stdlib_module_names | {"trio", "_pytest", "quorker_sim", "quorker_transport"}
+NOT_SEARCHED: Final = sys.stdlib_module_names | {"trio", "_pytest", "quorker_transport"}
 """These packages time real waits, which would never end on a clock that stands still."""
 
 
@@ -104,7 +105,9 @@ class Clock(NamedTuple):
 FindClock: TypeAlias = Callable[[], Clock | None]
 """Returns the clock of the calling code, or None if that code is not simulated."""
 _finder: Final = ContextVar[FindClock]("the finder of a simulated clock", default=lambda: None)
-_IMPORTED: Final = ImportedNames(lambda name, _: name.partition(".")[0] not in NOT_SEARCHED)
+_IMPORTED: Final = ImportedNames(
+    lambda name, _: not (name.partition(".")[0] in NOT_SEARCHED or is_of_simulator(name))
+)
 
 
 def _clock() -> Clock | None:

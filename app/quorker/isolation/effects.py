@@ -20,6 +20,7 @@ from traceback import walk_stack
 from typing import Any, Final, NamedTuple, TypeAlias, cast
 from urllib.parse import parse_qsl, unquote, urlsplit
 
+from quorker.isolation import is_of_simulator
 from quorker_core.errors import InvalidInput
 
 RealThings: TypeAlias = Sequence[str | os.PathLike[str]]
@@ -145,7 +146,7 @@ def _caches_bytecode(path: str) -> bool:
     if not is_in_bytecode_cache(path):
         return False
     modules = (frame.f_globals.get("__name__", "") for frame, _ in walk_stack(sys._getframe()))  # pyright: ignore[reportPrivateUsage]
-    callers = (name for name in modules if name != "os" and not name.startswith("quorker_sim."))
+    callers = (name for name in modules if name != "os" and not is_of_simulator(name))
     return next(callers, "") in WRITERS_OF_BYTECODE
 
 

@@ -4,9 +4,9 @@ import os
 
 import pytest
 
+from quorker.isolation import effects
+from quorker.isolation.effects import AllowedReal, changing, effects_of, reaching
 from quorker_core.errors import InvalidInput
-from quorker_sim.world import effects
-from quorker_sim.world.effects import AllowedReal, changing, effects_of, reaching
 
 
 @pytest.mark.parametrize(

@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 from urllib.parse import urlsplit
 
-from quorker_sim.world.effects import STARTING_PROCESS, Effect, changing, effects_of_sending, reaching
+from quorker.isolation.effects import STARTING_PROCESS, Effect, changing, effects_of_sending, reaching
 
 POSTGRES_PORT: Final = 5432
 MYSQL_PORT: Final = 3306

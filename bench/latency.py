@@ -24,7 +24,8 @@ import trio
 
 from quorker import App
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
-from quorker_sim.cases.case import Case, DiskKnobs, JobsKnobs, NetworkKnobs
+from quorker_sim.cases.case import Case, DiskKnobs, NetworkKnobs
+from quorker_sim.cases.subjects import JobsOnStack
 from quorker_sim.real import devices
 from quorker_sim.real.deployment import DATA_DIR, address_of
 from quorker_sim.real.devices import SECRET, Computer, Process, Site
@@ -90,7 +91,7 @@ def run(
     `jitter`, the time of each packet is drawn."""
     network = NetworkKnobs("normal" if jitter else "constant", round(round_trip_ms / 2 * MS))
     disk = DiskKnobs("constant", round(fsync_ms * MS))
-    case = Case(network=network, disk=disk, jobs=JobsKnobs(), real=True, events_max=10**9)
+    case = Case(JobsOnStack(), network=network, disk=disk, events_max=10**9)
     site, results = Site(case, Trace(), JumpingClock()), list[T]()
     site.seconds = lambda: max(site.clock.current_time(), getattr(this_machine().devices, "blocked_until", 0))
 

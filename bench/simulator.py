@@ -21,7 +21,7 @@ from rounds import measure_rounds, parser_of, table
 
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.expansion import PROFILES, expand
-from quorker_sim.runs.cluster import run_case
+from quorker_sim.runs.any_case import run_case
 
 Figures = dict[str, float]
 
@@ -49,7 +49,7 @@ RIVALS = {
 
 
 def three_members(case: Case) -> bool:
-    return case.voters == 3 and not case.spares
+    return case.subject.voters == 3 and not case.subject.spares
 
 
 def measure_ours(profile: str, first: int, seeds: int, *, only_three: bool = False) -> Figures:

@@ -9,7 +9,8 @@ import pytest
 from quorker_core import self_checks
 from quorker_core.jobs.commands import catalogue as c
 from quorker_sim.cases.case import Case, Move, StoreKnobs
-from quorker_sim.runs.cluster import run_case
+from quorker_sim.cases.subjects import StoreAlone
+from quorker_sim.runs.any_case import run_case
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.mutant import around, bug, planted
 from tests.support.lone_store import LoneStore
@@ -35,7 +36,7 @@ def test_importing_the_product_and_the_simulator_turns_no_check_on():
 
 def test_a_simulated_run_turns_the_checks_on_unless_it_has_a_bug_of_the_catalogue(monkeypatch):
     monkeypatch.setattr(self_checks, "ON", None)
-    case, seen = Case(voters=1, store=StoreKnobs(), moves=(Move("KeepAlive", 0),)), set()
+    case, seen = Case(StoreAlone(store=StoreKnobs(), moves=(Move("KeepAlive", 0),))), set()
 
     def look(link, *args):
         seen.add(self_checks.ON)

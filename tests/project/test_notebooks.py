@@ -136,7 +136,7 @@ def test_notebook_on_raft_ends_with_an_exercise_and_its_solution(name: str) -> N
 def test_every_scenario_that_a_notebook_writes_has_a_cluster() -> None:
     written = [each for file, each in taught_scenarios() if file.endswith(".ipynb") and "ops" in each]
     assert written
-    assert [each for each in written if not parse(each).case.deployment] == []
+    assert [each for each in written if not parse(each).case.subject.deployment] == []
 
 
 def test_index_links_every_notebook() -> None:

@@ -12,7 +12,7 @@ import pytest
 from quorker_core.raft import replication
 from quorker_sim.cases.scenario import load, shipped
 from quorker_sim.cluster.oracles.checks import Oracles
-from quorker_sim.runs.cluster import run_case
+from quorker_sim.runs.any_case import run_case
 
 ROOT = Path(__file__).parents[2]
 GUIDE = (ROOT / "docs/internals/reading-guide.md").read_text()

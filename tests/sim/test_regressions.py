@@ -29,6 +29,7 @@ from quorker_core.wire.roster import Roster
 from quorker_sim.cases.case import Case, DiskKnobs, Fault, FaultKind, Op, OpKind, Target, at_level
 from quorker_sim.cases.expansion import JOBS, LONG_JOBS, expand_plain
 from quorker_sim.cases.scenario import judge, load
+from quorker_sim.cases.subjects import BareRaft
 from quorker_sim.cluster.disks.file_disk import FileDisk
 from quorker_sim.cluster.members.host import MemberHost
 from quorker_sim.cluster.members.member_node import MemberNode
@@ -39,9 +40,9 @@ from quorker_sim.cluster.oracles.lease_times import LateEnds
 from quorker_sim.cluster.oracles.owed_jobs import OwedJobs
 from quorker_sim.real.application.api_user import ApiUser
 from quorker_sim.real.application.timeline import JobTimeline
-from quorker_sim.real.deployment import Deployment
+from quorker_sim.real.deployment import StackCluster
+from quorker_sim.runs.any_case import run_case
 from quorker_sim.runs.client_cluster import ClientCluster
-from quorker_sim.runs.cluster import run_case
 from quorker_sim.runs.steady import Steadiness
 from quorker_sim.verification.mutants.cases import forwarded_reads
 from quorker_sim.verification.mutants.catalogue import MUTANTS
@@ -155,7 +156,9 @@ MISTAKES = {
         instead(JobOracles, "on_made", always(None)),
         before(MemberHost, "_persist", lambda node, record: made(node.jobs, record, node.world.kernel.now)),
     ],
-    "fault-of-a-member-that-has-not-started": [edited(Deployment, "kill", "name in self.processes", "True")],
+    "fault-of-a-member-that-has-not-started": [
+        edited(StackCluster, "kill", "name in self.processes", "True")
+    ],
     "late-opening": [
         edited(ClientSession, "on_opened", "self.config.replaces", "False"),
         around(COMMAND_HANDLERS, OpenSession.OP, end_older_sessions_at_once),
@@ -204,7 +207,9 @@ def test_first_new_member_can_join_through_a_snapshot_that_does_not_name_it() ->
 
     The new node ignored a snapshot that did not name it, and got the same one forever.
     """
-    case = Case(seed=1, voters=1, spares=1, chaos_ns=400 * MS, ops=(Op(200 * MS, OpKind.ADD_VOTER, 2),))
+    case = Case(
+        BareRaft(voters=1, spares=1, ops=(Op(200 * MS, OpKind.ADD_VOTER, 2),)), seed=1, chaos_ns=400 * MS
+    )
     assert run_case(case).violation is None
 
 
@@ -240,7 +245,7 @@ def test_members_campaign_again_after_their_disks_recover() -> None:
     A stalled disk counted as stalled until its next write, which only a leader would have caused.
     """
     stalls = tuple(Fault(190 * MS, FaultKind.DISK_STALL, 300 * MS, Target.ANY, node) for node in (1, 2, 3))
-    case = Case(seed=15, chaos_ns=700 * MS, plan=stalls, ops=(Op(195 * MS, OpKind.PROPOSE, 0),))
+    case = Case(BareRaft(ops=(Op(195 * MS, OpKind.PROPOSE, 0),)), seed=15, chaos_ns=700 * MS, plan=stalls)
     assert run_case(case).violation is None
 
 
@@ -266,7 +271,7 @@ def test_two_snapshots_may_wait_for_a_slow_state_machine() -> None:
     slow = Fault(0, FaultKind.SLOW_APPLIER, 900 * MS, Target.ANY, 4, amount=30 * MS)
     for seed in range(5, 10):
         ops = (*proposals, Op(200 * MS, OpKind.ADD_LEARNER, 4))
-        case = Case(seed=seed, spares=1, chaos_ns=400 * MS, plan=(slow, *snapshots), ops=ops)
+        case = Case(BareRaft(spares=1, ops=ops), seed=seed, chaos_ns=400 * MS, plan=(slow, *snapshots))
         assert run_case(case).violation is None
 
 
@@ -276,11 +281,9 @@ def test_frozen_leader_learns_whether_its_snapshot_was_delivered() -> None:
     It dropped its report while the process was frozen, so the leader waited for it forever.
     """
     case = Case(
+        BareRaft(voters=1, spares=1, ops=(Op(410 * MS + 7_600, OpKind.ADD_VOTER, 2),)),
         seed=27888751945778,
-        voters=1,
-        spares=1,
         chaos_ns=697 * MS,
-        ops=(Op(410 * MS + 7_600, OpKind.ADD_VOTER, 2),),
         disk=DiskKnobs(median_ns=4_478_341),
         plan=(
             Fault(329 * MS, FaultKind.FLAPPING, 233_199_703, Target.FOLLOWER, 2, 22),

@@ -1,9 +1,8 @@
 """Builds small cases of the simulated application."""
 
-from dataclasses import replace
-
 from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind, by_time
 from quorker_sim.cases.limits import check_case
+from quorker_sim.cases.subjects import BuiltInApp
 from quorker_sim.world.units import MS
 
 
@@ -13,10 +12,7 @@ def using(*actions, seed=0, voters=1, every_ms=60, **more):
         Op((1_100 + every_ms * at) * MS, OpKind.USE, 1, action=action, draw=at)
         for at, action in enumerate(actions)
     ]
-    case = Case(
-        seed, voters, chaos_ns=ops[-1].at_ns + 200 * MS, calm_ns=30_000 * MS,
-        jobs=JobsKnobs(clients=1, colocated=0, slots=4), real=True, application=True,
-    )  # fmt: skip
-    case = replace(case, **{**more, "ops": by_time([*ops, *more.get("ops", ())])})
+    case = Case(BuiltInApp(voters=voters, jobs=JobsKnobs(clients=1, colocated=0, slots=4)), seed, chaos_ns=ops[-1].at_ns + 200 * MS, calm_ns=30_000 * MS)  # fmt: skip
+    case = case.changed(**{**more, "ops": by_time([*ops, *more.get("ops", ())])})
     check_case(case, "case")
     return case

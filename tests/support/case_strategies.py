@@ -18,6 +18,7 @@ from quorker_core.jobs.levels import LEVELS, NEWEST
 from quorker_sim.cases.case import (
     GROUPED_MAX,
     LATENCIES,
+    OF_MEMBERSHIP,
     Case,
     ClockKnobs,
     DiskKnobs,
@@ -33,12 +34,12 @@ from quorker_sim.cases.case import (
     by_time,
 )
 from quorker_sim.cases.expansion_settings import SMALL
-from quorker_sim.cases.fault_rules import without_idle_faults
+from quorker_sim.cases.fault_rules import VOTERS_MIN, without_idle_faults
 from quorker_sim.cases.fault_table import rule_of
-from quorker_sim.cases.limits import OF_BARE_MEMBERS, VOTERS_MIN
+from quorker_sim.cases.limits import OF_BARE_MEMBERS
 from quorker_sim.cases.numbered_ops import parts_of
-from quorker_sim.cases.real_stack import OF_MEMBERSHIP
 from quorker_sim.cases.strategies import DURATIONS, FAULTS_MAX, SEED_MAX, faults, instants, kinds_of_faults
+from quorker_sim.cases.subjects import JobsOnCore
 from quorker_sim.world.units import MS, SECOND, US
 
 TRAPS_MAX: Final = 3
@@ -160,15 +161,17 @@ def _cases(draw: st.DrawFn, chaos_ms: int, ops_max: int, *, has_jobs: bool) -> C
         requested = client_ops(chaos_ms, clients, nodes, spares)
     wrong = draw(st.lists(_knobs(ClockKnobs), max_size=nodes + clients))
     case = Case(
+        JobsOnCore(
+            voters=voters,
+            spares=spares,
+            raft=raft,
+            ops=by_time(draw(st.lists(requested, max_size=ops_max))),
+            jobs=jobs,
+        ),
         seed=draw(st.integers(0, SEED_MAX)),
-        voters=voters,
-        spares=spares,
         chaos_ns=chaos_ms * MS,
         calm_ns=(30 if has_jobs else 10) * SECOND,
-        raft=raft,
         clocks=(*wrong, *(nodes + clients - len(wrong)) * (ClockKnobs(),)),
-        ops=by_time(draw(st.lists(requested, max_size=ops_max))),
-        jobs=jobs,
     )
     return _troubled(draw, case)
 
@@ -176,19 +179,20 @@ def _cases(draw: st.DrawFn, chaos_ms: int, ops_max: int, *, has_jobs: bool) -> C
 def _troubled(draw: st.DrawFn, case: Case) -> Case:
     """Return the case with drawn faults and settings, and perhaps a steady phase if the cluster
     allows one."""
-    steady = draw(st.booleans()) and case.voters >= VOTERS_MIN and not case.spares
+    steady = draw(st.booleans()) and case.subject.voters >= VOTERS_MIN and not case.subject.spares
     disk = draw(_knobs(DiskKnobs))
-    kinds = kinds_of_faults(jobs=case.jobs is not None, files=disk.files, spares=case.spares, steady=steady)
+    kinds = kinds_of_faults(
+        jobs=case.subject.jobs is not None, files=disk.files, spares=case.subject.spares, steady=steady
+    )
     plan = draw(st.lists(faults(kinds, len(case.nodes), case.chaos_ns // MS), max_size=FAULTS_MAX))
     is_damaged = any(rule_of(fault.kind).of in ("files", "losses") for fault in plan)
-    dead_max = 0 if steady or is_damaged or case.spares else (case.voters - 1) // 2
-    case = replace(
-        case,
-        raft=replace(case.raft, pre_vote=True, check_quorum=True) if steady else case.raft,
+    dead_max = 0 if steady or is_damaged or case.subject.spares else (case.subject.voters - 1) // 2
+    case = case.changed(
+        raft=replace(case.subject.raft, pre_vote=True, check_quorum=True) if steady else case.subject.raft,
         network=draw(_knobs(NetworkKnobs)),
         disk=disk,
         machine=draw(_knobs(MachineKnobs)),
-        sizes=draw(_knobs(SizeKnobs)) if case.jobs else SizeKnobs(),
+        sizes=draw(_knobs(SizeKnobs)) if case.subject.jobs else SizeKnobs(),
         plan=by_time(plan),
         traps=tuple(draw(st.lists(_TRAPS, max_size=TRAPS_MAX))),
         dead_in_calm=min(dead_max, draw(st.integers(0, 2))),

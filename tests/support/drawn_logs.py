@@ -16,8 +16,8 @@ def drawn_log(seed, store, moves=STORE.ops_max, focus="", only=None):
     """Apply the log of a seed to the store, and yield each item afterwards. If `only` is given,
     moves with other names are left out."""
     case = store_case(seed, moves, focus)
-    kept = tuple(move for move in case.moves if only is None or move.name in only)
-    return applied_log(replace(case, store=replace(case.store, model=False), moves=kept), store)
+    kept = tuple(move for move in case.subject.moves if only is None or move.name in only)
+    return applied_log(case.changed(store=replace(case.subject.store, model=False), moves=kept), store)
 
 
 def drawn_store(seed, moves=STORE.ops_max, **choice):

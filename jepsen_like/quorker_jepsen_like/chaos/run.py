@@ -8,6 +8,8 @@ guarantee was broken, or that the cluster did not recover.
 
 from __future__ import annotations
 
+from quorker_sim.cases.subjects import JobsOnCore
+
 if __name__ == "__main__":
     from quorker_jepsen_like.extras import exit_without_simulator
 
@@ -73,7 +75,7 @@ class ChaosPlan:
     @cached_property
     def _workload(self) -> ScenarioWorkload:
         return ScenarioWorkload(
-            Case(jobs=JobsKnobs(clients=CLIENTS, colocated=0)), self.cluster.links, TimeScale(1)
+            Case(JobsOnCore(jobs=JobsKnobs(clients=CLIENTS, colocated=0))), self.cluster.links, TimeScale(1)
         )
 
     async def load(self, healed: trio.Event, task_status: trio.TaskStatus[None]) -> None:

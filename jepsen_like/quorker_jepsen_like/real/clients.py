@@ -34,8 +34,7 @@ from quorker_jepsen_like.enqueues import CallOutcomes
 from quorker_jepsen_like.links import Proxies
 from quorker_jepsen_like.real.pace import Stopwatch, TimeScale
 from quorker_jepsen_like.recorded_tasks import recorded_app
-from quorker_sim.cases.case import Case, Op, OpKind
-from quorker_sim.cases.real_stack import OF_MEMBERSHIP
+from quorker_sim.cases.case import OF_MEMBERSHIP, Case, Op, OpKind
 from quorker_sim.cluster.clients.ordering import RETRIES
 from quorker_sim.framework.linearizability.histories import HistoryLine, LineKind
 from quorker_sim.stories.calls import FAILED, OK, SKIPPED, UNKNOWN, CallRecord
@@ -216,13 +215,13 @@ class ScenarioWorkload:
         }
 
     def _numbers(self) -> range:
-        jobs = self._case.jobs
+        jobs = self._case.subject.jobs
         return range(len(self._case.nodes) + 1) if jobs is None else range(1, jobs.clients + 1)
 
     def _homes(self, number: int, links: Proxies) -> list[str]:
         """Return the addresses that a client connects to, which belong to one member or to all
         members."""
-        jobs = self._case.jobs
+        jobs = self._case.subject.jobs
         bound = number != 0 if jobs is None else number <= jobs.colocated
         return [links.fronts[number].address] if bound else [front.address for front in links.fronts.values()]
 
@@ -231,7 +230,7 @@ class ScenarioWorkload:
         running in `nursery`."""
         self._connect(nursery)
         async with trio.open_nursery() as calls:
-            for op in self._case.ops:
+            for op in self._case.subject.ops:
                 if op.kind not in OF_MEMBERSHIP:  # The nemesis changes the membership.
                     calls.start_soon(self.perform, op, started)
 
@@ -316,7 +315,7 @@ class ScenarioWorkload:
 
     def _new_job(self, op: Op) -> NewJob:
         """Return a job whose tag is a new number."""
-        work_ms = op.work_ms or (self._case.jobs.work_ms if self._case.jobs else BARE_JOB_MS)
+        work_ms = op.work_ms or (self._case.subject.jobs.work_ms if self._case.subject.jobs else BARE_JOB_MS)
         task = self._tasks["poison" if op.poison else "deliver"].using(tags=[str(self.record.number())])
         job = task.new_job(self._pace.seconds(work_ms * MS), b"")
         return job._replace(

@@ -8,11 +8,10 @@ from collections.abc import Sequence
 from itertools import groupby
 from typing import Final
 
-from quorker_jepsen_like.real.pace import TimeScale
+from quorker_jepsen_like.real.pace import TIMING, TimeScale
 from quorker_jepsen_like.real.verdict import RealVerdict
 from quorker_jepsen_like.report import NO_EFFECT, Observations
-from quorker_sim.cases.case import Case, OpKind
-from quorker_sim.cases.real_stack import OF_MEMBERSHIP, timing_of
+from quorker_sim.cases.case import OF_MEMBERSHIP, Case, OpKind
 from quorker_sim.experiments.experiment import Run
 from quorker_sim.stories.calls import (
     FAILED,
@@ -98,7 +97,7 @@ def _duration(ns: float, stretch: float, endless: str) -> str:
 
 
 def timing_words(case: Case, pace: TimeScale) -> str:
-    timing = timing_of(case)
+    timing = TIMING
     scale = "not scaled" if pace.stretch == 1 else f"multiplied by {pace.stretch:.2f}"
     return (
         f"The scenario's times are {scale}. Real members have an election timeout of "
@@ -110,12 +109,12 @@ def differences(case: Case, pace: TimeScale) -> list[str]:
     """Return the reasons why the two runs of this case may have other counts."""
     found = [timing_words(case, pace), *OF_EVERY_CASE]
     found.append("After the faults, each real member gets one more job, which only the checks count.")
-    if any(op.kind in (OpKind.PROPOSE, OpKind.READ) for op in case.ops):
+    if any(op.kind in (OpKind.PROPOSE, OpKind.READ) for op in case.subject.ops):
         found.append(
             "A simulated proposal or read is tried once, inside a member. Real clients enqueue jobs and use "
             "registers instead, and they retry."
         )
-    if case.jobs and not case.jobs.reliable:
+    if case.subject.jobs and not case.subject.jobs.reliable:
         found.append(
             "Real jobs take exactly jobs.work, and succeed. Simulated jobs vary and sometimes fail, "
             "unless the scenario has jobs.reliable = true."

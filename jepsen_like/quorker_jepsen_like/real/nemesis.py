@@ -25,10 +25,9 @@ from quorker_jepsen_like.real.pace import TimeScale
 from quorker_jepsen_like.real.workers import SupervisedWorker, job_holder
 from quorker_jepsen_like.report import NO_EFFECT, Injected
 from quorker_jepsen_like.waiting import poll
-from quorker_sim.cases.case import Case, Fault, FaultKind, Op, OpKind, Target, by_time
+from quorker_sim.cases.case import OF_MEMBERSHIP, Case, Fault, FaultKind, Op, OpKind, Target, by_time
 from quorker_sim.cases.fault_rules import length_of
 from quorker_sim.cases.fault_table import OF_NO_MEMBER
-from quorker_sim.cases.real_stack import OF_MEMBERSHIP
 from quorker_sim.cluster.faults.damage import DAMAGE
 from quorker_sim.cluster.faults.network import PARTITIONS, links_cut_by, swizzled
 from quorker_sim.world.clock import STOPPED_PPM
@@ -87,7 +86,7 @@ class RealNemesis:
             if not fault.client:
                 self.missed[fault.kind] += 1
                 return
-        is_in_member = self._case.jobs is not None and 0 < fault.client <= self._case.jobs.colocated
+        is_in_member = 0 < fault.client <= self._case.subject.colocated
         kind = K(fault.kind.removeprefix("client-")) if is_in_member else fault.kind
         target = fault.client or await self._target(fault)
         role = "client" if kind.startswith("client-") else "member"
@@ -112,7 +111,7 @@ class RealNemesis:
         if fault.target is Target.LEADER and leader is not None:
             return leader
         if fault.target is Target.FOLLOWER and fault.node == leader:
-            return fault.node % self._case.voters + 1
+            return fault.node % self._case.subject.voters + 1
         return fault.node
 
     async def _leader(self) -> int | None:
@@ -215,7 +214,7 @@ class RealNemesis:
 
     async def _change_members(self, started: float) -> None:
         """Make the changes of the membership, each after the one before is in force."""
-        for op in by_time(op for op in self._case.ops if op.kind in OF_MEMBERSHIP):
+        for op in by_time(op for op in self._case.subject.ops if op.kind in OF_MEMBERSHIP):
             await self._cluster.stopwatch.sleep_until(started + self._pace.seconds(op.at_ns))
             await self._record(op.kind, [op.node], "member", self._change_member(op))
 

@@ -12,7 +12,7 @@ import trio
 
 from quorker_core.timing import TIMINGS
 from quorker_sim.cases.case import Case
-from quorker_sim.cases.real_stack import timing_of
+from quorker_sim.cases.case_keys import CaseKeys
 from quorker_sim.world.units import MS
 
 CHAOS_SECONDS_MAX: Final = 10.0
@@ -37,7 +37,7 @@ def pace_of(case: Case, chaos_seconds_max: float | None = None) -> TimeScale:
     """Return the time scale at which a real run lasts as many election timeouts as the simulated
     one, but at most `CHAOS_SECONDS_MAX`. If a fault outlasts a lease in the simulator, the scale
     lets it outlast a real lease too. `chaos_seconds_max` limits every run."""
-    stretch = TIMING.election_ms / case.raft.election_ms
+    stretch = TIMING.election_ms / CaseKeys.of(case).raft.election_ms
     if lease_stretch := stretch_for_leases(case):
         stretch = max(stretch, lease_stretch)
     elif chaos_seconds_max is None:
@@ -49,10 +49,10 @@ def stretch_for_leases(case: Case) -> float:
     """Return the scale at which the case's leases last as long as real ones, or 0 if none of its
     faults outlasts a lease. A lease counts from its last renewal, so it ends during a fault of its
     own length."""
-    jobs = case.jobs
+    jobs = case.subject.jobs
     if jobs is None or all(fault.for_ns < jobs.ttl_ms * MS for fault in case.plan):
         return 0
-    return timing_of(case).session_ttl_ms / jobs.ttl_ms
+    return TIMING.session_ttl_ms / jobs.ttl_ms
 
 
 class Stopwatch:

@@ -11,7 +11,9 @@ from quorker_jepsen_like.real.cluster import LinkedCluster
 from quorker_jepsen_like.real.machine import Controls
 from quorker_jepsen_like.real.workers import separate_workers
 from quorker_sim.cases.case import Case
-from quorker_sim.cases.real_stack import member_lease_ms_of, profile_of, timing_of
+from quorker_sim.cases.case_keys import CaseKeys
+from quorker_sim.cases.real_stack import member_lease_ms_of
+from quorker_sim.cases.subjects import Deployment
 from quorker_transport.client.client import open_client
 
 C = TypeVar("C", bound=LinkedCluster)
@@ -20,22 +22,21 @@ C = TypeVar("C", bound=LinkedCluster)
 def configured(cluster: C, case: Case) -> C:
     """Return the cluster, with the settings of a case and the initial errors of its clocks."""
     workers = separate_workers(case)
-    if case.deployment:
-        timing = timing_of(case)
-        cluster.knobs = case.jobs
-        cluster.config["profile"] = profile_of(case)
-        cluster.leases = {node: member_lease_ms_of(case, node) / 1000 for node in case.nodes}
-        cluster.config["election_timeout"] = timing.election_ms / 1000
+    if isinstance(subject := case.subject, Deployment):
+        cluster.knobs = subject.jobs
+        cluster.config["profile"] = subject.profile
+        cluster.leases = {node: member_lease_ms_of(case.of(Deployment), node) / 1000 for node in case.nodes}
+        cluster.config["election_timeout"] = subject.election_timeout_ms / 1000
     if workers or cluster.knobs:
         cluster.working = set(range(1, workers.start))
         cluster.client_controls = {
             each: Controls(cluster.directory / f"c{each}.orders") for each in range(1, workers.stop)
         }
-    if case.deployment:  # It has production's files.
+    if not case.subject.has_troubles:  # It has production's files.
         return cluster
-    if case.machine.snapshot_every:
-        cluster.config["snapshot_after_entries"] = case.machine.snapshot_every
-        cluster.config["keep_entries"] = case.machine.keep_entries
+    if (machine := CaseKeys.of(case).machine).snapshot_every:
+        cluster.config["snapshot_after_entries"] = machine.snapshot_every
+        cluster.config["keep_entries"] = machine.keep_entries
     if case.disk.files:
         cluster.config["segment_bytes"] = case.disk.segment_bytes
     machines = (*cluster.controls.values(), *cluster.client_controls.values())
@@ -46,10 +47,10 @@ def configured(cluster: C, case: Case) -> C:
 
 
 async def set_limits(cluster: LinkedCluster, case: Case) -> None:
-    if case.jobs is None:
+    if case.subject.jobs is None:
         return
-    limits = {"max_lost_deliveries": case.jobs.max_lost_deliveries}
-    if case.deployment:
-        limits["invisibility_ms"] = case.jobs.invisibility_ms
+    limits = {"max_lost_deliveries": case.subject.jobs.max_lost_deliveries}
+    if not case.subject.has_troubles:
+        limits["invisibility_ms"] = case.subject.jobs.invisibility_ms
     async with open_client([*cluster.addresses.values()], name="operator") as connection:
         await connection.submit(SetLimits(tuple([limits.get(each.name) for each in fields(StoreLimits)])))

@@ -17,7 +17,7 @@ from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.cluster.oracles.job_checks import JobOracles
 from quorker_sim.cluster.store_fuzzer.declarations import job_options, options_in
 from quorker_sim.cluster.store_fuzzer.values import DURABLE
-from quorker_sim.runs.cluster import build, run_case
+from quorker_sim.runs.any_case import build, run_case
 from quorker_sim.runs.jobs_cluster import JobsCluster
 from quorker_sim.runs.phases import AnyPhases
 from quorker_sim.stories.trace import Trace

@@ -29,6 +29,7 @@ from quorker_sim.cases.real_stack import (
     with_changes_of_members,
 )
 from quorker_sim.cases.real_stack import drawn as drawn_for_commands
+from quorker_sim.cases.subjects import BareRaft, BuiltInApp
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.units import MS
 
@@ -86,12 +87,12 @@ EVENTS_MAX: Final = 60_000
 FILL_EVERY: Final = 16  # One in this many seeds keeps the default sizes, and fills whole chunks.
 
 
-def drawn(case: Case, actions: Sequence[str], faults_max: int, ops_max: int) -> Case:
+def drawn(draft: Case[BareRaft], actions: Sequence[str], faults_max: int, ops_max: int) -> Case[BuiltInApp]:
     """Return a random case whose clients run an App, with the seed, the size and the duration of
-    `case`. Each seed leaves some of the `actions` out, and at least one seed in four has no faults,
-    which allows stricter checks."""
-    draw = Stream(case.seed, "application")
-    case = drawn_for_commands(case, 2, 0)
+    `draft`. Each seed leaves some of the `actions` out, and at least one seed in four has no
+    faults, which allows stricter checks."""
+    draw = Stream(draft.seed, "application")
+    case = drawn_for_commands(draft, 2, 0).turned_into(BuiltInApp)
     is_quiet = not draw.below(2 if actions == API else 4)
     changes_members = not draw.below(3)
     jobs = JobsKnobs(
@@ -103,8 +104,10 @@ def drawn(case: Case, actions: Sequence[str], faults_max: int, ops_max: int) -> 
     if jobs.supports < NEWEST and Stream(case.seed, "raised at once").chance(500_000):
         jobs = replace(jobs, serves_from=NEWEST)
     every = draw.choice((0, 25, 25, 80))
-    machine = replace(case.machine, snapshot_every=every, snapshot_failure_ppm=draw.choice((0, 300_000)))
-    case = replace(case, jobs=jobs, machine=machine, events_max=EVENTS_MAX, application=True)
+    machine = replace(
+        case.subject.machine, snapshot_every=every, snapshot_failure_ppm=draw.choice((0, 300_000))
+    )
+    case = case.changed(jobs=jobs, machine=machine, events_max=EVENTS_MAX)
     ops = [*_uses(draw, case, actions, ops_max)]
     if actions in (API, HISTORY) and not Stream(case.seed, "fill").below(FILL_EVERY):
         return _filled(draw, case, ops[:4])
@@ -122,20 +125,20 @@ def drawn(case: Case, actions: Sequence[str], faults_max: int, ops_max: int) -> 
             Fault(moment(draw, case) // 2, F.UPGRADE, MS, node=node, amount=draw.below(2))
             for node in case.nodes
         ]
-    if case.voters >= 3 and not changes_members and draw.below(2):
+    if case.subject.voters >= 3 and not changes_members and draw.below(2):
         plan.append(draw_fault(draw, case, (F.WIPE,)))
-    case = replace(case, plan=by_time(plan), ops=by_time(ops))
+    case = case.changed(plan=by_time(plan), ops=by_time(ops))
     return without_idle_faults(with_changes_of_members(draw, case) if changes_members else case)
 
 
-def with_two_actions(draw: Stream, case: Case) -> Case:
+def with_two_actions(draw: Stream, case: Case[BuiltInApp]) -> Case[BuiltInApp]:
     """Return the case, in which the App performs only two of its kinds of actions."""
-    kinds = [op.action for op in draw.sample([op for op in case.ops if op.kind is K.USE], 2)]
-    ops = (replace(op, action=draw.choice(kinds)) if op.kind is K.USE else op for op in case.ops)
-    return replace(case, ops=tuple(ops))
+    kinds = [op.action for op in draw.sample([op for op in case.subject.ops if op.kind is K.USE], 2)]
+    ops = (replace(op, action=draw.choice(kinds)) if op.kind is K.USE else op for op in case.subject.ops)
+    return case.changed(ops=tuple(ops))
 
 
-def _filled(draw: Stream, case: Case, ops: list[Op]) -> Case:
+def _filled(draw: Stream, case: Case[BuiltInApp], ops: list[Op]) -> Case[BuiltInApp]:
     """Return a case with the default sizes, in which more jobs are enqueued and deleted than any
     chunk holds. Then a backup is taken, and a member may lose its disk and copy everything."""
     late_ns = 3 * case.chaos_ns // 4
@@ -145,28 +148,27 @@ def _filled(draw: Stream, case: Case, ops: list[Op]) -> Case:
     ]
     jobs = JobsKnobs(clients=2, colocated=draw.below(2))
     machine = MachineKnobs(snapshot_every=0, keep_entries=0)
-    case = _without_faults(replace(case, jobs=jobs, machine=machine), ops)
+    case = _without_faults(case.changed(jobs=jobs, machine=machine), ops)
     plan = [Fault(late_ns, F.SNAPSHOT, MS, node=node) for node in case.nodes]
-    plan.append(Fault(late_ns + 200 * MS, F.WIPE if case.voters >= 3 else F.CRASH, 100 * MS, node=1))
+    plan.append(Fault(late_ns + 200 * MS, F.WIPE if case.subject.voters >= 3 else F.CRASH, 100 * MS, node=1))
     return replace(case, plan=by_time(plan)) if draw.below(3) else case
 
 
-def _without_faults(case: Case, ops: list[Op]) -> Case:
+def _without_faults(case: Case[BuiltInApp], ops: list[Op]) -> Case[BuiltInApp]:
     """Return the case without faults and with fast networks and disks, so that delays can be
     checked. Each disturbing action is replaced by a burst of jobs, because prefetching is
     checked only in runs without faults."""
     ops = [replace(op, action="burst") if op.action in DISTURBING else op for op in ops]
-    return replace(
-        case,
+    return case.changed(
         plan=(),
         ops=by_time(ops),
-        machine=replace(case.machine, snapshot_failure_ppm=0),
+        machine=replace(case.subject.machine, snapshot_failure_ppm=0),
         network=replace(case.network, latency="normal", median_ns=min(case.network.median_ns, MS)),
         disk=replace(case.disk, latency="normal", median_ns=min(case.disk.median_ns, MS)),
     )
 
 
-def _uses(draw: Stream, case: Case, actions: Sequence[str], count: int) -> Iterator[Op]:
+def _uses(draw: Stream, case: Case[BuiltInApp], actions: Sequence[str], count: int) -> Iterator[Op]:
     left_out = draw.sample(ACTIONS[2 : ACTIONS.index("api")], draw.below(8))
     # Half of the seeds never damage the history. After damage the oracles accept gaps in the
     # history, so they would miss gaps that a bug causes.

@@ -39,7 +39,7 @@ def breach_words(report: RunReport) -> str:
     if (violation := report.violation) is None:
         labels = dict.fromkeys(breach_label(each.violation.oracle) for each in report.lessons)
         return f"{' and '.join(labels)}, as expected" if labels else "keeps every guarantee"
-    if report.case.simulation:
+    if report.case.subject.has_users_code:
         return f"breaks {violation}"
     return f"{breach_label(violation.oracle)}: {violation.detail}"
 

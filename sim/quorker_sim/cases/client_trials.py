@@ -27,6 +27,7 @@ from quorker_sim.cases.case import (
 from quorker_sim.cases.fault_table import OF_CLIENTS
 from quorker_sim.cases.lease_situations import FETCH_EVENTS
 from quorker_sim.cases.real_stack import CALM_NS
+from quorker_sim.cases.subjects import BuiltInApp, JobsOnStack
 from quorker_sim.world.randomness import MILLION, Stream
 from quorker_sim.world.units import MS
 
@@ -93,7 +94,7 @@ def late_messages(seed: int) -> Case:
     ops += [_op(at, K.INCREMENT, client) for at in (-30, 1) for client in (1, 2, 3)]
     plan.append(_fault(795, F.PAUSE, 15))  # The member reads the old messages together with new jobs.
     case = _case(seed, 1_500, ops, plan, clients=4, visitors=1, ttl_ms=ttl_ms)
-    return replace(case, spares=1)  # With another address, a client gives up its connection at once.
+    return case.changed(spares=1)  # With another address, a client gives up its connection at once.
 
 
 def prefetch_runs(seed: int) -> Case:
@@ -134,7 +135,7 @@ def roaming_readers(seed: int) -> Case:
         ops.append(_op(at + 30, K.INCREMENT))
         kinds = (K.READ_LOCAL, K.READ_LOCAL, K.READ_LINEAR)
         ops += [_op(at + draw.between(28, 36), draw.choice(kinds), client) for client in (2, 3, 4)]
-    return replace(_case(seed, 900, ops, plan, clients=4, colocated=1, visitors=3, work_ms=0), voters=3)
+    return _case(seed, 900, ops, plan, clients=4, colocated=1, visitors=3, work_ms=0).changed(voters=3)
 
 
 def all_members_dropped(seed: int) -> Case:
@@ -157,22 +158,21 @@ def _dropped(seed: int, target: Target, nodes: Iterable[int]) -> Case:
     plan = [replace(_fault(at, F.CONNECTION_DROP, 1, node=node), target=target) for node in nodes]
     ops = [_op(2_500, K.LOCK, client, resource=client, hold_ms=2 * ttl_ms) for client in (1, 2, 3)]
     case = _case(seed, at + ttl_ms, ops, plan, clients=3, colocated=2, timing=timing, ttl_ms=ttl_ms)
-    return replace(case, voters=3)
+    return case.changed(voters=3)
 
 
 def _case(seed: int, length_ms: int, ops: list[Op], plan: Iterable[Fault] = (), **knobs: Any) -> Case:
+    kind = BuiltInApp if ops[0].kind is K.USE else JobsOnStack
     return Case(
+        kind(
+            voters=1, ops=by_time(ops), jobs=replace(JobsKnobs(clients=2, colocated=0, audit=False), **knobs)
+        ),
         seed,
-        voters=1,
         chaos_ns=(START_MS + length_ms) * MS,
         calm_ns=CALM_NS,
         network=NetworkKnobs("normal", MS),
         disk=DiskKnobs("normal", MS, files=True, segment_bytes=1 << 16),
         plan=by_time(plan),
-        ops=by_time(ops),
-        jobs=replace(JobsKnobs(clients=2, colocated=0, audit=False), **knobs),
-        real=True,
-        application=ops[0].kind is K.USE,
     )
 
 

@@ -38,7 +38,7 @@ def found_in(report: RunReport, profile: str = "") -> Found:
     """Return what a file records about its run. For a pass, that is only the version."""
     if report.violation is None:
         return Found(VERSION)
-    idle = tuple(f"plan[{position}]" for position in report.missed if report.case.simulation)
+    idle = tuple(f"plan[{position}]" for position in report.missed if report.case.subject.has_users_code)
     return Found(
         VERSION, code_hash(report.case), report.digest, plain_name(report.violation.oracle), profile, idle
     )
@@ -70,7 +70,9 @@ def change_of_course(scenario: Scenario, report: RunReport) -> str:
             f"with {VERSION} (sources {code_hash(report.case)})"
         )
     if violation is not None and plain_name(violation.oracle) == found.oracle:
-        breaks = f"breaks {found.oracle}" if report.case.simulation else breach_label(found.oracle)
+        breaks = (
+            f"breaks {found.oracle}" if report.case.subject.has_users_code else breach_label(found.oracle)
+        )
         return f"{scenario.name} {change}, but it still {breaks}"
     if mutant := scenario.expect.mutant:
         return (
@@ -97,7 +99,7 @@ def _is_bug_of_quorker(scenario: Scenario) -> bool:
     found such a bug too, but only the user knows that."""
     if scenario.expect.mutant:
         return False
-    return not scenario.case.simulation or scenario.found.oracle in ONLY_OF_QUORKER
+    return not scenario.case.subject.has_users_code or scenario.found.oracle in ONLY_OF_QUORKER
 
 
 def warn_of_another_course(scenario: Scenario, report: RunReport) -> None:
@@ -120,7 +122,7 @@ def lost_faults(scenario: Scenario, reports: Sequence[RunReport], *, has_trapped
         for position, fault in enumerate(scenario.case.plan)
         if f"plan[{position}]" not in scenario.found.idle and all(position in each.missed for each in reports)
     ]
-    if scenario.case.traps and not has_trapped:
+    if scenario.case.subject.traps and not has_trapped:
         lost.append("the crashes of `traps`")
     if not lost:
         return ""
@@ -132,8 +134,10 @@ def lost_faults(scenario: Scenario, reports: Sequence[RunReport], *, has_trapped
 
 
 def _search(scenario: Scenario) -> str:
-    if scenario.case.simulation:
-        is_named = ".py" in scenario.case.simulation
-        return f"`quorker sim test {scenario.case.simulation}`" if is_named else "`simulation.search()`"
+    if scenario.case.subject.simulation:
+        is_named = ".py" in scenario.case.subject.simulation
+        return (
+            f"`quorker sim test {scenario.case.subject.simulation}`" if is_named else "`simulation.search()`"
+        )
     profile = scenario.found.profile
     return f"`quorker sim fuzz --profile {profile}`" if profile else "`quorker sim verify`"

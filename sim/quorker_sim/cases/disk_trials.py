@@ -23,6 +23,7 @@ from quorker_sim.cases.case import (
     by_time,
 )
 from quorker_sim.cases.fault_table import UNNOTICED, WORD, rule_of
+from quorker_sim.cases.subjects import JobsOnStack
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.units import MS, SECOND
 
@@ -57,15 +58,17 @@ class Trial:
         self._pause = 250
         self._victim = draw.between(2, 3)
         self._either = draw.choice((LEADER, FOLLOWER))
+        disk = DiskKnobs(files=True, segment_bytes=draw.choice((1_024, 4_096, LARGE_SEGMENT)))
         self._case = Case(
+            JobsOnStack(
+                machine=MachineKnobs(draw.choice((0, 12))),
+                jobs=JobsKnobs(clients=1, colocated=0, slots=16, work_ms=0, ttl_ms=5_000),
+                disk_trial=True,
+            ),
             seed,
             calm_ns=15 * SECOND,
-            disk=DiskKnobs(files=True, segment_bytes=draw.choice((1_024, 4_096, LARGE_SEGMENT))),
-            machine=MachineKnobs(draw.choice((0, 12))),
+            disk=disk,
             plan=(Fault(100 * MS, F.CAMPAIGN, 0),),
-            jobs=JobsKnobs(clients=1, colocated=0, slots=16, work_ms=0, ttl_ms=5_000),
-            real=True,
-            disk_trial=True,
         )
 
     def planned(self, trouble: Callable[[Trial], None]) -> Case:
@@ -73,21 +76,23 @@ class Trial:
         case = self._case
         chaos_ns = max(each.at_ns + each.for_ns for each in case.plan) + self._aftermath * MS
         sends = (Op(at_ns, K.SEND, 1) for at_ns in range(300 * MS, chaos_ns, self._pause * MS))
-        return replace(case, chaos_ns=chaos_ns, plan=by_time(case.plan), ops=by_time((*case.ops, *sends)))
+        return case.changed(
+            chaos_ns=chaos_ns, plan=by_time(case.plan), ops=by_time((*case.subject.ops, *sends))
+        )
 
     def _set(self, **values: Any) -> None:
-        self._case = replace(self._case, **values)
+        self._case = self._case.changed(**values)
 
     def _set_disk(self, **values: Any) -> None:
         self._set(disk=replace(self._case.disk, **values))
 
     def _fault(self, kind: FaultKind, at: int, length: int, target: Target, amount: int = 0) -> None:
-        node = min(self._victim, self._case.voters)
+        node = min(self._victim, self._case.subject.voters)
         for_ns = length * MS * rule_of(kind).lasts
         self._set(plan=(*self._case.plan, Fault((self._start + at) * MS, kind, for_ns, target, node, amount)))
 
     def _op(self, kind: OpKind, at: int, **values: Any) -> None:
-        self._set(ops=(*self._case.ops, Op((self._start + at) * MS, kind, 1, **values)))
+        self._set(ops=(*self._case.subject.ops, Op((self._start + at) * MS, kind, 1, **values)))
 
     # ------------------------------------------------------------------ snapshots
 

@@ -7,13 +7,14 @@ of faults and operations need their own stream, not a place in the tuples here.
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from typing import Final
+from typing import Any, Final
 
 from quorker_sim.cases import application, disk_trials, lease_trials, real_stack, wait_trials
 from quorker_sim.cases.case import (
     GROUPED_MAX,
     LATENCIES,
     Case,
+    CaseT,
     ClockKnobs,
     DiskKnobs,
     FaultKind,
@@ -52,11 +53,11 @@ from quorker_sim.cases.expansion_faults import (
     with_upgrades,
     with_wrong_hosts,
 )
-from quorker_sim.cases.expansion_settings import with_settings
-from quorker_sim.cases.fault_rules import without_idle_faults
-from quorker_sim.cases.limits import obstacle
+from quorker_sim.cases.expansion_settings import with_settings, with_store_settings
+from quorker_sim.cases.fault_rules import obstacle, without_idle_faults
 from quorker_sim.cases.numbered_ops import op_from_number
 from quorker_sim.cases.store_moves import store_case
+from quorker_sim.cases.subjects import BareRaft, CoreCaseT, JobsOnCore, JobsOnStack
 from quorker_sim.world.randomness import MILLION, Stream
 from quorker_sim.world.units import MS, SECOND, US
 
@@ -261,18 +262,14 @@ def expand(seed: int, profile: Profile = SHORT) -> Case:
         return lease_trials.trial(expand_plain(seed, profile))
     if profile.real:
         return _focused(seed, profile)
-    case = expand_plain(seed, profile)
-    if profile.drawn_ops_max:
-        case = after_warm_up(with_drawn_operations(case, profile.drawn_ops_max, profile.durable_ppm))
-    case = with_low_disks(with_reconfigurations(case), profile.low_disks_ppm)
-    return with_settings(case, may_fill_store=profile.bursts)
+    return (jobs_case if profile.jobs else raft_case)(seed, profile)
 
 
 def _focused(seed: int, profile: Profile) -> Case:
     """Return a case of the real stack. With an App, most are small and have a focus."""
     draw = Stream(seed, "focus", profile.name)
     case = expand_plain(seed, profile)
-    if any(op.action == "fill" for op in case.ops):
+    if any(op.action == "fill" for op in case.subject.ops):
         return case
     if profile.actions and draw.below(SMALL_OF):
         sizes = profile.sizes if profile.actions == application.HISTORY else (1, 1, *profile.sizes[-2:])
@@ -281,61 +278,102 @@ def _focused(seed: int, profile: Profile) -> Case:
     return real_stack.with_troubled_clients(draw, case)
 
 
-def expand_plain(seed: int, profile: Profile = SHORT) -> Case:
+def expand_plain(seed: int, profile: Profile = SHORT) -> Case[Any]:
     """Return the case of this seed before random job options, commands, membership changes, low
     disks, settings and a focus are added. Mutants and tests that need one particular run
     start from here, so that a new option does not change the run."""
-    draw = Stream(seed, "case", profile.drawn_as or profile.name)
-    voters = draw.choice(profile.sizes)
-    churns = draw.chance(profile.churn_ppm)
-    spares = draw.between(1, 2) if churns else 0
-    chaos_ns = draw.between(*profile.chaos_ms) * MS
-    jobs = _jobs(Stream(seed, "jobs knobs"), voters) if profile.jobs else None
-    case = Case(
-        seed=seed,
-        voters=voters,
-        spares=spares,
-        chaos_ns=chaos_ns,
-        calm_ns=(30 if profile.slower > 1 else 10) * SECOND,
-        events_max=400 * profile.ops_max + 20 * chaos_ns // MS * (voters + spares),
-        raft=_raft(draw, profile.slower),
-        network=_network(Stream(seed, "network knobs"), chaos_ns),
-        disk=_disk(Stream(seed, "disk knobs")),
-        machine=_machine(Stream(seed, "machine knobs")),
-        clocks=_clocks(Stream(seed, "clock knobs"), voters + spares + (jobs.clients if jobs else 0)),
-        traps=_traps(Stream(seed, "traps"), chaos_ns),
-        dead_in_calm=0 if churns or not draw.chance(250_000) else draw.between(0, (voters - 1) // 2),
-        thorough=draw.chance(100_000),
-        jobs=jobs,
-    )
     if profile.actions:
-        return application.drawn(case, profile.actions, profile.faults_max, profile.ops_max)
+        draft = drafted(stream_of(seed, profile), seed, profile)
+        return application.drawn(draft, profile.actions, profile.faults_max, profile.ops_max)
     if profile.real:
-        case = real_stack.drawn(case, profile.faults_max, profile.ops_max)
-        return real_stack.with_changes_of_members(draw, case) if churns else case
-    case = _with_faults(case, profile)
-    case = _with_ops(case, profile)
+        return stack_case(seed, profile)
+    return (plain_jobs_case if profile.jobs else plain_raft_case)(seed, profile)
+
+
+def raft_case(seed: int, profile: Profile) -> Case[BareRaft]:
+    return with_settings(with_reconfigurations(plain_raft_case(seed, profile)))
+
+
+def jobs_case(seed: int, profile: Profile) -> Case[JobsOnCore]:
+    case = plain_jobs_case(seed, profile)
+    if profile.drawn_ops_max:
+        case = after_warm_up(with_drawn_operations(case, profile.drawn_ops_max, profile.durable_ppm))
+    return with_store_settings(with_low_disks(case, profile.low_disks_ppm), may_fill_store=profile.bursts)
+
+
+def stack_case(seed: int, profile: Profile) -> Case[JobsOnStack]:
+    draw = stream_of(seed, profile)
+    draft = drafted(draw, seed, profile)
+    case = real_stack.drawn(draft, profile.faults_max, profile.ops_max)
+    return real_stack.with_changes_of_members(draw, case) if draft.subject.spares else case
+
+
+def plain_raft_case(seed: int, profile: Profile) -> Case[BareRaft]:
+    case = _with_faults(drafted(stream_of(seed, profile), seed, profile), profile)
+    case = with_ops(case, _of_members(Stream(seed, "ops"), profile, case))
+    if profile.damage_max:
+        case = with_damage(case, profile.damage_max)
+    return _finished(on_files(case, profile.files_ppm, profile.faults_max), profile)
+
+
+def plain_jobs_case(seed: int, profile: Profile) -> Case[JobsOnCore]:
+    draft = drafted(stream_of(seed, profile), seed, profile)
+    case = draft.turned_into(JobsOnCore, jobs=_jobs(seed, draft.subject.voters))
+    case = _with_ops(with_restarts(_with_faults(case, profile)), profile)
     if profile.bursts:
         case = in_bursts(case)
     if profile.damage_max:
         case = with_damage(case, profile.damage_max)
     if profile.upgrades:
         case = with_upgrades(case)
-    if profile.jobs:
-        case = using_level_5(case, always_administers=profile.mixed)
+    case = using_level_5(case, always_administers=profile.mixed)
     if profile.tenant_ops_max:
         case = with_tenants(case, profile.tenant_ops_max)
     if profile.aimed_ops_max:
         case = with_aimed_operations(case, profile.aimed_ops_max)
     case = on_files(case, profile.files_ppm, profile.faults_max)
-    if profile.upgrades:
-        case = with_troubled_raise(case)
+    return _finished(with_troubled_raise(case) if profile.upgrades else case, profile)
+
+
+def stream_of(seed: int, profile: Profile) -> Stream:
+    return Stream(seed, "case", profile.drawn_as or profile.name)
+
+
+def drafted(draw: Stream, seed: int, profile: Profile) -> Case[BareRaft]:
+    """Return the members and the world, without a plan, from which all other cases are made."""
+    voters = draw.choice(profile.sizes)
+    churns = draw.chance(profile.churn_ppm)
+    spares = draw.between(1, 2) if churns else 0
+    chaos_ns = draw.between(*profile.chaos_ms) * MS
+    clients = _jobs(seed, voters).clients if profile.jobs else 0
+    members = BareRaft(
+        voters=voters,
+        spares=spares,
+        raft=_raft(draw, profile.slower),
+        machine=_machine(Stream(seed, "machine knobs")),
+        traps=_traps(Stream(seed, "traps"), chaos_ns),
+        dead_in_calm=0 if churns or not draw.chance(250_000) else draw.between(0, (voters - 1) // 2),
+        thorough=draw.chance(100_000),
+    )
+    return Case(
+        members,
+        seed,
+        chaos_ns,
+        calm_ns=(30 if profile.slower > 1 else 10) * SECOND,
+        events_max=400 * profile.ops_max + 20 * chaos_ns // MS * (voters + spares),
+        network=_network(Stream(seed, "network knobs"), chaos_ns),
+        disk=_disk(Stream(seed, "disk knobs")),
+        clocks=_clocks(Stream(seed, "clock knobs"), voters + spares + clients),
+    )
+
+
+def _finished(case: CoreCaseT, profile: Profile) -> CoreCaseT:
     case = without_idle_faults(case)
-    is_steady = not obstacle(case) and Stream(seed, "steadiness").chance(profile.steady_ppm)
-    return replace(case, steady=is_steady)
+    is_steady = not obstacle(case) and Stream(case.seed, "steadiness").chance(profile.steady_ppm)
+    return case.changed(steady=is_steady)
 
 
-def _with_faults(case: Case, profile: Profile) -> Case:
+def _with_faults(case: CaseT, profile: Profile) -> CaseT:
     """Add faults of only a few kinds, so that rare combinations of them occur."""
     draw = Stream(case.seed, "plan")
     kinds = [*draw.sample(OF_MEMBERS, draw.between(1, 4)), *draw.sample(LIKELY, draw.between(0, 3))]
@@ -343,25 +381,23 @@ def _with_faults(case: Case, profile: Profile) -> Case:
         kinds.extend(draw.sample(OF_CLIENTS, draw.between(0, 3)))
     plan = [draw_fault(draw, case, kinds) for _ in range(draw.log_uniform(1, profile.faults_max))]
     case = with_network_faults(replace(case, plan=by_time(plan)), profile.faults_max)
-    return with_restarts(with_operators(with_wrong_hosts(case, profile.faults_max)))
+    return with_operators(with_wrong_hosts(case, profile.faults_max))
 
 
-def _with_ops(case: Case, profile: Profile) -> Case:
-    if case.jobs is None:
-        return replace(case, ops=by_time(_of_members(Stream(case.seed, "ops"), profile, case)))
-    ops = _of_clients(Stream(case.seed, "client ops"), profile, case.jobs.clients, case.chaos_ns)
-    if case.spares:
+def _with_ops(case: Case[JobsOnCore], profile: Profile) -> Case[JobsOnCore]:
+    ops = _of_clients(Stream(case.seed, "client ops"), profile, case.subject.jobs.clients, case.chaos_ns)
+    if case.subject.spares:
         ops = by_time((*ops, *_churn(Stream(case.seed, "churn beside jobs"), profile, case)))
-    case = with_more_operations(replace(case, ops=ops), profile.ops_max)
+    case = with_more_operations(case.changed(ops=ops), profile.ops_max)
     return _with_new_members(with_every_operation(case) if profile.mixed else case)
 
 
-def _with_new_members(case: Case) -> Case:
+def _with_new_members(case: CaseT) -> CaseT:
     """Return the case, for some seeds with an operator who adds spare nodes."""
     draw = Stream(case.seed, "new members")
-    if not case.spares or not draw.chance(500_000):
+    if not case.subject.spares or not draw.chance(500_000):
         return case
-    joining = draw.sample(case.nodes[case.voters :], draw.between(1, case.spares))
+    joining = draw.sample(case.nodes[case.subject.voters :], draw.between(1, case.subject.spares))
     ops = [Op(draw.below(case.chaos_ns), OpKind.ADD_MEMBER, node) for node in joining]
     return with_ops(case, ops)
 
@@ -383,7 +419,7 @@ def _of_members(draw: Stream, profile: Profile, case: Case) -> list[Op]:
         kind = OpKind.READ if draw.chance(reads_ppm) else OpKind.PROPOSE
         node = 0 if draw.chance(MILLION // 2) else draw.between(1, len(case.nodes))
         ops.append(op_from_number(draw.below(case.chaos_ns), kind, node, draw.choice((1, 1, 1, 4))))
-    return ops + _churn(draw, profile, case) if case.spares else ops
+    return ops + _churn(draw, profile, case) if case.subject.spares else ops
 
 
 def _of_clients(draw: Stream, profile: Profile, clients: int, chaos_ns: int) -> tuple[Op, ...]:
@@ -414,7 +450,8 @@ def _raft(draw: Stream, slower: int) -> RaftKnobs:
     )
 
 
-def _jobs(draw: Stream, voters: int) -> JobsKnobs:
+def _jobs(seed: int, voters: int) -> JobsKnobs:
+    draw = Stream(seed, "jobs knobs")
     return JobsKnobs(
         clients=draw.between(2, 5),
         colocated=draw.between(0, min(2, voters)),

@@ -13,6 +13,7 @@ from quorker_sim.cases.case import Case, Fault, FaultKind, Op, OpKind, Target, b
 from quorker_sim.cases.expansion_faults import with_plan
 from quorker_sim.cases.fault_table import rule_of
 from quorker_sim.cases.numbered_ops import op_from_number
+from quorker_sim.cases.subjects import JobsOnCore
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.units import MS
 
@@ -31,9 +32,8 @@ OF_WORKERS: Final = (K.JOURNAL, K.JOURNAL, K.DIVIDE, K.PAUSE_SERVER)
 SECOND_THOUGHTS: Final = (K.STRANGE, K.CANCEL_FETCH, K.CANCEL_LOCK, K.CANCEL_LOCK)
 
 
-def with_more_operations(case: Case, ops_max: int) -> Case:
+def with_more_operations(case: Case[JobsOnCore], ops_max: int) -> Case[JobsOnCore]:
     """Return the case with more kinds of client operations, each of which only some seeds get."""
-    assert case.jobs is not None
     few = max(5, ops_max // 3)
     seed = case.seed
     draw = Stream(seed, "asks, further")
@@ -57,23 +57,22 @@ def with_more_operations(case: Case, ops_max: int) -> Case:
     return _under_limits(case)
 
 
-def _draw_ops(draw: Stream, case: Case, kinds: Sequence[OpKind], count: int) -> list[Op]:
+def _draw_ops(draw: Stream, case: Case[JobsOnCore], kinds: Sequence[OpKind], count: int) -> list[Op]:
     """Draw `count` operations of these kinds. Recurring jobs are declared early enough to fire."""
-    assert case.jobs is not None
     recurs = len(kinds) == 1
     latest_ns = case.chaos_ns * 3 // 4 if recurs else case.chaos_ns
     return [
         op_from_number(
             draw.below(latest_ns),
             kinds[0] if recurs else draw.choice(kinds),
-            draw.between(1, case.jobs.clients),
+            draw.between(1, case.subject.jobs.clients),
             draw.below(WORD),
         )
         for _ in range(count)
     ]
 
 
-def _by_storage_api(case: Case) -> Case:
+def _by_storage_api(case: Case[JobsOnCore]) -> Case[JobsOnCore]:
     """Return the case, for some seeds with clients that use the storage API for a share of their
     operations."""
     draw = Stream(case.seed, "asks, by contract")
@@ -85,12 +84,12 @@ def _by_storage_api(case: Case) -> Case:
         op_from_number(op.at_ns, draw.choice(kinds), op.node, draw.below(WORD))
         if op.kind not in OF_LEADERS and draw.chance(share_ppm)
         else op
-        for op in case.ops
+        for op in case.subject.ops
     ]
-    return with_jobs(replace(case, ops=tuple(ops)), invisibility_ms=draw.choice((300_000, 1_500, 300)))
+    return with_jobs(case.changed(ops=tuple(ops)), invisibility_ms=draw.choice((300_000, 1_500, 300)))
 
 
-def _under_limits(case: Case) -> Case:
+def _under_limits(case: Case[JobsOnCore]) -> Case[JobsOnCore]:
     """Return the case, for some seeds with limits on a share of the jobs."""
     draw = Stream(case.seed, "asks, under limits")
     if not draw.chance(350_000):
@@ -100,9 +99,9 @@ def _under_limits(case: Case) -> Case:
         op_from_number(op.at_ns, K.LIMITED, op.node, draw.below(WORD))
         if op.kind is K.ENQUEUE and draw.chance(share_ppm)
         else op
-        for op in case.ops
+        for op in case.subject.ops
     ]
-    return replace(case, ops=tuple(ops))
+    return case.changed(ops=tuple(ops))
 
 
 # ---------------------------------------------------------------------- everything at once
@@ -123,18 +122,17 @@ STRIKES: Final = (
 SAME_KEY: Final = 4  # how many pairs of jobs are enqueued with the same unique key
 
 
-def with_every_operation(case: Case) -> Case:
+def with_every_operation(case: Case[JobsOnCore]) -> Case[JobsOnCore]:
     """Replace the clients' operations by all of `DECK`, and add one fault of each kind in
     `STRIKES`.
 
     Runs with few features find the bugs of those features sooner. But a bug that involves two
     features shows only in a run that uses both.
     """
-    assert case.jobs is not None
     draw = Stream(case.seed, "everything")
-    clients = case.jobs.clients
+    clients = case.subject.jobs.clients
     chaos_ns = case.chaos_ns
-    ops = [op for op in case.ops if op.kind in OF_LEADERS]
+    ops = [op for op in case.subject.ops if op.kind in OF_LEADERS]
     ops += [
         op_from_number(draw.below(chaos_ns), kind, draw.between(1, clients), draw.below(2 * WORD))
         for kind, count in DECK.items()
@@ -161,24 +159,24 @@ def with_every_operation(case: Case) -> Case:
     ]
     strikes = [_strike(draw, case, kind) for kind in STRIKES]
     knobs = {"invisibility_ms": draw.choice((1_500, 300)), "max_lost_deliveries": draw.between(2, 4)}
-    return with_jobs(with_plan(replace(case, ops=by_time(ops)), strikes), **knobs)
+    return with_jobs(with_plan(case.changed(ops=by_time(ops)), strikes), **knobs)
 
 
-def _strike(draw: Stream, case: Case, kind: FaultKind) -> Fault:
+def _strike(draw: Stream, case: Case[JobsOnCore], kind: FaultKind) -> Fault:
     return Fault(
         draw.between(case.chaos_ns // 8, case.chaos_ns),
         kind,
         draw.log_uniform(5 * MS, case.chaos_ns // 2),
         draw.choice((Target.LEADER, Target.FOLLOWER)),
-        draw.between(1, case.voters),
+        draw.between(1, case.subject.voters),
         draw.between(*rule_of(kind).bounds),
     )
 
 
-def using_level_5(case: Case, *, always_administers: bool) -> Case:
+def using_level_5(case: Case[JobsOnCore], *, always_administers: bool) -> Case[JobsOnCore]:
     """Return the case with features of format level 5: some schedules get dates, and some enqueues
     ask whether their job existed. A cluster at an older level refuses both."""
-    if case.jobs is None or (case.jobs.supports < 5 and not case.changes_versions):
+    if case.subject.jobs.supports < 5 and not case.changes_versions:
         return case
     draw = Stream(case.seed, "level 5")
 
@@ -189,27 +187,26 @@ def using_level_5(case: Case, *, always_administers: bool) -> Case:
             return replace(op, start_ms=draw.choice((0, 1, 150, 600)), end_ms=draw.choice((0, 400, 1_500)))
         return op
 
-    case = replace(case, ops=tuple(map(changed, case.ops)))
+    case = case.changed(ops=tuple(map(changed, case.subject.ops)))
     operator = Stream(case.seed, "operator")
     if not (operator.chance(250_000) or always_administers):
         return case
     return with_ops(case, _draw_ops(operator, case, (K.ADMINISTER,), operator.between(4, 16)))
 
 
-def with_durable_jobs(case: Case, count: int) -> Case:
+def with_durable_jobs(case: Case[JobsOnCore], count: int) -> Case[JobsOnCore]:
     """Return the case with durable jobs. The reference model does not support durable jobs, so the
     run does not use it."""
-    case = replace(case, dead_in_calm=0, events_max=case.events_max + 10_000 * count)
+    case = case.changed(dead_in_calm=0, events_max=case.events_max + 10_000 * count)
     return with_jobs(case, durable_jobs=count, work_ms=20)
 
 
-def with_drawn_operations(case: Case, most: int, durable_ppm: int) -> Case:
+def with_drawn_operations(case: Case[JobsOnCore], most: int, durable_ppm: int) -> Case[JobsOnCore]:
     """Return the case with jobs that have random options, and with random commands. Some seeds also
     get durable jobs, if all members always have the newest format level. Earlier levels count the
     woken jobs of a tenant differently after a restart."""
-    assert case.jobs is not None
     draw = Stream(case.seed, "drawn")
-    may_be_durable = case.jobs.supports == NEWEST and not case.changes_versions
+    may_be_durable = case.subject.jobs.supports == NEWEST and not case.changes_versions
     if draw.chance(durable_ppm) and may_be_durable:
         case = with_durable_jobs(case, draw.between(1, 3))
     ops = [
@@ -224,30 +221,29 @@ def with_drawn_operations(case: Case, most: int, durable_ppm: int) -> Case:
     return _with_backlog(with_ops(case, [*ops, *rules]))
 
 
-def after_warm_up(case: Case) -> Case:
+def after_warm_up(case: Case[JobsOnCore]) -> Case[JobsOnCore]:
     """Return the case with its faults and operations delayed, for most seeds. A new cluster takes
     no commands until it has a leader and has raised its format level, which a check may delay."""
     if case.changes_versions or Stream(case.seed, "warm-up").chance(150_000):
         return case
-    wait_ns = (3 * case.raft.election_ms + (CHECK_MS if case.voters > 1 else 0)) * MS
+    wait_ns = (3 * case.subject.raft.election_ms + (CHECK_MS if case.subject.voters > 1 else 0)) * MS
     plan = tuple(replace(fault, at_ns=fault.at_ns + wait_ns) for fault in case.plan)
-    ops = tuple(replace(op, at_ns=op.at_ns + wait_ns) for op in case.ops)
+    ops = tuple(replace(op, at_ns=op.at_ns + wait_ns) for op in case.subject.ops)
     events_max = case.events_max + 20 * len(case.nodes) * wait_ns // MS
-    return replace(case, plan=plan, ops=ops, chaos_ns=case.chaos_ns + wait_ns, events_max=events_max)
+    return case.changed(plan=plan, ops=ops, chaos_ns=case.chaos_ns + wait_ns, events_max=events_max)
 
 
-def _with_backlog(case: Case) -> Case:
+def _with_backlog(case: Case[JobsOnCore]) -> Case[JobsOnCore]:
     """Return the case, for some seeds with so few workers that jobs wait for their turn."""
-    assert case.jobs is not None
     draw = Stream(case.seed, "backlog")
     if not draw.chance(400_000):
         return case
-    visitors = case.jobs.clients - draw.between(1, 2)
+    visitors = case.subject.jobs.clients - draw.between(1, 2)
     work_ms = draw.log_uniform(5, 40)
     return with_jobs(case, slots=1, visitors=visitors, work_ms=work_ms)
 
 
-def with_tenants(case: Case, each_max: int) -> Case:
+def with_tenants(case: Case[JobsOnCore], each_max: int) -> Case[JobsOnCore]:
     """Return the case with jobs of tenants, ordered and debounced jobs, and changes of rules."""
     draw = Stream(case.seed, "tenants")
     for kind in (K.TENANT, K.ORDERED, K.DEBOUNCE, K.SET_RULE):
@@ -255,7 +251,7 @@ def with_tenants(case: Case, each_max: int) -> Case:
     return _with_backlog(case)
 
 
-def with_aimed_operations(case: Case, each_max: int) -> Case:
+def with_aimed_operations(case: Case[JobsOnCore], each_max: int) -> Case[JobsOnCore]:
     """Return the case with added operations, among them `bulk`, `blend`, `aim` and `survey` (see
     `OpKind`). Some seeds get a store that fills up halfway through the run."""
     draw = Stream(case.seed, "aimed")

@@ -11,9 +11,9 @@ from quorker_core.jobs.levels import NEWEST
 from quorker_sim.cases.case import (
     DRAW_MAX,
     Case,
+    CaseT,
     Fault,
     FaultKind,
-    JobsKnobs,
     Op,
     OpKind,
     Point,
@@ -26,6 +26,7 @@ from quorker_sim.cases.case import (
 )
 from quorker_sim.cases.fault_rules import without_idle_faults
 from quorker_sim.cases.fault_table import rule_of
+from quorker_sim.cases.subjects import BareRaft, CoreCaseT, JobsOnCore
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.units import MS
 
@@ -44,7 +45,7 @@ OF_FIRST_STARTS: Final = (
 DAMAGE_OF_LOGS: Final = (K.LOSE_SUFFIX, K.SPOIL_SNAPSHOT, K.WIPE, K.ROLL_BACK)
 
 
-def with_plan(case: Case, more: Iterable[Fault]) -> Case:
+def with_plan(case: CaseT, more: Iterable[Fault]) -> CaseT:
     """Return the case with more faults."""
     return replace(case, plan=by_time((*case.plan, *more)))
 
@@ -71,7 +72,7 @@ def _draw_some(draw: Stream, case: Case, kinds: Sequence[FaultKind], count_max: 
     return [draw_fault(draw, case, some, small=True) for _ in range(count)]
 
 
-def with_network_faults(case: Case, faults_max: int) -> Case:
+def with_network_faults(case: CaseT, faults_max: int) -> CaseT:
     """Return the case, for some seeds with links that have little bandwidth, carry messages in
     their real encoding or have further faults."""
     draw = Stream(case.seed, "network, further")
@@ -87,19 +88,19 @@ def with_network_faults(case: Case, faults_max: int) -> Case:
     )
 
 
-def with_wrong_hosts(case: Case, faults_max: int) -> Case:
+def with_wrong_hosts(case: CaseT, faults_max: int) -> CaseT:
     """Return the case, for some seeds with wrong wall clocks, wrong clocks of clients and slow
     members."""
     draw = Stream(case.seed, "hosts, further")
-    kinds = OF_HOSTS if case.jobs is None else OF_HOSTS + OF_CLIENTS
+    kinds = OF_HOSTS + OF_CLIENTS if case.subject.clients else OF_HOSTS
     return with_plan(case, _draw_some(draw, case, kinds, faults_max // 3)) if draw.chance(300_000) else case
 
 
-def with_operators(case: Case) -> Case:
+def with_operators(case: CaseT) -> CaseT:
     """Return the case, for some seeds with an operator who requests a leadership transfer at any
     member."""
     draw = Stream(case.seed, "operators")
-    voters = case.voters
+    voters = case.subject.voters
     if not draw.chance(150_000):
         return case
     return with_plan(
@@ -117,12 +118,11 @@ def with_operators(case: Case) -> Case:
     )
 
 
-def with_reconfigurations(case: Case) -> Case:
-    """Return the case, for half of the seeds with spare nodes and no job store, with random
-    membership changes. Faults follow some changes at once, because a change takes only a few
-    messages."""
+def with_reconfigurations(case: Case[BareRaft]) -> Case[BareRaft]:
+    """Return the case, for half of the seeds with spare nodes, with random membership changes.
+    Faults follow some changes at once, because a change takes only a few messages."""
     draw = Stream(case.seed, "reconfigurations")
-    if case.jobs is not None or not case.spares or draw.below(2):
+    if not case.subject.spares or draw.below(2):
         return case
     ops = [
         Op(draw.below(case.chaos_ns), OpKind.RECONFIGURE, draw.choice((0, node)), draw=draw.below(DRAW_MAX))
@@ -132,18 +132,18 @@ def with_reconfigurations(case: Case) -> Case:
         replace(
             draw_fault(draw, case, DURING_CHANGES),
             at_ns=min(case.chaos_ns, op.at_ns + draw.below(4 * case.network.median_ns)),
-            for_ns=draw.log_uniform(MS, 2 * case.raft.election_ms * MS),
+            for_ns=draw.log_uniform(MS, 2 * case.subject.raft.election_ms * MS),
         )
         for op in draw.sample(ops, draw.below(len(ops)))
     ]
     return without_idle_faults(with_plan(with_ops(case, ops), faults))
 
 
-def with_low_disks(case: Case, share_ppm: int) -> Case:
+def with_low_disks(case: Case[JobsOnCore], share_ppm: int) -> Case[JobsOnCore]:
     """Return the case, for a share of the seeds with several disks that are nearly full at about
     the same time, as disks that hold the same log are. Meanwhile, clients delete jobs."""
     draw = Stream(case.seed, "low disks")
-    if case.jobs is None or not draw.chance(share_ppm):
+    if not draw.chance(share_ppm):
         return case
     begin_ns = draw.between(case.chaos_ns // 3, 2 * case.chaos_ns // 3)
     length_ns = case.chaos_ns // 3
@@ -154,15 +154,15 @@ def with_low_disks(case: Case, share_ppm: int) -> Case:
     ]
     ops = [
         Op(begin_ns + draw.below(length_ns), OpKind.DELETE, client, job=draw.below(1 << 16))
-        for client in 2 * [*range(1, case.jobs.clients + 1)]
+        for client in 2 * [*range(1, case.subject.jobs.clients + 1)]
     ]
     return with_plan(with_ops(case, ops), faults)
 
 
-def with_restarts(case: Case) -> Case:
+def with_restarts(case: Case[JobsOnCore]) -> Case[JobsOnCore]:
     """Return the case, for some seeds with a rolling restart of all members of a job store."""
     draw = Stream(case.seed, "restarts")
-    if case.jobs is None or not draw.chance(250_000):
+    if not draw.chance(250_000):
         return case
     order = list(case.nodes)
     draw.shuffle(order)
@@ -173,7 +173,7 @@ def with_restarts(case: Case) -> Case:
     return with_plan(case, stops)
 
 
-def with_upgrades(case: Case) -> Case:
+def with_upgrades(case: Case[JobsOnCore]) -> Case[JobsOnCore]:
     """Let an operator upgrade all members in turn and downgrade some. In some runs, all members
     start with the new version, and some of these runs have crashes during the first start."""
     draw = Stream(case.seed, "upgrades")
@@ -198,16 +198,16 @@ def with_upgrades(case: Case) -> Case:
     return with_plan(case, [Fault(at, kind, 0, node=node, amount=draw.below(2)) for at, kind, node in steps])
 
 
-def with_troubled_raise(case: Case) -> Case:
+def with_troubled_raise(case: Case[JobsOnCore]) -> Case[JobsOnCore]:
     """Return the case, for half of the seeds that begin at an old level with upgraded members that
     raise it at once. Members crash or have a full disk soon after their upgrade, when they may be
     elected, and some crash while they write the raise."""
     draw = Stream(case.seed, "troubled raise")
-    if case.jobs is None or case.jobs.supports == NEWEST or draw.chance(500_000):
+    if case.subject.jobs.supports == NEWEST or draw.chance(500_000):
         return case
     if not case.disk.files:
         case = on_files(case, 300_000, 0)
-    election_ns = case.raft.election_ms * MS
+    election_ns = case.subject.raft.election_ms * MS
     kinds = [K.CRASH, K.DISK_LOW, K.FILE_FULL] if case.disk.files else [K.CRASH, K.DISK_LOW]
     faults = list[Fault]()
     for upgrade in [fault for fault in case.plan if fault.kind is K.UPGRADE]:
@@ -217,32 +217,32 @@ def with_troubled_raise(case: Case) -> Case:
     points = [(Point.ELECTED, draw.between(2, 4))]
     points += [(Point.RAISE_ISSUED, nth) for nth in (1, 2, 3) if draw.chance(400_000)]
     traps = [Trap(point, nth, draw.log_uniform(MS, election_ns)) for point, nth in points]
-    case = replace(with_plan(case, faults), traps=(*case.traps, *traps))
+    case = with_plan(case, faults).changed(traps=(*case.subject.traps, *traps))
     return with_jobs(case, serves_from=draw.choice((NEWEST - 1, NEWEST, NEWEST)))
 
 
-def with_crashes_at_first_start(case: Case) -> Case:
+def with_crashes_at_first_start(case: CoreCaseT) -> CoreCaseT:
     """Return the case with crashes at some of the first elections, writes and applied entries."""
     draw = Stream(case.seed, "first start")
     traps = [
-        Trap(point, draw.log_uniform(1, 3 * case.voters), draw.log_uniform(MS, case.chaos_ns // 4))
+        Trap(point, draw.log_uniform(1, 3 * case.subject.voters), draw.log_uniform(MS, case.chaos_ns // 4))
         for point in draw.sample(OF_FIRST_STARTS, draw.between(1, 3))
     ]
-    return replace(case, traps=(*case.traps, *traps))
+    return case.changed(traps=(*case.subject.traps, *traps))
 
 
-def _with_visitors(case: Case) -> Case:
+def _with_visitors(case: Case[JobsOnCore]) -> Case[JobsOnCore]:
     """In some runs, let some clients run no jobs. At least one client outside the members'
     processes still runs jobs."""
     draw = Stream(case.seed, "visitors")
-    jobs = case.jobs or JobsKnobs()
+    jobs = case.subject.jobs
     visitors_max = jobs.clients - jobs.colocated - 1
     if visitors_max < 1 or not draw.chance(500_000):
         return case
-    return replace(case, jobs=replace(jobs, visitors=draw.between(1, visitors_max)))
+    return case.changed(jobs=replace(jobs, visitors=draw.between(1, visitors_max)))
 
 
-def _with_clocks_wrong_for_good(case: Case) -> Case:
+def _with_clocks_wrong_for_good(case: CaseT) -> CaseT:
     """Return the case, for some seeds with wall clocks that are wrong by up to a year until they
     are corrected."""
     draw = Stream(case.seed, "clocks wrong for good")
@@ -254,7 +254,7 @@ def _with_clocks_wrong_for_good(case: Case) -> Case:
     )
 
 
-def with_damage(case: Case, damage_max: int) -> Case:
+def with_damage(case: CoreCaseT, damage_max: int) -> CoreCaseT:
     """Add faults that destroy synced data. All members must then restart for the recovery phase."""
     draw = Stream(case.seed, "damage")
     faults = [
@@ -263,15 +263,15 @@ def with_damage(case: Case, damage_max: int) -> Case:
             kind=(kind := draw.choice(DAMAGE_OF_LOGS)),
             for_ns=draw.log_uniform(MS, case.chaos_ns // 2),
             target=draw.choice((Target.LEADER, Target.FOLLOWER, Target.ANY)),
-            node=draw.between(1, case.voters),
+            node=draw.between(1, case.subject.voters),
             amount=draw.log_uniform(1, 40) if kind is K.LOSE_SUFFIX else 0,
         )
         for _ in range(draw.log_uniform(1, damage_max))
     ]
-    return replace(with_plan(case, faults), dead_in_calm=0)
+    return with_plan(case, faults).changed(dead_in_calm=0)
 
 
-def on_files(case: Case, share_ppm: int, faults_max: int) -> Case:
+def on_files(case: CoreCaseT, share_ppm: int, faults_max: int) -> CoreCaseT:
     """Return the case, for a share of the seeds with the real storage on simulated files. These
     seeds also get file faults, some of which damage durable data."""
     draw = Stream(case.seed, "files")
@@ -284,8 +284,8 @@ def on_files(case: Case, share_ppm: int, faults_max: int) -> Case:
         reserve_bytes=draw.choice((0, 0, 4_096)),
     )
     faults = _draw_some(draw, case, OF_FILES, faults_max // 2)
-    dead = case.dead_in_calm
-    if draw.chance(600_000) and not case.spares:
+    dead = case.subject.dead_in_calm
+    if draw.chance(600_000) and not case.subject.spares:
         faults += _draw_some(draw, case, DAMAGE_OF_FILES, faults_max // 4)
         dead = 0  # a member that lost its term and vote needs all other members before it may vote again
-    return replace(with_plan(case, faults), disk=disk, dead_in_calm=dead)
+    return with_plan(case, faults).changed(disk=disk, dead_in_calm=dead)

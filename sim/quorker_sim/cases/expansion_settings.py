@@ -11,7 +11,17 @@ from typing import Final, TypeVar
 
 from quorker_core.member.config import APPLY_BYTES, INFLIGHT_BYTES, KEEP_BYTES
 from quorker_core.raft.config import RaftConfig
-from quorker_sim.cases.case import Case, FieldValues, MachineKnobs, OpKind, RaftKnobs, SizeKnobs, with_jobs
+from quorker_sim.cases.case import (
+    Case,
+    CaseT,
+    FieldValues,
+    MachineKnobs,
+    OpKind,
+    RaftKnobs,
+    SizeKnobs,
+    with_jobs,
+)
+from quorker_sim.cases.subjects import BareRaft, CoreCaseT, JobsOnCore
 from quorker_sim.world.randomness import Stream
 
 KnobsT = TypeVar("KnobsT", RaftKnobs, MachineKnobs, SizeKnobs)
@@ -22,6 +32,7 @@ PROMPT_JOBS_PPM: Final = 500_000
 # The share of runs without drawn jobs that compare the store after each entry. That takes much of a
 # run's time, and the store's fuzzer does it in every run. The reference model judges all replies.
 COMPARED_PPM: Final = 250_000
+SHARES_PPM: Final = (0, 300_000, 600_000, 900_000)  # of the limits that one seed lowers
 SMALL: Final[dict[type, dict[str, tuple[int, int]]]] = {
     RaftKnobs: {"max_inflight_bytes": (100, 4_000), "max_apply_bytes": (50, 2_000)},
     MachineKnobs: {
@@ -61,38 +72,42 @@ SMALL: Final[dict[type, dict[str, tuple[int, int]]]] = {
 """Lists the limits that a seed may lower, each with the range from which its new value is drawn."""
 
 
-def with_settings(case: Case, *, may_fill_store: bool) -> Case:
+def with_settings(case: Case[BareRaft]) -> Case[BareRaft]:
     """Return the case with the settings that its seed draws, and with the optional checks."""
     draw = Stream(case.seed, "settings")
-    share_ppm = draw.choice((0, 300_000, 600_000, 900_000))
-    raft = _lowered(_real_raft(case.raft, draw), draw, share_ppm)
+    return _with_raft_settings(case, draw, draw.choice(SHARES_PPM), PROMPT_PPM)
+
+
+def _with_raft_settings(case: CoreCaseT, draw: Stream, share_ppm: int, prompt_ppm: int) -> CoreCaseT:
+    raft = _lowered(_real_raft(case.subject.raft, draw), draw, share_ppm)
     raft = replace(raft, max_append_bytes=min(raft.max_append_bytes, raft.max_inflight_bytes))
-    is_watched = Stream(case.seed, "promptness").chance(PROMPT_JOBS_PPM if case.jobs else PROMPT_PPM)
-    case = replace(case, raft=raft, prompt=is_watched)
-    if case.jobs is None:
-        return case
+    return case.changed(raft=raft, prompt=Stream(case.seed, "promptness").chance(prompt_ppm))
+
+
+def with_store_settings(case: Case[JobsOnCore], *, may_fill_store: bool) -> Case[JobsOnCore]:
+    """Like `with_settings`, for members with a job store."""
+    draw = Stream(case.seed, "settings")
+    share_ppm = draw.choice(SHARES_PPM)
+    case = _with_raft_settings(case, draw, share_ppm, PROMPT_JOBS_PPM)
     machine = replace(
-        case.machine,
-        keep_bytes=case.machine.keep_bytes or KEEP_BYTES,
+        case.subject.machine,
+        keep_bytes=case.subject.machine.keep_bytes or KEEP_BYTES,
         spaced_snapshots=draw.chance(500_000),
         snapshot_failure_ppm=draw.choice((0, 0, 200_000, 600_000)),
     )
-    case = replace(
-        case,
-        machine=_lowered(machine, draw, share_ppm // 2),
-        sizes=_lowered(case.sizes, draw, share_ppm),
+    case = case.changed(
+        machine=_lowered(machine, draw, share_ppm // 2), sizes=_lowered(case.subject.sizes, draw, share_ppm)
     )
-    assert case.jobs is not None
-    if may_fill_store and draw.chance(60_000) and not case.jobs.durable_jobs:
+    if may_fill_store and draw.chance(60_000) and not case.subject.jobs.durable_jobs:
         return with_jobs(compared(case), max_bytes=draw.between(6_000, 16_000))
     return (
         compared(case)
-        if draw.chance(COMPARED_PPM) or any(op.kind is OpKind.JOBS for op in case.ops)
+        if draw.chance(COMPARED_PPM) or any(op.kind is OpKind.JOBS for op in case.subject.ops)
         else case
     )
 
 
-def compared(case: Case) -> Case:
+def compared(case: CaseT) -> CaseT:
     """Return the case with all checks of the job store."""
     return with_jobs(case, compare_entries=True, expire_all=True)
 

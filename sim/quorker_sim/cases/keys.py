@@ -11,7 +11,8 @@ from dataclasses import MISSING, dataclass, is_dataclass
 from enum import Enum, EnumType
 from typing import Final, get_args, get_origin
 
-from quorker_sim.cases.case import Case, FaultKind, OpKind, Point, Step, Target
+from quorker_sim.cases.case import FaultKind, OpKind, Point, Step, Target
+from quorker_sim.cases.case_keys import CaseKeys
 from quorker_sim.cases.data import FieldSpec, slots_of, slots_of_op
 from quorker_sim.cases.deployments.vocabulary import (
     CHANGES,
@@ -108,9 +109,9 @@ def sections() -> Iterator[Section]:
     """Yield the sections in the order of a scenario file, followed by the lists of allowed
     words."""
     nested = [
-        (slot, cls) for top in (Heading, Case) for slot in slots_of(top) if (cls := _record_in(slot.kind))
+        (slot, cls) for top in (Heading, CaseKeys) for slot in slots_of(top) if (cls := _record_in(slot.kind))
     ]
-    yield Section("at the top", "", (*_rows_of(Heading), *_rows_of(Case)))
+    yield Section("at the top", "", (*_rows_of(Heading), *_rows_of(CaseKeys)))
     for slot, cls in nested:
         title = f"[[{slot.key}]]" if get_origin(slot.kind) is tuple else f"[{slot.key}]"
         yield Section(title, _meaning(cls), tuple(_rows_of(cls)))

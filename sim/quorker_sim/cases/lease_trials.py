@@ -34,6 +34,7 @@ from quorker_sim.cases.fault_rules import without_idle_faults
 from quorker_sim.cases.fault_table import OF_CLIENTS
 from quorker_sim.cases.lease_situations import BRIEF_HOLDS_MS, CALL_SECONDS, Held, Trouble, situation_of
 from quorker_sim.cases.real_stack import draw_fault
+from quorker_sim.cases.subjects import BuiltInApp, JobsOnStack
 from quorker_sim.world.randomness import MILLION, Stream
 from quorker_sim.world.units import MS, SECOND
 
@@ -77,29 +78,28 @@ APP_PERCENT: Final = {
 """The share of trials with an App. The others send plain commands, and the model judges them."""
 
 
-def trial(like: Case) -> Case:
+def trial(like: Case[JobsOnStack]) -> Case[JobsOnStack]:
     """Return the trial for the seed of the case `like`, whose latencies and clocks it may use."""
     return _Trial(like).planned()
 
 
 class _Trial:
     """Builds one trial. Times are milliseconds from the start of the trouble, which lasts for
-    `_length`. Holders then work on for `_aftermath`, which is twice the lease that they may lose.
-    The methods that are named after a `Held` or a `Trouble` plan that part."""
+    `_length`. Holders then work on for `_aftermath`, which is twice the lease that they may
+    lose."""
 
-    def __init__(self, like: Case) -> None:
+    def __init__(self, like: Case[JobsOnStack]) -> None:
         self._held, self._trouble = situation_of(like.seed)
         self._draw = draw = Stream(like.seed, "trial")
         self._length = LEASE_MS
         self._may_add_event = True
         self._aftermath = 2 * LEASE_MS
         self._fetch_percents: tuple[int, ...] = FETCH_PERCENTS
-        self._case = replace(
-            like,
+        self._has_app = draw.below(100) < APP_PERCENT[self._held] or self._trouble is Trouble.NO_WORKER
+        self._case = like.changed(
             plan=(),
             ops=(),
             restores=False,
-            application=draw.below(100) < APP_PERCENT[self._held] or self._trouble is Trouble.NO_WORKER,
             network=replace(like.network, median_ns=MS),
             disk=replace(like.disk, median_ns=min(like.disk.median_ns, MS), segment_bytes=1 << 16),
             machine=MachineKnobs(),
@@ -108,7 +108,7 @@ class _Trial:
         )
         self._set(audit=not draw.below(AUDIT_EVERY))
 
-    def planned(self) -> Case:
+    def planned(self) -> Case[JobsOnStack]:
         troubles = {
             Trouble.CUT_OFF: self._cut_off, Trouble.CANCELLED: self._cancelled,
             Trouble.NEW_LEADER: self._new_leader, Trouble.FROZEN: self._frozen,
@@ -126,31 +126,31 @@ class _Trial:
         holds[self._held]()
         if self._jobs.clients == CROWD:
             self._keep_all_busy()
-        elif self._case.application and self._trouble is not Trouble.NO_WORKER:
+        elif self._has_app and self._trouble is not Trouble.NO_WORKER:
             self._vary_company()
         if self._may_add_event and self._draw.below(2):
             self._second_event()
-        elif not self._case.application and self._trouble not in (Trouble.CANCELLED, Trouble.SHUT_DOWN):
+        elif not self._has_app and self._trouble not in (Trouble.CANCELLED, Trouble.SHUT_DOWN):
             self._cancel_last_calls()
         if self._trouble is Trouble.CUT_OFF and self._held not in (Held.PREFETCHED, Held.ARRIVING):
             self._vary_distance()
-        case = self._case
+        case = self._case.turned_into(BuiltInApp if self._has_app else JobsOnStack)
         if self._draw.below(2):  # These clocks leave a holder the least time to stop.
             fast = ClockKnobs(FASTEST_PPM)
             slow = ClockKnobs(-FASTEST_PPM)
-            case = replace(case, clocks=case.voters * (fast,) + self._jobs.clients * (slow,))
+            case = replace(case, clocks=case.subject.voters * (fast,) + self._jobs.clients * (slow,))
         elif self._draw.below(2):  # With exact clocks, the bounds on time are checked most tightly.
             case = replace(case, clocks=())
-        start_ns = self._ready_ns() - min(case.ops[0].at_ns, *(each.at_ns for each in case.plan), 0)
+        start_ns = self._ready_ns() - min(case.subject.ops[0].at_ns, *(each.at_ns for each in case.plan), 0)
         plan = by_time(replace(each, at_ns=start_ns + each.at_ns) for each in case.plan)
-        ops = tuple(replace(each, at_ns=start_ns + each.at_ns) for each in case.ops)
+        ops = tuple(replace(each, at_ns=start_ns + each.at_ns) for each in case.subject.ops)
         chaos_ns = start_ns + (self._length + self._aftermath) * MS
-        return without_idle_faults(replace(case, plan=plan, ops=ops, chaos_ns=chaos_ns))
+        return without_idle_faults(case.changed(plan=plan, ops=ops, chaos_ns=chaos_ns))
 
     def _ready_ns(self) -> int:
         """Return a time at which the cluster works, anywhere between two renewals of a lease."""
         jobs = self._jobs
-        elected_ns = SECOND if self._case.voters > 1 else 400 * MS
+        elected_ns = SECOND if self._case.subject.voters > 1 else 400 * MS
         return (SETTLED_NS if jobs.timing == "default" else elected_ns) + self._draw.below(
             jobs.ttl_ms // 3
         ) * MS
@@ -171,9 +171,9 @@ class _Trial:
         if self._draw.below(2):
             case = self._case
             lead_ns = 20 * DISTANT_MS * MS
-            ops = (replace(op, at_ns=op.at_ns - lead_ns) if op.at_ns < 0 else op for op in case.ops)
-            self._case = replace(
-                case, ops=tuple(ops), network=replace(case.network, median_ns=DISTANT_MS * MS)
+            ops = (replace(op, at_ns=op.at_ns - lead_ns) if op.at_ns < 0 else op for op in case.subject.ops)
+            self._case = case.changed(
+                ops=tuple(ops), network=replace(case.network, median_ns=DISTANT_MS * MS)
             )
 
     # ------------------------------------------------------------------ what happens
@@ -193,7 +193,7 @@ class _Trial:
         self._length = self._jobs.ttl_ms * percent // 100
         self._aftermath = 2 * self._jobs.ttl_ms
         self._fault(0, kind, self._length)
-        if self._case.voters == 1 and not self._draw.below(4):
+        if self._case.subject.voters == 1 and not self._draw.below(4):
             self._fault(40, F.CRASH, self._length - 100)
 
     def _reconnected(self) -> None:
@@ -225,7 +225,7 @@ class _Trial:
         worker does, the session stays, and with it every job that the worker forgets."""
         if self._held not in OF_CALLERS and self._draw.below(2):
             self._outlast_shutdown()
-        if self._case.application and self._held not in OF_CALLERS and self._draw.below(2):
+        if self._has_app and self._held not in OF_CALLERS and self._draw.below(2):
             self._set(grace_ms=100)
             self._use(0, "restart-worker")
             at = self._draw.between(-5, 110)
@@ -291,11 +291,11 @@ class _Trial:
         self._may_add_event = not draw.below(2)  # So would the end of a session.
         self._interrupt_service()
         if self._held in OF_CALLERS:
-            self._case = replace(self._case, application=True)
+            self._has_app = True
             action = "brief-locks" if self._held is Held.LOCK else "brief-fetches"
             for _ in range(BRIEF_CALLERS):
                 self._use(-draw.between(1, BRIEF_HOLDS_MS - 5), action)
-        elif self._case.application and draw.below(2):
+        elif self._has_app and draw.below(2):
             self._use(draw.choice((-2, 20, self._inside())), draw.choice(("restart-worker", "stop-worker")))
 
     def _interrupt_service(self) -> None:
@@ -321,11 +321,11 @@ class _Trial:
         if self._held is Held.ARRIVING:  # The grants and their cancellations arrive together.
             self._fault(-10, F.CLIENT_PAUSE, 100)
         if self._held not in OF_CALLERS:
-            self._case = replace(self._case, application=True)
+            self._has_app = True
             self._use(0, "revoke", RIVAL)
             self._use(self._inside(), self._draw.choice(("revoke", "restart-worker")))
             return
-        self._case = replace(self._case, application=self._held is not Held.LOCK or not self._draw.below(2))
+        self._has_app = self._held is not Held.LOCK or not self._draw.below(2)
         self._may_add_event = not self._draw.below(2)  # The end of a session hides what was left behind.
         for moment in range(MOMENTS[0], MOMENTS[1] + 1):
             at = 60 * (moment - 1)
@@ -377,7 +377,7 @@ class _Trial:
         if draw.below(3):
             fault = draw_fault(draw, self._case, SECOND_FAULTS)
             self._fault(at, fault.kind, draw.between(100, 1_500), target=fault.target, amount=fault.amount)
-        elif self._case.application and draw.below(3):
+        elif self._has_app and draw.below(3):
             self._use(at, *draw.choice((("restart-worker", HOLDER), ("revoke", RIVAL))))
         else:
             self._op(at, K.CLOSE)
@@ -394,9 +394,9 @@ class _Trial:
 
     def _running(self) -> None:
         """Both workers are busy, and have slots for the jobs that come during the trouble."""
-        self._set(slots=4, endless_ppm=0 if self._case.application else 800_000)
+        self._set(slots=4, endless_ppm=0 if self._has_app else 800_000)
         for at in (-100, -100, -100, self._in_flight(), 20, self._inside(), self._length + 200):
-            if self._case.application:
+            if self._has_app:
                 self._use(at, "work", RIVAL)
             else:
                 self._op(at, K.ENQUEUE, RIVAL if at > 0 else HOLDER)
@@ -405,12 +405,12 @@ class _Trial:
         """Jobs come a millisecond apart, so the trouble meets each step of a grant. The
         rival takes none of them."""
         self._set(slots=8, endless_ppm=800_000)
-        if not self._case.application:
+        if not self._has_app:
             self._set(visitors=1)
         elif self._jobs.clients < CROWD:
             self._stop_worker(-100, RIVAL)
         for at in (-6, -4, -3, -2, -2, -1, -1, 1):
-            if self._case.application:
+            if self._has_app:
                 self._use(at, "work", RIVAL)
             else:
                 self._op(at, K.ENQUEUE, RIVAL)
@@ -442,7 +442,7 @@ class _Trial:
             self._use(-150, "session-lock")
             self._use(-80, "session-lock", RIVAL)
             return
-        is_brief = self._case.application and self._trouble is Trouble.CANCELLED
+        is_brief = self._has_app and self._trouble is Trouble.CANCELLED
         self._set(endless_ppm=0 if is_brief else 700_000)
         endless = self._length + self._aftermath
         self._take_lock(-150, HOLDER, 0, endless)
@@ -452,7 +452,7 @@ class _Trial:
         for at in (-100, *3 * (self._in_flight(),)):
             self._take_free_lock(at, endless)
         self._take_lock(self._inside(), HOLDER, 4, self._draw.choice((20, endless)))
-        if self._case.application:
+        if self._has_app:
             self._use(-self._draw.between(20, 300), "lock-line")
             self._use(-110, "storage-lock")
             self._use(self._draw.choice((-130, -70, -70)), "storage-lock", RIVAL)
@@ -461,7 +461,7 @@ class _Trial:
         """Callers of the storage API fetch jobs, and renew them by hand, in the background or not
         at all."""
         times = (-120, -90, -40, self._in_flight(), self._inside())
-        if self._case.application:
+        if self._has_app:
             percent = self._draw.choice(self._fetch_percents)
             self._set(endless_ppm=700_000, invisibility_ms=self._jobs.ttl_ms * percent // 100)
             for at in times:
@@ -491,17 +491,12 @@ class _Trial:
 
     @property
     def _jobs(self) -> JobsKnobs:
-        assert self._case.jobs is not None
-        return self._case.jobs
+        return self._case.subject.jobs
 
     def _in_flight(self) -> int:
         """Return the time for a call whose answer meets the trouble. With an App, a fault waits for
         the command of an action that has its time."""
-        return (
-            0
-            if self._case.application and self._trouble not in (Trouble.SHUT_DOWN, Trouble.NO_WORKER)
-            else -1
-        )
+        return 0 if self._has_app and self._trouble not in (Trouble.SHUT_DOWN, Trouble.NO_WORKER) else -1
 
     def _inside(self) -> int:
         return self._draw.between(1, self._length)
@@ -510,7 +505,7 @@ class _Trial:
         self._case = with_jobs(self._case, **knobs)
 
     def _three_members(self, **knobs: Any) -> None:
-        self._case = with_jobs(replace(self._case, voters=3), **knobs)
+        self._case = with_jobs(self._case.changed(voters=3), **knobs)
 
     def _fault(self, at: int, kind: FaultKind, length: int, **fields: Any) -> None:
         fault = Fault(at * MS, kind, length * MS, client=HOLDER if kind in OF_CLIENTS else 0, **fields)
@@ -531,13 +526,13 @@ class _Trial:
 
     def _take_lock(self, at: int, client: int, resource: int, hold_ms: int) -> None:
         """Plan a call that takes a lock. An App draws the lock and its options itself."""
-        if self._case.application:
+        if self._has_app:
             self._use(at, "lock", client)
         else:
             self._op(at, K.LOCK, client, resource=resource, wait=True, hold_ms=hold_ms)
 
     def _take_free_lock(self, at: int, hold_ms: int, client: int = HOLDER) -> None:
-        if self._case.application:
+        if self._has_app:
             self._use(at, "free-lock", client)
         else:
-            self._op(at, K.LOCK, client, resource=10 + len(self._case.ops), hold_ms=hold_ms)
+            self._op(at, K.LOCK, client, resource=10 + len(self._case.subject.ops), hold_ms=hold_ms)

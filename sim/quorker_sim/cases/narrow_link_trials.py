@@ -24,6 +24,7 @@ from quorker_sim.cases.case import (
 )
 from quorker_sim.cases.promised_times import NARROWEST
 from quorker_sim.cases.real_stack import CALM_NS
+from quorker_sim.cases.subjects import JobsOnStack
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.units import MS
 
@@ -94,16 +95,13 @@ def _case(
 ) -> Case:
     usual = JobsKnobs(clients=2, colocated=0, visitors=1, ttl_ms=10_000, reliable=True, timing="default")
     return Case(
+        JobsOnStack(voters=members, ops=by_time(ops), jobs=replace(usual, **knobs)),
         seed,
-        voters=members,
         chaos_ns=(START_MS + length_ms) * MS,
         calm_ns=CALM_NS,
         network=NetworkKnobs("normal", MS),
         disk=DiskKnobs("normal", MS, files=True, segment_bytes=1 << 20),
         plan=by_time(plan),
-        ops=by_time(ops),
-        jobs=replace(usual, **knobs),
-        real=True,
     )
 
 

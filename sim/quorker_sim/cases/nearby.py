@@ -32,7 +32,9 @@ def nearby(case: Case, number: int) -> Case:
     varied = _with_other_gaps(case if number % 2 else reseeded, draw, DELAYS_MS[place] * MS)
     if turn % 2:
         plan = tuple(_at_another_step(fault, draw) if fault.waits else fault for fault in varied.plan)
-        varied = replace(varied, plan=plan, traps=tuple(_at_another_step(trap, draw) for trap in case.traps))
+        varied = varied.changed(
+            plan=plan, traps=tuple(_at_another_step(trap, draw) for trap in case.subject.traps)
+        )
     # Without a delay, a case with few faults has few variants.
     known = [case, nearby(case, len(DELAYS_MS))] if turn > 1 and not place else [case]
     return varied if varied not in known and is_meaningful(varied) else reseeded
@@ -44,7 +46,7 @@ def _at_another_step(item: CountedT, draw: Stream) -> CountedT:
 
 def _with_other_gaps(case: Case, draw: Stream, most_ns: int) -> Case:
     """Return the case with most gaps between its instants longer, and a few shorter."""
-    starts = (item.at_ns for items in (case.plan, case.ops, case.custom) for item in items)
+    starts = (item.at_ns for items in (case.plan, case.subject.ops, case.subject.custom) for item in items)
     instants = sorted({case.chaos_ns, *starts, *map(_end_of, case.plan)})
     moved = {instants[0]: instants[0]}
     for before, instant in pairwise(instants):
@@ -60,12 +62,11 @@ def _with_other_gaps(case: Case, draw: Stream, most_ns: int) -> Case:
     plan = (
         replace(each, for_ns=moved[_end_of(each)] - moved[each.at_ns] or each.for_ns) for each in case.plan
     )
-    return replace(
-        case,
+    return case.changed(
         chaos_ns=moved[case.chaos_ns] + most_ns,
         plan=tuple(map(shifted, plan)),
-        ops=tuple(map(shifted, case.ops)),
-        custom=tuple(map(shifted, case.custom)),
+        ops=tuple(map(shifted, case.subject.ops)),
+        custom=tuple(map(shifted, case.subject.custom)),
     )
 
 

@@ -1,5 +1,6 @@
-"""Decides which scenarios can run on real processes (`quorker_jepsen_like.real.run`), and why the
-others cannot. The runner and `quorker sim ls --all` both use this rule.
+"""Decides which scenarios can run on real processes
+(`quorker_jepsen_like.real.run`), and why the others cannot. The runner and
+`quorker sim ls --all` both use this rule.
 
 Each key that a scenario sets is honoured, named in a warning, or refused. Refusal is the default,
 so a key that is added to the simulator can never be dropped silently. Values that the author has
@@ -15,11 +16,13 @@ from typing import Any, Final, cast
 
 from quorker_core.errors import InvalidInput
 from quorker_sim.cases.case import Case, Fault, FaultKind, Op, OpKind
+from quorker_sim.cases.case_keys import CaseKeys
 from quorker_sim.cases.data import slots_of
 from quorker_sim.cases.deployments.faults import OF_DATA, OF_RATES, members_at
 from quorker_sim.cases.deployments.safeguards import DRIFT_MAX_PPM
 from quorker_sim.cases.fault_table import On, kinds_on
 from quorker_sim.cases.scenario import Heading, Scenario, Seeds
+from quorker_sim.cases.subjects import Deployment
 
 F = FaultKind
 K = OpKind
@@ -113,16 +116,16 @@ instead of a refusal. Do not add keys here."""
 
 def obstacles(scenario: Scenario) -> dict[str, str]:
     """Return the parts of the scenario that real processes cannot do, each with the reason."""
-    case = scenario.case
-    if case.simulation:  # Its other keys belong to that simulation.
+    given = CaseKeys.of(scenario.case)
+    if given.simulation:  # Its other keys belong to that simulation.
         return {"the key simulation": REASONS["simulation"]}
-    if case.deployment:
-        return dict(_of_deployment(case))
-    if case.timing:  # A file with [cluster] has other words for all its parts.
+    if given.deployment:
+        return dict(_of_deployment(scenario.case))
+    if given.timing:  # A file with [cluster] has other words for all its parts.
         return {"the key timing": REASONS["timing"]}
     possible = {*FAULTS, *OPS, *HONOURED, *LEFT_OUT}
-    faults = [fault.kind for fault in case.plan if fault.kind not in possible]
-    ops = [op.kind for op in case.ops if op.kind not in possible]
+    faults = [fault.kind for fault in given.plan if fault.kind not in possible]
+    ops = [op.kind for op in given.ops if op.kind not in possible]
     of_these = (*(f"plan.{kind}." for kind in faults), *(f"ops.{kind}." for kind in ops))
     keys = [key for key in keys_of(scenario) if key not in possible and not key.startswith(of_these)]
     parts: dict[str, Sequence[str]] = {"fault": faults, "operation": ops, "key": keys}
@@ -130,7 +133,7 @@ def obstacles(scenario: Scenario) -> dict[str, str]:
 
 
 def _of_deployment(case: Case) -> Iterator[tuple[str, str]]:
-    if case.deployment and case.deployment.without:
+    if case.subject.without:
         yield "the key without", "production code has no switch for its safeguards"
     for fault in case.plan:
         if fault.kind is F.LOSSY_LINK:
@@ -159,7 +162,11 @@ def require_possible(scenario: Scenario) -> None:
 
 def left_out(scenario: Scenario) -> list[str]:
     """Return the keys of the scenario that real processes accept, but do not act on."""
-    return [] if scenario.case.deployment else [key for key in keys_of(scenario) if key in LEFT_OUT]
+    return (
+        []
+        if isinstance(scenario.case.subject, Deployment)
+        else [key for key in keys_of(scenario) if key in LEFT_OUT]
+    )
 
 
 def keys_of(scenario: Scenario) -> list[str]:
@@ -167,7 +174,7 @@ def keys_of(scenario: Scenario) -> list[str]:
     `ops.lock.wait`. `guarantees` and `[found]` only describe simulated runs, and do not count."""
     seeds = Seeds(count=scenario.seeds)
     heading = Heading(scenario.name, scenario.description, scenario.sometimes, seeds, scenario.expect)
-    changed = dict.fromkeys([*_changed(heading, ""), *_changed(scenario.case, "")])
+    changed = dict.fromkeys([*_changed(heading, ""), *_changed(CaseKeys.of(scenario.case), "")])
     return [key for key in changed if _is_written(key, scenario.written)]
 
 

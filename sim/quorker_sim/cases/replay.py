@@ -17,9 +17,10 @@ from typing import Final
 
 from quorker_core.errors import InvalidInput
 from quorker_core.packing import UnpackException, packb, unpackb
-from quorker_sim.cases.case import Case, with_jobs
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.case_keys import CaseKeys
 from quorker_sim.cases.data import RAW, from_table, to_table
-from quorker_sim.cases.limits import check_case
+from quorker_sim.cases.limits import check_keys
 
 PREFIX: Final = "rs1:"
 TWIN_PACKAGES: Final = ("quorker_sim", "quorker_core")
@@ -32,7 +33,7 @@ omit them."""
 
 def token_of(case: Case) -> str:
     """Return a replay token, which encodes the whole case as printable text without spaces."""
-    packed: bytes = packb([code_hash(case), to_table(case, RAW)])
+    packed: bytes = packb([code_hash(case), to_table(CaseKeys.of(case), RAW)])
     return PREFIX + base64.b85encode(zlib.compress(packed, 9)).decode()
 
 
@@ -50,15 +51,14 @@ def case_of(token: str) -> tuple[Case, str]:
     except (ValueError, TypeError, zlib.error, UnpackException):
         raise InvalidInput("this replay token is damaged: copy all of it, in single quotes") from None
     try:
-        case = from_table(Case, table, "token", RAW)
+        keys = from_table(CaseKeys, table, "token", RAW)
     except RecursionError:  # from a message that shows the value
         raise InvalidInput("this replay token is damaged: its values are nested too deeply") from None
-    if case.jobs is not None:
-        case = with_jobs(
-            case, **{key: level for key, level in LEVELS_OF_0_2.items() if key not in table["jobs"]}
-        )
-    check_case(case, "token")
-    return case, _warning(code, code_hash(case))
+    keys = keys.with_jobs(
+        **{key: at for key, at in LEVELS_OF_0_2.items() if key not in table.get("jobs", ())}
+    )
+    check_keys(keys, "token")
+    return keys.case, _warning(code, code_hash(keys.case))
 
 
 def _warning(code: object, here: str) -> str:
@@ -69,7 +69,7 @@ def _warning(code: object, here: str) -> str:
 
 def code_hash(case: Case) -> str:
     """Return a short hash of quorker's sources that decide a run of this case."""
-    return packages_hash(REAL_PACKAGES if case.real else TWIN_PACKAGES)
+    return packages_hash(REAL_PACKAGES if case.subject.has_production_code else TWIN_PACKAGES)
 
 
 def packages_hash(names: Iterable[str]) -> str:
@@ -83,18 +83,9 @@ def packages_hash(names: Iterable[str]) -> str:
     return digest.hexdigest()
 
 
-def imported_app(case: Case) -> str:
-    """Return the App that a case imports, after its folder, or ""."""
-    knobs = case.deployment
-    if knobs is None or not knobs.app:
-        return ""
-    return knobs.app if knobs.folder == "." else f"{knobs.folder}/{knobs.app}"
-
-
 def replay_line(case: Case, mutant: str = "") -> str:
     """Return the command that repeats this case, with its mutant."""
-    imported = imported_app(case) or case.simulation
-    return f"quorker sim replay '{token_of(case)}'{_options(simulation=imported, mutant=mutant)}"
+    return f"quorker sim replay '{token_of(case)}'{_options(simulation=case.subject.imported, mutant=mutant)}"
 
 
 def file_line(file: str | Path, mutant: str = "", seed: int | None = None) -> str:

@@ -19,6 +19,7 @@ from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.levels import LEVELS, NEWEST
 from quorker_sim.cases.case import DRAW_MAX, Case, Move, StoreKnobs
 from quorker_sim.cases.expansion_settings import small_sizes
+from quorker_sim.cases.subjects import StoreAlone
 from quorker_sim.world.randomness import MILLION, Stream
 
 COMMANDS: Final = {kind.__name__: kind for _, kind in sorted(c.COMMANDS.items())}
@@ -75,7 +76,7 @@ def partner_of(seed: int, focus: str) -> str:
     return draw.choice(FOCI) if focus and draw.below(2) else ""
 
 
-def store_case(seed: int, moves_max: int, focus: str = "") -> Case:
+def store_case(seed: int, moves_max: int, focus: str = "") -> Case[StoreAlone]:
     """Return the case of this seed, which also chooses the focus unless one is given. More than a
     third of the seeds begin at an older format level."""
     draw = Stream(seed, "store")
@@ -86,7 +87,7 @@ def store_case(seed: int, moves_max: int, focus: str = "") -> Case:
     knobs = StoreKnobs(level, has_model, not has_model and draw.chance(600_000), focus)
     placed = sorted(each for name in (*COMMANDS, *OTHER_MOVES) for each in _placed(seed, name, focus))
     moves = tuple(Move(name, number) for _, name, number in placed[:moves_max])
-    return Case(seed, voters=1, sizes=small_sizes(seed), store=knobs, moves=moves)
+    return Case(StoreAlone(sizes=small_sizes(seed), store=knobs, moves=moves), seed)
 
 
 def _placed(seed: int, name: str, focus: str) -> Iterator[tuple[int, str, int]]:

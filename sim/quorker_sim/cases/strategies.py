@@ -25,10 +25,10 @@ from quorker_sim.cases.case import (
     Target,
     by_time,
 )
-from quorker_sim.cases.fault_rules import DAMAGE, without_idle_faults
+from quorker_sim.cases.fault_rules import DAMAGE, UNNOTICED, without_idle_faults
 from quorker_sim.cases.fault_table import On, kinds_on, rule_of
 from quorker_sim.cases.lease_trials import MOMENTS
-from quorker_sim.cases.limits import UNNOTICED
+from quorker_sim.cases.subjects import UsersSimulation
 from quorker_sim.world.units import MS
 
 with installed_by("quorker[sim]"):
@@ -37,6 +37,14 @@ with installed_by("quorker[sim]"):
 SEED_MAX: Final = 15
 FAULTS_MAX: Final = 12
 STEPS_MAX: Final = 16
+KEPT: Final = (
+    "voters",
+    "simulation",
+    "resets_clocks",
+    "monotonic_restarts",
+    "waits_for_servers",
+    "counts_calls",
+)
 
 
 @cache
@@ -53,7 +61,7 @@ def kinds_of_faults(*, jobs: bool, files: bool, spares: int, steady: bool = Fals
 @st.composite
 def custom_cases(
     draw: st.DrawFn,
-    like: Case,
+    like: Case[UsersSimulation],
     counts: Mapping[str, int],
     kinds: tuple[FaultKind, ...] | None,
     *,
@@ -67,7 +75,7 @@ def custom_cases(
     if kinds is None:
         kinds = (
             (*real_stack.FAULTS, *real_stack.AROUND_CLIENTS)
-            if like.real
+            if like.subject.has_production_code
             else kinds_of_faults(jobs=True, files=False, spares=0)
         )
         kinds = tuple(kind for kind in kinds if kind not in (FaultKind.UPGRADE, FaultKind.DOWNGRADE))
@@ -77,26 +85,18 @@ def custom_cases(
     for name, most in counts.items():
         step = st.builds(CustomStep, instants(chaos_ms), st.just(name), clients, numbers)
         steps += draw(st.lists(step, max_size=most))
-    lasting = st.builds(_lasting, faults(kinds, like.voters, chaos_ms), _long_durations(chaos_ms))
+    lasting = st.builds(_lasting, faults(kinds, like.subject.voters, chaos_ms), _long_durations(chaos_ms))
     if has_steps:
         lasting = st.builds(_at_step, lasting, st.just(0) | st.integers(1, STEPS_MAX))
-    case = Case(
+    settings = {name: value for name in KEPT if (value := like.value_of(name))}
+    case = replace(
+        like,
+        subject=type(like.subject)(**settings, custom=by_time(steps)),
         seed=draw(st.integers(0, SEED_MAX)),
-        voters=like.voters,
-        chaos_ns=like.chaos_ns,
-        calm_ns=like.calm_ns,
-        events_max=like.events_max,
         network=NetworkKnobs(outlive_ppm=like.network.outlive_ppm),
         disk=DiskKnobs(files=any(rule_of(kind).of == "files" for kind in kinds)),
+        clocks=(),
         plan=by_time(draw(st.lists(lasting, max_size=FAULTS_MAX))) if kinds else (),
-        jobs=jobs,
-        real=like.real,
-        resets_clocks=like.resets_clocks,
-        monotonic_restarts=like.monotonic_restarts,
-        waits_for_servers=like.waits_for_servers,
-        counts_calls=like.counts_calls,
-        simulation=like.simulation,
-        custom=by_time(steps),
     )
     return without_idle_faults(case)
 

@@ -35,6 +35,7 @@ from quorker_sim.cases.fault_rules import without_idle_faults
 from quorker_sim.cases.fault_table import OF_CLIENTS
 from quorker_sim.cases.promised_times import SETTLE_SECONDS, SILENT_SETTLE_SECONDS
 from quorker_sim.cases.real_stack import CALM_NS
+from quorker_sim.cases.subjects import JobsOnStack
 from quorker_sim.world.randomness import MILLION, Stream
 from quorker_sim.world.units import MS
 
@@ -188,17 +189,14 @@ class _Plan:
             timing=draw.choice(timings),
         )
         case = Case(
+            JobsOnStack(voters=self._members, ops=by_time(self._ops), jobs=jobs),
             self._seed,
-            self._members,
             chaos_ns=chaos_ns,
             calm_ns=CALM_NS,
             network=NetworkKnobs("normal", MS),
             disk=DiskKnobs("normal", MS // 2, files=True, segment_bytes=1 << 16),
             clocks=tuple(ClockKnobs(-draw.below(DRIFT_PPM)) for _ in range(self._members + self._caller)),
             plan=by_time((*self._faults, *lasting)),
-            ops=by_time(self._ops),
-            jobs=jobs,
-            real=True,
         )
         return without_idle_faults(case)
 

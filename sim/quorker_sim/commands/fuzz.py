@@ -250,10 +250,10 @@ def shrink_and_tell(
 
 
 def _size_of(case: Case) -> str:
-    faults = len(case.plan) + len(case.traps)
+    faults = len(case.plan) + len(case.subject.traps)
     if faults <= FAULTS_LISTED:
         return describe(case)
-    return f"{counted(faults, 'fault')} and {counted(len(case.ops), 'operation')}"
+    return f"{counted(faults, 'fault')} and {counted(len(case.subject.ops), 'operation')}"
 
 
 def _print_further_failures(failures: Sequence[FailedSeed]) -> None:

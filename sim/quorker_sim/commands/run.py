@@ -39,6 +39,7 @@ from quorker_sim.cases.scenario import (
     shipped,
     unreached,
 )
+from quorker_sim.cases.subjects import Deployment
 from quorker_sim.cases.untested import untested
 from quorker_sim.commands.failures import print_failure
 from quorker_sim.commands.runs import (
@@ -153,7 +154,15 @@ def _lost_bug(scenario: Scenario) -> str:
 def _run_on_processes(file: str, **options: object) -> int:
     """Start the runner as a program, because its package imports this one."""
     given = [f"--{name}={value}" for name, value in options.items() if value is not None]
-    command = [sys.executable, "-P", "-m", "quorker_jepsen_like.real.run", *given, "--", file]
+    command = [
+        sys.executable,
+        "-P",
+        "-m",
+        "quorker_jepsen_like.real.run",
+        *given,
+        "--",
+        file,
+    ]
     runner = subprocess.Popen(command)
     before = signal.signal(signal.SIGTERM, lambda _number, _frame: runner.terminate())
     try:
@@ -183,7 +192,7 @@ def _print_runs(scenario: Scenario, runs: Sequence[Judged], missing: Sequence[st
             print(
                 f"{sum(not each.wrong for each in runs)} of {counted(len(runs), 'seed')} ended as expected."
             )
-    if case.simulation:
+    if case.subject.has_users_code:
         print_problems(runs, scenario.source)
     elif told.wrong:
         if scenario.expect.outcome is ExpectedOutcome.VIOLATION:
@@ -234,10 +243,11 @@ def ls(
     mutants. A mutant is a bug that `--mutant` plants on purpose. JSON always has everything.
     """
     loaded = {path.stem: load(path) for path in shipped()}
+    deployments = {name: each for name, each in loaded.items() if isinstance(each.case.subject, Deployment)}
     if output == "table" and not everything:
-        _print_deployments({name: each for name, each in loaded.items() if each.case.deployment})
+        _print_deployments(deployments)
         return EXIT_OK
-    scenarios = dict(sorted(loaded.items(), key=lambda each: each[1].case.deployment is None))
+    scenarios = deployments | loaded
     hindered = {name: obstacles(scenario) for name, scenario in scenarios.items()}
     if output != "table":
         document = {
@@ -257,7 +267,7 @@ def ls(
     rows = [
         (
             name,
-            "deployment" if each.case.deployment else "test case",
+            "deployment" if name in deployments else "test case",
             each.expect.outcome.value,
             "no" if hindered[name] else "yes",
             _first_sentence(each.description),
@@ -394,7 +404,7 @@ def _replayed(rows: list[Row], jobs: int) -> list[str]:
     differences = matrix.replayed(rows, environments, jobs)
     shown = [MUTANTS[row.name].case(row.seed) for row in rows if row.seed is not None]
     counts = f"{len(shown)} runs in each of {len(environments)} environments, {len(differences)} differences"
-    with_app = sum(case.application for case in shown)
+    with_app = sum(case.subject.runs_built_in_app for case in shown)
     if with_app and (unable := [each.python for each in environments if not can_run_app(each)]):
         counts += (
             f"; the {with_app} with an App did not run on {', '.join(unable)}, for lack of compiled packages"

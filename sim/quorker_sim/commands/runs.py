@@ -30,7 +30,7 @@ from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.cases.course import change_of_course
 from quorker_sim.cases.expansion import PROFILES, SHORT, expand
 from quorker_sim.cases.limits import checked_seed
-from quorker_sim.cases.replay import PREFIX, case_of, file_line, imported_app, replay_line, seed_line
+from quorker_sim.cases.replay import PREFIX, case_of, file_line, replay_line, seed_line
 from quorker_sim.cases.scenario import Expect, ExpectedOutcome, Scenario, is_handwritten, load
 from quorker_sim.cases.units import duration_text
 from quorker_sim.cases.untested import misses, mistakes_in
@@ -40,9 +40,10 @@ from quorker_sim.commands.races import refuse_options, replay_races
 from quorker_sim.experiments.experiment import warn_of_twins
 from quorker_sim.framework.simulation import simulation_at
 from quorker_sim.framework.tracebacks import users_traceback
-from quorker_sim.runs.cluster import run_case
+from quorker_sim.runs.any_case import run_case
+from quorker_sim.runs.case_failure import CaseFailure, failure_to_shrink
 from quorker_sim.runs.failure_story import retold, without_story
-from quorker_sim.runs.failures import CaseFailure, failure_to_shrink, shrink_and_save
+from quorker_sim.runs.failures import shrink_and_save
 from quorker_sim.runs.narrated import narrated, told
 from quorker_sim.runs.processes import JOBS_MAX
 from quorker_sim.runs.shrink import (
@@ -104,7 +105,7 @@ class WhichRun:
             if self.simulation:
                 require_kind(self.simulation, ArgumentKind.PYTHON)
                 warn_unused("a simulation draws its own cases", profile=self.profile)
-                return replace(simulation_at(self.simulation).case(seed), simulation=self.simulation), None
+                return simulation_at(self.simulation).case(seed).changed(simulation=self.simulation), None
             return expand(seed, PROFILES[self.profile or SHORT.name]), None
         if require_kind(source, ArgumentKind.TOKEN, ArgumentKind.SCENARIO) is ArgumentKind.TOKEN:
             warn_unused("a replay token describes the whole run", seed=seed, profile=self.profile)
@@ -123,7 +124,7 @@ class WhichRun:
 
     def replay(self, source: str | None, case: Case, mutant: str) -> str:
         """Return the command that repeats the run, with a token only if nothing else can."""
-        if case.simulation or (source or "").startswith(PREFIX):
+        if case.subject.has_users_code or (source or "").startswith(PREFIX):
             return replay_line(case, mutant)
         if source is None:
             return seed_line(case.seed, self.profile or SHORT.name, mutant)
@@ -160,18 +161,20 @@ def read_token(token: str, simulation: str) -> Case:
     made the token. A simulation file or an App that the token names is never imported unless
     --simulation is given. Raises `InvalidInput`."""
     case, warning = case_of(token)
-    if case.simulation and not simulation:
-        raise InvalidInput(f"this token is for the simulation {case.simulation!r}: name it with --simulation")
-    app = imported_app(case)
+    if case.subject.has_users_code and not simulation:
+        raise InvalidInput(
+            f"this token is for the simulation {case.subject.simulation!r}: name it with --simulation"
+        )
+    app = "" if case.subject.has_users_code else case.subject.imported
     if app and simulation != app:
         raise InvalidInput(
             f"this token imports the App {app!r}: if you trust it, add --simulation {shlex.quote(app)}"
         )
-    if not (case.simulation or app):
+    if not case.subject.imported:
         warn_unused("this token is not for a simulation of your own", simulation=simulation or None)
     if warning:
         print_note(warning)
-    return replace(case, simulation=simulation) if case.simulation else case
+    return case.changed(simulation=simulation) if case.subject.has_users_code else case
 
 
 def story_of(case: Case) -> tuple[Story, RunReport]:
@@ -274,7 +277,7 @@ def print_counts(runs: Sequence[Judged]) -> None:
 
 def is_own_failure(report: RunReport) -> bool:
     """Return whether quorker's own cluster has failed, and not a user's simulation."""
-    return report.violation is not None and not report.case.simulation
+    return report.violation is not None and not report.case.subject.has_users_code
 
 
 def print_story(scenario: Scenario, case: Case, remedy: str, *, full: bool = False) -> RunReport:
@@ -449,12 +452,13 @@ def html(
 def _subtitle(report: RunReport, command: str) -> str:
     case = report.case
     cluster = [
-        f"{case.voters} members" + (f" and {case.spares} spares" if case.spares else ""),
-        f"{case.jobs.clients} clients" if case.jobs else "bare Raft",
-        counted(len(case.plan) + len(case.traps), "fault"),
+        f"{case.subject.voters} members"
+        + (f" and {case.subject.spares} spares" if case.subject.spares else ""),
+        f"{case.subject.clients} clients" if case.subject.clients else "bare Raft",
+        counted(len(case.plan) + len(case.subject.traps), "fault"),
     ]
     parts = [
-        *([describe(case)] if case.store else cluster),
+        *(cluster if case.subject.has_cluster else [describe(case)]),
         duration_text(report.true_ns // 1_000_000 * 1_000_000),
         breach_words(report),
         command,
@@ -512,8 +516,8 @@ def _print_found(found: CaseFailure, to: Path, output: Format, *, is_saved: bool
     mutant = found.mutant
     document = {
         "oracle": violation.oracle if violation else "",
-        "faults": len(case.plan) + len(case.traps),
-        "operations": len(case.ops) + len(case.moves),
+        "faults": len(case.plan) + len(case.subject.traps),
+        "operations": len(case.subject.ops) + len(case.subject.moves),
         "members": len(case.nodes),
         "runs": found.runs,
         "interrupted": found.is_interrupted,
@@ -522,7 +526,7 @@ def _print_found(found: CaseFailure, to: Path, output: Format, *, is_saved: bool
     }
     after = "interrupted after" if found.is_interrupted else "after"
     size = f"{after} {found.runs} runs: {len(case.nodes)} members, {describe(case)}"
-    if output != "table" or case.simulation:
+    if output != "table" or case.subject.has_users_code:
         print_result(output, document, size, f"breaks {violation}", f"  {replay_line(case, mutant)}")
         return
     print(size, end="\n\n")

@@ -43,7 +43,8 @@ from quorker_sim.framework.simulation_run import (
 )
 from quorker_sim.framework.stalls import watching_runs
 from quorker_sim.framework.tracebacks import traceback_lines
-from quorker_sim.runs.failures import CaseFailure, shrink_and_save
+from quorker_sim.runs.case_failure import CaseFailure
+from quorker_sim.runs.failures import shrink_and_save
 from quorker_sim.runs.processes import interrupts_wait
 from quorker_sim.runs.remote import remote_of
 from quorker_sim.runs.shrink import describe
@@ -121,7 +122,12 @@ def run_tests(
             given = {"--seeds": seeds, "--first": first or None, "--runs": runs, "--shrink-time": shrink_time}
             refuse_options({name: value is not None for name, value in given.items()})
         else:
-            wanted = seed_range(first, seeds, seconds, SEEDS if tested.case(first).real else CHEAP_SEEDS)
+            wanted = seed_range(
+                first,
+                seeds,
+                seconds,
+                SEEDS if tested.case(first).subject.has_production_code else CHEAP_SEEDS,
+            )
             shrinking = _Shrinking(to or SHRUNK_FILE, runs, shrink_time)
             budget = Budget(wanted, seconds, jobs, is_of_command=True, remote=remote)
             code = _search(tested, budget, shrinking, warnings, results.show)

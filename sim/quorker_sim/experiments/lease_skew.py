@@ -32,6 +32,7 @@ from quorker_sim.cases.case import (
     RaftKnobs,
     Target,
 )
+from quorker_sim.cases.subjects import JobsOnCore
 from quorker_sim.cluster.members.member_node import MemberNode
 from quorker_sim.cluster.members.world import SimWorld
 from quorker_sim.cluster.network.connection import SimConnection
@@ -116,7 +117,7 @@ def measure_one(lease_time: LeaseTime, skew_ms: int, seed: int, lease_ms: int = 
     return Overlap(lease_time, skew_ms, seed, beliefs.longest_ns / MS, beliefs.handovers, lease_ms)
 
 
-def holder_cut_off(skew_ms: int, seed: int, lease_ms: int = LEASE_MS) -> Case:
+def holder_cut_off(skew_ms: int, seed: int, lease_ms: int = LEASE_MS) -> Case[JobsOnCore]:
     """Return a case of three members with a client each. One member is cut off repeatedly while its
     client works."""
     lease_ns = lease_ms * MS
@@ -129,22 +130,24 @@ def holder_cut_off(skew_ms: int, seed: int, lease_ms: int = LEASE_MS) -> Case:
     end_ns = start_ns + 2 * CUTS * cut_ns
     jobs = tuple(Op(at, OpKind.ENQUEUE, 1, priority=-1) for at in range(lease_ns // 2, end_ns, lease_ns // 4))
     return Case(
+        JobsOnCore(
+            raft=RaftKnobs(election_ms=lease_ms * 15 // 100, heartbeat_ms=lease_ms * 3 // 100),
+            ops=jobs,
+            jobs=JobsKnobs(
+                clients=3,
+                colocated=3,
+                ttl_ms=lease_ms,
+                retransmit_ms=lease_ms * 15 // 100,
+                stuck_ms=lease_ms * 4 // 10,
+                slots=4,
+                work_ms=lease_ms * 4 // 10,
+            ),
+        ),
         seed=seed,
         chaos_ns=end_ns,
         events_max=1_000_000,
-        raft=RaftKnobs(election_ms=lease_ms * 15 // 100, heartbeat_ms=lease_ms * 3 // 100),
         clocks=tuple(ClockKnobs(0, -skew_ms if node == HOLDER else 0) for node in (1, 2, 3)),
         plan=cuts,
-        ops=jobs,
-        jobs=JobsKnobs(
-            clients=3,
-            colocated=3,
-            ttl_ms=lease_ms,
-            retransmit_ms=lease_ms * 15 // 100,
-            stuck_ms=lease_ms * 4 // 10,
-            slots=4,
-            work_ms=lease_ms * 4 // 10,
-        ),
     )
 
 

@@ -11,20 +11,18 @@ from unittest.mock import patch
 
 from quorker_core.jobs.store import JobStore
 from quorker_core.raft.messages import HardState, SnapshotMeta
-from quorker_sim.cases.case import Case
 from quorker_sim.cluster.disks.crash_states import Image
 from quorker_sim.cluster.disks.disk import DurableLog
 from quorker_sim.experiments.views import ClusterAtInstant, NodeView, view_of_core, view_of_disk
-from quorker_sim.real.cluster import RealCluster
+from quorker_sim.real.cluster import StackRun
 from quorker_sim.real.disk_contents import read_disk
-from quorker_sim.real.forecast.run import ForecastCluster
-from quorker_sim.stories.trace import Trace
+from quorker_sim.real.forecast.run import DeploymentRun
 from quorker_sim.world.units import SECOND
 
 
-def real_view(case: Case, at_ns: int) -> ClusterAtInstant:
+def real_view(cluster: StackRun, at_ns: int) -> ClusterAtInstant:
     """Run the case until all events of `at_ns` have happened, or to its end."""
-    cluster = (ForecastCluster if case.deployment else RealCluster)(case, Trace())
+
     views = list[ClusterAtInstant]()
     site = cluster.site
     jump = cluster.site.clock.deadline_to_sleep_time
@@ -46,7 +44,7 @@ def real_view(case: Case, at_ns: int) -> ClusterAtInstant:
         look(site.run_ns(), is_over=True)
         end()
 
-    if isinstance(cluster, ForecastCluster):
+    if isinstance(cluster, DeploymentRun):
         cluster.on_answer = look_and_end
     with (
         patch.object(site.clock, "deadline_to_sleep_time", jump_or_stop),
@@ -56,7 +54,7 @@ def real_view(case: Case, at_ns: int) -> ClusterAtInstant:
     return views[0]
 
 
-def _member(cluster: RealCluster, name: str) -> NodeView:
+def _member(cluster: StackRun, name: str) -> NodeView:
     deployment = cluster.deployment
     process = deployment.processes.get(name)
     node = deployment.nodes.get(name)

@@ -244,10 +244,10 @@ def _warn_of(finished: list[_Finished]) -> None:
 def _for_workers(task: _Task) -> _Task:
     """Name a user's simulation by its path in the current folder, of which workers get a copy. The
     import lets the search refuse a file that is not sent."""
-    if not (case := task.scenario.case).simulation:
+    if not (case := task.scenario.case).subject.simulation:
         return task
-    import_file(case.simulation)
-    case = replace(case, simulation=moved(case.simulation, Path(), Path()))
+    import_file(case.subject.simulation)
+    case = case.changed(simulation=moved(case.subject.simulation, Path(), Path()))
     return task._replace(scenario=replace(task.scenario, case=case))
 
 

@@ -99,7 +99,7 @@ class Director:
 
     def _refuse_unknown_steps(self) -> None:
         known = [name for name, part in self._oracles.items() if isinstance(part, Workload | CustomFault)]
-        for number, step in enumerate(self.cluster.case.custom):
+        for number, step in enumerate(self.cluster.case.subject.custom):
             if step.name not in known:
                 raise InvalidInput(
                     f"custom[{number}].name: the simulation has no workload or fault {step.name!r}; "
@@ -115,7 +115,7 @@ class Director:
         """Start a process for each request and fault of the case, and the background processes.
         Their times count from `origin_ns`."""
         env = self.cluster.env
-        for step in self.cluster.case.custom:
+        for step in self.cluster.case.subject.custom:
             self._steps[env.process(self._perform(step, origin_ns))] = step
         for name, function in self._background.items():
             env.process(_as_process(name, self._follow, name, function, self.cluster))

@@ -31,7 +31,7 @@ def stretched(case: Case, duration_ns: int) -> Case:
     def spread(items: tuple[TimedT, ...]) -> tuple[TimedT, ...]:
         return tuple(replace(each, at_ns=each.at_ns * duration_ns // case.chaos_ns) for each in items)
 
-    return replace(case, chaos_ns=duration_ns, plan=spread(case.plan), ops=spread(case.ops))
+    return case.changed(chaos_ns=duration_ns, plan=spread(case.plan), ops=spread(case.subject.ops))
 
 
 def with_long_faults(case: Case) -> Case:
@@ -63,9 +63,9 @@ def with_outage(case: Case) -> Case:
     end_ns = max([case.chaos_ns, *(fault.at_ns + fault.for_ns for fault in plan)])
     steps = (
         step if draw.below(3) else replace(step, at_ns=end_ns + draw.below(QUIET_NS // MS) * MS)
-        for step in case.custom
+        for step in case.subject.custom
     )
-    return replace(case, chaos_ns=end_ns + QUIET_NS, plan=tuple(plan), custom=by_time(steps))
+    return case.changed(chaos_ns=end_ns + QUIET_NS, plan=tuple(plan), custom=by_time(steps))
 
 
 def with_long_run(case: Case, kinds: Sequence[FaultKind] | None) -> Case | None:
@@ -81,14 +81,14 @@ def with_long_run(case: Case, kinds: Sequence[FaultKind] | None) -> Case | None:
     draw = Stream(case.seed, "long run")
     outage_ns = LONG_SECONDS[turn % len(LONG_SECONDS)] * SECOND
     case = stretched(case, outage_ns + QUIET_NS)
-    steps = (replace(step, at_ns=draw.below(case.chaos_ns // MS) * MS) for step in case.custom)
+    steps = (replace(step, at_ns=draw.below(case.chaos_ns // MS) * MS) for step in case.subject.custom)
     plan = [] if kinds is None else [*case.plan]
     wanted = OF_LONG_RUNS if kinds is None else [kind for kind in kinds if kind in OUTAGES]
     if choices := [kind for kind in wanted if rule_of(kind).members <= len(case.nodes)]:
         at_ns = draw.between(QUIET_NS // 3, QUIET_NS // 2) // MS * MS
         outage = Fault(at_ns, choices[turn % len(choices)], outage_ns, node=draw.choice(case.nodes))
         plan.append(replace(outage, target=Target.BUSIEST, node=1) if (turn + 1) % 3 else outage)
-    return replace(case, plan=by_time(plan), custom=by_time(steps))
+    return case.changed(plan=by_time(plan), custom=by_time(steps))
 
 
 def within_duration(case: Case) -> Case:
@@ -101,7 +101,9 @@ def as_it_happens(case: Case) -> Case:
     """Return the case with the true length and the client of each fault, for people who read it."""
 
     def explicit(fault: Fault) -> Fault:
-        client = struck_client(fault, case.jobs) if case.jobs and fault.kind in OF_CLIENTS else 0
+        client = (
+            struck_client(fault, case.subject.jobs) if case.subject.jobs and fault.kind in OF_CLIENTS else 0
+        )
         return replace(fault, for_ns=length_of(fault, case), client=client)
 
     return replace(case, plan=tuple(fault if fault.waits else explicit(fault) for fault in case.plan))

@@ -7,6 +7,7 @@ from abc import abstractmethod
 from simpy.events import ProcessGenerator
 
 from quorker_sim.cases.case import Fault
+from quorker_sim.cases.subjects import SimulationOnCore
 from quorker_sim.cluster.members.host import HostT
 from quorker_sim.framework.timeline import Timeline
 from quorker_sim.runs.phases import Phases
@@ -19,13 +20,17 @@ class FastStage(Phases[HostT]):
 
     timeline: Timeline
 
+    @property
+    def subject(self) -> SimulationOnCore:
+        return self.case.of(SimulationOnCore).subject
+
     @abstractmethod
     def unready(self) -> str: ...
 
     @property
     def voters(self) -> list[HostT]:
         """Return the nodes that run in the setup. A spare node would refuse each client's calls."""
-        return [*self.nodes.values()][: None if self.case.cold_start else self.case.voters]
+        return [*self.nodes.values()][: None if self.subject.cold_start else self.subject.voters]
 
     def live(self) -> None:
         traps = self.world.traps
@@ -33,7 +38,7 @@ class FastStage(Phases[HostT]):
             node.start()  # A trap may strike here, because no other start finds an empty disk.
         self._traps = traps.armed.copy(), traps.reached.copy()
         traps.armed.clear()
-        if not self.case.cold_start:
+        if not self.subject.cold_start:
             self.heal()
             self.world.network.connect()
         self.begin()
@@ -55,7 +60,7 @@ class FastStage(Phases[HostT]):
         traps = self.world.traps
         armed, traps.reached = self._traps
         traps.armed.update(armed)
-        if self.case.cold_start:
+        if self.subject.cold_start:
             return
         network.degrade(self.case.network)
         network.connect()  # so that an injected reset loses the messages in flight
@@ -68,7 +73,7 @@ class FastStage(Phases[HostT]):
         self.nemesis.schedule(fault, position)
 
     def recover(self) -> ProcessGenerator:
-        if fired := len(self.case.traps) - sum(map(len, self.world.traps.armed.values())):
+        if fired := len(self.subject.traps) - sum(map(len, self.world.traps.armed.values())):
             self.timeline.cluster.evidence.struck["crash at a step"] = fired
         kernel = self.world.kernel
         goal = self.begin_recovery()

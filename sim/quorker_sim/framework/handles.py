@@ -15,7 +15,7 @@ import simpy
 from quorker_core.errors import InvalidInput, NotApplied, Unknown
 from quorker_core.member.state_machine import StateMachine
 from quorker_core.packing import UserValue
-from quorker_sim.cases.case import Case, Fault, JobsKnobs
+from quorker_sim.cases.case import Case, Fault
 from quorker_sim.cluster.oracles.machine_journal import Journal
 from quorker_sim.framework.evidence import Evidence
 from quorker_sim.framework.injection import Duration, Injection
@@ -123,7 +123,7 @@ class SimulatedCluster(ABC):
         self.case = case
         self.env = env
         self.history = []
-        count = (case.jobs or JobsKnobs()).clients
+        count = case.subject.clients
         self.clients = [SimulatedClient(self, number) for number in range(1, count + 1)]
         self.on_returned: Callable[[ClientCall], None] = lambda _: None
         self.on_stuck: Callable[[], None] = lambda: None  # may add to the story why something hangs

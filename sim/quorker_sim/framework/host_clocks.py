@@ -38,8 +38,8 @@ def with_jumps(case: Case) -> Case:
 def _jump(case: Case, draw: Stream) -> Fault:
     """Return a jump in either direction. Half of the jumps strike while a request is under way."""
     at_ns = draw.below(case.chaos_ns)
-    if case.custom and draw.below(2):
-        at_ns = draw.choice(case.custom).at_ns + draw.below(HOPS_MAX * case.network.median_ns)
+    if case.subject.custom and draw.below(2):
+        at_ns = draw.choice(case.subject.custom).at_ns + draw.below(HOPS_MAX * case.network.median_ns)
     amount = draw.choice((-1, 1)) * draw.log_uniform(SMALLEST_MS, HOUR_MS)
     node = draw.choice(case.nodes)
     return Fault(min(at_ns, case.chaos_ns), FaultKind.WALL_JUMP, 0, node=node, amount=amount)

@@ -9,7 +9,7 @@ from math import isfinite
 from typing import SupportsFloat, TypeAlias
 
 from quorker_core.errors import InvalidInput
-from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs
+from quorker_sim.cases.case import Case, Fault, FaultKind
 from quorker_sim.cases.data import Table, as_toml, from_table
 from quorker_sim.cases.doubts import doubts_of_amount
 from quorker_sim.cases.fault_table import KINDS, OF_CLIENTS, OF_SIDES, advice_on_kind, rule_of
@@ -79,7 +79,7 @@ class Injection:
     def _target(self) -> Table:
         member = self._member
         nodes = self._case.nodes
-        clients = (self._case.jobs or JobsKnobs()).clients
+        clients = self._case.subject.clients
         if isinstance(member, str):
             return {"host": member}
         whom, count = ("clients", clients) if self._kind in OF_CLIENTS else ("nodes", len(nodes))

@@ -20,10 +20,10 @@ from quorker_core.member.machine_store import check_machine
 from quorker_core.member.state_machine import MachineError, StateMachine, SwitchCode, versions_of
 from quorker_core.raft.messages import NodeId
 from quorker_core.session import SessionState
-from quorker_sim.cases.case import Case, Fault, FaultKind, RunReport
-from quorker_sim.cases.expansion import JOBS, expand
+from quorker_sim.cases.case import OF_MEMBERSHIP, Case, Fault, FaultKind, RunReport
+from quorker_sim.cases.expansion import Profile, jobs_case
 from quorker_sim.cases.limits import ONLY_OF_HOSTS
-from quorker_sim.cases.real_stack import OF_MEMBERSHIP
+from quorker_sim.cases.subjects import SimulationOnCore
 from quorker_sim.cluster.members.host import leader_of
 from quorker_sim.cluster.members.machine_node import MachineNode
 from quorker_sim.framework.director import Part
@@ -31,7 +31,7 @@ from quorker_sim.framework.fast_stage import FastStage
 from quorker_sim.framework.handles import ClientCall, Done, SimulatedCluster
 from quorker_sim.framework.programs.verdict.lines import class_and_line
 from quorker_sim.framework.refusals import refusal
-from quorker_sim.framework.subjects import Subject
+from quorker_sim.framework.simulated_code import SimulatedCode
 from quorker_sim.framework.timeline import Resolve, Timeline
 from quorker_sim.runs.machine_cluster import MachineCluster
 from quorker_sim.runs.reports import report_of
@@ -41,26 +41,21 @@ from quorker_sim.world.units import MS, SECOND
 CALM_NS: Final = 15 * SECOND
 ADVICE: Final = "keep the state in the instance, and leave all effects to the callers"
 RESTART_MS: Final = 100
-PROFILE: Final = replace(
-    JOBS,
-    name="state machine",
-    chaos_ms=(1_500, 3_000),
-    faults_max=12,
-    steady_ppm=0,
-    bursts=False,
-    low_disks_ppm=0,
+PROFILE: Final = Profile(
+    "state machine", (3,), (1_500, 3_000), 12, 30, 50_000, jobs=True, low_disks_ppm=0, steady_ppm=0, slower=4
 )
 
 
-def machine_case(seed: int, members: int) -> Case:
+def machine_case(seed: int, members: int) -> Case[SimulationOnCore]:
     """Return the settings and built-in faults that a seed draws for a state machine."""
-    case = expand(seed, replace(PROFILE, sizes=(members,)))
-    changes = tuple(op for op in case.ops if op.kind in OF_MEMBERSHIP)
-    assert case.jobs is not None
-    jobs = replace(case.jobs, colocated=0 if changes else case.jobs.colocated)  # A removed member stops.
-    return replace(
-        case,
-        raft=replace(case.raft, pre_vote=True, check_quorum=True),  # as on real members
+    case = jobs_case(seed, replace(PROFILE, sizes=(members,))).turned_into(SimulationOnCore)
+    changes = tuple(op for op in case.subject.ops if op.kind in OF_MEMBERSHIP)
+
+    jobs = replace(
+        case.subject.jobs, colocated=0 if changes else case.subject.jobs.colocated
+    )  # A removed member stops.
+    return case.changed(
+        raft=replace(case.subject.raft, pre_vote=True, check_quorum=True),
         ops=changes,
         jobs=jobs,
         dead_in_calm=0,
@@ -70,7 +65,7 @@ def machine_case(seed: int, members: int) -> Case:
     )
 
 
-class MachineSubject(Subject):
+class SimulatedMachine(SimulatedCode):
     def __init__(self, machine: type[StateMachine]) -> None:
         self._machine = machine
 
@@ -124,9 +119,9 @@ class MachineRun(MachineCluster, FastStage[MachineNode]):
         guard: Guard,
     ) -> None:
         self._guard = guard
-        if case.real:
+        if case.subject.has_production_code:
             raise InvalidInput("real: a state machine runs on the fast simulator; leave `real` out")
-        super().__init__(case, trace, machine)
+        super().__init__(case.of(SimulationOnCore), trace, machine)
         self._handle = _MachineHandle(self)
         self.timeline = Timeline(self, self._handle, parts, resolve)
         self.director = self.timeline.director
@@ -143,7 +138,7 @@ class MachineRun(MachineCluster, FastStage[MachineNode]):
 
     def begin_chaos(self) -> None:
         super().begin_chaos()
-        for op in self.case.ops:
+        for op in self.case.subject.ops:
             self.schedule(replace(op, at_ns=self.world.kernel.now + op.at_ns))
 
     def live(self) -> None:

@@ -19,8 +19,8 @@ from quorker_sim.cases.case import RunReport
 from quorker_sim.cases.replay import case_of, token_of
 from quorker_sim.cluster.oracles.machine_journal import Journal, host_all
 from quorker_sim.cluster.oracles.machines import Outcome, call_words, is_same_state
+from quorker_sim.runs.any_case import report_of_simulation
 from quorker_sim.runs.interpreter import Interpreter, ask, has_fixed_hash_seed
-from quorker_sim.runs.reports import report_of_simulation
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.violation import Violation
 

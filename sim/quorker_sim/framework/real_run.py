@@ -24,6 +24,7 @@ from quorker_core.jobs.storage_api.notes import RANDOM_ID
 from quorker_core.jobs.store import JobStore
 from quorker_core.raft.messages import Entry
 from quorker_sim.cases.case import Case, Fault
+from quorker_sim.cases.subjects import SimulationOnStack
 from quorker_sim.framework.director import Part
 from quorker_sim.framework.handles import ClientCall, Done, SimulatedCluster
 from quorker_sim.framework.programs.storage_api.liveness import StorageJobs, is_of_api
@@ -61,11 +62,12 @@ class RealRun(RealStack, ABC):
         resolve: Resolve,
         deploy: Deploy,
     ) -> None:
-        if not case.real:
+        if not case.subject.has_production_code:
             raise InvalidInput("real: an App needs real members, and so do Programs; add real = true")
         # Unlike the simulator's own clock, `MockClock` lets asyncio and threads wake trio before
         # time jumps ahead.
-        super().__init__(case, trace, MockClock(autojump_threshold=0), deploy)
+        self.case = case.of(SimulationOnStack)
+        super().__init__(self.case, trace, MockClock(autojump_threshold=0), deploy)
         self.kernel = SimKernel()
         self.processes: dict[int, Caller] = {}
         self.ended_jobs: dict[str, tuple[str, str]] = {}  # task and state by id, as jobs leave the store

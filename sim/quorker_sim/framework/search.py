@@ -131,7 +131,7 @@ class Search:
             self.undecided += 1
         if result.journal and len(self._journals) < SEEDS:
             self._journals.append(result.journal)
-        if result.is_repeated and len(self._reports) < REPEATED_FIRST and case.simulation != UNNAMED:
+        if result.is_repeated and len(self._reports) < REPEATED_FIRST and case.subject.simulation != UNNAMED:
             self._reports.append(result.report)
         self._weigh(case.seed, result.evidence)
         if result.failure is None:

@@ -15,12 +15,13 @@ from quorker_sim.cases.case import (
     Case,
     RunReport,
 )
+from quorker_sim.cases.case_keys import CaseKeys
 from quorker_sim.cases.replay import file_line, replay_line, token_of
 from quorker_sim.cases.scenario import save
 from quorker_sim.cluster.oracles.machine_journal import Journal
 from quorker_sim.framework.handles import ClientCall
 from quorker_sim.framework.steering import STEERING
-from quorker_sim.runs.failures import CaseFailure
+from quorker_sim.runs.case_failure import CaseFailure
 from quorker_sim.runs.reports import consequences_in
 from quorker_sim.runs.shrink import NothingToShrink, describe, shrink
 from quorker_sim.stories.calls import experience
@@ -127,7 +128,7 @@ class SimulationRun(Pictures):
             return f"simulation.check([{seed}])" if reference == UNNAMED else command
         if reference == UNNAMED:
             return f"simulation.run({token_of(self.case)!r})"
-        return replay_line(replace(self.case, simulation=reference))
+        return replay_line(self.case.changed(simulation=reference))
 
     def check(self) -> SimulationRun:
         """Return this run if it passed. Otherwise raise its `Violation`, with the story.
@@ -142,7 +143,7 @@ class SimulationRun(Pictures):
             self.require_tested()
             return self
         unreliable = [unreliable_words(self.case.seed, self.difference)] if self.difference else []
-        outline = self._simulation.subject.outline(self.story, self._remedy_below())
+        outline = self._simulation.code.outline(self.story, self._remedy_below())
         story = "\n".join([outline, *consequences_in(self.case, self.violation), *unreliable])
         heading = BEFORE_REQUESTS if self.report.fails_early else describe(self.case)
         self.violation.__notes__ = [f"\n{heading}:\n{story}\n", f"Again: {self.replay}"]
@@ -198,6 +199,7 @@ class SimulationRun(Pictures):
         """Return the smallest run that breaks the same guarantee, after at most `runs` tries, or
         as soon as `is_stopped` returns true."""
         case = self.case
+        heartbeat_ms = CaseKeys.of(case).raft.heartbeat_ms
         has_stopped = False
         if self.needs_two_runs:
             return self
@@ -212,8 +214,9 @@ class SimulationRun(Pictures):
                 reseeds=1,
                 report=self.report if self.is_repeated and not self.difference else None,
                 is_allowed=lambda each: (
-                    each.raft.heartbeat_ms == case.raft.heartbeat_ms  # Faster ones would clutter the story.
-                    and self._simulation.subject.sparing(each) == each
+                    CaseKeys.of(each).raft.heartbeat_ms
+                    == heartbeat_ms  # Faster ones would clutter the story.
+                    and self._simulation.code.sparing(each) == each
                 ),
                 is_stopped=is_stopped,
             )
@@ -255,7 +258,7 @@ class SimulationRun(Pictures):
         remedy = "call outline(full=True)"
         if saved_as is not None:
             remedy = f"run: {file_line(saved_as)} --full"
-        return self._simulation.subject.outline(self.story, remedy)
+        return self._simulation.code.outline(self.story, remedy)
 
     def tell(self) -> str:
         """Return the outline of the run, what its clients experienced, and the verdict."""
@@ -268,5 +271,5 @@ class SimulationRun(Pictures):
         """Write the case as a scenario file that expects the run to pass. The file of a failure
         records its version and the digest of its execution. The scenario's `name` is that of the
         file by default."""
-        case = replace(self.case, simulation=self._simulation.reference)  # The directory may have changed.
+        case = self.case.changed(simulation=self._simulation.reference)  # The directory may have changed.
         save(CaseFailure(replace(self.report, case=case)).scenario(name or Path(path).stem), Path(path))

@@ -52,12 +52,12 @@ def _origin_of(source: str) -> tuple[str, str]:
     """Return the name of a saved failure, and the reference to its simulation."""
     kind = require_kind(source, ArgumentKind.TOKEN, ArgumentKind.RACES, ArgumentKind.SCENARIO)
     if kind is ArgumentKind.TOKEN:
-        return "", case_of(source)[0].simulation
+        return "", case_of(source)[0].subject.simulation
     if kind is ArgumentKind.RACES:
         races = read_saved(Path(source))
         return races.name, races.simulation
     saved = load(source)
-    return saved.name, saved.case.simulation
+    return saved.name, saved.case.subject.simulation
 
 
 def _place_of(reference: str) -> tuple[Path, str] | None:

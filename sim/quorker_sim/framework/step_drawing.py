@@ -23,14 +23,14 @@ STRUCK_MAX: Final = 24  # the most requests that get faults of their own
 def in_bursts(case: Case, gaps: Sequence[int] = GAPS, longest: int | None = None) -> Case:
     """Move three in four requests close behind the request before, in bursts of up to `longest`."""
     draw = Stream(case.seed, "bursts of requests")
-    requests = [*case.custom]
+    requests = [*case.subject.custom]
     length = 1
     for number in range(1, len(requests)):
         length = length + 1 if draw.below(4) and length != longest else 1
         if length > 1:
             at_ns = requests[number - 1].at_ns + draw.between(0, draw.choice(gaps) * case.network.median_ns)
             requests[number] = replace(requests[number], at_ns=min(requests[number].at_ns, at_ns))
-    return replace(case, custom=tuple(requests))
+    return case.changed(custom=tuple(requests))
 
 
 def with_crashes(case: Case, steps: Sequence[Step]) -> Case:
@@ -47,7 +47,7 @@ def with_holds(case: Case, timeout_ns: int) -> Case:
     draw = Stream(case.seed, "held messages")
     times = request_times(case, draw)
     most = draw.choice(SENDS_MAX)
-    gap_ns = case.chaos_ns // max(len(case.custom), 4)
+    gap_ns = case.chaos_ns // max(len(case.subject.custom), 4)
     lengths = [timeout_ns] * draw.below(2) + [
         draw.between(case.chaos_ns // 6, case.chaos_ns // 2) for _ in range(2)
     ]
@@ -99,7 +99,9 @@ def at_steps(kinds: Sequence[FaultKind] | None) -> list[FaultKind]:
 
 def request_times(case: Case, draw: Stream) -> list[int]:
     """Return the times of some requests in a random order, or any time if there are none."""
-    return [each.at_ns for each in draw.sample(case.custom, STRUCK_MAX)] or [draw.between(0, case.chaos_ns)]
+    return [each.at_ns for each in draw.sample(case.subject.custom, STRUCK_MAX)] or [
+        draw.between(0, case.chaos_ns)
+    ]
 
 
 def with_added(case: Case, faults: Iterable[Fault]) -> Case:

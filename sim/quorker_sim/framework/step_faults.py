@@ -93,7 +93,7 @@ class StepFaults:
                 yield fault
             elif times := [at_ns - origin_ns for at_ns in self._counted_ns.get(position, ())]:
                 since_ns = max(
-                    [fault.at_ns, *(each.at_ns for each in case.custom if each.at_ns <= times[-1])]
+                    [fault.at_ns, *(each.at_ns for each in case.subject.custom if each.at_ns <= times[-1])]
                 )
                 yield replace(fault, at_ns=since_ns, nth=sum(at_ns >= since_ns for at_ns in times))
 

@@ -23,7 +23,7 @@ from quorker_core.member.backup import Backup, open_backup, read_backup
 from quorker_core.member.changes import table_in
 from quorker_core.member.restore import CLOCK_ORIGIN_WT
 from quorker_core.wire.handshake import cluster_id_of
-from quorker_sim.real.deployment import DATA_DIR, Deployment, address_of
+from quorker_sim.real.deployment import DATA_DIR, StackCluster, address_of
 from quorker_sim.real.devices import Process
 from quorker_sim.real.workload import BackupContents, TakenBackup
 from quorker_sim.stories.words import format_record
@@ -112,7 +112,7 @@ def _check_later_restores(backup: JobStore) -> None:
             raise Violation("tokens grow [C6]", problem, entry=backup.applied_index)
 
 
-async def take_backup(deployment: Deployment, client: Client) -> TakenBackup:
+async def take_backup(deployment: StackCluster, client: Client) -> TakenBackup:
     """Return a backup that the workload has checked."""
     content = bytearray()
     acknowledged = deployment.workload.acknowledged()
@@ -141,7 +141,7 @@ async def take_backup(deployment: Deployment, client: Client) -> TakenBackup:
 
 
 def restore_cluster(
-    deployment: Deployment, backup: TakenBackup, position_of: Callable[[JobStore], restore.Position]
+    deployment: StackCluster, backup: TakenBackup, position_of: Callable[[JobStore], restore.Position]
 ) -> None:
     """Destroy all members and their disks, and restore them. Remote clients keep running."""
     site = deployment.site
@@ -156,7 +156,7 @@ def restore_cluster(
         computer = deployment.computers[f"n{node}"]
         deployment.wipe(computer, max(computer.supports, store.level))
         if node == min(addresses):
-            if is_paused := site.case.application and site.case.seed % 3 == 0:
+            if is_paused := site.subject.runs_built_in_app and site.case.seed % 3 == 0:
                 restore.pause_all(store)
             source.begin_anew(position_of(store))
             _check_founder(open_bytes(backup.content).store, store, is_paused=is_paused)

@@ -9,17 +9,17 @@ from unittest.mock import patch
 from quorker_core.session import SessionConfig
 from quorker_sim.cases.case import FaultKind
 from quorker_sim.cluster.oracles.replies import Answer, CheckedSession
-from quorker_sim.real.deployment import Deployment
+from quorker_sim.real.deployment import StackCluster
 from quorker_sim.real.devices import Process
 from quorker_transport.machine import this_machine
 
 
-def checked_sessions(deployment: Deployment) -> AbstractContextManager[object]:
+def checked_sessions(deployment: StackCluster) -> AbstractContextManager[object]:
     """Return a context in which each new session, of a client or of a member, is checked."""
     return patch("quorker_transport.client.session_driver.ClientSession", partial(_session, deployment))
 
 
-def _session(deployment: Deployment, config: SessionConfig, nonce: int, now_ms: int) -> CheckedSession:
+def _session(deployment: StackCluster, config: SessionConfig, nonce: int, now_ms: int) -> CheckedSession:
     process = this_machine().devices
     assert isinstance(process, Process)
     session = CheckedSession(config, nonce, now_ms)
@@ -28,7 +28,7 @@ def _session(deployment: Deployment, config: SessionConfig, nonce: int, now_ms: 
     return session
 
 
-def _check(deployment: Deployment, process: Process, answer: Answer) -> None:
+def _check(deployment: StackCluster, process: Process, answer: Answer) -> None:
     """Check an answer. A member whose memory a fault has changed may answer wrongly until it stops
     (C5). A reply may arrive after its cluster was replaced by a restored one."""
     if process.is_dead or f"fault {FaultKind.DIVERGE}" in deployment.site.sometimes:

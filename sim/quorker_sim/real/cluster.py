@@ -1,43 +1,23 @@
-"""Leads one of quorker's own cases on the real stack through its phases."""
+"""Leads a case on the stack engine through its phases. A `Simulation` has a timeline instead."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
-from contextlib import contextmanager
+from collections.abc import Callable
 
 import trio
 
 from quorker_sim.cases.fault_rules import length_of
-from quorker_sim.real.callers import checked_sessions
 from quorker_sim.real.commands import CommandWorkload
 from quorker_sim.real.loop import JumpingClock
 from quorker_sim.real.narrow_links import NarrowLinks
 from quorker_sim.real.promptness import Promptness
 from quorker_sim.real.stack import RealStack
-from quorker_sim.real.trial_operator import TrialOperator
 from quorker_sim.world.units import SECOND
 from quorker_sim.world.violation import Violation
 
 
-class RealCluster(RealStack):
-    """Runs the operations of a case, or the App of `application`, under the planned faults."""
-
-    @contextmanager
-    def _workload(self) -> Generator[None]:
-        deployment = self.deployment
-        if self.site.case.application:
-            from quorker_sim.real.application.workload import open_workload  # late, because it is slow
-
-            assert isinstance(self._operator, TrialOperator)
-            with (
-                checked_sessions(deployment),
-                open_workload(deployment, self._operator) as deployment.workload,
-            ):
-                yield
-        else:
-            deployment.workload = CommandWorkload(deployment)
-            with checked_sessions(deployment):
-                yield
+class StackRun(RealStack):
+    """Runs the operations of a case under its planned faults."""
 
     async def _phases(self) -> None:
         self._watch_time()
@@ -49,7 +29,7 @@ class RealCluster(RealStack):
         if self.site.violation:  # with `keep_going`
             return
         await self._recover("all faults end")
-        if self.site.case.restores and self._operator.restore(self.site.case.seed):
+        if self.site.subject.restores and self._operator.restore(self.site.case.seed):
             self.site.note("final restore")
             await self._recover("the cluster is restored from a backup")
 

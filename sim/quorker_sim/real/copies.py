@@ -21,7 +21,7 @@ from quorker_core.member.restore import first_position
 from quorker_core.raft.messages import Entry
 from quorker_sim.real import workload
 from quorker_sim.real.backups import LOST, open_bytes, restore_history
-from quorker_sim.real.deployment import Deployment
+from quorker_sim.real.deployment import StackCluster
 from quorker_sim.real.devices import Directory
 from quorker_sim.real.workload import BackupContents
 from quorker_sim.world.phrases import listed
@@ -37,7 +37,7 @@ LOST_FILES: Final = ((), ("*-wal", "*-shm"), ("*",))
 """Lists the history files that a copy of a member may lose: none, the unsynced ones, or all."""
 
 
-def _check_contents(deployment: Deployment, source: Backup, own_after: float) -> BackupContents:
+def _check_contents(deployment: StackCluster, source: Backup, own_after: float) -> BackupContents:
     """Restore the history of a member's copy, and return the copy's contents. Check them like any
     backup, unless the copy has entries that are not committed."""
     contents = restore_history(source, deployment.site.scratch / "backup")._replace(own_after=own_after)
@@ -52,7 +52,7 @@ def _last_batch(entries: Iterable[Entry]) -> int:
     return max((each.index for each in entries if batch_in(each)), default=0)
 
 
-def _committed_at(deployment: Deployment, name: str) -> int:
+def _committed_at(deployment: StackCluster, name: str) -> int:
     """Return the index of the last committed batch in the member's log, even if the member does not
     know that it is committed."""
     node = deployment.nodes.get(name)
@@ -62,7 +62,7 @@ def _committed_at(deployment: Deployment, name: str) -> int:
     )
 
 
-async def check_stale_backup(deployment: Deployment, name: str, client: Client) -> None:
+async def check_stale_backup(deployment: StackCluster, name: str, client: Client) -> None:
     """Check that a stale backup, which needs no majority, has every committed entry in its member's
     log."""
     content = bytearray()
@@ -82,7 +82,7 @@ async def check_stale_backup(deployment: Deployment, name: str, client: Client) 
         raise Violation(LOST, problem, blames=name, entry=least)
 
 
-def check_copied_files(deployment: Deployment, name: str) -> None:
+def check_copied_files(deployment: StackCluster, name: str) -> None:
     """Copy a member's files as a crash would leave them, back the copy up, and restore it. All of
     that uses the real file system, and none of it affects the run. Windows cannot open a data
     directory, so the check is left out there."""

@@ -23,6 +23,8 @@ from quorker_sim.cases.promised_times import SEAL_SECONDS
 from quorker_sim.cluster.disks.crash_states import UNLIMITED
 from quorker_sim.cluster.disks.file_disk import FINAL_FSYNC, SERVED
 from quorker_sim.cluster.oracles.checks import has_a_say
+from quorker_sim.real.deployment import AGREED
+from quorker_sim.real.faults import is_receiving
 from quorker_sim.real.loop import JumpingClock
 from quorker_sim.real.member_process import MemberProcess
 from quorker_sim.real.small_limits import CLAIM_ENTRIES
@@ -34,12 +36,11 @@ from quorker_transport.member.identity import announced
 from quorker_transport.member.node import Node
 
 if TYPE_CHECKING:
-    from quorker_sim.real.deployment import Deployment
+    from quorker_sim.real.deployment import StackCluster
 
 TENDED: Final = "members look after their disks"
 SEALED: Final = "writes are sealed in time"
 NO_NEW_JOBS: Final = "a full leader makes no jobs"
-AGREED: Final = "members agree on their state [C5]"
 POLL_SECONDS: Final = 0.05
 AT_ONCE: Final = 0.3  # seconds for work that needs a few disk calls, or one retry
 PERIODIC: Final = 1.3  # seconds for work that a member begins within one second
@@ -47,11 +48,6 @@ HAND_OVER: Final = 1.5
 VERY_SLOW_NS: Final = 100 * MS  # twice the lowered duration of a slow write
 SLOW_SYNCS: Final = 15  # So many of them take over twice the time after which a disk counts as slow.
 SNAPSHOTS_KEPT: Final = 2
-
-
-def is_receiving(node: Node) -> bool:
-    """Return whether a snapshot is being sent to this member."""
-    return node.snapshots.receiver._incoming is not None
 
 
 class Duty(NamedTuple):
@@ -63,7 +59,7 @@ class Duty(NamedTuple):
 class DiskChecks:
     """Watches all members of a run."""
 
-    def __init__(self, deployment: Deployment) -> None:
+    def __init__(self, deployment: StackCluster) -> None:
         self.deployment = deployment
         self.watches: dict[str, MemberWatch] = {}  # of the newest process that has read its disk
         self.made_when_full: set[tuple[int, int]] = set()  # the index and term of log entries

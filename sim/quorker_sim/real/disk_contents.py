@@ -7,7 +7,7 @@ from quorker_core.disk.storage_open import is_unused, read_directory, read_ident
 from quorker_core.errors import CorruptionError
 from quorker_core.raft.config import DurableState
 from quorker_sim.cluster.disks.crash_states import ForgetfulFileSystem, Image
-from quorker_sim.real.deployment import Deployment
+from quorker_sim.real.deployment import StackCluster
 
 
 def read_disk(image: Image | None) -> DurableState | None:
@@ -19,7 +19,7 @@ def read_disk(image: Image | None) -> DurableState | None:
         return None
 
 
-def surviving_index(deployment: Deployment) -> int:
+def surviving_index(deployment: StackCluster) -> int:
     """Return the index of the last committed entry that is on the disk of a present member."""
     terms = {entry.index: entry.term for entry in deployment.log.entries}
     surviving = 0

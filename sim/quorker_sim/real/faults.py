@@ -20,15 +20,15 @@ from quorker_sim.cases.fault_words import MEMBERS, NO_HOLDER, FaultStart, descri
 from quorker_sim.cluster.disks.crash_states import UNLIMITED
 from quorker_sim.cluster.faults.damage import DAMAGE
 from quorker_sim.cluster.faults.network import draws_of, links_across, peer_of, unseen
-from quorker_sim.real.deployment import Deployment, address_of
+from quorker_sim.real.deployment import StackCluster, address_of
 from quorker_sim.real.devices import Harm, Process
-from quorker_sim.real.disk_checks import is_receiving
 from quorker_sim.real.repairs import RESTART_SECONDS, DirectoryCopy, damage_files
 from quorker_sim.stories.events import NEMESIS, NOTHING, EventKind
 from quorker_sim.world.clock import STOPPED_PPM
 from quorker_sim.world.randomness import MILLION, mix
 from quorker_sim.world.units import MS, SECOND
 from quorker_transport.member.identity import announced
+from quorker_transport.member.node import Node
 
 K = FaultKind
 SYNC_WAIT_SECONDS: Final = 0.05
@@ -47,7 +47,7 @@ class Strike:
     _process: Process  # the process that the fault strikes
     _length_ns: int
 
-    def __init__(self, deployment: Deployment, fault: Fault) -> None:
+    def __init__(self, deployment: StackCluster, fault: Fault) -> None:
         self._deployment = deployment
         self._site = deployment.site
         self._members = deployment.members
@@ -63,9 +63,9 @@ class Strike:
         fault = self._fault
         self._length_ns = length_ns
         await trio.sleep_until(fault.at_ns / SECOND)
-        if site.case.application and any(op.at_ns == fault.at_ns for op in site.case.ops):
+        if site.subject.runs_built_in_app and any(op.at_ns == fault.at_ns for op in site.subject.ops):
             await self._wait_for_write()
-        if site.case.disk_trial and any(
+        if site.subject.disk_trial and any(
             each.kind is K.CRASH and each.at_ns + each.for_ns == fault.at_ns for each in site.case.plan
         ):
             await self._wait_for_transfer()
@@ -84,7 +84,7 @@ class Strike:
         began = site.tell(NEMESIS, EventKind.FAULT, start, NOTHING, **details)
         if "missed" in details and fault.kind in HARMFUL:
             return
-        if "missed" in details and site.case.simulation and not site.case.cold_start:
+        if "missed" in details and site.subject.skips_missed_faults:
             return  # The end of a crash would restart a process that another fault keeps down.
         target = frozenset(self._pair()) if fault.kind in OF_PAIRS else fault.kind is K.POWER_CUT or name
         with ExitStack() as ending, trio.move_on_after(fault.for_ns / SECOND):
@@ -335,7 +335,7 @@ class Strike:
                 self._process.has_disk_error = True
                 self._process.restart_seconds = RESTART_SECONDS
                 self._site.note("fsync failed" if operation == "fdatasync" else "write failed")
-                if operation == "fdatasync" and self._deployment.disk_checks:
+                if operation == "fdatasync" and self._site.subject.disk_trial:
                     self._site.note("fsync of a file failed")
                 raise OSError(errno.EIO, "Input/output error")
 
@@ -489,3 +489,8 @@ class Strike:
     def _across(self) -> list[Link]:
         pairs = links_across(self._fault.amount, self._site.case.nodes)
         return [(f"n{one}", f"n{other}") for one, other in pairs]
+
+
+def is_receiving(node: Node) -> bool:
+    """Return whether a snapshot is being sent to this member."""
+    return node.snapshots.receiver._incoming is not None

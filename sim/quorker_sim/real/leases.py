@@ -19,8 +19,9 @@ from quorker_core.jobs.records.sessions import Session
 from quorker_core.jobs.store import JobStore
 from quorker_core.timing import TIMINGS
 from quorker_sim.cases.application import DISTURBING
-from quorker_sim.cases.case import Case, FaultKind, JobsKnobs
+from quorker_sim.cases.case import Case, FaultKind
 from quorker_sim.cases.lease_situations import Stake
+from quorker_sim.cases.subjects import OnStack
 from quorker_sim.cluster.oracles.beliefs import TIMED_OUT, Beliefs
 from quorker_sim.real.conditions import Conditions
 from quorker_sim.real.devices import Process, Site
@@ -123,7 +124,7 @@ class LeaseChecks:
             if session in expired or 0 < end_lt <= store.lt:
                 self.beliefs.expire(token)
                 self.situations.on_expired(token)
-            elif self._site.case.application and token not in cancelled:
+            elif self._site.subject.runs_built_in_app and token not in cancelled:
                 self.beliefs.expire(token, "the store has ended its lease early")
 
     def _check_overdue(self, store: JobStore) -> None:
@@ -191,14 +192,16 @@ class LeaseChecks:
         return self._leftovers.check(store, self.holders.values()) or next(soon, "")
 
 
-def _spares_leases(case: Case) -> bool:
+def _spares_leases(case: Case[OnStack]) -> bool:
     """Return whether the settings and the App of this case let a lease outlast one failure."""
-    jobs = case.jobs or JobsKnobs()
+    jobs = case.subject.jobs
     is_usual = all(
         jobs.ttl_ms >= each.session_ttl_ms for name, each in TIMINGS.items() if name == jobs.timing
     )
-    is_disturbed = any(op.action in DISTURBING for op in case.ops) or case.machine.snapshot_failure_ppm
-    return is_usual and case.voters >= 3 and not is_disturbed
+    is_disturbed = (
+        any(op.action in DISTURBING for op in case.subject.ops) or case.subject.machine.snapshot_failure_ppm
+    )
+    return is_usual and case.subject.voters >= 3 and not is_disturbed
 
 
 class Holder:
@@ -216,7 +219,7 @@ class Holder:
         self.tokens: dict[int, str] = {}  # what it holds with each token
         self.worker: Worker | None = None  # the newest one
         self._used_session: Session | None = None
-        self._ttl_ms = (self._site.case.jobs or JobsKnobs()).ttl_ms
+        self._ttl_ms = self._site.subject.jobs.ttl_ms
         leases.holders[number] = self
         process.at_end.append(lambda: leases.beliefs.forget(self))
         process.on_trouble = partial(leases.situations.on_trouble, process=process)
@@ -281,8 +284,8 @@ class Holder:
         case = self._site.case
         typical_ns = round(self._leases.conditions.typical_seconds(self.process.name) * SECOND)
         is_fast = typical_ns * LATENCIES_PER_LEASE <= lease_ms * MS
-        is_alone = case.jobs is not None and not case.jobs.colocated
-        return is_fast and is_alone and not case.machine.snapshot_failure_ppm
+        is_alone = not case.subject.jobs.colocated
+        return is_fast and is_alone and not case.subject.machine.snapshot_failure_ppm
 
     def _is_harmless_drop(self, lease_ms: int) -> bool:
         """Return whether the only fault drops the connections to a lone member, and leaves time to
@@ -290,7 +293,7 @@ class Holder:
         it left."""
         conditions = self._leases.conditions
         name = self.process.name
-        if self._site.case.simulation or not conditions.has_one_member():
+        if self._site.subject.has_users_code or not conditions.has_one_member():
             return False
         is_drop = conditions.strikes(name) == [FaultKind.LINE_DROP] and not any(conditions.failures(name))
         return is_drop and lease_ms >= self._ttl_ms and self._is_fast(self._ttl_ms // 6)
@@ -300,7 +303,7 @@ class Holder:
         is due after a third of the lease, and over another third remains until the deadline."""
         conditions = self._leases.conditions
         name = self.process.name
-        if self._site.case.simulation or name in conditions.failures(name):
+        if self._site.subject.has_users_code or name in conditions.failures(name):
             return False
         outages_ms = [1000 * seconds + RECONNECT_MS for seconds in conditions.outages(name)]
         is_outage = {*conditions.strikes(name)} == {FaultKind.CLIENT_ISOLATE}
@@ -354,7 +357,7 @@ class Holder:
     def on_fetch_lost(self, problem: str, lease_ms: int, token: int) -> None:
         """Check that a fault can explain why a renewed fetch of this length is lost."""
         case = self._site.case
-        is_usual = case.jobs is not None and lease_ms >= case.jobs.ttl_ms
+        is_usual = lease_ms >= case.subject.jobs.ttl_ms
         if self.process.is_running and ((self.is_spared and is_usual) or self._is_undisturbed(lease_ms)):
             detail = f"{self.lane} {problem}, although no fault keeps it from renewing the fetch in time"
             self._site.fail(Violation("renewals keep a fetch", detail, token=token))
@@ -389,6 +392,6 @@ class Holder:
     def work_seconds(self, usual: float, *, is_endless: bool = False) -> float:
         """Return how long a task works. Some work until they are stopped or all faults end."""
         case = self._site.case
-        share = case.jobs.endless_ppm / MILLION if case.jobs else 0
+        share = case.subject.jobs.endless_ppm / MILLION
         is_endless = is_endless or (share > 0 and self.process.draw.random() < share)
         return max(usual, case.chaos_ns / SECOND - self._site.seconds()) if is_endless else usual

@@ -21,8 +21,8 @@ from quorker_core.jobs.records.sessions import Session
 from quorker_core.jobs.store import JobStore
 from quorker_core.session import SessionConfig
 from quorker_core.timing import stuck_ms
-from quorker_sim.cases.case import Case, JobsKnobs
-from quorker_sim.cases.real_stack import timing_of
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.subjects import OnStack
 from quorker_sim.real.devices import Site
 from quorker_sim.real.phrase import Phrase
 from quorker_sim.real.situations import Situations
@@ -37,11 +37,11 @@ if TYPE_CHECKING:
 LATENCIES: Final = 30  # for a handshake and three commands: a probe, the repeated request and its undoing
 
 
-def give_back_seconds(case: Case) -> float:
+def give_back_seconds(case: Case[OnStack]) -> float:
     """Return how long a process may need to give something back once the faults have ended. At
     worst, it waits for an election, gives up a silent member, dials again and repeats a command."""
-    jobs = case.jobs or JobsKnobs()
-    election_ms = 2 * timing_of(case).election_ms
+    jobs = case.subject.jobs
+    election_ms = 2 * case.subject.election_timeout_ms
     waits_ms = election_ms + stuck_ms(jobs.ttl_ms) + SessionConfig("").retransmit_ms
     latency_ns = max(case.network.median_ns, case.disk.median_ns)
     return waits_ms / 1000 + PAUSE_MAX + NEXT_DIAL_SECONDS + LATENCIES * latency_ns / SECOND

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from quorker_sim.cases.case import Case, Lesson
+from collections.abc import Iterable
+
+from quorker_sim.cases.case import Lesson
 from quorker_sim.cases.deployments.safeguards import SAFEGUARDS, Safeguard
 from quorker_sim.world.violation import Violation
 
@@ -10,8 +12,7 @@ from quorker_sim.world.violation import Violation
 class Lessons:
     """Collects the first breach for each thing that a run lacks, and those that follow from it."""
 
-    def __init__(self, case: Case) -> None:
-        without = case.deployment.without if case.deployment else ()
+    def __init__(self, without: Iterable[str]) -> None:
         self.found: list[Lesson] = []
         self._missed: dict[Safeguard, str] = {}  # those of `_lacking` that have had a lesson
         self._lacking = {SAFEGUARDS[name]: f"the cluster runs without {name}" for name in without}

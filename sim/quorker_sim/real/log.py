@@ -93,7 +93,7 @@ class CommittedLog:
         if story is None or site.is_over:
             return
         change = story.facts.on_log(raft)
-        if site.case.simulation:
+        if site.subject.has_users_code:
             return
         core, conf_state = self._told.get(raft.node_id, (None, None))
         self._told[raft.node_id] = raft, raft.conf_state
@@ -125,7 +125,7 @@ class CommittedLog:
                 f"n{node} has a different store than the other members after entry {store.applied_index}"
             )
             raise Violation("replicas are equal [C5]", problem, entry=store.applied_index)
-        if self._site.case.thorough and self._checked.get(node) != store.applied_index:
+        if self._site.subject.thorough and self._checked.get(node) != store.applied_index:
             self._checked[node] = store.applied_index
             require_invariants(f"n{node}", store)
         first = max(self._seen.get(node, self._first) + 1, raft.log.first_index)

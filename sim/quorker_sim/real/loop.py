@@ -109,7 +109,7 @@ def _log_and_fail(work: SideWork, error: Exception) -> None:
         return
     # Connections have loggers of their own. In a user's simulation, their errors do not count,
     # because the user's code may have raised them.
-    if work.logger is side_work.log or not process.site.case.simulation:
+    if work.logger is side_work.log or not process.site.subject.has_users_code:
         process.site.fail(violation_of(error).about(who=process.name))
 
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from quorker_core.member.changes import Action, MemberChange, table_in
-from quorker_sim.real.deployment import Deployment, address_of
+from quorker_sim.real.deployment import StackCluster, address_of
 from quorker_sim.stories.words import format_record
 from quorker_sim.world.text import fill, member
 from quorker_sim.world.violation import Violation
@@ -18,16 +18,16 @@ DEPEND_ON_FAULTS: Final = (
 )  # fmt: skip
 
 
-def _ids(deployment: Deployment) -> list[int]:
+def _ids(deployment: StackCluster) -> list[int]:
     return [int(name[1:]) for name in deployment.members]
 
 
-def voters_asked_for(deployment: Deployment) -> list[int]:
+def voters_asked_for(deployment: StackCluster) -> list[int]:
     places = table_in(deployment.log.store).places
     return [node for node in _ids(deployment) if node not in places or places[node].votes]
 
 
-def impossible_changes(deployment: Deployment) -> Iterator[MemberChange]:
+def impossible_changes(deployment: StackCluster) -> Iterator[MemberChange]:
     """Yield changes that must be refused."""
     members = _ids(deployment)
     table = table_in(deployment.log.store)
@@ -43,7 +43,7 @@ def impossible_changes(deployment: Deployment) -> Iterator[MemberChange]:
         yield from 2 * [MemberChange(Action.REMOVE, voters[0])]
 
 
-def is_made(deployment: Deployment, change: MemberChange) -> bool:
+def is_made(deployment: StackCluster, change: MemberChange) -> bool:
     """Return whether the committed log shows that this membership change has happened."""
     table = table_in(deployment.log.store)
     node = change.node_id
@@ -64,7 +64,7 @@ def change_words(change: MemberChange) -> str:
     return fill("the request to {} {}", change.action.name.lower(), member(change.node_id))
 
 
-def check_refusal(deployment: Deployment, change: MemberChange, reason: str) -> None:
+def check_refusal(deployment: StackCluster, change: MemberChange, reason: str) -> None:
     """Check that the reason for refusing a membership change is true. An earlier try of the same
     change may have made it true."""
     node = change.node_id

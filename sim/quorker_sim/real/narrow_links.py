@@ -19,10 +19,10 @@ from typing import Final
 from quorker_core.jobs.records.lifecycle import DELETED
 from quorker_core.jobs.records.sessions import BUSY_KINDS
 from quorker_core.timing import TIMINGS
-from quorker_sim.cases.case import FaultKind, JobsKnobs
+from quorker_sim.cases.case import FaultKind
 from quorker_sim.cases.promised_times import NARROW_EXTRA_SECONDS, NARROW_FACTOR, NARROWEST
 from quorker_sim.real.commands import RealClient
-from quorker_sim.real.deployment import Deployment
+from quorker_sim.real.deployment import StackCluster
 from quorker_sim.real.devices import Socket
 from quorker_sim.real.phrase import Phrase
 from quorker_sim.real.worker import TaskRunner
@@ -42,7 +42,7 @@ SETTLE_SECONDS: Final = 2  # A change of leader lies so far back. By then, clien
 class NarrowLinks:
     """Follows what crosses the narrow links of a run with plain commands."""
 
-    def __init__(self, deployment: Deployment, clients: Mapping[int, RealClient]) -> None:
+    def __init__(self, deployment: StackCluster, clients: Mapping[int, RealClient]) -> None:
         self._deployment = deployment
         self._site = deployment.site
         self._clients = clients
@@ -107,10 +107,10 @@ class NarrowLinks:
 
     def _has_usual_settings(self) -> bool:
         case = self._site.case
-        jobs = case.jobs or JobsKnobs()
+        jobs = case.subject.jobs
         is_fast = max(case.network.median_ns, case.disk.median_ns) <= FAST_NS
         has_lease = jobs.timing == "default" and jobs.ttl_ms >= TIMINGS["default"].session_ttl_ms
-        is_undisturbed = not case.spares and not case.machine.snapshot_failure_ppm
+        is_undisturbed = not case.subject.spares and not case.subject.machine.snapshot_failure_ppm
         return is_fast and has_lease and is_undisturbed
 
     def _seconds_per_byte(self, sender: str, receiver: str) -> float:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import Final, TypeAlias
 from unittest.mock import patch
@@ -16,14 +16,14 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.wire.recording import read_recording
 from quorker_sim.cases.case import Case, Fault, JobsKnobs, by_time
 from quorker_sim.cases.long_work import waiting_ns
+from quorker_sim.cases.subjects import OnStack
 from quorker_sim.cluster.oracles.store_invariants import require_invariants
-from quorker_sim.real.deployment import RECORDING_MEMBER, Deployment
+from quorker_sim.real.deployment import RECORDING_MEMBER, StackCluster
 from quorker_sim.real.devices import Site
 from quorker_sim.real.faults import Strike
 from quorker_sim.real.loop import JumpingClock, run_loop
 from quorker_sim.real.operator import Operator
 from quorker_sim.real.phrase import Phrase
-from quorker_sim.real.small_limits import small_limits
 from quorker_sim.real.trial_operator import TrialOperator
 from quorker_sim.real.troubles import stretched
 from quorker_sim.stories.events import RUN, EventKind
@@ -34,18 +34,22 @@ from quorker_sim.world.units import SECOND
 from quorker_sim.world.violation import About, Violation
 
 POLL_SECONDS: Final = 0.07
-Deploy: TypeAlias = Callable[[Site, JobsKnobs], Deployment]
+Deploy: TypeAlias = Callable[[Site, JobsKnobs], StackCluster]
 
 
 class RealStack(ABC):
     """Runs one case on the real stack. Call `run` once; `site` then has the verdict."""
 
     def __init__(
-        self, case: Case, trace: Trace, clock: trio.abc.Clock | None = None, deploy: Deploy = Deployment
+        self,
+        case: Case[OnStack],
+        trace: Trace,
+        clock: trio.abc.Clock | None = None,
+        deploy: Deploy = StackCluster,
     ) -> None:
-        assert case.jobs is not None, "real members have a job store"
+
         self.site = Site(case, trace, clock or JumpingClock())
-        self.deployment = deploy(self.site, case.jobs)
+        self.deployment = deploy(self.site, case.subject.jobs)
         self._operator = (TrialOperator if self.deployment.troubles.tests_changes else Operator)(
             self.deployment
         )
@@ -60,9 +64,9 @@ class RealStack(ABC):
             )
         # The stack of a job that times out has paths and lines, which differ between installations.
         without_stacks = patch("quorker.worker.stacks._as_text", return_value="")
-        limits = small_limits() if self.site.case.disk_trial else nullcontext()
+
         timers = stretched(self.deployment.troubles.long_timers)
-        with self.site.scratch_directory(), without_stacks, limits, timers, self._workload():
+        with self.site.scratch_directory(), without_stacks, timers, self._workload():
             run_loop(self.site, self._main)
             self.site.violation = self.site.violation or self._replay_recordings()
 
@@ -105,7 +109,7 @@ class RealStack(ABC):
     async def _phases(self) -> None: ...
 
     async def _ask_all(self) -> None:
-        for op in by_time(self.site.case.ops):
+        for op in by_time(self.site.subject.ops):
             if (at_ns := self.site.origin_ns + op.at_ns) > self.site.now_ns():
                 await trio.sleep_until(at_ns / SECOND)
             if not self._operator.takes(op):

@@ -50,7 +50,7 @@ class TrialOperator(Operator):
         if not draw.below(3):
             await self._move(int(draw.choice(self._deployment.members)[1:]))
         await self._ask_the_impossible(draw)
-        if self._site.case.application:
+        if self._site.subject.runs_built_in_app:
             await self.back_up()
 
     async def _ask(self, change: MemberChange) -> bool:
@@ -82,7 +82,7 @@ class TrialOperator(Operator):
         await self._change(change := MemberChange(Action.REMOVE, node))
         if was_voter and not self._site.case.plan and is_made(self._deployment, change):
             await trio.sleep(2 * LATE_SECONDS)
-            if f"n{node}" in self._deployment.nodes and not self._site.case.machine.snapshot_failure_ppm:
+            if f"n{node}" in self._deployment.nodes and not self._site.subject.machine.snapshot_failure_ppm:
                 raise Violation(AS_ASKED, f"n{node} was removed, but keeps running", who=f"n{node}")
 
     async def _move(self, node: int) -> None:

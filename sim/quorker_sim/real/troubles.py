@@ -14,8 +14,9 @@ from typing import Any, Final
 from unittest.mock import patch
 
 from quorker_core import timing
-from quorker_sim.cases.case import HOUR_MS, Case, JobsKnobs
+from quorker_sim.cases.case import HOUR_MS, Case
 from quorker_sim.cases.lease_situations import CALL_SECONDS
+from quorker_sim.cases.subjects import OnStack
 from quorker_transport.member.config import SNAPSHOT_ENTRIES, NodeConfig
 
 # With most seeds, a member notices that a `file-full` fault leaves it less than this, and
@@ -45,27 +46,27 @@ class Troubles:
     long_timers: tuple[str, ...] = ()  # These periodic timers, which would hide a lost message, take an hour.
 
 
-def troubles_of(case: Case) -> Troubles:
+def troubles_of(case: Case[OnStack]) -> Troubles:
     """Return no trouble for a deployment. A file with `timing` keeps its own sizes of files."""
-    if case.deployment:
+    if not case.subject.has_troubles:
         usual = NodeConfig(data_dir=Path())
         names = ("segment_bytes", "reserve_bytes", "low_bytes")
         return Troubles(file_sizes={name: getattr(usual, name) // SPACE_SCALE for name in names})
     file_sizes = {
         "segment_bytes": case.disk.segment_bytes,
         "reserve_bytes": case.disk.reserve_bytes,
-        "low_bytes": LOW_BYTES if case.seed % 3 or case.disk_trial else 0,
-        "snapshot_after_entries": case.machine.snapshot_every or SNAPSHOT_ENTRIES,
-        "keep_entries": case.machine.keep_entries,
+        "low_bytes": LOW_BYTES if case.seed % 3 or case.subject.disk_trial else 0,
+        "snapshot_after_entries": case.subject.machine.snapshot_every or SNAPSHOT_ENTRIES,
+        "keep_entries": case.subject.machine.keep_entries,
     }
-    if case.timing:
-        call_seconds = CALL_SECONDS if case.simulation else timing.CALL_SECONDS
-        return Troubles(call_seconds, file_sizes, tests_changes=case.application)
-    jobs = case.jobs or JobsKnobs()
+    if case.subject.timing:
+        call_seconds = CALL_SECONDS if case.subject.has_users_code else timing.CALL_SECONDS
+        return Troubles(call_seconds, file_sizes, tests_changes=case.subject.runs_built_in_app)
+    jobs = case.subject.jobs
     clients = frozenset(range(1, jobs.clients + 1))
     staying = frozenset({1}) if jobs.timing == "default" else clients - {0 if case.seed % 2 else jobs.clients}
     troubles = Troubles(CALL_SECONDS, file_sizes, SLOW_DISK_WRITES, True, staying, tests_changes=True)
-    if jobs.ttl_ms < LONG_LEASE_MS or case.simulation:
+    if jobs.ttl_ms < LONG_LEASE_MS or case.subject.has_users_code:
         return troubles
     return replace(
         troubles,

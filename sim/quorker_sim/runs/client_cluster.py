@@ -11,8 +11,9 @@ from simpy.events import ProcessGenerator
 from quorker_core.raft.confchange import ConfigChange
 from quorker_core.raft.core import Raft
 from quorker_core.raft.messages import NodeId
-from quorker_sim.cases.case import ClockKnobs, Fault, FaultKind, JobsKnobs, Op
+from quorker_sim.cases.case import ClockKnobs, Fault, FaultKind, Op
 from quorker_sim.cases.fault_rules import struck_client
+from quorker_sim.cases.subjects import WithClients
 from quorker_sim.cluster.clients.session_client import Dialer, SessionClient
 from quorker_sim.cluster.faults.network import End, Strike, missed
 from quorker_sim.cluster.members.host import MemberHost, leader_of
@@ -35,7 +36,7 @@ class ClientCluster(Phases[NodeT], Generic[NodeT, ClientT]):
     empty_state = b""
 
     def prepare(self) -> None:
-        self.knobs = self.case.jobs or JobsKnobs()
+        self.knobs = self.case.of(WithClients).subject.jobs
         self.clients: dict[int, ClientT] = {}
 
     @abstractmethod
@@ -57,7 +58,7 @@ class ClientCluster(Phases[NodeT], Generic[NodeT, ClientT]):
 
     def begin(self) -> None:
         self.hire_clients()
-        for op in self.case.ops:
+        for op in self.case.subject.ops:
             self.schedule(op)
 
     def hire_clients(self) -> None:
@@ -194,7 +195,7 @@ class ClientCluster(Phases[NodeT], Generic[NodeT, ClientT]):
         """Stop removed members that still consider themselves voters, because they may unseat every
         leader (§4.2.3). Real members prevent that with PreVote and CheckQuorum, so this only acts
         if one of the two is off."""
-        knobs = self.world.case.raft
+        knobs = self.world.subject.raft
         replica = leader.replica
         is_final = not replica.is_changing_members and replica.store_index == self.world.oracles.commit_index
         if is_final and not (knobs.pre_vote and knobs.check_quorum):

@@ -18,7 +18,7 @@ from quorker_core.packing import Decoded
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.expansion import expand
 from quorker_sim.cases.replay import case_of, token_of
-from quorker_sim.runs.cluster import run_case
+from quorker_sim.runs.any_case import run_case
 from quorker_sim.runs.interpreter import (
     Interpreter,
     ask,
@@ -81,7 +81,7 @@ def check(cases: Mapping[str, Case], places: Sequence[Interpreter]) -> list[Dive
         able = [
             (name, token, run)
             for (name, case), token, run in zip(cases.items(), tokens, runs, strict=True)
-            if has_app or not case.application
+            if has_app or not case.subject.runs_built_in_app
         ]
         others: list[Decoded] = (
             ask(interpreter, {"cases": [token for _, token, _ in able]}, CHILD) if able else []

@@ -18,6 +18,7 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.member.log_time import batch_in, founding_in, level_in
 from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.case import FASTEST_PPM, FaultKind, Op
+from quorker_sim.cases.subjects import JobsOnCore
 from quorker_sim.cluster.clients.client import SimClient
 from quorker_sim.cluster.clients.durable_client import DurableClient
 from quorker_sim.cluster.disks.disk import DurableLog, SimDisk
@@ -49,7 +50,7 @@ class JobsCluster(ClientCluster[ReplicaNode, SimClient]):
 
     def prepare(self) -> None:
         super().prepare()
-        pace = pace_of(self.case, MAINTENANCE_MS)
+        pace = pace_of(self.case.of(JobsOnCore), MAINTENANCE_MS, self.case.subject.raft)
         lost_max = self.knobs.max_lost_deliveries
         self.jobs = JobOracles(self.world.oracles, fastest_ppm(self.case), pace, lost_max)
         self.jobs.compares_entries = self.knobs.compare_entries
@@ -67,7 +68,7 @@ class JobsCluster(ClientCluster[ReplicaNode, SimClient]):
             self.jobs.on_event = story.decide
             story.facts.orders = self.jobs.orders
             story.facts.begin_log(self.jobs.store)
-        self._builds = Builds() if has_upgrades(self.case) else None
+        self._builds = Builds() if has_upgrades(self.case.of(JobsOnCore)) else None
 
     def node(self, node_id: NodeId, clock: NodeClock, disk: SimDisk) -> ReplicaNode:
         if self._builds is not None:
@@ -227,7 +228,7 @@ class JobsRecovery:
     def _resend_ns(self) -> int:
         """Return the time in which each lost request is sent again and answered, on the slowest
         clock. A follower repeats a read at the first heartbeat after an election timeout."""
-        raft = self._world.case.raft
+        raft = self._world.subject.raft
         due_ms = max(raft.election_ms + raft.heartbeat_ms, self._cluster.knobs.retransmit_ms)
         return due_ms * MS * 10**6 // (10**6 - FASTEST_PPM) + POLL_MS * MS
 
@@ -329,9 +330,9 @@ class JobsRecovery:
         if behind or any(node.replica.loading for node in members):
             return f"{self._blame(behind) if behind else 'a member'} to catch up"
         learners = [node.id for node in members if node.id in leader.awaiting_vote]
-        if learners and not self._world.case.dead_in_calm:  # a dead voter may prevent the promotion
+        if learners and not self._world.subject.dead_in_calm:  # a dead voter may prevent the promotion
             return f"the promotion of {self._blame(learners)} to voters"
-        if not self._world.case.dead_in_calm and (owed := owed_raise(leader)):
+        if not self._world.subject.dead_in_calm and (owed := owed_raise(leader)):
             return owed
         silent = [node.id for node in members if node.raft is not None and node.raft.rejoining is not None]
         if silent:

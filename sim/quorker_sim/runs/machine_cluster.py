@@ -15,6 +15,7 @@ from quorker_core.member.state_machine import StateMachine
 from quorker_core.raft.messages import NodeId
 from quorker_core.session import SessionState
 from quorker_sim.cases.case import Case, Op
+from quorker_sim.cases.subjects import OnCore
 from quorker_sim.cluster.clients.machine_client import MachineClient
 from quorker_sim.cluster.disks.disk import SimDisk
 from quorker_sim.cluster.members.host import leader_of
@@ -36,7 +37,7 @@ class MachineCluster(ClientCluster[MachineNode, MachineClient]):
     """Runs the state machine `machine` under the settings and faults of a case. The case must have
     `jobs` settings."""
 
-    def __init__(self, case: Case, trace: Trace, machine: type[StateMachine]) -> None:
+    def __init__(self, case: Case[OnCore], trace: Trace, machine: type[StateMachine]) -> None:
         check_machine(machine)
         self.journal = Journal(machine)
         super().__init__(case, trace)

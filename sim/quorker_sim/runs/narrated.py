@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.cases.scenario import Scenario
-from quorker_sim.runs.cluster import run_case
+from quorker_sim.runs.any_case import run_case
 from quorker_sim.stories.narration.sentences import Narration
 from quorker_sim.stories.narration.summary import Narrated, Told, narrate, tell
 from quorker_sim.stories.story import Story

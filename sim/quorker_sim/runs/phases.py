@@ -16,9 +16,10 @@ from simpy.events import ProcessGenerator
 
 from quorker_core.raft.messages import ConfState, HardState, NodeId, SnapshotMeta
 from quorker_sim.cases.case import Case, ClockKnobs, DiskKnobs, Fault, FaultKind, NetworkKnobs
-from quorker_sim.cases.limits import obstacle
+from quorker_sim.cases.fault_rules import obstacle
 from quorker_sim.cases.long_work import event_budget, waiting_ns
 from quorker_sim.cases.sizes import resized
+from quorker_sim.cases.subjects import OnCore
 from quorker_sim.cluster.disks.disk import DurableLog, SimDisk, SnapshotState
 from quorker_sim.cluster.disks.file_disk import FileDisk
 from quorker_sim.cluster.faults.nemesis import Nemesis
@@ -64,9 +65,9 @@ class Phases(ABC, Generic[HostT]):
     empty_state: SnapshotState  # the snapshot's content before any entry is applied
     healthy_network = HEALTHY_NETWORK
 
-    def __init__(self, case: Case, trace: Trace) -> None:
+    def __init__(self, case: Case[OnCore], trace: Trace) -> None:
         self.case = case
-        self._first = ConfState(voters=tuple(range(1, case.voters + 1)))
+        self._first = ConfState(voters=tuple(range(1, case.subject.voters + 1)))
         durables = {node_id: self._formatted(node_id) for node_id in case.nodes}
         if trace.story is None:
             kernel = SimKernel()
@@ -76,7 +77,9 @@ class Phases(ABC, Generic[HostT]):
             network = RecordingNetwork(trace.story, kernel, case.seed, case.network, self._deliver)
         if any(fault.kind in OF_CONNECTIONS for fault in case.plan):
             network.connect()
-        self.world = SimWorld(case, kernel, trace, network, Oracles(durables), Traps(case.traps, trace.story))
+        self.world = SimWorld(
+            case, kernel, trace, network, Oracles(durables), Traps(case.subject.traps, trace.story)
+        )
         self.prepare()
         self.nodes: dict[NodeId, HostT] = {
             node_id: self._build(node_id, durables[node_id]) for node_id in case.nodes
@@ -121,7 +124,7 @@ class Phases(ABC, Generic[HostT]):
 
     def run(self) -> None:
         """Runs all phases and checks the disks. Raises Violation."""
-        with resized(self.case.sizes):
+        with resized(self.case.subject.sizes):
             self.live()
             self._check_disks()
 
@@ -143,7 +146,7 @@ class Phases(ABC, Generic[HostT]):
     def _demand_steadiness(self) -> None:
         """Run the steady phase, which checks leader stability and failover, if the case has that
         phase."""
-        if self.case.steady and not obstacle(self.case):
+        if self.case.subject.steady and not obstacle(self.case):
             steadiness = Steadiness(self.world, self.nodes)
             self.phase("steady", steadiness.longest_ns, steadiness)
 
@@ -163,7 +166,7 @@ class Phases(ABC, Generic[HostT]):
     def _formatted(self, node_id: NodeId) -> DurableLog:
         """Return a node's disk as it is before the first start. The disks of the initial members
         list all initial members, and those of spare nodes list nobody."""
-        if node_id > self.case.voters:
+        if node_id > self.case.subject.voters:
             return DurableLog(HardState(), SnapshotMeta(), self.empty_state)
         first = SnapshotMeta(FIRST, 1, self._first)
         return DurableLog(HardState(1, 0, FIRST), first, self.empty_state)
@@ -224,7 +227,7 @@ class Phases(ABC, Generic[HostT]):
         self.heal()
         self.nemesis.end_all()
         draw = Stream(case.seed, "calm")
-        lost = draw.sample(list(self.nodes), case.dead_in_calm)
+        lost = draw.sample(list(self.nodes), case.subject.dead_in_calm)
         for node_id in lost:
             self._lose(node_id, draw)
         return self.recovery([node_id for node_id in self.nodes if node_id not in lost])
@@ -233,7 +236,7 @@ class Phases(ABC, Generic[HostT]):
         """Keep a member crashed, or unable to receive or to send. A member stays running only if
         PreVote and CheckQuorum are on, because it could otherwise disrupt the cluster (§9.6)."""
         network = self.world.network
-        knobs = self.case.raft
+        knobs = self.case.subject.raft
         way = draw.below(3) if knobs.pre_vote and knobs.check_quorum else 0
         story = self.world.trace.story
         if story is not None:

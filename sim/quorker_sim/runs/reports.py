@@ -7,9 +7,8 @@ import signal
 import traceback
 from collections.abc import Callable, Container
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Final, Protocol, runtime_checkable
+from typing import TYPE_CHECKING, Final
 
-from quorker_core.errors import InvalidInput
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.store import JobStore
 from quorker_core.raft.core import Raft
@@ -17,13 +16,12 @@ from quorker_sim.cases.blame import breach_label, verdict_lines
 from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.cases.deployments.task_calls import AppRefused
 from quorker_sim.cases.oracle_names import consequences_of
-from quorker_sim.cases.simulation_files import import_variable
 from quorker_sim.cluster.oracles.checks import FIRST
 from quorker_sim.runs.phases import AnyPhases
 from quorker_sim.stories.events import RUN, is_process
 from quorker_sim.stories.foreign_text import actor_in, recognized
 from quorker_sim.stories.story import Story
-from quorker_sim.stories.trace import Trace, What
+from quorker_sim.stories.trace import What
 from quorker_sim.world.text import Tag, values_in
 from quorker_sim.world.violation import About, Violation, hints_of, violation_of
 
@@ -41,7 +39,7 @@ def consequences_in(case: Case, violation: Violation | None) -> list[str]:
     user's code may be at fault, and its hints."""
     if violation is None:
         return []
-    is_ours = not (case.simulation and violation.oracle in OF_ANY_CODE)
+    is_ours = not (case.subject.has_users_code and violation.oracle in OF_ANY_CODE)
     return [*(consequences_of(violation.oracle) if is_ours else ()), *hints_of(violation)]
 
 
@@ -93,7 +91,7 @@ def end_story(story: Story, violation: Violation, case: Case | None = None) -> N
     # code has raised.
     is_acting = oracle == "exception" or (violation.__cause__ is not None and story.is_member_acting())
     blames = violation.blames or actor_in(detail) or ("" if is_acting else RUN)
-    if case is None or case.simulation:
+    if case is None or case.subject.has_users_code:
         consequences = "\n".join(consequences_in(case, violation) if case else ())
         story.violation(oracle, detail, lanes, blames, consequences=consequences)
     else:
@@ -181,21 +179,6 @@ def _missed(case: Case, begun: Container[int | None], noted: Container[str]) -> 
     never did."""
     plan = enumerate(case.plan)
     return tuple(at for at, fault in plan if at not in begun or f"fault {fault.kind}" not in noted)
-
-
-@runtime_checkable
-class RunsCases(Protocol):
-    """Describes a user's `Simulation`, which builds its own clusters."""
-
-    def report(self, case: Case, trace: Trace) -> RunReport: ...
-
-
-def report_of_simulation(case: Case, trace: Trace) -> RunReport:
-    """Import the simulation that a case names, and let it run the case."""
-    simulation = import_variable(case.simulation)
-    if not isinstance(simulation, RunsCases):
-        raise InvalidInput(f"simulation {case.simulation!r} must be a quorker_sim.Simulation")
-    return simulation.report(case, trace)
 
 
 @contextmanager

@@ -13,15 +13,15 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass, field, fields, is_dataclass, replace
+from dataclasses import dataclass, field, fields, replace
 from typing import Any, Final, TypeAlias, TypeVar
 
 from quorker_sim.cases.case import (
+    OF_MEMBERSHIP,
     Case,
     ClockKnobs,
     CustomStep,
     Fault,
-    FieldValues,
     JobsKnobs,
     NetworkKnobs,
     Op,
@@ -33,7 +33,6 @@ from quorker_sim.cases.case import (
 from quorker_sim.cases.fault_table import OF_NO_MEMBER
 from quorker_sim.cases.fault_words import network_troubles
 from quorker_sim.cases.limits import is_meaningful
-from quorker_sim.cases.real_stack import OF_MEMBERSHIP
 from quorker_sim.world.randomness import key
 from quorker_sim.world.stuck import Hang
 from quorker_sim.world.units import MS
@@ -54,6 +53,7 @@ EVENTS_FACTOR: Final = 3  # a candidate may have this many times the events of t
 EVENTS_MIN: Final = 2_000
 BUDGET_ORACLE: Final = "event budget"
 LISTS: Final = ("plan", "traps", "ops", "custom", "moves")
+SECTIONS: Final = ("raft", "network", "disk", "machine", "jobs", "sizes", "store", "deployment")
 LAST_REQUESTS: Final = (1, 2, 4)
 STRIDE: Final = 2  # Shrinking tries durations that grow by a factor of 2 ** STRIDE.
 SHIFTS: Final = (16, 8, 4, 2, 1)
@@ -66,6 +66,7 @@ FLAGS: Final = {
     "restores": False,
     "prompt": False,
     "monotonic_restarts": False,
+    "election_ms": 0,
 }
 COUNTED: Final = ("clients", "colocated")
 """These job store settings count clients, so the shrinker lowers them instead of resetting them to
@@ -109,12 +110,12 @@ class Shrunk:
     @property
     def faults(self) -> int:
         """Return the number of faults and traps (planned crashes) that are left in the case."""
-        return len(self.case.plan) + len(self.case.traps)
+        return len(self.case.plan) + len(self.case.subject.traps)
 
 
 def shrink(
     case: Case,
-    run: Run | None = None,
+    run: Run,
     *,
     runs_max: int = RUNS_MAX,
     reseeds: int = RESEEDS,
@@ -131,14 +132,10 @@ def shrink(
 
     Raises NothingToShrink if `case` breaks none, and Interrupted on Ctrl-C.
     """
-    if run is None:
-        from quorker_sim.runs.cluster import run_case  # late, because it loads the reference model
-
-        run = run_case
     # Each move of a store has its own random numbers, so another seed would only lose the failure.
-    return _Shrinker(case, run, runs_max, 0 if case.store else reseeds, on_step, is_allowed, is_stopped).run(
-        report or run(case)
-    )
+    return _Shrinker(
+        case, run, runs_max, reseeds if case.subject.has_cluster else 0, on_step, is_allowed, is_stopped
+    ).run(report or run(case))
 
 
 @dataclass
@@ -194,8 +191,8 @@ class _Shrinker:
         return size_of(self.case) < first
 
     def _take_large_steps(self) -> None:
-        if self.case.plan or self.case.traps:
-            self._try(replace(self.case, plan=(), traps=(), clocks=()), "no faults", self.reseeds)
+        if self.case.plan or self.case.subject.traps:
+            self._try(self.case.changed(plan=(), traps=(), clocks=()), "no faults", self.reseeds)
         self._first_of(_last_requests(self._cut_short()), 0)
 
     def _leave_out_all(self) -> None:
@@ -217,14 +214,14 @@ class _Shrinker:
         """Make the remaining parts of the case shorter, earlier and milder."""
         reseeds = min(FINE_RESEEDS, self.reseeds)
         for name, ways in ITEMS.items():
-            for position, item in enumerate(getattr(self.case, name)):
+            for position, item in enumerate(self.case.value_of(name)):
                 self._first_of(
                     ((_put(self.case, name, position, smaller), what) for smaller, what in ways(item)),
                     reseeds,
                 )
         for knob in _unusual_knobs(self.case):
             self._first_of(_milder(self.case, *knob), reseeds)
-        if not self.case.store:
+        if self.case.subject.has_cluster:
             for smaller, what in _less_chaos(self.case):
                 self._try(smaller, what, reseeds)
 
@@ -279,7 +276,7 @@ class _Shrinker:
 
     def _shorten(self, name: str) -> None:
         """Delta debugging: removes the largest possible parts of a list, down to single items."""
-        part = len(getattr(self.case, name))
+        part = len(self.case.value_of(name))
         while part > 0:
             if not self._leave_out(name, part):
                 part //= 2
@@ -287,7 +284,7 @@ class _Shrinker:
     def _leave_out(self, name: str, part: int) -> bool:
         """Remove `part` consecutive items that the failure does not need from the list `name`.
         Return whether any were removed."""
-        items: tuple[object, ...] = getattr(self.case, name)
+        items: tuple[object, ...] = self.case.value_of(name)
         for start in reversed(range(0, len(items), part)):
             rest = items[:start] + items[start + part :]
             what = f"{len(items) - len(rest)} of {len(items)} in {name} left out"
@@ -299,13 +296,12 @@ class _Shrinker:
     def _cut_short(self) -> Case:
         """Return the case without the faults and operations that come after the violation."""
         end = self.report.true_ns - self.report.setup_ns
-        if end >= self.case.chaos_ns or self.case.store:
+        if end >= self.case.chaos_ns or not self.case.subject.has_cluster:
             return self.case
-        return replace(
-            self.case,
+        return self.case.changed(
             plan=tuple(fault for fault in self.case.plan if fault.at_ns <= end),
-            ops=tuple(op for op in self.case.ops if op.at_ns <= end),
-            custom=tuple(step for step in self.case.custom if step.at_ns <= end),
+            ops=tuple(op for op in self.case.subject.ops if op.at_ns <= end),
+            custom=tuple(step for step in self.case.subject.custom if step.at_ns <= end),
             chaos_ns=min(self.case.chaos_ns, (end // MS + 1) * MS),
         )
 
@@ -319,10 +315,10 @@ def size_of(case: Case) -> tuple[int, ...]:
     `calm_ns`, the length of the recovery phase, is not among them, because every run breaks a
     guarantee if it has no time to recover.
     """
-    jobs = case.jobs
+    jobs = case.subject.jobs
     knobs = _unusual_knobs(case)
     measured = [
-        abs(getattr(getattr(case, section), name) - plain).bit_length()
+        abs(getattr(case.value_of(section), name) - plain).bit_length()
         for section, name, plain in knobs
         if name.endswith(MEASURED)
     ]
@@ -330,18 +326,23 @@ def size_of(case: Case) -> tuple[int, ...]:
         abs(clock.rate_ppm).bit_length() + abs(clock.wall_offset_ms).bit_length() for clock in case.clocks
     ]
     return (
-        len(case.plan) + len(case.traps),
-        len(case.ops) + len(case.custom) + len(case.moves),
-        case.voters + case.spares,
+        len(case.plan) + len(case.subject.traps),
+        len(case.subject.ops) + len(case.subject.custom) + len(case.subject.moves),
+        case.subject.voters + case.subject.spares,
         jobs.clients + jobs.colocated if jobs is not None else 0,
         len(knobs) + sum(clock != ClockKnobs() for clock in case.clocks),
-        sum(map(_weight, [*(fault.for_ns for fault in case.plan), *(trap.for_ns for trap in case.traps)])),
-        sum(trap.nth for trap in case.traps) + sum(fault.nth - 1 for fault in case.plan),
+        sum(
+            map(
+                _weight,
+                [*(fault.for_ns for fault in case.plan), *(trap.for_ns for trap in case.subject.traps)],
+            )
+        ),
+        sum(trap.nth for trap in case.subject.traps) + sum(fault.nth - 1 for fault in case.plan),
         sum(abs(fault.amount).bit_length() for fault in case.plan)
-        + sum(op != _with_defaults(op) for op in case.ops),
+        + sum(op != _with_defaults(op) for op in case.subject.ops),
         sum(measured) + sum(wrong),
         case.chaos_ns,
-        sum(op.at_ns % MS > 0 for op in case.ops),
+        sum(op.at_ns % MS > 0 for op in case.subject.ops),
     )
 
 
@@ -361,19 +362,18 @@ def _with_defaults(op: Op) -> Op:
 def _unusual_knobs(case: Case) -> list[tuple[str, str, Any]]:
     """Return the section, name and default of every knob that is not at its default."""
     found: list[tuple[str, str, Any]] = []
-    for section in fields(case):
-        knobs = getattr(case, section.name)
-        if not is_dataclass(knobs):
+    for section in SECTIONS:
+        if (knobs := case.value_of(section)) is None:
             continue
         found += [
-            (section.name, each.name, each.default)
+            (section, each.name, each.default)
             for each in fields(knobs)
             if each.name not in COUNTED and getattr(knobs, each.name) != each.default
         ]
     if _has_slow_runs(case) and case.network.median_ns < NetworkKnobs().median_ns:
         # On the slower default network, a timeout could take the place of the bug.
         found = [knob for knob in found if knob[:2] != ("network", "median_ns")]
-    return found + [("", name, plain) for name, plain in FLAGS.items() if getattr(case, name) != plain]
+    return found + [("", name, plain) for name, plain in FLAGS.items() if case.value_of(name)]
 
 
 # ---------------------------------------------------------------------- smaller items
@@ -445,14 +445,14 @@ def _towards_zero(number: int) -> Iterator[int]:
 
 
 def _has_slow_runs(case: Case) -> bool:
-    return bool(case.simulation) and case.real
+    return case.subject.has_users_code and case.subject.has_production_code
 
 
 def _last_requests(case: Case) -> Candidates[Case]:
     """Yield cases with only the last few requests, the fewest first."""
     for count in LAST_REQUESTS:
-        if count <= len(case.custom) // 2:
-            yield replace(case, custom=case.custom[-count:]), f"only the last {count} of the requests"
+        if count <= len(case.subject.custom) // 2:
+            yield case.changed(custom=case.subject.custom[-count:]), f"only the last {count} of the requests"
 
 
 def _all_at_once(case: Case) -> Candidates[Case]:
@@ -470,22 +470,21 @@ def _all_at_once(case: Case) -> Candidates[Case]:
 
 
 def _timed(case: Case) -> list[Fault | Op | CustomStep]:
-    return [*case.plan, *case.ops, *case.custom]
+    return [*case.plan, *case.subject.ops, *case.subject.custom]
 
 
 def _retimed(case: Case, new_time: Callable[[int], int]) -> Case:
-    return replace(
-        case,
+    return case.changed(
         plan=tuple(replace(fault, at_ns=new_time(fault.at_ns)) for fault in case.plan),
-        ops=tuple(replace(op, at_ns=new_time(op.at_ns)) for op in case.ops),
-        custom=tuple(replace(step, at_ns=new_time(step.at_ns)) for step in case.custom),
+        ops=tuple(replace(op, at_ns=new_time(op.at_ns)) for op in case.subject.ops),
+        custom=tuple(replace(step, at_ns=new_time(step.at_ns)) for step in case.subject.custom),
     )
 
 
 def _milder(case: Case, section: str, name: str, default: object) -> Candidates[Case]:
     """Yield cases in which this knob is nearer to its default, if it is a time or a probability."""
     if isinstance(default, int) and name.endswith(MEASURED):
-        for distance in _towards_zero(getattr(getattr(case, section), name) - default):
+        for distance in _towards_zero(getattr(case.value_of(section), name) - default):
             if distance:
                 value = default + distance
                 yield _with_knob(case, section, name, value), f"{section}.{name} = {value}"
@@ -493,44 +492,42 @@ def _milder(case: Case, section: str, name: str, default: object) -> Candidates[
 
 def _fewer_nodes(case: Case) -> Candidates[Case]:
     """Yield cases with fewer members, the fewest first. A `Simulation` decides its own number."""
-    for voters in range(case.voters if case.simulation else 1, case.voters + 1):
-        for spares in range(case.spares + 1):
-            if (voters, spares) != (case.voters, case.spares):
+    for voters in range(case.subject.voters if case.subject.has_users_code else 1, case.subject.voters + 1):
+        for spares in range(case.subject.spares + 1):
+            if (voters, spares) != (case.subject.voters, case.subject.spares):
                 yield _resized(case, voters, spares), f"{voters} voters and {spares} spares"
 
 
 def _resized(case: Case, voters: int, spares: int) -> Case:
     nodes = voters + spares
-    jobs = case.jobs
+    jobs = case.subject.jobs
     if jobs is not None:
         jobs = replace(jobs, colocated=min(jobs.colocated, voters))
-    return replace(
-        case,
+    return case.changed(
         voters=voters,
         spares=spares,
         clocks=case.clocks[:nodes] + case.clocks[len(case.nodes) :] if case.clocks else (),
         plan=tuple(replace(fault, node=min(fault.node, nodes)) for fault in case.plan),
-        ops=tuple(_within(case.ops, nodes, is_of_member=True, jobs=jobs)),
-        dead_in_calm=min(case.dead_in_calm, (voters - 1) // 2),
+        ops=tuple(_within(case.subject.ops, nodes, is_of_member=True, jobs=jobs)),
+        dead_in_calm=case.value_of("dead_in_calm") and min(case.value_of("dead_in_calm"), (voters - 1) // 2),
         jobs=jobs,
     )
 
 
 def _fewer_clients(case: Case) -> Candidates[Case]:
     """Yield cases with fewer clients, the fewest first, and with fewer clients inside members."""
-    jobs = case.jobs
+    jobs = case.subject.jobs
     if jobs is None:
         return
     for clients in range(1, jobs.clients + 1):
         for colocated in range(min(jobs.colocated, clients) + 1):
             fewer = replace(jobs, clients=clients, colocated=colocated)
-            smaller = replace(
-                case,
+            smaller = case.changed(
                 jobs=fewer,
                 clocks=case.clocks[: len(case.nodes) + clients],
-                ops=tuple(_within(case.ops, clients, is_of_member=False, jobs=fewer)),
+                ops=tuple(_within(case.subject.ops, clients, is_of_member=False, jobs=fewer)),
                 plan=tuple(replace(fault, client=min(fault.client, clients)) for fault in case.plan),
-                custom=tuple(replace(step, client=min(step.client, clients)) for step in case.custom),
+                custom=tuple(replace(step, client=min(step.client, clients)) for step in case.subject.custom),
             )
             yield smaller, f"{clients} clients, {colocated} of them in members"
 
@@ -555,32 +552,32 @@ def _less_chaos(case: Case) -> Candidates[Case]:
 def _with_knob(case: Case, section: str, name: str, value: object) -> Case:
     if not section:
         return _changed(case, name, value)
-    return _changed(case, section, _changed(getattr(case, section), name, value))
+    return _changed(case, section, replace(case.value_of(section), **{name: value}))
 
 
-def _changed(record: T, name: str, value: object) -> T:
-    """Return a copy of the record in which the field `name` has this value."""
-    changes: FieldValues = {name: value}
-    return replace(record, **changes)  # type: ignore[type-var]  # any dataclass can arrive here
+def _changed(case: Case, name: str, value: object) -> Case:
+    return case.changed(**{name: value})
 
 
 def _put(case: Case, name: str, place: int, item: object) -> Case:
     """Return the case with one item of the list `name` replaced."""
-    items: tuple[object, ...] = getattr(case, name)
+    items: tuple[object, ...] = case.value_of(name)
     return _changed(case, name, (*items[:place], item, *items[place + 1 :]))
 
 
 def describe(case: Case) -> str:
     """Return one line with the case's faults, its traps and the number of its operations."""
-    if case.store:
-        moves = "move" if len(case.moves) == 1 else "moves"
-        return f"{len(case.moves)} {moves} of a store at level {case.store.level}"
-    steps = [f"{count} of {name}" for name, count in Counter(step.name for step in case.custom).items()]
-    network = network_troubles(case.network) if case.simulation else []
-    noun = "operation" if len(case.ops) == 1 else "operations"
-    operations = [f"{len(case.ops)} {noun}"] if case.ops or not steps else []
+    if store := case.value_of("store"):
+        moves = "move" if len(case.subject.moves) == 1 else "moves"
+        return f"{len(case.subject.moves)} {moves} of a store at level {store.level}"
+    steps = [
+        f"{count} of {name}" for name, count in Counter(step.name for step in case.subject.custom).items()
+    ]
+    network = network_troubles(case.network) if case.subject.has_users_code else []
+    noun = "operation" if len(case.subject.ops) == 1 else "operations"
+    operations = [f"{len(case.subject.ops)} {noun}"] if case.subject.ops or not steps else []
     return ", ".join(
-        [*map(_description, case.plan), *map(_description, case.traps), *network, *operations, *steps]
+        [*map(_description, case.plan), *map(_description, case.subject.traps), *network, *operations, *steps]
     )
 
 

@@ -56,7 +56,7 @@ class Steadiness:
     def __init__(self, world: SimWorld, nodes: Mapping[NodeId, MemberHost]) -> None:
         self._world = world
         self._nodes = nodes
-        self._upper_ns = round(LONGEST * world.case.raft.election_ms * MS)
+        self._upper_ns = round(LONGEST * world.subject.raft.election_ms * MS)
         self._leadership = TermLeader(0, 0)
         self._late_ns = world.network.quiet_at_ns - world.kernel.now
 
@@ -68,7 +68,7 @@ class Steadiness:
     def watch(self) -> ProcessGenerator:
         """Start once the messages that the chaos delayed have arrived, because an old transfer
         request may depose a leader."""
-        has_jobs = self._world.case.jobs is not None
+        has_jobs = self._world.subject.has_job_store
         self._world.network.set_knobs(EVEN)
         yield self._world.kernel.timeout(self._late_ns)
         yield self._timeouts(SETTLES)
@@ -150,7 +150,7 @@ class Steadiness:
         """Stop the leader. It must have a successor before any election timeout passes."""
         self._leadership = self._current_leader()
         leader = self._nodes[self._leadership.leader]
-        raft = self._world.case.raft
+        raft = self._world.subject.raft
         kernel = self._world.kernel
         self._record_phase("{} is stopped", leader.id)
         leader.stop(SETTLES * self._upper_ns)

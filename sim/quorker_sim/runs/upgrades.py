@@ -30,6 +30,7 @@ from quorker_core.raft.messages import LEVEL, AppendEntries, Entry, InstallSnaps
 from quorker_core.wire.handshake import PeerIdentity
 from quorker_core.wire.requests import ProposeRefused
 from quorker_sim.cases.case import Case, Fault, FaultKind, Point, lowest_served
+from quorker_sim.cases.subjects import WithClients
 from quorker_sim.cluster.disks.disk import SimDisk
 from quorker_sim.cluster.faults.network import End, missed
 from quorker_sim.cluster.members.host import MemberHost, Performers
@@ -49,10 +50,9 @@ HANDSHAKE_NS: Final = 10 * MS  # the interval at which a member checks its conne
 REFUSED_NS: Final = 20 * MS  # the time to install a build that can open the disk
 
 
-def has_upgrades(case: Case) -> bool:
+def has_upgrades(case: Case[WithClients]) -> bool:
     """Return whether the members' format level can rise."""
-    is_new = case.jobs is not None and case.jobs.supports > FIRST_LEVEL
-    return is_new or case.changes_versions
+    return case.subject.jobs.supports > FIRST_LEVEL or case.changes_versions
 
 
 def wait_before_raise_ms(case: Case) -> int:
@@ -280,7 +280,7 @@ def owed_raise(leader: ReplicaNode) -> str:
     """
     if not isinstance(leader, UpgradableNode) or not leader.member.upgrade.is_pending:
         return ""
-    if not (leader.world.case.raft.pre_vote and leader.world.case.raft.check_quorum):
+    if not (leader.world.subject.raft.pre_vote and leader.world.subject.raft.check_quorum):
         return ""
     delay = "the leader waits as after an upgrade" if leader.member.upgrade.waits_ms() else "it is time"
     return f"the next level: {leader.member.upgrade.obstacle() or delay}"

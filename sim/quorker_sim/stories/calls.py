@@ -55,7 +55,7 @@ class CallRecord:
 
 def caller_in(case: Case) -> str:
     """Name whoever makes a call. In a deployment, "the client" is the process that is no worker."""
-    return "the caller" if case.deployment else "the client"
+    return "the caller" if case.subject.callers else "the client"
 
 
 def made(calls: Sequence[CallRecord]) -> list[CallRecord]:

@@ -9,7 +9,7 @@ from quorker_core.jobs.storage_api.keyed import COUNTER_MAX
 from quorker_sim.cases.store_moves import store_case
 from quorker_sim.cluster.store_fuzzer.commands import STORAGE_CALLS
 from quorker_sim.cluster.store_fuzzer.traffic import Traffic
-from quorker_sim.runs.cluster import run_case
+from quorker_sim.runs.any_case import run_case
 from tests.support.store_and_model import RestartingPair
 
 
@@ -24,7 +24,7 @@ def test_store_agrees_with_the_model_on_every_storage_api_call(monkeypatch):
     monkeypatch.setattr(Traffic, "_add", note_and_add)
     for seed in range(40):
         case = store_case(seed, 200, ("storage_api", "collections")[seed % 2])
-        case = replace(case, store=replace(case.store, model=True, small_caps=False))
+        case = case.changed(store=replace(case.subject.store, model=True, small_caps=False))
         assert run_case(case).violation is None
         if seed >= 5 and not unsent:
             break

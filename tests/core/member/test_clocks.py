@@ -7,6 +7,7 @@ from quorker_core.jobs.levels import NEWEST
 from quorker_core.member.clocks import CLOCKS_KEY, clock_differences
 from quorker_sim import run
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind, Target
+from quorker_sim.cases.subjects import JobsOnCore
 from quorker_sim.world.units import MS
 from tests.support.lone_store import LoneStore
 
@@ -17,7 +18,7 @@ def differences(ahead_ms, *instants):
     fault = Fault(1_000 * MS, FaultKind.CLOCK_WRONG_FOR_GOOD, 9_000 * MS, Target.FOLLOWER, 1, ahead_ms)
     jobs = JobsKnobs(clients=3, colocated=3, supports=NEWEST)
     work = tuple(Op(at_ms * MS, OpKind.ENQUEUE, 1 + at_ms // 200 % 3) for at_ms in range(200, 16_000, 200))
-    found = run(Case(1, chaos_ns=16_000 * MS, plan=(fault,), ops=work, jobs=jobs)).check()
+    found = run(Case(JobsOnCore(ops=work, jobs=jobs), 1, chaos_ns=16_000 * MS, plan=(fault,))).check()
     return [clock_differences(found.at(at).leader.store) for at in instants]
 
 

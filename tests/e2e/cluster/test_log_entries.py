@@ -23,6 +23,7 @@ from quorker_core.member.log_time import batch_in
 from quorker_core.session import RENEW_SHARE
 from quorker_jepsen_like.waiting import wait_until
 from quorker_sim.cases.case import Case, JobsKnobs
+from quorker_sim.cases.subjects import JobsOnCore
 from quorker_sim.runs.jobs_cluster import JobsCluster
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.units import SECOND
@@ -128,7 +129,9 @@ def entries_of(cluster: JobsCluster) -> list[tuple[int, list[tuple[int, Any]]]]:
 
 def test_idle_cluster_writes_only_keep_alives_and_recurring_jobs() -> None:
     """The test is simulated, so that the intervals are exact on any machine."""
-    case = Case(seed=1, chaos_ns=(SETTLED_MS + IDLE_MS) * SECOND // 1_000, events_max=10**6, jobs=SESSIONS)
+    case = Case(
+        JobsOnCore(jobs=SESSIONS), seed=1, chaos_ns=(SETTLED_MS + IDLE_MS) * SECOND // 1_000, events_max=10**6
+    )
     cluster = IdleCluster(case, Trace())
     cluster.suffer()
     assert len(cluster.nodes[1].replica.store.recurring) == RECURRING

@@ -35,11 +35,11 @@ from quorker_jepsen_like.real.requests import FullWorkload
 from quorker_jepsen_like.real.run import run_real
 from quorker_jepsen_like.real.verdict import judge
 from quorker_jepsen_like.real.workers import separate_workers
-from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind, RaftKnobs
+from quorker_sim.cases.case import OF_MEMBERSHIP, Case, Fault, FaultKind, JobsKnobs, Op, OpKind, RaftKnobs
 from quorker_sim.cases.data import slots_of_op
 from quorker_sim.cases.real_processes import FAULTS, NOT_BUILT, OPS, left_out, obstacles, require_possible
-from quorker_sim.cases.real_stack import OF_MEMBERSHIP
 from quorker_sim.cases.scenario import Scenario, load, shipped
+from quorker_sim.cases.subjects import BareRaft, JobsOnCore
 from quorker_sim.cluster.faults.network import links_across, links_cut_by
 from quorker_sim.framework.linearizability.histories import HistoryLine, LineKind
 from quorker_sim.stories.calls import CallRecord
@@ -80,11 +80,13 @@ async def test_guarantees_hold_on_real_processes(name: str, kind: FaultKind, tmp
 async def test_job_of_a_frozen_worker_goes_to_another_worker(tmp_path: Path) -> None:
     """Two workers take turns, so the frozen one holds jobs, or is granted some while frozen."""
     case = Case(
-        voters=1,
+        JobsOnCore(
+            voters=1,
+            raft=RaftKnobs(election_ms=400),
+            jobs=JobsKnobs(clients=2, colocated=0, ttl_ms=2000, work_ms=800),
+            ops=(Op(0, OpKind.ENQUEUE, 1),) * 4 + (Op(SECOND // 2, OpKind.ENQUEUE, 2),) * 4,
+        ),
         chaos_ns=4 * SECOND,
-        raft=RaftKnobs(election_ms=400),
-        jobs=JobsKnobs(clients=2, colocated=0, ttl_ms=2000, work_ms=800),
-        ops=(Op(0, OpKind.ENQUEUE, 1),) * 4 + (Op(SECOND // 2, OpKind.ENQUEUE, 2),) * 4,
         plan=(Fault(SECOND // 2, FaultKind.CLIENT_PAUSE, 3 * SECOND, node=1),),
     )
     found = await run_real(Scenario("mine", case), 1, tmp_path)
@@ -188,7 +190,7 @@ def test_partition_and_bridge_faults_cut_the_expected_network_links() -> None:
 
 
 def test_scenario_times_are_scaled_to_the_real_election_timeout() -> None:
-    case = Case(0, chaos_ns=SECOND, raft=RaftKnobs(election_ms=200))
+    case = Case(BareRaft(raft=RaftKnobs(election_ms=200)), 0, chaos_ns=SECOND)
     assert pace_of(case, 10).stretch == 2
     assert pace_of(case, 10).seconds(SECOND // 2) == 1
     assert pace_of(replace(case, chaos_ns=20 * SECOND), 10).stretch == 0.5
@@ -219,7 +221,9 @@ async def test_scenario_time_stands_still_while_a_process_starts(autojump_clock)
 def test_scenario_that_real_processes_cannot_run_is_refused_with_all_its_unsupported_parts() -> None:
     plan = tuple(Fault(0, kind, 1) for kind in (FaultKind.FILTER, FaultKind.UPGRADE, FaultKind.CRASH))
     with pytest.raises(InvalidInput) as refused:
-        require_possible(Scenario("mine", Case(0, plan=(*plan, plan[0]), raft=RaftKnobs(pre_vote=False))))
+        require_possible(
+            Scenario("mine", Case(BareRaft(raft=RaftKnobs(pre_vote=False)), 0, plan=(*plan, plan[0])))
+        )
     assert str(refused.value) == (
         "mine: real processes cannot do this: "
         "the fault filter (TCP does not lose, repeat or reorder single messages); "
@@ -230,7 +234,10 @@ def test_scenario_that_real_processes_cannot_run_is_refused_with_all_its_unsuppo
 
 
 def test_nemesis_injects_exactly_the_faults_that_the_rule_accepts(tmp_path: Path) -> None:
-    assert RealNemesis(LinkedCluster(tmp_path, 3), {}, {}, Case(), TimeScale(1)).handlers.keys() == FAULTS
+    assert (
+        RealNemesis(LinkedCluster(tmp_path, 3), {}, {}, Case(BareRaft()), TimeScale(1)).handlers.keys()
+        == FAULTS
+    )
 
 
 def test_clients_get_worker_processes_if_the_scenario_does_something_to_them() -> None:
@@ -248,8 +255,8 @@ def test_scenario_key_that_real_runs_do_not_know_is_refused() -> None:
     class NewKnobs(JobsKnobs):
         mood: int = 0
 
-    require_possible(Scenario("mine", Case(jobs=NewKnobs(), ops=(NewOp(0, OpKind.ENQUEUE, 1),))))
-    case = Case(jobs=NewKnobs(mood=1), ops=(NewOp(0, OpKind.ENQUEUE, 1, colour="red"),))
+    require_possible(Scenario("mine", Case(JobsOnCore(jobs=NewKnobs(), ops=(NewOp(0, OpKind.ENQUEUE, 1),)))))
+    case = Case(JobsOnCore(jobs=NewKnobs(mood=1), ops=(NewOp(0, OpKind.ENQUEUE, 1, colour="red"),)))
     with pytest.raises(InvalidInput, match=r"the key ops\.enqueue\.colour \(.*\); the key jobs\.mood"):
         require_possible(Scenario("mine", case))
 
@@ -270,7 +277,7 @@ async def calls_of(op: Op) -> list[object]:
         calls.append(arguments)
         return SimpleNamespace(value="")
 
-    workload = FullWorkload(Case(jobs=JobsKnobs()), Proxies({1: "127.0.0.1:1"}), TimeScale(1))
+    workload = FullWorkload(Case(JobsOnCore()), Proxies({1: "127.0.0.1:1"}), TimeScale(1))
     client = workload.clients[1]
     client.known_jobs += ["a", "b"]
     client.known_batches += [f"batch {number}" for number in range(100)]
@@ -304,7 +311,7 @@ async def test_each_supported_scenario_key_changes_what_a_client_does(
 async def test_options_of_jobs_and_locks_reach_real_members(tmp_path: Path) -> None:
     unique = Op(0, OpKind.ENQUEUE, 1, unique=True, queue="other", delay_ms=300, timeout=100)
     locks = [Op(0, OpKind.LOCK, client, wait=True, hold_ms=100) for client in (1, 2)]
-    case = Case(voters=1, chaos_ns=SECOND // 10, jobs=JobsKnobs(), ops=(*[unique] * 10, *locks))
+    case = Case(JobsOnCore(voters=1, ops=(*[unique] * 10, *locks)), chaos_ns=SECOND // 10)
     found = await run_real(Scenario("mine", case), 1, tmp_path)
     assert [call.outcome for call in found.calls if call.kind == "enqueue"] == ["ok"] * 10
     assert found.verdict.broken == []
@@ -335,8 +342,14 @@ def test_every_shipped_scenario_runs_on_real_processes_unless_it_needs_the_simul
 
 def test_process_reads_the_clocks_that_the_nemesis_sets(tmp_path: Path, monkeypatch) -> None:
     true_ns = SECOND
-    monkeypatch.setattr("quorker_jepsen_like.real.machine.REAL", replace(REAL, monotonic_ns=lambda: true_ns))
-    monkeypatch.setattr("quorker_jepsen_like.real.machine.time", SimpleNamespace(time_ns=lambda: true_ns))
+    monkeypatch.setattr(
+        "quorker_jepsen_like.real.machine.REAL",
+        replace(REAL, monotonic_ns=lambda: true_ns),
+    )
+    monkeypatch.setattr(
+        "quorker_jepsen_like.real.machine.time",
+        SimpleNamespace(time_ns=lambda: true_ns),
+    )
     nemesis, machine = Controls(tmp_path / "orders"), Controls(tmp_path / "orders").machine()
     nemesis.set_rate(-90_000)
     nemesis.jump_wall(-500)

@@ -4,7 +4,6 @@ import asyncio
 import re
 import socket
 import sys
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -64,5 +63,5 @@ def test_task_reaches_a_host_and_a_host_uses_the_connected_app(runs_in):
     simulation = Simulation(
         with_functions({"tally": lambda: tally(True), "producer": producer}, app=app), Nothing, faults=[]
     )
-    simulation.run(replace(simulation.case(0), custom=(CustomStep(1_000 * MS, "Nothing"),))).check()
+    simulation.run(simulation.case(0).changed(custom=(CustomStep(1_000 * MS, "Nothing"),))).check()
     assert (results, app.is_connected) == ([["one"], ["one", "two"]], False)

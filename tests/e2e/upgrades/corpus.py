@@ -38,8 +38,8 @@ def up_to(level, entries):
 def released_log(seed):
     """Return a seed's log for `apply_log.py`. A seed of a later level runs at the last released."""
     case = expand(seed, STORE)
-    level = min(case.store.level, LAST_RELEASED)
-    return level, not case.store.model, up_to(LAST_RELEASED, applied_log(case, JobStore(level=level)))
+    level = min(case.subject.store.level, LAST_RELEASED)
+    return level, not case.subject.store.model, up_to(LAST_RELEASED, applied_log(case, JobStore(level=level)))
 
 
 def main(seeds=1000):

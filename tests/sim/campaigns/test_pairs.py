@@ -13,6 +13,7 @@ from quorker_sim.campaigns.pairs import (
     possible_pairs,
 )
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, MachineKnobs, Op, OpKind, Target
+from quorker_sim.cases.subjects import JobsOnCore
 from quorker_sim.world.units import MS
 
 PAIR = ("priority", "delay_ms")
@@ -21,10 +22,12 @@ PAIR = ("priority", "delay_ms")
 def occasions_met(delay_ms):
     """Enqueue one job, and crash the leader a while later."""
     case = Case(
-        jobs=JobsKnobs(compare_entries=True, colocated=0, work_ms=1),
-        machine=MachineKnobs(snapshot_every=2),
+        JobsOnCore(
+            jobs=JobsKnobs(compare_entries=True, colocated=0, work_ms=1),
+            machine=MachineKnobs(snapshot_every=2),
+            ops=(Op(500 * MS, OpKind.ENQUEUE, 1, priority=1, delay_ms=delay_ms),),
+        ),
         chaos_ns=2_000 * MS,
-        ops=(Op(500 * MS, OpKind.ENQUEUE, 1, priority=1, delay_ms=delay_ms),),
         plan=(
             Fault(900 * MS, FaultKind.SNAPSHOT, MS, Target.LEADER),
             Fault(1_000 * MS, FaultKind.CRASH, 600 * MS, Target.LEADER),

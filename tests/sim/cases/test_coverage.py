@@ -17,11 +17,12 @@ from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, NetworkKno
 from quorker_sim.cases.coverage import IN_BURSTS, NOTED, SITUATIONS, never_seen, wanted_of
 from quorker_sim.cases.expansion import PROFILES, expand
 from quorker_sim.cases.lease_situations import OF_LEASES
+from quorker_sim.cases.subjects import BareRaft, JobsOnCore
 from quorker_sim.cluster.disks.crash_states import ForgetfulFileSystem
 from quorker_sim.cluster.disks.file_disk import MachineDied, Trouble
 from quorker_sim.cluster.oracles.elections import Elections
 from quorker_sim.cluster.oracles.lease_times import LeaseGaps
-from quorker_sim.runs.cluster import run_case
+from quorker_sim.runs.any_case import run_case
 from quorker_sim.world.randomness import MILLION
 from quorker_sim.world.units import MS
 
@@ -100,7 +101,7 @@ def test_runs_reach_the_coverage_goals_that_need_bursts_of_requests() -> None:
     missing = set(IN_BURSTS)
     for seed in range(150):
         case = expand(seed, PROFILES["jobs"])
-        if missing != {"more than 256 queues"} or any(op.kind is OpKind.SPREAD for op in case.ops):
+        if missing != {"more than 256 queues"} or any(op.kind is OpKind.SPREAD for op in case.subject.ops):
             missing -= set(run_case(case).sometimes)
         if not missing:
             break
@@ -185,7 +186,7 @@ def noted_when(kind: FaultKind) -> dict[str, int]:
     lock = Op(400 * MS, OpKind.LOCK, 1, hold_ms=256)
     plan = (Fault(460 * MS, kind, 1_700 * MS, Target.ANY, 1),)
     jobs = JobsKnobs(clients=1, colocated=1, ttl_ms=1_000)
-    return run_case(Case(3, chaos_ns=2_200 * MS, jobs=jobs, plan=plan, ops=(lock,))).sometimes
+    return run_case(Case(JobsOnCore(jobs=jobs, ops=(lock,)), 3, chaos_ns=2_200 * MS, plan=plan)).sometimes
 
 
 @pytest.mark.slow
@@ -212,7 +213,9 @@ def test_simulated_process_can_die_between_a_snapshot_rename_and_the_directory_s
 def test_leadership_transfer_can_be_requested_at_any_member() -> None:
     def sent(asked: int) -> set[str]:
         fault = Fault(400 * MS, FaultKind.TRANSFER, 0, Target.ANY, 2, asked)
-        case = Case(4, chaos_ns=600 * MS, plan=(fault,), network=NetworkKnobs(duplicate_ppm=MILLION))
+        case = Case(
+            BareRaft(), 4, chaos_ns=600 * MS, plan=(fault,), network=NetworkKnobs(duplicate_ppm=MILLION)
+        )
         return set(run_case(case).sometimes)
 
     by_asked = [sent(asked) for asked in (0, 1, 2, 3)]

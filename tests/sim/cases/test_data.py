@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import types
 import zlib
-from dataclasses import is_dataclass, replace
+from dataclasses import is_dataclass
 from enum import Enum
 from pathlib import Path
 from types import SimpleNamespace
@@ -16,11 +16,21 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from quorker_core.errors import InvalidInput
-from quorker_sim.cases.case import Case, FaultKind, Op, OpKind
+from quorker_sim.cases.case import Case, FaultKind, JobsKnobs, Op, OpKind
+from quorker_sim.cases.case_keys import CaseKeys
 from quorker_sim.cases.data import RAW, READABLE, FieldSpec, from_table, slots_of, slots_of_op, to_table
 from quorker_sim.cases.expansion import PROFILES, expand
 from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.replay import CASE_BYTES_MAX, PREFIX, case_of, code_hash, token_of
+from quorker_sim.cases.subjects import (
+    BareRaft,
+    Deployment,
+    JobsOnCore,
+    JobsOnStack,
+    SimulationOnCore,
+    SimulationOnStack,
+    StoreAlone,
+)
 from quorker_sim.cases.units import CHANCE, FRACTION, WHOLE
 
 
@@ -65,9 +75,9 @@ def values_of_kind(kind: Any) -> st.SearchStrategy[Any]:
 @pytest.mark.slow
 @pytest.mark.parametrize("form", [READABLE, RAW], ids=["readable", "raw"])
 @settings(max_examples=60, deadline=None)
-@given(case=made_of(Case))
-def test_case_survives_conversion_to_a_table_and_back(form: bool, case: Case) -> None:
-    assert from_table(Case, to_table(case, form), "case", form) == case
+@given(case=made_of(CaseKeys))
+def test_case_survives_conversion_to_a_table_and_back(form: bool, case: CaseKeys) -> None:
+    assert from_table(CaseKeys, to_table(case, form), "case", form) == case
 
 
 @pytest.mark.slow
@@ -81,7 +91,7 @@ def test_generated_case_is_within_the_limits_and_survives_conversion_to_a_replay
 
 def test_scenario_keys_stay_distinct_when_their_unit_suffixes_are_removed() -> None:
     """`late_ppm` and a `late_ns` would both be `late`."""
-    waiting: list[type[Any]] = [Case]
+    waiting: list[type[Any]] = [CaseKeys]
     while waiting:
         slots = slots_of(waiting.pop())
         assert len({slot.key for slot in slots}) == len(slots)
@@ -92,12 +102,12 @@ def test_scenario_keys_stay_distinct_when_their_unit_suffixes_are_removed() -> N
 def test_every_kind_of_fault_can_be_read_from_a_scenario_table() -> None:
     for kind in FaultKind:
         table = {"at": "1ms", "kind": kind.value, "for": "1ms"}
-        case = from_table(Case, {"seed": 1, "plan": [table]}, "case")
+        case = from_table(CaseKeys, {"seed": 1, "plan": [table]}, "case")
         assert case.plan[0].kind is kind
 
 
 def test_table_of_a_case_omits_default_values() -> None:
-    assert to_table(Case(seed=4)) == {"seed": 4}
+    assert to_table(CaseKeys.of(Case(BareRaft(), seed=4))) == {"seed": 4}
 
 
 def test_replay_token_from_another_source_version_runs_with_a_warning(
@@ -118,13 +128,13 @@ def test_any_change_of_the_sources_changes_their_hash(
 ) -> None:
     specs = {package: SimpleNamespace(submodule_search_locations=[tmp_path])}
     monkeypatch.setattr("quorker_sim.cases.replay.find_spec", specs.get)
-    names = [code_hash(Case(real=True))]
+    names = [code_hash(Case(JobsOnStack()))]
     for text in ("a = 1\n", "a = 2\n"):
         (tmp_path / "rules.py").write_text(text)
-        names.append(code_hash(Case(real=True)))
+        names.append(code_hash(Case(JobsOnStack())))
     assert len(set(names)) == 3
     (tmp_path / "rules.py").write_bytes(b"a = 2\r\n")
-    assert code_hash(Case(real=True)) == names[-1]
+    assert code_hash(Case(JobsOnStack())) == names[-1]
 
 
 def bomb() -> str:
@@ -142,8 +152,32 @@ def test_damaged_replay_token_is_refused(token: str) -> None:
 
 def test_replay_token_of_an_invalid_case_is_refused() -> None:
     with pytest.raises(InvalidInput, match=r"token.voters: 99 must be from 1 to 16"):
-        case_of(token_of(replace(expand(1), voters=99)))
+        case_of(token_of(expand(1).changed(voters=99)))
 
 
 def test_count_of_voters_is_a_plain_number_without_a_unit() -> None:
-    assert {slot.key: slot.unit for slot in slots_of(Case)}["voters"] is WHOLE
+    assert {slot.key: slot.unit for slot in slots_of(CaseKeys)}["voters"] is WHOLE
+
+
+def test_every_key_of_a_file_belongs_to_the_world_or_a_subject_with_the_same_default() -> None:
+    subjects = (
+        BareRaft,
+        JobsOnCore,
+        StoreAlone,
+        JobsOnStack,
+        Deployment,
+        SimulationOnCore,
+        SimulationOnStack,
+    )
+    cases = [Case(kind()) for kind in subjects]
+    for slot in slots_of(CaseKeys):
+        defaults = {case.value_of(slot.attribute) for case in cases if case.subject.has_cluster} - {None}
+        if slot.attribute not in ("real", "application", "store"):  # These only choose the subject.
+            assert defaults == {slot.default} or (slot.default is None and len(defaults) == 1), slot.key
+
+
+def test_simulation_of_programs_has_no_settings_of_raft() -> None:
+    keys = CaseKeys(simulation="shop.py", real=True, jobs=JobsKnobs())
+    assert keys.case == Case(SimulationOnStack(simulation="shop.py"))
+    assert keys.case.value_of("raft") is None
+    assert CaseKeys.of(keys.case) == keys

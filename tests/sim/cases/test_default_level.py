@@ -14,6 +14,7 @@ from quorker_sim.cases.data import RAW, to_table
 from quorker_sim.cases.expansion import AIMED, JOBS, PROFILES, UPGRADES, expand
 from quorker_sim.cases.replay import PREFIX, case_of, token_of
 from quorker_sim.cases.scenario import Scenario, dump, load, parse, shipped
+from quorker_sim.cases.subjects import JobsOnCore
 from quorker_sim.runs.jobs_cluster import JobsCluster
 from quorker_sim.stories.trace import Trace
 from quorker_sim.verification.mutants.catalogue import MUTANTS
@@ -22,16 +23,18 @@ from tests.support.lone_store import LoneStore
 
 pytestmark = pytest.mark.slow
 
-CASE = Case(seed=1, jobs=JobsKnobs())
+CASE = Case(JobsOnCore(), seed=1)
 
 
 def test_stores_made_by_test_helpers_use_the_newest_format_level():
     assert LoneStore().store.level == NEWEST
 
 
-@pytest.mark.parametrize("profile", [each for each in PROFILES.values() if each.jobs], ids=lambda p: p.name)
+@pytest.mark.parametrize(
+    "profile", [each for each in PROFILES.values() if each.subject.jobs], ids=lambda p: p.name
+)
 def test_every_profile_runs_the_newest_format_level_and_some_also_run_older_levels(profile):
-    levels = {expand(seed, profile).jobs.supports for seed in range(25 * len(LEVELS))}
+    levels = {expand(seed, profile).subject.jobs.supports for seed in range(25 * len(LEVELS))}
     if profile.actions:  # The operator upgrades some of these clusters.
         assert levels == {NEWEST - 1, NEWEST}
     else:
@@ -40,7 +43,7 @@ def test_every_profile_runs_the_newest_format_level_and_some_also_run_older_leve
 
 def test_shipped_scenarios_run_the_newest_level():
     cases = [load(path).case for path in shipped()]
-    assert {case.jobs.supports for case in cases if case.jobs} == {NEWEST}
+    assert {case.subject.jobs.supports for case in cases if case.subject.jobs} == {NEWEST}
 
 
 @pytest.mark.parametrize("level", LEVELS)
@@ -61,13 +64,13 @@ def test_replay_tokens_and_saved_scenarios_include_their_format_level(level):
 def test_replay_token_without_a_format_level_runs_at_level_3():
     packed = msgpack.packb(["other sources", {"seed": 1, "jobs": {}}])
     case, _ = case_of(PREFIX + base64.b85encode(zlib.compress(packed)).decode())
-    assert case.jobs == JobsKnobs(supports=3, upgrades_to=4)
+    assert case.subject.jobs == JobsKnobs(supports=3, upgrades_to=4)
 
 
 def test_scenario_with_an_upgrade_begins_at_level_3_unless_it_names_another():
     upgrade = 'plan = [{ at = "1ms", kind = "upgrade", for = "0s", node = 1 }]\n[jobs]\n'
-    assert parse(upgrade).case.jobs.supports == 3
-    assert parse(upgrade + "supports = 4").case.jobs.supports == 4
+    assert parse(upgrade).case.subject.jobs.supports == 3
+    assert parse(upgrade + "supports = 4").case.subject.jobs.supports == 4
 
 
 def test_planted_bug_in_a_command_handler_applies_to_every_format_level():

@@ -21,7 +21,6 @@ from quorker_sim.cases.deployments.vocabulary import (
     WORDS_FOR_KINDS,
 )
 from quorker_sim.cases.real_processes import left_out, obstacles
-from quorker_sim.cases.real_stack import timing_of
 from quorker_sim.cases.scenario import dump, load, parse, shipped
 from quorker_sim.experiments.playground.page import PlaygroundPage
 
@@ -42,10 +41,13 @@ def case_of(*lines, **cluster):
 @pytest.mark.parametrize("profile", TIMINGS)
 def test_defaults_are_those_of_production(profile):
     case, timing = case_of(profile=profile), TIMINGS[profile]
-    assert (timing_of(case).election_ms, case.jobs.grace_ms) == (timing.election_ms, 1000 * SHUTDOWN_SECONDS)
-    assert case.jobs.invisibility_ms == DEFAULT_LIMITS.invisibility_ms
-    assert (case.jobs.ttl_ms, case.jobs.colocated) == (TIMINGS["default"].session_ttl_ms, 0)
-    assert case_of(profile=profile, embedded=True).jobs.ttl_ms == timing.session_ttl_ms
+    assert (case.subject.election_timeout_ms, case.subject.jobs.grace_ms) == (
+        timing.election_ms,
+        1000 * SHUTDOWN_SECONDS,
+    )
+    assert case.subject.jobs.invisibility_ms == DEFAULT_LIMITS.invisibility_ms
+    assert (case.subject.jobs.ttl_ms, case.subject.jobs.colocated) == (TIMINGS["default"].session_ttl_ms, 0)
+    assert case_of(profile=profile, embedded=True).subject.jobs.ttl_ms == timing.session_ttl_ms
 
 
 @pytest.mark.parametrize("word", [*FAULTS, *CHANGES, *OPS])
@@ -53,7 +55,7 @@ def test_each_word_is_read_and_saved_and_runs_on_real_processes(word):
     keys = ["member", *FAULTS[word].keys] if word in FAULTS else CHANGES[word].keys if word in CHANGES else ()
     keys = () if "task" in keys else keys  # These faults strike all workers by default.
     scenario = parse(file({"kind": word, **{key: NEEDED[key] for key in keys if key in NEEDED}}, **ZONES))
-    assert scenario.case.plan or scenario.case.ops
+    assert scenario.case.plan or scenario.case.subject.ops
     assert parse(dump(scenario)).case == scenario.case
     refused = ["the fault lossy-link"] if word == "lossy-link" else []
     assert ([*obstacles(scenario)], left_out(scenario)) == (refused, [])
@@ -99,7 +101,7 @@ def test_added_worker_gets_the_next_number_and_its_zone_and_the_client_stays_las
     added, cut = {"kind": "add-worker", "zone": "b"}, {"kind": "partition", "zone": "b"}
     case = case_of(added, cut, {"kind": "write"}, zones=["a", "b", "b"])
     assert [fault.group for fault in case.plan] == [("c2",), ("n2", "n3", "c2")]
-    assert case.ops[0].node == 3
+    assert case.subject.ops[0].node == 3
 
 
 @pytest.mark.parametrize(
@@ -145,7 +147,7 @@ def test_zones_have_round_trips_and_are_cut_off_with_their_workers():
 
 def test_replacement_removes_first_and_joins_the_same_zone():
     case = case_of({"kind": "replace-member", "member": 2}, round_trip="30ms", **ZONES)
-    assert [(op.kind, op.node) for op in case.ops] == [(OpKind.REMOVE, 2), (OpKind.ADD_MEMBER, 4)]
+    assert [(op.kind, op.node) for op in case.subject.ops] == [(OpKind.REMOVE, 2), (OpKind.ADD_MEMBER, 4)]
     assert ("n1", "n4") in usual_delays(case)
     assert ("n3", "n4") not in usual_delays(case)
 
@@ -205,7 +207,7 @@ def test_keys_shows_the_vocabulary_and_the_rest_on_request(capsys):
 
 @pytest.mark.slow
 def test_ls_fits_the_deployments_on_one_screen_and_calls_the_other_files_test_cases(capsys):
-    names = [path.stem for path in shipped() if load(path).case.deployment]
+    names = [path.stem for path in shipped() if load(path).case.subject.deployment]
     assert main(["sim", "ls"]) == 0
     screen = capsys.readouterr().out
     assert len(screen.splitlines()) < 24

@@ -7,6 +7,7 @@ from quorker_core.errors import InvalidInput
 from quorker_sim import NotTested, run
 from quorker_sim.cases.case import Case, Fault, FaultKind
 from quorker_sim.cases.scenario import Scenario, dump, parse
+from quorker_sim.cases.subjects import BareRaft
 from quorker_sim.world.units import SECOND
 from quorker_sim.world.warning import SimulationWarning
 
@@ -32,7 +33,7 @@ def test_last_call_meets_the_network_that_the_scenario_describes():
 
 def test_saved_case_keeps_its_chaos_of_one_second():
     assert parse({"plan": [PAUSE], "found": {"digest": "00"}}).case.chaos_ns == SECOND
-    case = Case(plan=(Fault(0, FaultKind.PAUSE, 2 * SECOND),))
+    case = Case(BareRaft(), plan=(Fault(0, FaultKind.PAUSE, 2 * SECOND),))
     assert parse(dump(Scenario("saved", case))).case == case
 
 

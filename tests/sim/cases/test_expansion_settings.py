@@ -13,7 +13,8 @@ from quorker_sim.cases.expansion import JOBS, expand
 from quorker_sim.cases.expansion_settings import SMALL
 from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.sizes import CONSTANTS, resized
-from quorker_sim.runs.cluster import build
+from quorker_sim.cases.subjects import BareRaft, JobsOnCore
+from quorker_sim.runs.any_case import build
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.units import MS
 from quorker_transport.member.config import NodeConfig
@@ -31,7 +32,7 @@ def test_some_seed_has_exactly_the_raft_settings_of_a_real_member():
 
 def test_every_size_constant_is_lowered_by_some_seeds_and_kept_by_others():
     assert [each.name for each in fields(SizeKnobs)] == list(CONSTANTS) == list(SMALL[SizeKnobs])
-    drawn = [expand(seed, JOBS).sizes for seed in range(20)]
+    drawn = [expand(seed, JOBS).subject.sizes for seed in range(20)]
     for knob, (constant, modules) in CONSTANTS.items():
         values = [getattr(sizes, knob) for sizes in drawn]
         assert min(values) == 0 < max(values) < min(getattr(module, constant) for module in modules)
@@ -47,7 +48,7 @@ def test_patched_size_constants_are_restored_after_an_exception():
 @pytest.mark.parametrize(("unpacked_jobs", "packs"), [(0, False), (1, True)])
 def test_inspected_run_uses_the_size_constants_of_its_case(unpacked_jobs, packs):
     ops = tuple(Op((200 + 10 * number) * MS, OpKind.ENQUEUE, 1) for number in range(8))
-    case = Case(voters=1, jobs=JobsKnobs(), ops=ops, sizes=SizeKnobs(unpacked_jobs=unpacked_jobs))
+    case = Case(JobsOnCore(voters=1, ops=ops, sizes=SizeKnobs(unpacked_jobs=unpacked_jobs)))
     jobs = run(case).check().at("900ms").node(1).store.jobs
     assert (len(jobs.recent) < len(jobs)) is packs
 
@@ -55,11 +56,11 @@ def test_inspected_run_uses_the_size_constants_of_its_case(unpacked_jobs, packs)
 @pytest.mark.parametrize(
     ("case", "message"),
     [
-        (Case(sizes=SizeKnobs(chunk_items=-1)), "sizes.chunk_items: -1 must be from 0"),
-        (Case(sizes=SizeKnobs(bucket_rows=1)), "sizes.bucket_rows: 1 must be at least 2"),
-        (Case(sizes=SizeKnobs(log_marks=3)), "sizes.log_marks: 3 must be at least 4"),
-        (Case(raft=RaftKnobs(max_inflight_bytes=9)), "9 must be at least raft.max_append_bytes"),
-        (Case(jobs=JobsKnobs(max_bytes=9, durable_jobs=1)), "leave one of the two out"),
+        (Case(BareRaft(sizes=SizeKnobs(chunk_items=-1))), "sizes.chunk_items: -1 must be from 0"),
+        (Case(BareRaft(sizes=SizeKnobs(bucket_rows=1))), "sizes.bucket_rows: 1 must be at least 2"),
+        (Case(BareRaft(sizes=SizeKnobs(log_marks=3))), "sizes.log_marks: 3 must be at least 4"),
+        (Case(BareRaft(raft=RaftKnobs(max_inflight_bytes=9))), "9 must be at least raft.max_append_bytes"),
+        (Case(JobsOnCore(jobs=JobsKnobs(max_bytes=9, durable_jobs=1))), "leave one of the two out"),
     ],
 )
 def test_impossible_setting_is_refused(case, message):

@@ -23,13 +23,15 @@ from quorker_sim.cases.case import (
     RaftKnobs,
     Target,
 )
+from quorker_sim.cases.case_keys import CaseKeys
 from quorker_sim.cases.data import slots_of
 from quorker_sim.cases.expansion import PROFILES, Profile, expand
 from quorker_sim.cases.limits import ELECTIONS_IN_RECOVERY, check_case
 from quorker_sim.cases.numbered_ops import op_from_number
-from quorker_sim.cases.real_stack import OF_REAL_PROCESSES
+from quorker_sim.cases.stack_limits import OF_REAL_PROCESSES
+from quorker_sim.cases.subjects import BareRaft, JobsOnCore, JobsOnStack
 from quorker_sim.framework.simulation import simulation_at
-from quorker_sim.runs.cluster import run_case
+from quorker_sim.runs.any_case import run_case
 from quorker_sim.world.units import MS
 
 FITTING = {"voters", "spares", "dead_in_calm", "colocated"}
@@ -39,13 +41,13 @@ TROUBLE = (
     Fault(280 * MS, FaultKind.SNAPSHOT, 0, Target.LEADER),
 )
 BARE = Case(
+    BareRaft(ops=tuple(Op(at * MS, OpKind.PROPOSE, 0) for at in range(100, 400, 20))),
     seed=1,
     chaos_ns=400 * MS,
     plan=TROUBLE,
-    ops=tuple(Op(at * MS, OpKind.PROPOSE, 0) for at in range(100, 400, 20)),
 )
-JOBS = replace(
-    BARE,
+JOBS = BARE.turned_into(
+    JobsOnCore,
     raft=RaftKnobs(election_ms=180, heartbeat_ms=36),
     ops=tuple(op_from_number(at * MS, OpKind.ENQUEUE, 1, 77 * at) for at in range(100, 400, 20)),
     jobs=JobsKnobs(),
@@ -55,7 +57,7 @@ JOBS = replace(
 def ends() -> Iterator[tuple[str, str, int]]:
     """Return (table, attribute, value) for both ends of each range."""
     for section in ("raft", "network", "disk", "machine", "jobs"):
-        for slot in slots_of(type(getattr(JOBS, section))):
+        for slot in slots_of(type(JOBS.value_of(section))):
             yield from ((section, slot.attribute, value) for value in slot.range or ())
 
 
@@ -63,7 +65,7 @@ def with_knob(section: str, name: str, value: int) -> Case:
     """A case with this value, and other values that fit it."""
     case = JOBS if section == "jobs" else BARE
     if name in OF_REAL_PROCESSES:
-        case = replace(case, real=True, raft=RaftKnobs(), plan=())
+        case = case.changed(plan=()).turned_into(JobsOnStack)
     if name == "outlive_ppm":
         hosts = Path(__file__).parents[1] / "framework/test_step_faults.py"
         case = simulation_at(f"{hosts}:counting").case(2)
@@ -73,16 +75,16 @@ def with_knob(section: str, name: str, value: int) -> Case:
         "max_inflight_bytes": {"max_append_bytes": 1},
     }.get(name, {})
     on_files = name in ("segment_bytes", "reserve_bytes")
-    changes: dict[str, Any] = {section: replace(getattr(case, section), **{name: value}, **beside)}
-    case = replace(case, **changes)
-    calm_ns = max(case.calm_ns, ELECTIONS_IN_RECOVERY * case.raft.election_ms * MS)
+    changes: dict[str, Any] = {section: replace(case.value_of(section), **{name: value}, **beside)}
+    case = case.changed(**changes)
+    calm_ns = max(case.calm_ns, ELECTIONS_IN_RECOVERY * CaseKeys.of(case).raft.election_ms * MS)
     events_max = case.events_max * calm_ns // case.calm_ns
     disk = replace(case.disk, files=on_files)
     return replace(case, calm_ns=calm_ns, events_max=events_max, disk=disk)
 
 
 def test_every_numeric_setting_has_an_allowed_range() -> None:
-    for cls in (Case, RaftKnobs, NetworkKnobs, DiskKnobs, MachineKnobs, JobsKnobs, ClockKnobs):
+    for cls in (CaseKeys, RaftKnobs, NetworkKnobs, DiskKnobs, MachineKnobs, JobsKnobs, ClockKnobs):
         without = {slot.attribute for slot in slots_of(cls) if slot.kind is int and slot.range is None}
         assert without <= FITTING, cls
 

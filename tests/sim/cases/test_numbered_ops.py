@@ -11,8 +11,9 @@ from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind
 from quorker_sim.cases.data import from_table, to_table
 from quorker_sim.cases.numbered_ops import op_from_number
 from quorker_sim.cases.scenario import parse
+from quorker_sim.cases.subjects import BareRaft, JobsOnCore
 from quorker_sim.cluster.clients.ordering import POISON
-from quorker_sim.runs.cluster import run_case
+from quorker_sim.runs.any_case import run_case
 from quorker_sim.runs.jobs_cluster import JobsCluster
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.naming import FILTERED, NAMES, kind_of
@@ -21,7 +22,7 @@ from quorker_sim.world.units import MS
 
 def asked(kind: OpKind, monkeypatch: pytest.MonkeyPatch, **options: Any) -> tuple[Any, int]:
     """The client's command for an operation with these options, and its patience in ms."""
-    cluster = JobsCluster(Case(1, jobs=JobsKnobs(work_ms=100)), Trace())
+    cluster = JobsCluster(Case(JobsOnCore(jobs=JobsKnobs(work_ms=100)), 1), Trace())
     for node in cluster.nodes.values():
         node.start()
     cluster.begin()
@@ -66,7 +67,7 @@ def test_simulated_lock_pause_and_pull_operations_pass_their_options_to_their_co
 
 
 def asked_in(text: str) -> Op:
-    return parse(f"[jobs]\n[[ops]]\nat='1ms'\nnode=1\n{text}").case.ops[0]
+    return parse(f"[jobs]\n[[ops]]\nat='1ms'\nnode=1\n{text}").case.subject.ops[0]
 
 
 @pytest.mark.parametrize(
@@ -108,7 +109,7 @@ def test_numeric_codes_of_message_kinds_map_to_stable_names() -> None:
 def test_link_fault_from_a_member_to_itself_is_skipped() -> None:
     def struck(peer: int, amount: int = 0) -> bool:
         fault = Fault(500 * MS, FaultKind.LINK, MS, Target.ANY, 2, amount, peer)
-        return "fault link" in run_case(Case(1, chaos_ns=600 * MS, plan=(fault,))).sometimes
+        return "fault link" in run_case(Case(BareRaft(), 1, chaos_ns=600 * MS, plan=(fault,))).sometimes
 
     assert struck(peer=3)
     assert struck(peer=0, amount=2)

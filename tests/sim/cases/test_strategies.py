@@ -21,14 +21,16 @@ from quorker_sim.cases.case import (
     DiskKnobs,
     OpKind,
 )
+from quorker_sim.cases.case_keys import CaseKeys
 from quorker_sim.cases.expansion import PROFILES, expand
 from quorker_sim.cases.fault_table import On, kinds_on
 from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.numbered_ops import parts_of
-from quorker_sim.cases.real_stack import AROUND_CLIENTS, OF_REAL_PROCESSES
+from quorker_sim.cases.real_stack import AROUND_CLIENTS
+from quorker_sim.cases.stack_limits import OF_REAL_PROCESSES
 from quorker_sim.cases.strategies import bounds_of, faults, kinds_of_faults
 from quorker_sim.cluster.disks.disk import DurableLog
-from quorker_sim.runs.cluster import run_case
+from quorker_sim.runs.any_case import run_case
 from tests.support.case_strategies import (
     CHANGES,
     CHOICES,
@@ -76,8 +78,8 @@ def test_planted_bug_shrinks_to_a_case_with_at_most_three_faults(monkeypatch: py
             phases=(Phase.generate, Phase.shrink),
         ),
     )
-    assert len(found.plan) + len(found.traps) <= 3
-    assert not found.ops
+    assert len(found.plan) + len(found.subject.traps) <= 3
+    assert not found.subject.ops
 
 
 # ---------------------------------------------------------------------- everything is drawn
@@ -144,7 +146,15 @@ def examples() -> list[Case]:
 
 
 def knobs_of(case: Case, cls: type[Any]) -> list[Any]:
-    sections = (case.raft, case.network, case.disk, case.machine, case.sizes, case.jobs, *case.clocks)
+    sections = (
+        case.subject.raft,
+        case.network,
+        case.disk,
+        case.subject.machine,
+        case.subject.sizes,
+        case.subject.jobs,
+        *case.clocks,
+    )
     return [section for section in sections if isinstance(section, cls)]
 
 
@@ -162,7 +172,7 @@ def test_hypothesis_strategy_covers_every_setting_that_seeds_vary(expanded: list
 
 def test_every_field_of_a_case_is_either_generated_or_listed_as_fixed() -> None:
     """A new field must be drawn, or listed here as fixed."""
-    assert {each.name for each in fields(Case)} == GROUPS | FLAGS | OTHERS
+    assert {each.name for each in fields(CaseKeys)} == GROUPS | FLAGS | OTHERS
 
 
 def is_generated(cls: type[Any], name: str, value: object) -> bool:
@@ -184,7 +194,7 @@ def test_hypothesis_generates_every_listed_value_of_each_setting(examples: list[
             for value in {*choices}:
                 assert is_generated(cls, name, value), f"{cls.__name__}.{name} is never {value}"
     for name in FLAGS:
-        assert len({str(getattr(case, name)) for case in examples}) > 1, name
+        assert len({str(case.value_of(name)) for case in examples}) > 1, name
 
 
 @pytest.mark.slow
@@ -194,11 +204,17 @@ def test_hypothesis_generates_every_kind_of_fault(expanded: list[Case]) -> None:
     for kind in kinds:
         assert {fault.kind for fault in drawn(faults((kind,), 3, 500), 3)} == {kind}
     for case in expanded:
-        jobs, files = case.jobs is not None, case.disk.files
-        allowed = kinds_of_faults(jobs=jobs, files=files, spares=case.spares, steady=case.steady)
+        jobs, files = case.subject.jobs is not None, case.disk.files
+        allowed = kinds_of_faults(
+            jobs=jobs, files=files, spares=case.subject.spares, steady=case.subject.steady
+        )
         assert {fault.kind for fault in case.plan} <= {
             *allowed,
-            *((*AROUND_CLIENTS, "diverge", "line-drop", "connection-drop") if case.real else ()),
+            *(
+                (*AROUND_CLIENTS, "diverge", "line-drop", "connection-drop")
+                if case.subject.has_production_code
+                else ()
+            ),
         }
 
 
@@ -233,7 +249,9 @@ def test_hypothesis_generates_every_option_of_an_operation(kind: OpKind) -> None
 @pytest.mark.slow
 def test_fault_amounts_from_seeds_are_within_the_bounds_of_the_strategy(expanded: list[Case]) -> None:
     for case in expanded:
-        if case.disk_trial:  # These full-stack runs plan their own amounts, and no strategy draws them.
+        if (
+            case.subject.disk_trial
+        ):  # These full-stack runs plan their own amounts, and no strategy draws them.
             continue
         for fault in case.plan:
             low, high = bounds_of(fault.kind)
@@ -251,7 +269,12 @@ def test_simplest_generated_cases_have_no_faults_and_default_settings() -> None:
     """Shrinking ends at these cases if no detail matters."""
     for strategy in (raft_cases(), jobs_cases()):
         case = find(strategy, lambda _: True, settings=settings(database=None, derandomize=True))
-        assert (case.plan, case.traps, case.ops, case.dead_in_calm) == ((), (), (), 0)
-        assert (case.voters, case.spares, case.thorough, case.steady) == (3, 0, False, False)
+        assert (case.plan, case.subject.traps, case.subject.ops, case.subject.dead_in_calm) == ((), (), (), 0)
+        assert (case.subject.voters, case.subject.spares, case.subject.thorough, case.subject.steady) == (
+            3,
+            0,
+            False,
+            False,
+        )
         assert case.disk == DiskKnobs(latency="constant")
         assert {*case.clocks} == {ClockKnobs()}

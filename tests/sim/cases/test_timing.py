@@ -23,7 +23,7 @@ def test_dict_is_read_like_text_and_is_not_changed():
 def test_timing_profile_gives_the_timeouts_of_a_real_member(profile, election, tmp_path):
     real = NodeConfig(data_dir=tmp_path, profile=profile, election_timeout=election).timing
     scenario = parse({"timing": profile, "jobs": {}, "raft": {"election": "0.7s"} if election else {}})
-    raft, jobs = scenario.case.raft, scenario.case.jobs
+    raft, jobs = scenario.case.subject.raft, scenario.case.subject.jobs
     assert (raft.election_ms, raft.heartbeat_ms) == (real.election_ms, real.heartbeat_ms)
     assert (jobs.ttl_ms, jobs.retransmit_ms) == (real.session_ttl_ms, real.retransmit_ms)
     assert parse(dump(scenario)) == scenario
@@ -44,13 +44,13 @@ def test_unusable_scenario_is_refused(source, problem):
 
 
 def test_real_members_get_the_timing_profile():
-    jobs = parse({"timing": "default", "real": True, "jobs": {}}).case.jobs
+    jobs = parse({"timing": "default", "real": True, "jobs": {}}).case.subject.jobs
     assert (jobs.timing, jobs.ttl_ms) == ("default", TIMINGS["default"].session_ttl_ms)
 
 
 def test_bare_operation_has_its_documented_patience_under_a_timing_profile():
     scenario = parse({"timing": "fast", "jobs": {}, "ops": [{"at": "1s", "kind": "enqueue", "node": 1}]})
-    assert parse(dump(scenario)).case.ops[0].patience_ms == 10_000
+    assert parse(dump(scenario)).case.subject.ops[0].patience_ms == 10_000
 
 
 @pytest.mark.parametrize(

@@ -16,6 +16,7 @@ from quorker_core.raft.state import RaftState
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.oracle_names import ORACLES
 from quorker_sim.cases.replay import replay_line
+from quorker_sim.cases.subjects import BareRaft
 from quorker_sim.commands.program import GROUPS
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.world.violation import plain_name
@@ -244,7 +245,7 @@ def test_options_without_effect_cause_a_warning(
     capsys: Capture, line: str, warning: str, tmp_path, monkeypatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    token = replay_line(Case(chaos_ns=1)).split("'")[1]
+    token = replay_line(Case(BareRaft(), chaos_ns=1)).split("'")[1]
     assert main(["sim", *line.replace("TOKEN", token).split()]) != EXIT_USAGE
     assert warning in capsys.readouterr().err
 

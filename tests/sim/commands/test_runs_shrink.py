@@ -16,7 +16,7 @@ from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.cases.expansion import expand
 from quorker_sim.cases.scenario import ExpectedOutcome, load
 from quorker_sim.commands import runs as sim_runs
-from quorker_sim.runs.cluster import run_case
+from quorker_sim.runs.any_case import run_case
 from quorker_sim.runs.shrink import shrink as smallest
 
 pytestmark = pytest.mark.slow
@@ -100,7 +100,7 @@ def test_interrupted_shrinking_writes_the_smallest_run(
     assert "rs1:" not in told
     assert f"written: {file} " in told
     case = load(file).case
-    assert len(case.ops) < len(expand(3).ops)
+    assert len(case.subject.ops) < len(expand(3).subject.ops)
     assert run_case(case).violation is not None
 
 

@@ -13,6 +13,7 @@ from quorker_core.errors import EXIT_INTERRUPTED, EXIT_OK, EXIT_REFUSED, EXIT_US
 from quorker_core.raft.state import RaftState
 from quorker_sim.cases.case import Case, Fault, FaultKind
 from quorker_sim.cases.scenario import load
+from quorker_sim.cases.subjects import BareRaft
 from quorker_sim.commands.fuzz import _size_of
 from quorker_sim.verification.guarantees.fuzz import Chunk
 from quorker_sim.verification.guarantees.schedule import Schedule
@@ -77,8 +78,8 @@ def test_failure_is_shrunk_and_told_and_its_command_repeats_it(verify):
 
 def test_size_of_a_shrunk_case_counts_many_faults():
     plan = tuple(Fault(at, FaultKind.CRASH, 1, node=1) for at in range(4))
-    assert _size_of(Case(plan=plan)) == "4 faults and no operations"
-    assert _size_of(Case(plan=plan[:3])).count("crash of") == 3
+    assert _size_of(Case(BareRaft(), plan=plan)) == "4 faults and no operations"
+    assert _size_of(Case(BareRaft(), plan=plan[:3])).count("crash of") == 3
 
 
 def test_broken_guarantee_gets_a_row_although_it_was_not_asked_for(verify):

@@ -21,6 +21,7 @@ from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind
 from quorker_sim.cases.expansion import LONG_JOBS, expand
 from quorker_sim.cases.replay import case_of
 from quorker_sim.cases.scenario import Expect, ExpectedOutcome, Scenario, load
+from quorker_sim.cases.subjects import BareRaft, JobsOnStack
 from quorker_sim.experiments.views import DOWN
 from quorker_sim.runs.cluster import Cluster
 from quorker_sim.stories.events import EventKind
@@ -32,10 +33,10 @@ from quorker_sim.world.violation import Violation
 pytestmark = pytest.mark.slow
 
 CASE = Case(
+    BareRaft(ops=tuple(Op(at * MS, OpKind.PROPOSE, 0) for at in range(150, 600, 10))),
     seed=5,
     chaos_ns=600 * MS,
     plan=(Fault(300 * MS, FaultKind.CRASH, 200 * MS, Target.LEADER),),
-    ops=tuple(Op(at * MS, OpKind.PROPOSE, 0) for at in range(150, 600, 10)),
 )
 
 
@@ -182,7 +183,7 @@ def test_check_keeps_the_notes_and_the_traceback_of_a_users_violation() -> None:
         users_oracle()
     first.value.add_note("order 7")
     r = run(CASE)
-    r.report = replace(r.report, case=replace(CASE, simulation="shop:simulation"), violation=first.value)
+    r.report = replace(r.report, case=CASE.changed(simulation="shop:simulation"), violation=first.value)
     with pytest.raises(Violation) as raised:
         r.check()
     assert raised.value.__notes__ == ["order 7", f"repeat it: {r.replay}"]
@@ -246,7 +247,9 @@ def test_importing_quorker_sim_loads_its_submodules_only_on_first_use() -> None:
 def test_inspected_state_of_a_real_stack_run_agrees_with_its_events() -> None:
     crash = Fault(1_500 * MS, FaultKind.CRASH, 300 * MS, Target.LEADER)
     ops = (Op(1_200 * MS, OpKind.ENQUEUE, 2),)
-    finished = run(Case(1, chaos_ns=2_000 * MS, jobs=JobsKnobs(2), plan=(crash,), ops=ops, real=True)).check()
+    finished = run(
+        Case(JobsOnStack(jobs=JobsKnobs(2), ops=ops), 1, chaos_ns=2_000 * MS, plan=(crash,))
+    ).check()
     elected = next(row for row in finished.table("role") if row["details"]["role"] == "leader")
     assert finished.at(elected["at_ns"] - 1).leader is None
     assert f"n{finished.at(elected['at_ns']).leader.id}" == elected["lane"]

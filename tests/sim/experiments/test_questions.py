@@ -228,7 +228,7 @@ def test_failure_of_a_scenario_shrinks_and_explains_itself():
     names = {"run": run}
     exec(INCIDENTS[3], names)  # noqa: S102
     small = names["loss"].shrink(runs=80)
-    assert len(small.case.ops) < len(names["loss"].case.ops)
+    assert len(small.case.subject.ops) < len(names["loss"].case.subject.ops)
     assert "Expected: a new leader has every committed entry." in small.explain()
     assert small.tell().startswith("D1 is broken: ")
 

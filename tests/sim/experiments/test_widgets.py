@@ -48,7 +48,7 @@ def test_changing_a_control_runs_the_case_again_with_the_new_value(widgets, cras
     for control, value in zip(panel.children, (7, 80, 15, "pause", "follower", 100, 20), strict=True):
         control.value = value
     case, (fault,) = plotted[-1], plotted[-1].plan
-    assert (case.seed, case.raft.election_ms, case.raft.heartbeat_ms) == (7, 80, 15)
+    assert (case.seed, case.subject.raft.election_ms, case.subject.raft.heartbeat_ms) == (7, 80, 15)
     assert (fault.kind, fault.target, fault.at_ns, fault.for_ns) == ("pause", "follower", 100e6, 20e6)
 
     controls = {control.description: control for control in panel.children}

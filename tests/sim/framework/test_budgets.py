@@ -221,7 +221,7 @@ def test_ctrl_c_keeps_a_failure_without_shrinking_it_further(checking, capsys):
     simulation = checking("if next(counter) == 0: signal.raise_signal(signal.SIGINT)", "assert False")
     with pytest.raises(SystemExit, match=str(EXIT_INTERRUPTED)):
         main(["sim", "test", FILE])
-    assert load("shrunk.toml").case.custom == simulation.case(0).custom
+    assert load("shrunk.toml").case.subject.custom == simulation.case(0).custom
 
 
 @pytest.mark.parametrize("hangs", [False, True])
@@ -280,7 +280,7 @@ def test_failure_is_saved_before_shrinking_begins(checking, monkeypatch):
         SimulationRun, "shrink", lambda run, *_, **__: saved.append(load("shrunk.toml")) or run
     )
     assert main(["sim", "test", FILE]) == EXIT_REFUSED
-    assert saved[0].case.custom == simulation.case(2).custom
+    assert saved[0].case.subject.custom == simulation.case(2).custom
 
 
 @pytest.fixture
@@ -293,11 +293,11 @@ def slow_runs(monkeypatch):
 def test_command_stops_shrinking_after_a_minute_and_says_how_to_continue(checking, capsys):
     case = checking("assert False").case(0)
     assert main(["sim", "test", FILE]) == EXIT_REFUSED
-    assert load("shrunk.toml").case.custom == case.custom
+    assert load("shrunk.toml").case.subject.custom == case.subject.custom
     command = capsys.readouterr().out.partition("to continue, run quorker ")[2].splitlines()[0]
     assert main(command.split()) == EXIT_REFUSED
     smallest = load("shrunk.toml").case
-    assert (smallest.custom, smallest.events_max) == ((), case.events_max)
+    assert (smallest.subject.custom, smallest.events_max) == ((), case.events_max)
 
 
 @pytest.mark.usefixtures("slow_runs")
@@ -305,7 +305,7 @@ def test_command_stops_shrinking_after_a_minute_and_says_how_to_continue(checkin
 def test_options_lift_the_time_limit_of_shrinking(checking, capsys, option):
     checking("assert False")
     assert main(["sim", "test", FILE, *option]) == EXIT_REFUSED
-    assert not load("shrunk.toml").case.custom
+    assert not load("shrunk.toml").case.subject.custom
     assert "to continue" not in capsys.readouterr().out
 
 
@@ -316,7 +316,7 @@ def test_check_stops_shrinking_only_under_pytest(checking, monkeypatch, test):
     with pytest.raises(Violation) as raised:
         checking("assert False").check()
     assert ("--quorker-shrink-time" in raised.value.__notes__[-1]) == bool(test)
-    assert bool(STEERING.raised.case.custom) == bool(test)
+    assert bool(STEERING.raised.case.subject.custom) == bool(test)
 
 
 @pytest.mark.parametrize("kind", ["programs", "app"])
@@ -333,7 +333,7 @@ def test_shrinking_of_slow_runs_begins_with_no_faults_and_the_last_request(kind)
     failure = Simulation(target, Asks, faults=["pause"]).run()
     assert failure.case.plan
     smallest = failure.shrink(3).case
-    assert (smallest.plan, smallest.custom) == ((), failure.case.custom[-1:])
+    assert (smallest.plan, smallest.subject.custom) == ((), failure.case.subject.custom[-1:])
 
 
 PREPARES_DATA = """

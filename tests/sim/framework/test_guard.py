@@ -285,7 +285,9 @@ def test_default_search_outlasts_a_timeout_of_five_seconds():
     for first in (0, 100, 7_000):
         long = [case for case in map(simulation.case, range(first, first + 100)) if case.chaos_ns > 5 * 10**9]
         assert any(simulation.run(case).violation for case in long)
-        assert all(case.custom[-1].at_ns - case.custom[0].at_ns > case.chaos_ns / 3 for case in long)
+        assert all(
+            case.subject.custom[-1].at_ns - case.subject.custom[0].at_ns > case.chaos_ns / 3 for case in long
+        )
 
 
 @pytest.mark.parametrize("faults", [None, [], ["crash"], ["fsync-error"]])

@@ -9,6 +9,7 @@ from quorker_core.errors import InvalidInput
 from quorker_sim import Host, Hosts, Oracle, Simulation, Workload
 from quorker_sim.cases.case import Case, ClockKnobs, Fault, FaultKind, JobsKnobs
 from quorker_sim.cases.scenario import parse
+from quorker_sim.cases.subjects import SimulationOnCore
 from quorker_sim.framework import on_hosts
 from quorker_sim.world.clock import EPOCH_MS
 from quorker_sim.world.units import MS
@@ -16,7 +17,7 @@ from tests.sim.framework.targets import KeyValue
 from tests.support.function_hosts import with_functions
 
 K = FaultKind
-CASE = Case(voters=2, chaos_ns=500 * MS, jobs=JobsKnobs(clients=1, colocated=0))
+CASE = Case(SimulationOnCore(voters=2, jobs=JobsKnobs(clients=1, colocated=0)), chaos_ns=500 * MS)
 
 
 class Clocked(Host):
@@ -117,7 +118,7 @@ def test_drawn_jumps_end_before_the_check():
 @pytest.mark.parametrize(("resets", "error_ms"), [(True, 7), (False, -4_993)])
 def test_planned_jump_ends_only_if_the_case_says_so(resets, error_ms):
     jump = Fault(MS, K.WALL_JUMP, 0, node=2, amount=-5_000)
-    case = replace(CASE, plan=(jump,), clocks=(ClockKnobs(), ClockKnobs(0, 7)), resets_clocks=resets)
+    case = CASE.changed(plan=(jump,), clocks=(ClockKnobs(), ClockKnobs(0, 7)), resets_clocks=resets)
     assert in_check(case)[0] == {1: 0, 2: error_ms}
 
 
@@ -125,17 +126,17 @@ def test_injected_jump_stays():
     def skip(cluster):
         yield cluster.inject("wall-jump", 1, amount="60s")
 
-    assert in_check(replace(CASE, resets_clocks=True), skip)[0] == {1: 60_000, 2: 0}
+    assert in_check(CASE.changed(resets_clocks=True), skip)[0] == {1: 60_000, 2: 0}
 
 
 @pytest.mark.parametrize(("restarts", "booted_ms"), [(True, 30), (False, 230)])
 def test_monotonic_clock_begins_anew_after_a_power_cut_if_the_case_says_so(restarts, booted_ms):
-    case = replace(CASE, plan=(Fault(200 * MS, K.POWER_CUT, 30 * MS),), monotonic_restarts=restarts)
+    case = CASE.changed(plan=(Fault(200 * MS, K.POWER_CUT, 30 * MS),), monotonic_restarts=restarts)
     assert in_check(case)[1] == {1: booted_ms, 2: booted_ms}
 
 
 def test_monotonic_clock_continues_through_a_crash_that_keeps_the_power():
-    case = replace(CASE, plan=(Fault(200 * MS, K.CRASH, 30 * MS),), monotonic_restarts=True)
+    case = CASE.changed(plan=(Fault(200 * MS, K.CRASH, 30 * MS),), monotonic_restarts=True)
     outcomes = set()
     for seed in range(10):
         seeded = replace(case, seed=seed)
@@ -157,7 +158,7 @@ def test_timer_keeps_its_length_on_a_clock_that_has_begun_anew():
             yield cluster.sleep(ms)
             times.append(getattr(cluster.hosts[1], "booted_ms", None))
 
-    case = replace(CASE, plan=(Fault(200 * MS, K.POWER_CUT, 30 * MS),), monotonic_restarts=True)
+    case = CASE.changed(plan=(Fault(200 * MS, K.POWER_CUT, 30 * MS),), monotonic_restarts=True)
     Simulation(Hosts(Waiting, Waiting), watch).run(case).check()
     assert times == [None, 130]
 
@@ -175,7 +176,7 @@ def test_only_hosts_take_the_key():
         parse({"monotonic_restarts": True})
     for target in (KeyValue, with_functions({"web": print})):
         with pytest.raises(InvalidInput, match="monotonic_restarts: only a simulation of Hosts"):
-            Simulation(target, Asks).run(replace(CASE, monotonic_restarts=True))
+            Simulation(target, Asks).run(CASE.changed(monotonic_restarts=True))
 
 
 @pytest.mark.slow
@@ -208,7 +209,7 @@ def test_long_story_keeps_the_wrong_clocks_and_their_correction():
 
     clocks = (ClockKnobs(85_000, 0), ClockKnobs(0, -86))
     jump = Fault(MS, K.WALL_JUMP, 0, amount=2_000)
-    case = replace(CASE, clocks=clocks, plan=(jump,), resets_clocks=True)
+    case = CASE.changed(clocks=clocks, plan=(jump,), resets_clocks=True)
     story = Simulation(Hosts(Chatting, Chatting), Failing).run(case).outline()
     assert "n1 has a clock that runs 8.5% too fast" in story
     assert "n2 has a clock that is 86 ms behind" in story

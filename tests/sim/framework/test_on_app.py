@@ -81,7 +81,7 @@ def with_steps(simulation, *steps):
     case = simulation.case(0)
     custom = tuple(CustomStep(at_ms * MS, name) for at_ms, name in steps)
     return simulation.run(
-        replace(case, jobs=replace(case.jobs, colocated=0), chaos_ns=1_500 * MS, custom=custom)
+        case.changed(jobs=replace(case.subject.jobs, colocated=0), chaos_ns=1_500 * MS, custom=custom)
     )
 
 
@@ -158,8 +158,8 @@ def run_script(app, script, colocated=0, clients=1, **options):
 
     simulation = Simulation(app, Script, faults=[], **options)
     case = simulation.case(0)
-    jobs = replace(case.jobs, clients=clients, colocated=colocated)
-    return simulation.run(replace(case, jobs=jobs, custom=(CustomStep(100 * MS, "Script"),)))
+    jobs = replace(case.subject.jobs, clients=clients, colocated=colocated)
+    return simulation.run(case.changed(jobs=jobs, custom=(CustomStep(100 * MS, "Script"),)))
 
 
 @IN_MEMBER

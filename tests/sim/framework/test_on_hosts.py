@@ -1,7 +1,6 @@
 """A `Simulation` runs sans-IO hosts, with the same parts as any other."""
 
 import re
-from dataclasses import replace
 
 import pytest
 
@@ -102,7 +101,7 @@ def test_wrong_call_is_reported(call, words):
 
     simulation = Simulation(Hosts(Front, Store), Wrong, faults=[])
     assert words in str(
-        simulation.run(replace(simulation.case(0), custom=(CustomStep(MS, "Wrong"),))).violation
+        simulation.run(simulation.case(0).changed(custom=(CustomStep(MS, "Wrong"),))).violation
     )
 
 

@@ -12,6 +12,7 @@ from quorker_sim import CourseChanged, Host, Hosts, NotTested, Simulation, Viola
 from quorker_sim.cases.case import Case, CustomStep, Fault, FaultKind, JobsKnobs, Point, Step, Trap
 from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.nearby import SCHEDULES, nearby
+from quorker_sim.cases.subjects import SimulationOnCore
 from quorker_sim.world.units import MS
 from tests.sim.framework.targets import TARGETS
 
@@ -59,7 +60,11 @@ def counting(*, wait_ms=1, is_fixed=False):
 def save(tmp_path):
     def save(*plan, **more):
         steps, jobs = (CustomStep(100 * MS, "Takes"),), JobsKnobs(clients=1, colocated=0)
-        run = counting().run(Case(voters=1, chaos_ns=200 * MS, plan=plan, custom=steps, jobs=jobs, **more))
+        run = counting().run(
+            Case(SimulationOnCore(voters=1, custom=steps, jobs=jobs), chaos_ns=200 * MS, plan=plan).changed(
+                **more
+            )
+        )
         assert run.violation.detail.startswith("issued twice")
         run.save_scenario(tmp_path / "saved.toml")
         return tmp_path / "saved.toml"
@@ -168,13 +173,13 @@ def test_nearby_cases_are_valid_and_different_and_keep_the_order(kind):
             pass
 
     def order(case):
-        items = [*case.plan, *case.custom]
+        items = [*case.plan, *case.subject.custom]
         return sorted(range(len(items)), key=lambda position: items[position].at_ns)
 
     for case in map(Simulation(TARGETS[kind][0], Idle).case, range(4)):
         cases = {nearby(case, number) for number in range(SCHEDULES)} - {case}
         assert len(cases) == SCHEDULES
-        assert sum(each.custom != case.custom for each in cases) > SCHEDULES // 2
+        assert sum(each.subject.custom != case.subject.custom for each in cases) > SCHEDULES // 2
         for each in cases:
             check_case(each, "nearby")
             assert order(each) == order(case)
@@ -186,4 +191,4 @@ def test_code_that_no_longer_answers_is_not_tested(save):
             yield client.ask(1, 0)
 
     with pytest.raises(NotTested, match="no call succeeded"):
-        Simulation(counting(wait_ms=10**9).subject, Takes).check_regression(save(CRASH))
+        Simulation(counting(wait_ms=10**9).code, Takes).check_regression(save(CRASH))

@@ -22,10 +22,11 @@ from quorker_sim import (
     Violation,
     Workload,
 )
-from quorker_sim.cases.case import Case, CustomStep, JobsKnobs
+from quorker_sim.cases.case import Case, CustomStep
 from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.replay import token_of
 from quorker_sim.cases.scenario import parse
+from quorker_sim.cases.subjects import SimulationOnCore
 from quorker_sim.framework.evidence import Evidence
 from quorker_sim.stories.diagram import read_story
 from quorker_sim.world.units import MS
@@ -54,7 +55,7 @@ class CrashLeader(CustomFault):
 
 def planned(*steps):
     custom = tuple(CustomStep(at_ms * MS, name) for at_ms, name in steps)
-    return Case(jobs=JobsKnobs(), custom=custom)
+    return Case(SimulationOnCore(custom=custom))
 
 
 @pytest.mark.slow
@@ -76,7 +77,7 @@ def test_correct_state_machine_passes_under_faults_and_its_run_can_be_replayed_f
 def test_stale_read_is_found_shrunk_and_explained():
     failure = Simulation(KeyValue, StalePuts, Linearizable).search().failure
     smallest = failure.shrink(runs=40)
-    assert len(smallest.case.custom) < len(failure.case.custom)
+    assert len(smallest.case.subject.custom) < len(failure.case.subject.custom)
     with pytest.raises(
         Violation, match=r"(?s)Linearizable: .*no order explains.*reads locally 'color'.*Again: "
     ):
@@ -191,8 +192,8 @@ def test_hypothesis_draws_cases_that_run():
 
 def test_hypothesis_shrinks_to_one_request_without_faults():
     options = settings(derandomize=True, database=None, phases=[Phase.generate, Phase.shrink])
-    case = find(Simulation(KeyValue, Puts).cases(), lambda case: bool(case.custom), settings=options)
-    assert (case.custom, case.plan) == ((CustomStep(0, "Puts"),), ())
+    case = find(Simulation(KeyValue, Puts).cases(), lambda case: bool(case.subject.custom), settings=options)
+    assert (case.subject.custom, case.plan) == ((CustomStep(0, "Puts"),), ())
 
 
 def requesting(request):

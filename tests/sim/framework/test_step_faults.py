@@ -9,6 +9,7 @@ from hypothesis import Phase, find, settings
 from quorker_core.errors import InvalidInput
 from quorker_sim import Host, Hosts, NotTested, Simulation, Workload
 from quorker_sim.cases.scenario import parse
+from quorker_sim.cases.subjects import SimulationOnStack
 from quorker_sim.world.units import SECOND
 from tests.sim.framework.programs.running import idle
 from tests.sim.framework.targets import KeyValue, app
@@ -138,7 +139,7 @@ def test_search_finds_a_reply_before_the_write(faults):
 def test_simpler_plan_counts_from_the_last_request_and_takes_the_same_course():
     run = run_of(CRASH | {"step": "any", "nth": 12}, HOLD | {"nth": 99})
     (crash,) = plan = run.report.simpler_plan
-    assert (crash.at_ns, crash.nth) == (run.case.custom[2].at_ns, 2)
+    assert (crash.at_ns, crash.nth) == (run.case.subject.custom[2].at_ns, 2)
     assert counting.run(replace(run.case, plan=plan)).report.digest == run.report.digest
 
 
@@ -148,7 +149,7 @@ def test_shrinking_lowers_the_number_of_the_step():
     requests = [{"name": "Unique", "at": "100ms", "every": "20ms", "times": 12}]
     case = parse(table(CRASH | {"step": "after-send", "nth": 9}, HOLD, custom=requests)).case
     smallest = simulation.run(case).shrink().case
-    assert ([fault.nth for fault in smallest.plan], len(smallest.custom)) == ([1], 2)
+    assert ([fault.nth for fault in smallest.plan], len(smallest.subject.custom)) == ([1], 2)
 
 
 @pytest.mark.slow
@@ -197,6 +198,6 @@ def test_members_refuse_what_only_hosts_have(keys):
 
 
 def test_fault_beside_an_app_must_name_its_host():
-    case = replace(parse(table(HOLD)).case, real=True)
+    case = parse(table(HOLD)).case.turned_into(SimulationOnStack)
     with pytest.raises(InvalidInput, match="members have no steps"):
         Simulation(with_functions({"web": idle}, app=app), Asks).run(case)

@@ -53,13 +53,13 @@ def test_most_seeds_have_each_named_kind_and_none_has_another(target, faults):
     cases = cases_of(target, faults=faults)
     seeds = Counter(kind for case in cases for kind in {fault.kind for fault in case.plan})
     assert {kind: count > len(SEEDS) / 2 for kind, count in seeds.items()} == dict.fromkeys(faults, True)
-    assert any(case.traps for case in cases) == (target is THREE and "crash" in faults)
+    assert any(case.subject.traps for case in cases) == (target is THREE and "crash" in faults)
 
 
 @pytest.mark.parametrize("target", [THREE, PROGRAMS])
 def test_some_seeds_have_bursts_even_without_faults(target):
     cases = cases_of(target, faults=[], duration=60)
-    close = [sum(b.at_ns - a.at_ns < 20 * MS for a, b in pairwise(case.custom)) for case in cases]
+    close = [sum(b.at_ns - a.at_ns < 20 * MS for a, b in pairwise(case.subject.custom)) for case in cases]
     assert min(close) == 0
     assert max(close) > 5
 

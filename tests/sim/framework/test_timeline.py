@@ -12,6 +12,7 @@ from quorker_sim.cases.case import Case, CustomStep, Fault, FaultKind, JobsKnobs
 from quorker_sim.cases.fault_table import rule_of
 from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.scenario import parse
+from quorker_sim.cases.subjects import JobsOnCore, SimulationOnCore
 from quorker_sim.framework.simulation import simulation_at
 from quorker_sim.runs.shrink import shrink
 from quorker_sim.world.units import MS, SECOND
@@ -44,7 +45,7 @@ def ms_of(run, kind):
 def test_planned_times_count_from_the_end_of_the_setup(name):
     simulation = Simulation(TARGETS[name][0], calling(name, 2_000), faults=[], duration=1)
     pause = Fault(300 * MS, FaultKind.PAUSE, 200 * MS, node=3)
-    run = simulation.run(replace(simulation.case(0), plan=(pause,), custom=(CustomStep(100 * MS, "Calls"),)))
+    run = simulation.run(simulation.case(0).changed(plan=(pause,), custom=(CustomStep(100 * MS, "Calls"),)))
     assert run.check().report.setup_ns >= 2 * SECOND
     assert [call.called_ns - run.report.setup_ns for call in run.history] == [100 * MS]
     assert (ms_of(run, "pause"), ms_of(run, "resume")) == ([300], [500])
@@ -103,7 +104,7 @@ def test_bad_network_and_traps_wait_for_the_end_of_the_setup(name):
 
     simulation = Simulation(TARGETS[name][0], Loads, faults=[], duration=2)
     network, trap = NetworkKnobs(median_ns=600 * MS, latency="constant"), Trap(Point.BEFORE_SEND, 1, MS)
-    case = replace(simulation.case(0), network=network, traps=(trap,), custom=(CustomStep(0, "Loads"),))
+    case = simulation.case(0).changed(network=network, traps=(trap,), custom=(CustomStep(0, "Loads"),))
     run = simulation.run(case).check()
     (trapped,) = (event.at_ns for event in run.story.events if event.details.get("fault") == "trap")
     assert run.report.setup_ns <= min(SECOND, trapped)
@@ -116,7 +117,7 @@ def test_request_at_the_end_of_a_shrunk_case_still_injects_its_fault():
             yield self.cluster.sleep(20)
             yield self.cluster.inject("crash", 3, ms=100)
 
-    case = Case(chaos_ns=3 * MS, jobs=JobsKnobs(), custom=(CustomStep(3 * MS, "Crashes"),))
+    case = Case(SimulationOnCore(custom=(CustomStep(3 * MS, "Crashes"),)), chaos_ns=3 * MS)
     assert ms_of(Simulation(TARGETS["hosts"][0], Crashes).run(case), "start") == [0, 123]
 
 
@@ -126,7 +127,9 @@ def test_no_client_waits_at_a_spare_node_in_the_setup():
             for each in self.cluster.clients:
                 yield TARGETS["machine"][1](each)
 
-    run = Simulation(TARGETS["machine"][0], Everybody).run(Case(spares=2, jobs=JobsKnobs(5, colocated=0)))
+    run = Simulation(TARGETS["machine"][0], Everybody).run(
+        Case(JobsOnCore(spares=2, jobs=JobsKnobs(5, colocated=0)))
+    )
     assert [call.ok for call in run.check().history] == 5 * [True]
 
 
@@ -166,7 +169,7 @@ def test_drawn_faults_and_requests_scale_with_the_duration(name, duration):
     assert chaos_ns == {0.1: 100 * MS, "1m": 60 * SECOND}.get(duration, 600 * SECOND)
     assert max(fault.for_ns for fault in faults) > chaos_ns / 4
     assert 0.9 * chaos_ns < max(fault.at_ns + fault.for_ns for fault in faults) <= chaos_ns
-    assert max(step.at_ns for case in cases for step in case.custom) > 0.9 * chaos_ns
+    assert max(step.at_ns for case in cases for step in case.subject.custom) > 0.9 * chaos_ns
 
 
 @pytest.mark.parametrize(
@@ -214,7 +217,9 @@ def test_inject_refuses_a_client_number_that_only_a_member_has():
 
 def test_requests_are_spread_over_the_whole_duration():
     simulation = Simulation(TARGETS["hosts"][0], calling("hosts"), duration=60)
-    tenths = {step.at_ns // (6 * SECOND) for seed in range(10) for step in simulation.case(seed).custom}
+    tenths = {
+        step.at_ns // (6 * SECOND) for seed in range(10) for step in simulation.case(seed).subject.custom
+    }
     assert tenths == {*range(10)}
 
 
@@ -277,7 +282,7 @@ def test_failure_that_an_earlier_release_has_saved_still_reaches_its_bug(tmp_pat
     (saved := tmp_path / "saved.toml").write_text(SAVED_BY_0_5_0)
     with pytest.raises(Violation, match="ExactlyOnce"):
         simulation.check_regression(saved)
-    warm = simulation.run(replace(case, cold_start=False))
+    warm = simulation.run(case.changed(cold_start=False))
     assert warm.violation is None
     assert warm.report.digest != simulation.run(case).report.digest
 
@@ -288,4 +293,4 @@ def test_shrinker_keeps_the_hosts_of_a_simulation():
             raise AssertionError
 
     simulation = Simulation(TARGETS["hosts"][0], Fails, faults=[])
-    assert shrink(simulation.case(0), lambda case: simulation.run(case).report).case.voters == 3
+    assert shrink(simulation.case(0), lambda case: simulation.run(case).report).case.subject.voters == 3

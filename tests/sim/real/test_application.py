@@ -32,7 +32,7 @@ from quorker_sim.real.application.tasks import declarations
 from quorker_sim.real.application.timeline import name_of
 from quorker_sim.real.application.workflows import Workflow
 from quorker_sim.real.application.workload import SLOTS_MAX, AppWorkload, surplus_slots
-from quorker_sim.runs.cluster import run_case
+from quorker_sim.runs.any_case import run_case
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.mutant import around, bug, planted
 from quorker_sim.world.randomness import Stream
@@ -68,10 +68,14 @@ def test_seeds_generate_every_client_action_membership_change_and_upgrade():
         healthy_fetches(0),
         short_outage(0),
     ]
-    assert {op.action for case in cases for op in case.ops} == {*ACTIONS} - {"fill"}
-    assert {op.kind for case in cases for op in case.ops} >= {OpKind.ADD_MEMBER, OpKind.REMOVE, OpKind.SWAP}
+    assert {op.action for case in cases for op in case.subject.ops} == {*ACTIONS} - {"fill"}
+    assert {op.kind for case in cases for op in case.subject.ops} >= {
+        OpKind.ADD_MEMBER,
+        OpKind.REMOVE,
+        OpKind.SWAP,
+    }
     assert {fault.kind for case in cases for fault in case.plan} >= {FaultKind.UPGRADE, FaultKind.DISK_STALL}
-    assert any(case.machine.snapshot_failure_ppm for case in cases)
+    assert any(case.subject.machine.snapshot_failure_ppm for case in cases)
 
 
 def test_run_with_every_action_is_reproducible_without_a_real_connection(monkeypatch):

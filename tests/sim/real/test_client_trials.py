@@ -6,7 +6,7 @@ import pytest
 
 from quorker.worker.worker import Worker
 from quorker_sim.cases.client_trials import healthy_fetches, lock_lines, prefetch_runs
-from quorker_sim.runs.cluster import run_case
+from quorker_sim.runs.any_case import run_case
 from quorker_sim.verification.mutants.mutant import planted
 from quorker_sim.verification.mutants.real_clients import REAL_CLIENTS
 from quorker_transport.fetch_waits import FetchWaits

@@ -17,7 +17,7 @@ from quorker_sim.cases.expansion import DISKS, expand
 from quorker_sim.cases.fault_rules import HARMFUL
 from quorker_sim.cases.limits import check_case
 from quorker_sim.real import deployment
-from quorker_sim.runs.cluster import run_case
+from quorker_sim.runs.any_case import run_case
 from quorker_sim.verification.guarantees.schedule import Schedule
 from quorker_sim.verification.guarantees.table import GUARANTEES, selected
 from quorker_sim.verification.mutants.catalogue import MUTANTS

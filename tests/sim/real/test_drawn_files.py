@@ -18,7 +18,7 @@ def test_drawn_files_are_valid_and_use_the_whole_vocabulary():
     assert {line["kind"] for line in lines} == {*FAULTS, *CHANGES, *OPS}
     assert {key for line in lines for key in line} >= {*FAULT_KEYS, *OP_KEYS}
     assert {key for each in files for key in each["cluster"]} == {*CLUSTER}
-    assert all(parse(each).case.deployment for each in files)
+    assert all(parse(each).case.subject.deployment for each in files)
 
 
 @pytest.mark.slow

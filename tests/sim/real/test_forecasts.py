@@ -150,7 +150,7 @@ def test_story_says_how_the_run_ends_and_hides_the_final_checks(lines, cluster, 
     assert ending in last
     assert (starts(result), len(result.calls())) == (
         [],
-        len(result.case.ops) - len(cluster.keys() & {"embedded"}),
+        len(result.case.subject.ops) - len(cluster.keys() & {"embedded"}),
     )
 
 

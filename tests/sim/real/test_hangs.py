@@ -3,7 +3,6 @@
 import signal
 import subprocess
 import sys
-from dataclasses import replace
 
 import pytest
 import trio
@@ -11,12 +10,13 @@ import trio
 from quorker_core.errors import NotApplied, OperationError, Unknown
 from quorker_core.jobs.commands.catalogue import KeepAlive
 from quorker_sim.cases.case import Case, JobsKnobs
+from quorker_sim.cases.subjects import JobsOnStack
 from quorker_sim.real import hangs
-from quorker_sim.real.cluster import RealCluster
+from quorker_sim.real.cluster import StackRun
 from quorker_sim.real.commands import CommandWorkload
 from quorker_sim.real.devices import Site
 from quorker_sim.real.loop import JumpingClock, run_loop
-from quorker_sim.runs.cluster import run_case
+from quorker_sim.runs.any_case import run_case
 from quorker_sim.stories.trace import Trace
 from quorker_sim.verification.guarantees import fuzz
 from quorker_sim.world.units import MS, SECOND
@@ -27,7 +27,7 @@ from quorker_transport.side_work import SideWork
 pytestmark = pytest.mark.slow
 
 CASE = Case(
-    voters=1, chaos_ns=100 * MS, calm_ns=2 * SECOND, jobs=JobsKnobs(clients=1, colocated=0), real=True
+    JobsOnStack(voters=1, jobs=JobsKnobs(clients=1, colocated=0)), chaos_ns=100 * MS, calm_ns=2 * SECOND
 )
 
 
@@ -54,10 +54,10 @@ def run_beside(monkeypatch, task):
         cluster.deployment.processes["c1"].spawn(task)
         await chaos(cluster)
 
-    chaos = RealCluster._chaos
+    chaos = StackRun._chaos
 
     with monkeypatch.context() as patch:
-        patch.setattr(RealCluster, "_chaos", prepare)
+        patch.setattr(StackRun, "_chaos", prepare)
         return run_case(CASE)
 
 
@@ -96,7 +96,7 @@ def test_single_error_in_a_connection_is_a_violation_although_it_reconnects(monk
         raise KeyError("a rare bug")
 
     monkeypatch.setattr(RequestHandler, method, fail_once)
-    violation = run_case(replace(CASE, voters=3)).violation
+    violation = run_case(CASE.changed(voters=3)).violation
     assert violation.oracle == "exception"
     assert "a rare bug" in violation.detail
 
@@ -189,7 +189,7 @@ def test_command_that_is_shielded_from_cancellation_fails_when_its_process_is_ki
         await trio.sleep(3)
 
     monkeypatch.setattr(CommandWorkload, "serve", serve)
-    monkeypatch.setattr(RealCluster, "_phases", phases)
-    case = replace(CASE, voters=3, jobs=JobsKnobs(clients=1, colocated=colocated))
+    monkeypatch.setattr(StackRun, "_phases", phases)
+    case = CASE.changed(voters=3, jobs=JobsKnobs(clients=1, colocated=colocated))
     assert run_case(case).violation is None
     assert outcomes == [Unknown if ends_ms else NotApplied]

@@ -35,9 +35,10 @@ from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.oracle_names import LOSSES
 from quorker_sim.cases.real_stack import AROUND_CLIENTS
 from quorker_sim.cases.scenario import parse
+from quorker_sim.cases.subjects import BuiltInApp, JobsOnStack
 from quorker_sim.real.lease_bounds import LeaderDelays
 from quorker_sim.real.leftovers import OpenCalls
-from quorker_sim.runs.cluster import run_case
+from quorker_sim.runs.any_case import run_case
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.hunt import hunt
 from quorker_sim.verification.mutants.mutant import after, always, around, bug, instead, planted
@@ -52,11 +53,9 @@ from tests.sim.real.test_forecasts import at
 pytestmark = pytest.mark.slow
 
 ALONE = Case(
-    voters=1,
+    JobsOnStack(voters=1, jobs=JobsKnobs(clients=1, colocated=0, endless_ppm=1_000_000)),
     chaos_ns=3 * SECOND,
     calm_ns=30 * SECOND,
-    jobs=JobsKnobs(clients=1, colocated=0, endless_ppm=1_000_000),
-    real=True,
 )
 CUT_OFF = Fault(SECOND, FaultKind.CLIENT_ISOLATE, 1_800 * MS, client=1)
 LATE_CRASH = Fault(2_900 * MS, FaultKind.CRASH, 50 * MS, node=1)  # It excuses nothing before it.
@@ -65,7 +64,7 @@ JOB, LOCK = Op(800 * MS, OpKind.ENQUEUE, 1), Op(800 * MS, OpKind.LOCK, 1, hold_m
 
 def of_app(case, action, draws=3):
     ops = tuple(Op(800 * MS, OpKind.USE, 1, action=action, draw=draw) for draw in range(draws))
-    return replace(case, application=True, ops=ops)
+    return case.turned_into(BuiltInApp, ops=ops)
 
 
 def verdict(case, *changes):
@@ -83,7 +82,7 @@ def test_seeds_have_each_fault_around_clients_and_the_leases_of_real_timing_prof
         for case in cases:
             check_case(case, f"seed {case.seed}")
         assert {fault.kind for case in cases for fault in case.plan} >= {*AROUND_CLIENTS}
-    assert {expand(seed, LEASES).jobs.timing for seed in range(4 * ROUND)} == {*TIMINGS}
+    assert {expand(seed, LEASES).subject.jobs.timing for seed in range(4 * ROUND)} == {*TIMINGS}
 
 
 def test_any_round_of_seeds_plans_each_situation_once():
@@ -93,10 +92,10 @@ def test_any_round_of_seeds_plans_each_situation_once():
 
 def test_run_lasts_for_two_more_leases_after_a_holder_was_cut_off():
     cases = [expand(seed, LEASES) for seed in range(10 * ROUND) if Trouble.CUT_OFF in situation_of(seed)]
-    assert len({case.jobs.ttl_ms for case in cases}) > 1
+    assert len({case.subject.jobs.ttl_ms for case in cases}) > 1
     for case in cases:
         cut = case.plan[0]
-        assert case.chaos_ns >= cut.at_ns + cut.for_ns + 2 * case.jobs.ttl_ms * MS
+        assert case.chaos_ns >= cut.at_ns + cut.for_ns + 2 * case.subject.jobs.ttl_ms * MS
 
 
 def test_profile_leases_reaches_each_situation_and_breaks_no_guarantee():
@@ -112,20 +111,20 @@ def test_profile_leases_reaches_each_situation_and_breaks_no_guarantee():
 
 def test_trouble_counts_only_for_what_is_held_when_it_comes():
     def noted(*ops):
-        return {*run_case(replace(ALONE, plan=(CUT_OFF,), ops=ops)).sometimes} & {*OF_LEASES}
+        return {*run_case(ALONE.changed(plan=(CUT_OFF,), ops=ops)).sometimes} & {*OF_LEASES}
 
     assert noted(replace(LOCK, hold_ms=20)) == set()
     assert noted(JOB) - {"running job: reconnected"} == {"running job: cut off", Stake.T2, Stake.T3, Stake.T5}
 
 
-@pytest.mark.parametrize("case", [replace(ALONE, ops=(JOB,)), of_app(ALONE, "enqueue")], ids=["plain", "app"])
+@pytest.mark.parametrize("case", [ALONE.changed(ops=(JOB,)), of_app(ALONE, "enqueue")], ids=["plain", "app"])
 def test_task_that_outlives_its_lease_is_noticed_even_if_the_client_trusts_that_lease(case):
     trusting = property(lambda session: session._renewed_ms + 3 * session.config.ttl_ms)
     found = verdict(replace(case, plan=(CUT_OFF,)), instead(ClientSession, "lease_deadline_ms", trusting))
     assert found.oracle == "no overlap [T3]"
 
 
-@pytest.mark.parametrize("case", [replace(ALONE, ops=(LOCK,)), of_app(ALONE, "lock")], ids=["plain", "app"])
+@pytest.mark.parametrize("case", [ALONE.changed(ops=(LOCK,)), of_app(ALONE, "lock")], ids=["plain", "app"])
 def test_holder_that_is_not_told_of_its_lost_lock_is_noticed(case):
     found = verdict(replace(case, plan=(CUT_OFF,)), instead(lock_requests, "notify_lost", always(None)))
     assert found.oracle == "no overlap [T3]"
@@ -137,7 +136,7 @@ def test_holder_that_is_slightly_late_for_the_ttl_of_its_lock_is_noticed_on_a_lo
 
 
 def test_worker_that_ignores_its_lease_during_a_shutdown_is_noticed():
-    case = replace(ALONE, ops=(JOB, Op(900 * MS, OpKind.CLOSE, 1)), plan=(CUT_OFF,))
+    case = ALONE.changed(ops=(JOB, Op(900 * MS, OpKind.CLOSE, 1)), plan=(CUT_OFF,))
     deaf = around(
         Worker, "on_cancel", lambda cancel, worker, *why: worker._shutdown.is_set() or cancel(worker, *why)
     )
@@ -145,14 +144,14 @@ def test_worker_that_ignores_its_lease_during_a_shutdown_is_noticed():
 
 
 def test_holder_that_continues_after_a_pause_is_noticed():
-    case = replace(ALONE, ops=(JOB,), plan=(Fault(SECOND, FaultKind.CLIENT_PAUSE, 1_300 * MS, client=1),))
+    case = ALONE.changed(ops=(JOB,), plan=(Fault(SECOND, FaultKind.CLIENT_PAUSE, 1_300 * MS, client=1),))
     assert verdict(case, instead(Worker, "on_cancel", always(None))).oracle == "no overlap [T3]"
 
 
 def test_client_that_waits_for_a_silent_leader_is_noticed():
     silence = Fault(5 * SECOND, FaultKind.SILENT_CRASH, 9 * SECOND, Target.LEADER)
-    case = replace(
-        ALONE, voters=3, chaos_ns=14 * SECOND, plan=(silence,), ops=2 * (replace(JOB, at_ns=4 * SECOND),)
+    case = ALONE.changed(
+        voters=3, chaos_ns=14 * SECOND, plan=(silence,), ops=2 * (replace(JOB, at_ns=4 * SECOND),)
     )
     case = with_jobs(case, clients=2, slots=1, timing="default", ttl_ms=10_000)
     found = verdict(case, *MUTANTS["real-client-redials-a-silent-member"].changes)
@@ -168,11 +167,8 @@ def test_member_that_keeps_a_dropped_connection_is_noticed(name):
 
 
 def test_lock_of_a_caller_that_is_cancelled_as_the_reply_arrives_is_noticed():
-    case = replace(
-        ALONE,
-        chaos_ns=SECOND,
-        ops=(LOCK,),
-        plan=(Fault(0, FaultKind.CLIENT_CANCEL, SECOND, client=1, amount=2),),
+    case = ALONE.changed(
+        chaos_ns=SECOND, ops=(LOCK,), plan=(Fault(0, FaultKind.CLIENT_CANCEL, SECOND, client=1, amount=2),)
     )
     found = verdict(case, *MUTANTS["real-cancelled-caller-keeps-its-lock"].changes)
     assert found.oracle == "calls leave nothing behind"
@@ -197,7 +193,7 @@ def test_mistake_of_a_holder_in_a_long_outage_is_noticed(name, words):
 def test_outage_is_long_only_if_it_outlasts_a_call_and_not_the_session():
     def is_noted(seconds, ttl_ms):
         plan = (replace(CUT_OFF, for_ns=seconds * SECOND),)
-        case = with_jobs(replace(ALONE, chaos_ns=7 * SECOND, ops=(JOB,), plan=plan), ttl_ms=ttl_ms)
+        case = with_jobs(ALONE.changed(chaos_ns=7 * SECOND, ops=(JOB,), plan=plan), ttl_ms=ttl_ms)
         return "running job: long outage" in run_case(case).sometimes
 
     assert [is_noted(5, 8_000), is_noted(2, 8_000), is_noted(5, 1_000)] == [True, False, False]
@@ -218,7 +214,7 @@ def test_job_that_has_run_and_is_never_reported_is_noticed():
 
 def test_caller_that_is_cancelled_at_any_moment_hands_its_lock_on_without_an_overlap():
     ops = (replace(LOCK, hold_ms=200, wait=True), replace(LOCK, at_ns=900 * MS, hold_ms=10, node=2))
-    case = with_jobs(replace(ALONE, chaos_ns=SECOND, ops=ops), clients=2, colocated=1)
+    case = with_jobs(ALONE.changed(chaos_ns=SECOND, ops=ops), clients=2, colocated=1)
     for moment in range(1, 9):
         cancel = Fault(0, FaultKind.CLIENT_CANCEL, SECOND, client=1, amount=moment)
         assert run_case(replace(case, plan=(cancel,))).violation is None
@@ -246,7 +242,7 @@ def test_wrong_deadline_or_renewal_of_a_fetch_is_noticed(name, lease_ms, plan, o
 
 
 def test_holder_that_is_late_for_its_deadline_is_noticed_before_its_lease_ends():
-    found = verdict(replace(ALONE, ops=(JOB,), plan=(CUT_OFF,)), instead(sessions, "LEASE_SHARE", 0.82))
+    found = verdict(ALONE.changed(ops=(JOB,), plan=(CUT_OFF,)), instead(sessions, "LEASE_SHARE", 0.82))
     assert "beyond its local deadline" in found.detail
     assert [kind for kind, _ in found.subjects] == ["token"]
 
@@ -291,8 +287,7 @@ def test_busy_new_leader_that_does_not_end_an_inherited_lease_is_noticed(monkeyp
 def test_leader_may_be_only_25_ms_later_after_a_burst_of_commands():
     offers = (Op(600 * MS, OpKind.OFFER, 1, draw=draw) for draw in range(6))
     burst = (Op(800 * MS + step * 3 * MS // 10, OpKind.SEND, 1) for step in range(10))
-    case = replace(
-        with_jobs(ALONE, invisibility_ms=3),
+    case = with_jobs(ALONE, invisibility_ms=3).changed(
         chaos_ns=SECOND,
         network=NetworkKnobs(median_ns=MS // 10),
         disk=DiskKnobs(median_ns=MS // 10),
@@ -308,14 +303,16 @@ def test_session_that_outlasts_the_restart_of_its_process_is_noticed():
 
 
 def test_session_that_outlasts_the_shutdown_of_its_process_is_noticed():
-    case = replace(ALONE, ops=(Op(SECOND, OpKind.CLOSE, 1),))
+    case = ALONE.changed(ops=(Op(SECOND, OpKind.CLOSE, 1),))
     assert "has shut down" in verdict(case, instead(Client, "close", AsyncMock())).detail
 
 
 @pytest.mark.parametrize("plan", [(), (LATE_CRASH,)])
 def test_session_that_is_closed_as_idle_while_it_has_a_fetch_is_noticed(plan):
     ops = (Op(800 * MS, OpKind.USE, 1, action=action) for action in ("stop-worker", "fetch"))
-    case = with_jobs(replace(ALONE, application=True, ops=tuple(ops), plan=plan), idle_ms=100, audit=False)
+    case = with_jobs(
+        ALONE.changed(ops=tuple(ops), plan=plan).turned_into(BuiltInApp), idle_ms=100, audit=False
+    )
     unused = around(
         ClientSession, "_on_renewed", lambda handle, session, _, error: handle(session, False, error)
     )
@@ -326,7 +323,7 @@ def test_session_that_is_closed_as_idle_while_it_has_a_fetch_is_noticed(plan):
 def test_outage_excuses_a_lost_lease_by_how_long_the_holder_was_really_cut_off(second_at_ms, is_short):
     """Two outages of 200 ms are short for a lease of 3 s only if they overlap."""
     first = replace(CUT_OFF, for_ns=200 * MS)
-    case = replace(ALONE, ops=(JOB,), plan=(first, replace(first, at_ns=second_at_ms * MS)))
+    case = ALONE.changed(ops=(JOB,), plan=(first, replace(first, at_ns=second_at_ms * MS)))
     case = with_jobs(replace(case, chaos_ns=5 * SECOND), ttl_ms=3_000)
     violation = verdict(case, instead(ClientSession, "_renew", always(None)))
     assert (violation is not None and violation.oracle == "leases last [T2]") == is_short
@@ -334,7 +331,7 @@ def test_outage_excuses_a_lost_lease_by_how_long_the_holder_was_really_cut_off(s
 
 def test_fetch_that_nobody_takes_back_is_noticed():
     cases = (expand(seed, LEASES) for seed in count())
-    fetches = islice((case for case in cases if case.jobs.invisibility_ms < 1_000), 5)
+    fetches = islice((case for case in cases if case.subject.jobs.invisibility_ms < 1_000), 5)
     with planted(bug("planted", "", instead(JobStore, "reclaim_lt", always(None)))):
         found = next(filter(None, (run_case(case).violation for case in fetches)))
     assert found.oracle == "leases end in time [T5]"
@@ -351,7 +348,7 @@ def test_log_time_at_a_wrong_rate_is_noticed(rate, oracle):
 
 
 def test_promotion_of_a_learner_has_the_current_log_time():
-    case = replace(ALONE, spares=1, ops=(Op(SECOND, OpKind.ADD_MEMBER, 2),))
+    case = ALONE.changed(spares=1, ops=(Op(SECOND, OpKind.ADD_MEMBER, 2),))
     assert [run_case(replace(case, seed=seed)).violation for seed in range(3)] == 3 * [None]
 
 
@@ -372,7 +369,7 @@ def test_job_that_starts_after_its_deadline_is_noticed_although_it_takes_no_time
     """A grant waits in the network. After some of these outages, the worker's deadline has passed,
     but its lease has not ended."""
     case = with_jobs(
-        replace(ALONE, ops=(Op(1_010 * MS, OpKind.ENQUEUE, 2),)), clients=2, visitors=1, endless_ppm=0
+        ALONE.changed(ops=(Op(1_010 * MS, OpKind.ENQUEUE, 2),)), clients=2, visitors=1, endless_ppm=0
     )
     changes = MUTANTS["real-late-job-is-started"].changes
     if trusts_its_lease:

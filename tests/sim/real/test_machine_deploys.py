@@ -21,7 +21,8 @@ from quorker_core.errors import NotApplied, Unknown
 from quorker_core.member import restore
 from quorker_core.member.state_machine import cluster_name
 from quorker_core.wire.handshake import cluster_id_of
-from quorker_sim.cases.case import Case, JobsKnobs
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.subjects import JobsOnStack
 from quorker_sim.real.backups import open_bytes
 from quorker_sim.real.deployment import DATA_DIR, address_of
 from quorker_sim.real.devices import SECRET, Computer, Process, Site
@@ -93,7 +94,7 @@ async def until(condition, what):
 class Deploys:
     def __init__(self, seed, rejoin_if_empty=None):
         self.rejoin_if_empty = rejoin_if_empty
-        self.site = Site(Case(seed, jobs=JobsKnobs(), real=True, events_max=10**7), Trace(), JumpingClock())
+        self.site = Site(Case(JobsOnStack(), seed, events_max=10**7), Trace(), JumpingClock())
         self.draw = Random(seed)
         self.version = 2 + seed % 2
         self.computers = {node: Computer(f"n{node}") for node in MEMBERS}

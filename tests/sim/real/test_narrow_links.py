@@ -8,7 +8,7 @@ from quorker_sim.campaigns.score.runs_of_verify import runs_of_verify
 from quorker_sim.cases import narrow_link_trials as trials
 from quorker_sim.cases.case import Fault, FaultKind, NetworkKnobs, by_time
 from quorker_sim.real import devices, narrow_links
-from quorker_sim.runs.cluster import run_case
+from quorker_sim.runs.any_case import run_case
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.mutant import planted
 from quorker_sim.verification.mutants.narrow_links import NARROW_LINKS
@@ -48,7 +48,7 @@ def test_jobs_cross_a_narrow_link_with_a_round_trip_of_600_ms(monkeypatch, make_
 def large_snapshot():
     """A follower needs a snapshot that is larger than the sender's window."""
     case = trials.follower_on_a_narrow_link(0)
-    at_ns = case.ops[0].at_ns
+    at_ns = case.subject.ops[0].at_ns
     length_ns = 200 * SECOND
     plan = [
         *(each for each in case.plan if each.kind is FaultKind.TRANSFER),
@@ -56,8 +56,8 @@ def large_snapshot():
         Fault(at_ns + 500 * MS, FaultKind.SNAPSHOT, MS),
         Fault(at_ns + SECOND, FaultKind.CONNECTION_RESET, MS, node=3),
     ]
-    ops = 50 * (replace(case.ops[0], delay_ms=length_ns // MS),)
-    return replace(case, plan=by_time(plan), ops=ops, chaos_ns=at_ns + length_ns)
+    ops = 50 * (replace(case.subject.ops[0], delay_ms=length_ns // MS),)
+    return case.changed(plan=by_time(plan), ops=ops, chaos_ns=at_ns + length_ns)
 
 
 def test_snapshot_crosses_a_narrow_link_behind_a_large_buffer(monkeypatch):

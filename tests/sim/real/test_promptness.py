@@ -9,8 +9,8 @@ from quorker_sim.campaigns.score.runs_of_verify import runs_of_verify
 from quorker_sim.cases import wait_trials
 from quorker_sim.real import promptness
 from quorker_sim.real.conditions import Conditions
-from quorker_sim.real.forecast.run import ForecastCluster
-from quorker_sim.runs.cluster import run_case
+from quorker_sim.real.forecast.run import DeploymentRun
+from quorker_sim.runs.any_case import run_case
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.mutant import planted
 from quorker_sim.verification.mutants.waits import WAITS
@@ -49,7 +49,7 @@ def test_healthy_cluster_with_a_long_lease_runs_its_job(seed):
 
 
 def test_cluster_that_does_not_start_says_so(monkeypatch):
-    monkeypatch.setattr(ForecastCluster, "_is_ready", lambda *_: False)
+    monkeypatch.setattr(DeploymentRun, "_is_ready", lambda *_: False)
     assert str(run(file(members=1)).violation) == "liveness: the cluster does not start"
 
 
@@ -80,7 +80,7 @@ def test_lost_grant_of_a_lock_is_noticed_unless_a_timer_repairs_it(monkeypatch):
     deployment = case_of(*lines, members=1, workers=2, lease="1m")
     assert run_case(deployment).violation is None
     ops = tuple(replace(op, wait_for_ms=40_000) for op in deployment.ops)
-    search = replace(wait_trials.replaced_connections(0), plan=(), ops=ops)
+    search = wait_trials.replaced_connections(0).changed(plan=(), ops=ops)
     assert "c2 waits for the lock" in str(run_case(search).violation)
 
 

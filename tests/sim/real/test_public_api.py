@@ -8,10 +8,11 @@ import pytest
 from quorker.recurring import TimingOptions
 from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind
 from quorker_sim.cases.expansion import API, HISTORY, expand
+from quorker_sim.cases.subjects import BuiltInApp
 from quorker_sim.real.application.answers import ANSWERS, Having, InAnyOrder, disagreement
 from quorker_sim.real.application.effects import CHECKS
 from quorker_sim.real.application.public_api import NOT_SIMULATED, OPERATIONS, OWNERS, public_methods
-from quorker_sim.runs.cluster import run_case
+from quorker_sim.runs.any_case import run_case
 from quorker_sim.world.units import MS
 
 
@@ -20,9 +21,7 @@ def using(*actions, seed=0):
         Op((1_100 + 40 * at) * MS, OpKind.USE, 1, action=action, draw=at) for at, action in enumerate(actions)
     )
     jobs = JobsKnobs(clients=1, colocated=0, slots=4)
-    return Case(
-        seed, 1, chaos_ns=2_000 * MS, calm_ns=30_000 * MS, ops=ops, jobs=jobs, real=True, application=True
-    )
+    return Case(BuiltInApp(voters=1, ops=ops, jobs=jobs), seed, chaos_ns=2_000 * MS, calm_ns=30_000 * MS)
 
 
 def test_each_operation_has_either_an_expected_answer_or_a_check():
@@ -82,9 +81,9 @@ def test_answers_are_compared_by_items_and_attributes(got, expected, problem):
 def test_some_seeds_fill_whole_chunks_with_the_default_sizes():
     for profile in (API, HISTORY):
         cases = [expand(seed, profile) for seed in range(40)]
-        filling = [case for case in cases if any(op.action == "fill" for op in case.ops)]
+        filling = [case for case in cases if any(op.action == "fill" for op in case.subject.ops)]
         assert 0 < len(filling) < 10
-        assert not any(case.machine.snapshot_every for case in filling)
+        assert not any(case.subject.machine.snapshot_every for case in filling)
 
 
 @pytest.mark.slow

@@ -12,13 +12,16 @@ from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands.wire_form import to_columns
 from quorker_core.wire import notices
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, MachineKnobs, Op, OpKind, Point, Trap
+from quorker_sim.cases.case_keys import CaseKeys
 from quorker_sim.cases.fault_rules import without_idle_faults
 from quorker_sim.cases.fault_table import rule_of
-from quorker_sim.cases.limits import check_case
-from quorker_sim.cases.real_stack import FAULTS, OPS
+from quorker_sim.cases.limits import check_keys
+from quorker_sim.cases.real_stack import FAULTS
 from quorker_sim.cases.replay import case_of, token_of
+from quorker_sim.cases.stack_limits import OPS
+from quorker_sim.cases.subjects import JobsOnStack
 from quorker_sim.real.devices import Socket
-from quorker_sim.runs.cluster import run_case
+from quorker_sim.runs.any_case import run_case
 from quorker_sim.runs.shrink import shrink
 from quorker_sim.stories.diagram import page_of
 from quorker_sim.stories.explain import explain
@@ -29,15 +32,16 @@ from quorker_sim.world.units import MS, SECOND
 from quorker_transport.member import start
 
 ALONE = Case(
-    voters=1,
+    JobsOnStack(
+        voters=1,
+        jobs=JobsKnobs(clients=1, colocated=0, slots=8, work_ms=5),
+        ops=tuple(Op(at_ms * MS, OpKind.ENQUEUE, 1) for at_ms in (*[200] * 4, *range(220, 780, 80))),
+        restores=True,
+    ),
     chaos_ns=SECOND,
-    jobs=JobsKnobs(clients=1, colocated=0, slots=8, work_ms=5),
     plan=(Fault(800 * MS, FaultKind.POWER_CUT, 50 * MS),),
-    ops=tuple(Op(at_ms * MS, OpKind.ENQUEUE, 1) for at_ms in (*[200] * 4, *range(220, 780, 80))),
-    real=True,
-    restores=True,
 )
-THREE = replace(ALONE, voters=3, jobs=JobsKnobs(clients=2, slots=8, work_ms=5), machine=MachineKnobs(10))
+THREE = ALONE.changed(voters=3, jobs=JobsKnobs(clients=2, slots=8, work_ms=5), machine=MachineKnobs(10))
 
 
 @pytest.mark.slow
@@ -93,13 +97,15 @@ def test_planted_bug_breaks_a_run_that_is_otherwise_clean(name):
 def test_clients_learn_of_a_restore_from_a_member_that_waited_for_the_restored_state():
     """With this many clients, some connect to a member that does not know its epoch yet."""
     assert (
-        run_case(replace(THREE, plan=(), chaos_ns=3 * SECOND, jobs=replace(ALONE.jobs, clients=5))).violation
+        run_case(
+            THREE.changed(plan=(), chaos_ns=3 * SECOND, jobs=replace(ALONE.subject.jobs, clients=5))
+        ).violation
         is None
     )
 
 
 def test_oracle_notices_a_grant_that_is_missing_from_a_shared_message(monkeypatch):
-    case = replace(ALONE, chaos_ns=300 * MS, plan=(), ops=ALONE.ops[:4], restores=False)
+    case = ALONE.changed(chaos_ns=300 * MS, plan=(), ops=ALONE.subject.ops[:4], restores=False)
     assert run_case(case).violation is None
     monkeypatch.setattr(notices, "to_columns", lambda grants: to_columns(grants[1:]))
     assert run_case(case).violation.oracle == "liveness"
@@ -107,7 +113,7 @@ def test_oracle_notices_a_grant_that_is_missing_from_a_shared_message(monkeypatc
 
 def test_oracle_rejects_reporting_a_timed_out_task_as_succeeded():
     ops = (Op(100 * MS, OpKind.ENQUEUE, 1, timeout=1),) * 8
-    case = replace(ALONE, chaos_ns=300 * MS, plan=(), ops=ops, restores=False)
+    case = ALONE.changed(chaos_ns=300 * MS, plan=(), ops=ops, restores=False)
     assert run_case(case).violation is None
     with planted(MUTANTS["real-worker-completes-stopped-jobs"]):
         assert run_case(case).violation.oracle == "reports are true"
@@ -117,11 +123,11 @@ def test_oracle_rejects_reporting_a_timed_out_task_as_succeeded():
 def test_failure_is_shrunk_and_explained():
     story = Story()
     with planted(MUTANTS["real-client-mixes-up-callers"]):
-        found = shrink(ALONE, runs_max=8, reseeds=0)
+        found = shrink(ALONE, run_case, runs_max=8, reseeds=0)
         run_case(found.case, story=story)
-    assert found.case.real
+    assert found.case.subject.has_production_code
     assert not found.faults
-    assert len(found.case.ops) < len(ALONE.ops)
+    assert len(found.case.subject.ops) < len(ALONE.subject.ops)
     assert any("is told that" in line for line in explain(story))
 
 
@@ -138,7 +144,7 @@ def test_every_supported_fault_and_operation_runs():
         Op((700 + 10 * at) * MS, kind, 2 if kind is OpKind.CLOSE else 1) for at, kind in enumerate(kinds)
     )
     disk = replace(THREE.disk, files=True)
-    case = replace(THREE, chaos_ns=1_400 * MS, disk=disk, plan=tuple(plan), ops=ops, restores=False)
+    case = THREE.changed(chaos_ns=1_400 * MS, disk=disk, plan=tuple(plan), ops=ops, restores=False)
     report = run_case(without_idle_faults(case))
     assert report.violation is None
     assert {f"fault {kind}" for kind in FAULTS} <= {*report.sometimes}
@@ -158,7 +164,7 @@ def test_every_supported_fault_and_operation_runs():
 )
 def test_case_that_the_real_stack_cannot_run_is_refused(changes, told):
     with pytest.raises(InvalidInput, match=told):
-        check_case(replace(ALONE, **changes), "case")
+        check_keys(replace(CaseKeys.of(ALONE), **changes), "case")
 
 
 @pytest.mark.slow
@@ -176,7 +182,7 @@ def test_restarted_member_accepts_a_rejoined_leader_whose_new_directory_is_not_i
         Fault(3_200 * MS, FaultKind.CRASH, 200 * MS, node=1),
     )
     jobs = JobsKnobs(clients=1, colocated=0)
-    report = run_case(replace(THREE, chaos_ns=3_500 * MS, plan=plan, ops=(), jobs=jobs, restores=False))
+    report = run_case(THREE.changed(chaos_ns=3_500 * MS, plan=plan, ops=(), jobs=jobs, restores=False))
     assert report.violation is None
 
 
@@ -186,7 +192,9 @@ def test_job_that_times_out_sends_no_path_of_this_installation(monkeypatch):
     monkeypatch.setattr(
         Socket, "arrive", lambda end, data, told: sent.append(data) or arrive(end, data, told)
     )
-    run_case(replace(ALONE, plan=(), restores=False, ops=tuple(replace(op, timeout=1) for op in ALONE.ops)))
+    run_case(
+        ALONE.changed(plan=(), restores=False, ops=tuple(replace(op, timeout=1) for op in ALONE.subject.ops))
+    )
     assert b"JobTimeout" in b"".join(sent)
     assert b"worker.py" not in b"".join(sent)
 
@@ -198,11 +206,12 @@ def test_last_voter_recovers_from_a_power_cut_during_the_removal_of_the_other(re
     """It must not wake up as one of two voters, of which the other has stopped permanently."""
     crash = Fault((1_500 + after_ms) * MS, FaultKind.CRASH, 100 * MS, node=3 - removed)
     case = Case(
-        voters=2,
+        JobsOnStack(
+            voters=2,
+            jobs=JobsKnobs(clients=1, colocated=0, ttl_ms=5_000),
+            ops=(Op(1_500 * MS, OpKind.REMOVE, removed),),
+        ),
         chaos_ns=1_800 * MS,
-        jobs=JobsKnobs(clients=1, colocated=0, ttl_ms=5_000),
-        real=True,
-        ops=(Op(1_500 * MS, OpKind.REMOVE, removed),),
         plan=(crash,),
     )
     assert run_case(case).violation is None

@@ -5,6 +5,7 @@ import trio
 from trio.testing import MockClock
 
 from quorker_sim.cases.case import Case
+from quorker_sim.cases.subjects import JobsOnStack
 from quorker_sim.real.devices import Computer, Process, Site
 from quorker_sim.stories.trace import Trace
 
@@ -17,7 +18,7 @@ async def hears(socket):
 
 @pytest.mark.parametrize("sends_during_outage", [False, True])
 def test_peer_gets_a_reset_only_for_what_it_sends(sends_during_outage):
-    site, server = Site(Case(), Trace(), MockClock(autojump_threshold=0)), Computer("n1")
+    site, server = Site(Case(JobsOnStack()), Trace(), MockClock(autojump_threshold=0)), Computer("n1")
 
     async def main():
         first, client = Process(site, server), Process(site, Computer("c1"))
@@ -43,7 +44,7 @@ def test_peer_gets_a_reset_only_for_what_it_sends(sends_during_outage):
 
 
 def test_closed_port_resets_waiting_connections_and_refuses_new_ones():
-    site = Site(Case(), Trace(), MockClock(autojump_threshold=0))
+    site = Site(Case(JobsOnStack()), Trace(), MockClock(autojump_threshold=0))
 
     async def main():
         (port,), client = Process(site, Computer("n1")).listen(1), Process(site, Computer("c1"))

@@ -8,8 +8,8 @@ from quorker_sim import run
 from quorker_sim.cases.real_processes import obstacles
 from quorker_sim.cases.scenario import parse
 from quorker_sim.real import disk_contents
-from quorker_sim.real.forecast.run import ForecastCluster
-from quorker_sim.runs import cluster as runs
+from quorker_sim.real.forecast.run import DeploymentRun
+from quorker_sim.runs import any_case as runs
 from quorker_sim.world.text import fill, lane
 from tests.sim.cases.test_deployments import file
 from tests.sim.real.conclusion_checks import checked
@@ -19,14 +19,14 @@ from tests.sim.real.test_forecasts import at
 def test_verdict_names_what_was_not_checked(monkeypatch):
     one_write = file(at(1, "write"), workers=0)
     assert run(one_write).tell().endswith("\nEvery guarantee held.")
-    start = ForecastCluster.run
+    start = DeploymentRun.run
 
     def run_without_a_check(cluster):
         cluster.site.leave_unchecked("T3", fill("{} has a slow clock", lane("n2")))
         cluster.site.leave_unchecked("T3", "of a later reason")
         start(cluster)
 
-    monkeypatch.setattr(ForecastCluster, "run", run_without_a_check)
+    monkeypatch.setattr(DeploymentRun, "run", run_without_a_check)
     assert run(one_write).tell().splitlines()[-3:] == [
         "Every guarantee held that this run could check.",
         "Not checked:",

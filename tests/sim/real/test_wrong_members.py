@@ -3,7 +3,7 @@
 import pytest
 
 from quorker_core.wire import handshake
-from quorker_sim.runs.cluster import run_case
+from quorker_sim.runs.any_case import run_case
 from tests.sim.real.test_application import using
 
 

@@ -11,7 +11,7 @@ from quorker_sim.cases.expansion import LONG_JOBS, expand_plain
 from quorker_sim.cluster.model.reference_model import ReferenceModel
 from quorker_sim.cluster.oracles.job_checks import JobOracles
 from quorker_sim.cluster.oracles.levels import Levels
-from quorker_sim.runs.cluster import run_case
+from quorker_sim.runs.any_case import run_case
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.mutant import planted
 from quorker_sim.world.kernel import ignore

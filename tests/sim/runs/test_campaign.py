@@ -11,7 +11,7 @@ from quorker_sim.cases.expansion import FILES, JOBS, SHORT, Profile, expand
 from quorker_sim.cases.expansion_faults import DAMAGE_OF_LOGS
 from quorker_sim.cases.fault_table import KINDS
 from quorker_sim.cases.replay import seed_line
-from quorker_sim.runs.cluster import run_case
+from quorker_sim.runs.any_case import run_case
 
 
 def run_seeds(profile: Profile, seeds: range) -> set[str]:

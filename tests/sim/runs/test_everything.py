@@ -8,13 +8,12 @@ from typing import Final
 
 import pytest
 
-from quorker_sim.cases.case import FaultKind, OpKind
+from quorker_sim.cases.case import OF_MEMBERSHIP, FaultKind, OpKind
 from quorker_sim.cases.expansion import EVERYTHING, expand
 from quorker_sim.cases.expansion_clients import OF_LEADERS
 from quorker_sim.cases.limits import OF_BARE_MEMBERS
-from quorker_sim.cases.real_stack import OF_MEMBERSHIP
 from quorker_sim.cluster.oracles.general.steps import WOKEN
-from quorker_sim.runs.cluster import run_case
+from quorker_sim.runs.any_case import run_case
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.mutant import planted
 
@@ -39,7 +38,7 @@ def test_everything_profile_sends_all_usual_operations_in_every_run() -> None:
         set(OpKind) - OF_MEMBERSHIP - OF_BARE_MEMBERS - {OpKind.SPREAD, OpKind.USE, OpKind.INCREMENT}
     )  # a single SPREAD doubles the cost of a run, and COLLECT increments counters
     for seed in range(50):
-        asked = Counter(op.kind for op in expand(seed, EVERYTHING).ops)
+        asked = Counter(op.kind for op in expand(seed, EVERYTHING).subject.ops)
         assert client_ops <= set(asked)
         assert set(OF_LEADERS) & set(asked), "and the membership changes"
 
@@ -54,7 +53,7 @@ def test_every_run_has_crashes_partitions_and_clock_jumps() -> None:
 def test_planted_bug_is_found_while_all_features_are_in_use(bug: str, oracle: str) -> None:
     cases = (expand(seed, EVERYTHING) for seed in range(100))
     if oracle == WOKEN:  # Only some runs have durable jobs.
-        cases = (case for case in cases if case.jobs.durable_jobs)
+        cases = (case for case in cases if case.subject.jobs.durable_jobs)
     with planted(MUTANTS[bug]):
         violations = (run_case(case).violation for case in islice(cases, RUNS))
         assert any(violation is not None and violation.oracle == oracle for violation in violations)

@@ -21,8 +21,9 @@ from quorker_sim.cases.case import (
     Trap,
 )
 from quorker_sim.cases.expansion import expand
+from quorker_sim.cases.subjects import BareRaft, JobsOnCore
 from quorker_sim.cluster.disks.disk import DurableLog
-from quorker_sim.runs.cluster import run_case
+from quorker_sim.runs.any_case import run_case
 from quorker_sim.runs.shrink import NothingToShrink, ShrinkStep, describe, shrink, size_of
 from quorker_sim.world.units import MS
 from quorker_sim.world.violation import Violation
@@ -51,7 +52,12 @@ def big_case(seed: int = 5) -> Case:
     plan = tuple(fault(kind, at) for at, kind in enumerate(FaultKind))
     traps = (Trap(Point.DURABLE, 3, MS), Trap(Point.VOTED, 1, MS))
     ops = tuple(Op(at * MS, OpKind.PROPOSE, 1 + at % 5) for at in range(40))
-    return Case(seed, voters=5, spares=1, plan=plan, traps=traps, ops=ops, network=NetworkKnobs(loss_ppm=500))
+    return Case(
+        BareRaft(voters=5, spares=1, traps=traps, ops=ops),
+        seed,
+        plan=plan,
+        network=NetworkKnobs(loss_ppm=500),
+    )
 
 
 def has(case: Case, *kinds: FaultKind) -> bool:
@@ -61,19 +67,21 @@ def has(case: Case, *kinds: FaultKind) -> bool:
 def test_shrinking_leaves_only_the_parts_that_the_failure_needs() -> None:
     needs = (FaultKind.POWER_CUT, FaultKind.WALL_JUMP)
     found = shrink(
-        big_case(), judged(lambda case: "lost" if has(case, *needs) and len(case.ops) >= 2 else "")
+        big_case(), judged(lambda case: "lost" if has(case, *needs) and len(case.subject.ops) >= 2 else "")
     )
     assert {each.kind for each in found.case.plan} == {*needs}
     assert len(found.case.plan) == found.faults == 2
-    assert len(found.case.ops) == 2
-    assert (found.case.voters, found.case.spares) == (1, 0)
+    assert len(found.case.subject.ops) == 2
+    assert (found.case.subject.voters, found.case.subject.spares) == (1, 0)
     assert found.case.network == NetworkKnobs()
     assert all(each.for_ns == MS for each in found.case.plan)
 
 
 def test_shrinking_keeps_a_setting_that_the_failure_needs() -> None:
     found = shrink(big_case(), judged(lambda case: "slow" if case.network.loss_ppm else ""))
-    assert found.case == Case(5, 1, chaos_ns=MS, network=NetworkKnobs(loss_ppm=1), events_max=2_000)
+    assert found.case == Case(
+        BareRaft(voters=1), 5, chaos_ns=MS, network=NetworkKnobs(loss_ppm=1), events_max=2_000
+    )
 
 
 def test_shrinking_does_not_accept_a_different_violation() -> None:
@@ -100,28 +108,28 @@ def test_other_seeds_are_tried_before_a_candidate_is_rejected() -> None:
 
 def test_shrinking_away_a_member_leaves_no_fault_or_operation_that_names_it() -> None:
     def judge(case: Case) -> str:
-        nodes = [fault.node for fault in case.plan] + [op.node for op in case.ops]
-        assert max(nodes, default=0) <= case.voters + case.spares
-        return "big" if case.voters >= 3 and has(case, FaultKind.MUTE) else ""
+        nodes = [fault.node for fault in case.plan] + [op.node for op in case.subject.ops]
+        assert max(nodes, default=0) <= case.subject.voters + case.subject.spares
+        return "big" if case.subject.voters >= 3 and has(case, FaultKind.MUTE) else ""
 
     case = replace(big_case(), plan=(fault(FaultKind.MUTE, node=6),))
     found = shrink(case, judged(judge)).case
-    assert (found.voters, found.spares, found.plan[0].node) == (3, 0, 3)
+    assert (found.subject.voters, found.subject.spares, found.plan[0].node) == (3, 0, 3)
 
 
 def test_members_and_clients_are_removed_separately() -> None:
     """Only membership changes belong to members here."""
 
     def judge(case: Case) -> str:
-        assert case.jobs is not None
-        kinds = [op.kind for op in case.ops]
-        return "held" if case.jobs.clients >= 2 and {OpKind.LOCK, OpKind.REMOVE} <= {*kinds} else ""
+        assert case.subject.jobs is not None
+        kinds = [op.kind for op in case.subject.ops]
+        return "held" if case.subject.jobs.clients >= 2 and {OpKind.LOCK, OpKind.REMOVE} <= {*kinds} else ""
 
     ops = (Op(MS, OpKind.LOCK, 4), Op(MS, OpKind.REMOVE, 6), Op(MS, OpKind.CLOSE, 1))
-    case = replace(big_case(), jobs=JobsKnobs(clients=4, colocated=3), ops=ops, clocks=(SLOW_CLOCK,) * 10)
+    case = big_case().changed(jobs=JobsKnobs(clients=4, colocated=3), ops=ops, clocks=(SLOW_CLOCK,) * 10)
     found = shrink(case, judged(judge)).case
-    assert found.jobs == JobsKnobs(clients=2, colocated=0)
-    assert (found.voters, [op.node for op in found.ops]) == (1, [2, 1])
+    assert found.subject.jobs == JobsKnobs(clients=2, colocated=0)
+    assert (found.subject.voters, [op.node for op in found.subject.ops]) == (1, [2, 1])
 
 
 def one(case: Case) -> Fault:
@@ -130,81 +138,81 @@ def one(case: Case) -> Fault:
 
 PLANTED: dict[str, tuple[Case, Callable[[Case], bool], Callable[[Case], object], object]] = {
     "a fault lasts no longer than it must": (
-        Case(1, plan=(fault(FaultKind.PAUSE, for_ms=900),)),
+        Case(BareRaft(), 1, plan=(fault(FaultKind.PAUSE, for_ms=900),)),
         lambda case: bool(case.plan) and one(case).for_ns >= 30 * MS,
         lambda case: one(case).for_ns,
         32 * MS,
     ),
     "a power of two is made shorter too": (
-        Case(1, plan=(fault(FaultKind.PAUSE, for_ms=512),)),
+        Case(BareRaft(), 1, plan=(fault(FaultKind.PAUSE, for_ms=512),)),
         lambda case: bool(case.plan),
         lambda case: one(case).for_ns,
         MS,
     ),
     "what a fault does is milder": (
-        Case(1, plan=(replace(fault(FaultKind.WALL_JUMP), amount=-3_000_000),)),
+        Case(BareRaft(), 1, plan=(replace(fault(FaultKind.WALL_JUMP), amount=-3_000_000),)),
         lambda case: bool(case.plan) and one(case).amount <= -100,
         lambda case: -200 < one(case).amount <= -100,
         True,
     ),
     "what a fault does stays within the limits": (
-        Case(1, plan=(replace(fault(FaultKind.DISK_SLOW), amount=80),)),
+        Case(BareRaft(), 1, plan=(replace(fault(FaultKind.DISK_SLOW), amount=80),)),
         lambda case: bool(case.plan),
         lambda case: one(case).amount,
         1,
     ),
     "a trap waits for no later passage than it must": (
-        Case(1, traps=(Trap(Point.DURABLE, 57, MS),)),
-        lambda case: any(trap.nth >= 11 for trap in case.traps),
-        lambda case: case.traps[0].nth,
+        Case(BareRaft(traps=(Trap(Point.DURABLE, 57, MS),)), 1),
+        lambda case: any(trap.nth >= 11 for trap in case.subject.traps),
+        lambda case: case.subject.traps[0].nth,
         11,
     ),
     "a trap keeps its member away for less": (
-        Case(1, traps=(Trap(Point.DURABLE, 1, 200 * MS),)),
-        lambda case: bool(case.traps),
-        lambda case: case.traps[0].for_ns,
+        Case(BareRaft(traps=(Trap(Point.DURABLE, 1, 200 * MS),)), 1),
+        lambda case: bool(case.subject.traps),
+        lambda case: case.subject.traps[0].for_ns,
         MS,
     ),
     "operations are plain, at whole milliseconds": (
-        Case(1, ops=(Op(7_654_321, OpKind.PROPOSE, 1, count=4),)),
-        lambda case: bool(case.ops),
-        lambda case: case.ops[0].count == 1 and not case.ops[0].at_ns % MS,
+        Case(BareRaft(ops=(Op(7_654_321, OpKind.PROPOSE, 1, count=4),)), 1),
+        lambda case: bool(case.subject.ops),
+        lambda case: case.subject.ops[0].count == 1 and not case.subject.ops[0].at_ns % MS,
         True,
     ),
     "fewer clients, none of them in a member": (
-        Case(1, jobs=JobsKnobs(clients=5, colocated=2)),
-        lambda case: case.jobs is not None,
-        lambda case: case.jobs,
+        Case(JobsOnCore(jobs=JobsKnobs(clients=5, colocated=2)), 1),
+        lambda case: case.subject.jobs is not None,
+        lambda case: case.subject.jobs,
         JobsKnobs(clients=1, colocated=0),
     ),
     "latencies come near to the usual ones": (
-        Case(1, network=NetworkKnobs(median_ns=40 * MS)),
+        Case(BareRaft(), 1, network=NetworkKnobs(median_ns=40 * MS)),
         lambda case: case.network.median_ns >= 3 * MS,
         lambda case: case.network.median_ns < 6 * MS,
         True,
     ),
     "losses are rarer": (
-        Case(1, network=NetworkKnobs(loss_ppm=150_000)),
+        Case(BareRaft(), 1, network=NetworkKnobs(loss_ppm=150_000)),
         lambda case: case.network.loss_ppm >= 1_000,
         lambda case: case.network.loss_ppm < 2_000,
         True,
     ),
     "of all clocks one is wrong, and less": (
-        Case(1, clocks=(SLOW_CLOCK,) * 3),
+        Case(BareRaft(), 1, clocks=(SLOW_CLOCK,) * 3),
         lambda case: any(clock.rate_ppm <= -500 for clock in case.clocks),
         lambda case: [clock.rate_ppm > -1_000 for clock in case.clocks if clock != ClockKnobs()],
         [True],
     ),
     "the chaos is short": (
-        Case(1, ops=(Op(640 * MS, OpKind.PROPOSE, 1),)),
-        lambda case: any(op.at_ns >= 100 * MS for op in case.ops),
+        Case(BareRaft(ops=(Op(640 * MS, OpKind.PROPOSE, 1),)), 1),
+        lambda case: any(op.at_ns >= 100 * MS for op in case.subject.ops),
         lambda case: case.chaos_ns < 202 * MS,
         True,
     ),
     "nothing is checked that need not be": (
-        Case(1, thorough=True, steady=True),
-        lambda case: case.thorough,
-        lambda case: (case.thorough, case.steady),
+        Case(BareRaft(thorough=True, steady=True), 1),
+        lambda case: case.subject.thorough,
+        lambda case: (case.subject.thorough, case.subject.steady),
         (True, False),
     ),
 }
@@ -241,7 +249,7 @@ def test_shrinking_tries_no_case_twice() -> None:
 
     def run(case: Case) -> RunReport:
         tried.append(case)
-        return judged(lambda case: "planted" if len(case.plan) > 3 and case.ops else "")(case)
+        return judged(lambda case: "planted" if len(case.plan) > 3 and case.subject.ops else "")(case)
 
     shrink(big_case(), run)
     assert len({*tried}) == len(tried)
@@ -249,7 +257,7 @@ def test_shrinking_tries_no_case_twice() -> None:
 
 def test_shrinking_is_refused_for_a_case_without_a_violation() -> None:
     with pytest.raises(NothingToShrink, match="seed 7 breaks no guarantee"):
-        shrink(expand(7))
+        shrink(expand(7), run_case)
 
 
 def test_number_of_runs_is_bounded() -> None:
@@ -282,7 +290,7 @@ def test_failure_from_a_vote_that_is_not_saved_shrinks_to_a_few_faults(
 
     monkeypatch.setattr(DurableLog, "_keep", keep_nothing)
     seed = next(seed for seed in range(60) if run_case(expand(seed)).violation is not None)
-    found = shrink(expand(seed), runs_max=200)
+    found = shrink(expand(seed), run_case, runs_max=200)
     assert found.faults <= 3
     again = run_case(found.case)
     assert again.digest == found.report.digest
@@ -291,6 +299,6 @@ def test_failure_from_a_vote_that_is_not_saved_shrinks_to_a_few_faults(
 
 def test_description_names_no_target_for_a_fault_that_strikes_all_members() -> None:
     plan = Fault(MS, FaultKind.CRASH, MS, node=2), Fault(MS, FaultKind.POWER_CUT, MS, node=2)
-    assert describe(Case(0, (1, 2, 3), plan=plan)).startswith(
+    assert describe(Case(BareRaft(voters=(1, 2, 3)), 0, plan=plan)).startswith(
         "crash of n2 at 1 ms for 1 ms, power-cut at 1 ms"
     )

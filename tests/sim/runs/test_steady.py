@@ -9,16 +9,17 @@ import pytest
 from quorker_core.member.member import Member
 from quorker_core.raft import core, election
 from quorker_core.raft.state import RaftState
-from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, RaftKnobs, RunReport
+from quorker_sim.cases.case import Case, Fault, FaultKind, RaftKnobs, RunReport
 from quorker_sim.cases.expansion import PROFILES, expand
-from quorker_sim.cases.limits import obstacle
-from quorker_sim.runs.cluster import run_case
+from quorker_sim.cases.fault_rules import obstacle
+from quorker_sim.cases.subjects import BareRaft, JobsOnCore
+from quorker_sim.runs.any_case import run_case
 from quorker_sim.verification.mutants.mutant import always
 from quorker_sim.world.units import MS, SECOND
 
-CASE = Case(seed=1, chaos_ns=300 * MS, steady=True)
-JOBS_CASE = replace(
-    CASE, jobs=JobsKnobs(), calm_ns=30 * SECOND, raft=RaftKnobs(election_ms=180, heartbeat_ms=30)
+CASE = Case(BareRaft(steady=True), seed=1, chaos_ns=300 * MS)
+JOBS_CASE = CASE.turned_into(JobsOnCore).changed(
+    calm_ns=30 * SECOND, raft=RaftKnobs(election_ms=180, heartbeat_ms=30)
 )
 KEPT = "stable leader kept"
 
@@ -31,7 +32,7 @@ def oracle_of(report: RunReport) -> str:
 @pytest.mark.parametrize("voters", [3, 4, 5])
 def test_healthy_cluster_passes_every_steady_state_check(voters: int) -> None:
     for seed in range(8):
-        report = run_case(replace(CASE, seed=seed, voters=voters))
+        report = run_case(CASE.changed(seed=seed, voters=voters))
         assert report.violation is None, seed
         seen = report.sometimes
         assert (seen[KEPT], seen["stalled leader handed over"]) == (1, 1)
@@ -41,11 +42,11 @@ def test_healthy_cluster_passes_every_steady_state_check(voters: int) -> None:
 @pytest.mark.parametrize(
     "case",
     [
-        replace(CASE, voters=2),
-        replace(CASE, spares=1),
-        replace(CASE, dead_in_calm=1),
-        replace(CASE, raft=replace(CASE.raft, check_quorum=False)),
-        replace(CASE, steady=False),
+        CASE.changed(voters=2),
+        CASE.changed(spares=1),
+        CASE.changed(dead_in_calm=1),
+        CASE.changed(raft=replace(CASE.subject.raft, check_quorum=False)),
+        CASE.changed(steady=False),
     ],
 )
 def test_cases_that_cannot_keep_a_leader_skip_the_steady_state_checks(case: Case) -> None:
@@ -73,10 +74,10 @@ def test_oracle_rejects_a_leader_with_a_full_disk_that_does_not_hand_over(
 def test_profiles_run_steady_state_checks_in_a_share_of_their_runs() -> None:
     for profile in PROFILES.values():
         cases = [expand(seed, profile) for seed in range(80)]
-        steady = [case for case in cases if case.steady]
+        steady = [case for case in cases if case.subject.steady]
         assert not any(obstacle(case) for case in steady)
         if not steady and not all(map(obstacle, cases)):
-            assert any(expand(seed, profile).steady for seed in range(80, 2_000)), profile.name
+            assert any(expand(seed, profile).subject.steady for seed in range(80, 2_000)), profile.name
 
 
 def test_case_with_unnoticed_disk_damage_skips_the_steady_state_checks() -> None:
@@ -84,11 +85,11 @@ def test_case_with_unnoticed_disk_damage_skips_the_steady_state_checks() -> None
     rot = Fault(100 * MS, FaultKind.FILE_MISDIRECTED, 0, node=2, amount=5)
     case = replace(CASE, plan=(rot,), disk=replace(CASE.disk, files=True))
     assert "damage" in obstacle(case)
-    assert not expand(3_026_778).steady
+    assert not expand(3_026_778).subject.steady
 
 
 def test_steady_state_checks_make_the_run_longer() -> None:
-    plain, steady = run_case(replace(CASE, steady=False)), run_case(CASE)
+    plain, steady = run_case(CASE.changed(steady=False)), run_case(CASE)
     assert plain.events < steady.events
     assert plain.true_ns < steady.true_ns
 

@@ -13,8 +13,9 @@ from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind
 from quorker_sim.cases.expansion import UPGRADES, expand
 from quorker_sim.cases.expansion_faults import OF_FIRST_STARTS
 from quorker_sim.cases.limits import check_case
+from quorker_sim.cases.subjects import JobsOnCore
 from quorker_sim.cluster.oracles.levels import Levels
-from quorker_sim.runs.cluster import run_case
+from quorker_sim.runs.any_case import run_case
 from quorker_sim.runs.jobs_cluster import JobsCluster
 from quorker_sim.runs.upgrades import wait_before_raise_ms
 from quorker_sim.stories.trace import Trace
@@ -23,11 +24,10 @@ from quorker_sim.world.violation import Violation
 
 OLD, NEW = FIRST_LEVEL, NEWEST
 CASE = Case(
+    JobsOnCore(raft=RaftKnobs(election_ms=180, heartbeat_ms=30), jobs=JobsKnobs(colocated=3)),
     seed=1,
     chaos_ns=2 * SECOND,
     calm_ns=30 * SECOND,
-    raft=RaftKnobs(election_ms=180, heartbeat_ms=30),
-    jobs=JobsKnobs(colocated=3),
 )
 
 
@@ -43,7 +43,7 @@ def downgrade(node: int, at_ms: int) -> Fault:
 
 def suffered(*plan: Fault, supports: int = OLD, files: bool = False) -> JobsCluster:
     """Return the cluster at the end of its faults."""
-    case = replace(CASE, plan=plan, jobs=JobsKnobs(colocated=3, supports=supports))
+    case = CASE.changed(plan=plan, jobs=JobsKnobs(colocated=3, supports=supports))
     case = replace(case, disk=replace(case.disk, files=files))
     check_case(case, "case")
     assert run_case(case).violation is None
@@ -88,10 +88,10 @@ def test_member_can_be_downgraded_only_before_the_level_is_raised(files: bool) -
 @pytest.mark.parametrize("point", OF_FIRST_STARTS)
 def test_new_cluster_does_not_wait_after_a_crash_during_its_first_start(point: Point, voters: int) -> None:
     jobs = JobsKnobs(colocated=voters, supports=NEW, serves_from=NEW - 1)
-    new = replace(CASE, voters=voters, chaos_ns=SECOND, jobs=jobs)
+    new = CASE.changed(voters=voters, chaos_ns=SECOND, jobs=jobs)
     assert wait_before_raise_ms(new) * MS > new.chaos_ns + new.calm_ns
     for nth in range(1, 5):
-        assert run_case(replace(new, traps=(Trap(point, nth, 200 * MS),))).violation is None, nth
+        assert run_case(new.changed(traps=(Trap(point, nth, 200 * MS),))).violation is None, nth
 
 
 @pytest.mark.slow
@@ -102,7 +102,7 @@ def test_old_log_is_raised_although_members_crash_or_have_full_disks_meanwhile(k
     for after_ms in range(2, 14):
         fault = Fault((500 + after_ms) * MS, kind, 100 * MS, node=1)
         jobs = JobsKnobs(clients=1, supports=OLD + after_ms % 5, serves_from=NEW)
-        case = replace(CASE, voters=1, chaos_ns=SECOND, jobs=jobs, plan=(*upgrade(1), fault), ops=work)
+        case = CASE.changed(voters=1, chaos_ns=SECOND, jobs=jobs, plan=(*upgrade(1), fault), ops=work)
         report = run_case(replace(case, disk=replace(case.disk, files=True, median_ns=2 * MS)))
         assert report.violation is None, after_ms
         assert "old log raised at once" in report.sometimes
@@ -140,8 +140,7 @@ def test_oracle_rejects_raising_the_level_without_a_members_support() -> None:
 @pytest.mark.parametrize("files", [False, True])
 def test_old_log_is_raised_although_a_member_crashes_while_it_writes_the_raise(nth: int, files: bool) -> None:
     work = tuple(Op(at_ms * MS, OpKind.ENQUEUE, 1) for at_ms in range(100, 1900, 100))
-    case = replace(
-        CASE,
+    case = CASE.changed(
         jobs=JobsKnobs(colocated=3, supports=OLD, serves_from=NEW),
         disk=replace(CASE.disk, files=files),
         plan=upgrade(1, 2, 3, at_ms=700),
@@ -156,7 +155,7 @@ def test_old_log_is_raised_although_a_member_crashes_while_it_writes_the_raise(n
 
 def test_search_aims_crashes_and_full_disks_at_the_raise() -> None:
     cases = [expand(seed, UPGRADES) for seed in range(200)]
-    aimed = [case for case in cases if any(trap.point is Point.RAISE_ISSUED for trap in case.traps)]
+    aimed = [case for case in cases if any(trap.point is Point.RAISE_ISSUED for trap in case.subject.traps)]
     assert len(aimed) >= 20
     assert sum(any(fault.kind is FaultKind.FILE_FULL for fault in case.plan) for case in aimed) >= 5
 

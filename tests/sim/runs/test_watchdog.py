@@ -15,10 +15,11 @@ from quorker_core.errors import ConfigurationError
 from quorker_core.raft.log import RaftLog
 from quorker_sim.cases.case import Case, JobsKnobs, RunReport
 from quorker_sim.cases.expansion import expand
-from quorker_sim.real.cluster import RealCluster
+from quorker_sim.cases.subjects import BareRaft, JobsOnStack
+from quorker_sim.real.cluster import StackRun
 from quorker_sim.real.threads import run_in_thread
 from quorker_sim.runs import real_process, watchdog
-from quorker_sim.runs.cluster import run_case
+from quorker_sim.runs.any_case import run_case
 from quorker_sim.runs.reports import traceback_of
 from quorker_sim.runs.shrink import shrink
 from quorker_sim.stories.trace import Trace
@@ -27,8 +28,8 @@ from quorker_sim.world.violation import Violation
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(method="thread")]  # That method leaves the timer free.
 
-REAL = Case(jobs=JobsKnobs(clients=1, colocated=0), real=True)
-on_both_engines = pytest.mark.parametrize("case", [Case(), REAL], ids=["twins", "real"])
+REAL = Case(JobsOnStack(jobs=JobsKnobs(clients=1, colocated=0)))
+on_both_engines = pytest.mark.parametrize("case", [Case(BareRaft()), REAL], ids=["twins", "real"])
 
 
 @pytest.fixture
@@ -65,7 +66,7 @@ def test_hang_is_ended_and_its_place_is_named(impatient, monkeypatch, case, bug)
 def test_look_that_interrupts_another_one_does_not_blame_it(impatient, monkeypatch):
     monkeypatch.setattr(watchdog, "is_debugged", lambda: signal.raise_signal(signal.SIGALRM))
     monkeypatch.setattr(RaftLog, "is_up_to_date", sleep)
-    assert run_case(Case()).violation.detail == "the run hangs in sleep (test_watchdog.py)"
+    assert run_case(Case(BareRaft())).violation.detail == "the run hangs in sleep (test_watchdog.py)"
 
 
 def test_thread_that_hangs_is_named_and_ended(impatient, monkeypatch):
@@ -75,7 +76,7 @@ def test_thread_that_hangs_is_named_and_ended(impatient, monkeypatch):
         await run_in_thread(spin)
 
     before = {*threading.enumerate()}
-    monkeypatch.setattr(RealCluster, "_chaos", chaos)
+    monkeypatch.setattr(StackRun, "_chaos", chaos)
     assert "hangs in spin" in run_case(REAL).violation.detail
     for thread in {*threading.enumerate()} - before:
         thread.join()
@@ -108,10 +109,10 @@ def test_only_time_that_the_process_could_use_counts(monkeypatch, cpu_s, preempt
     def run(_):
         for _ in range(1000):
             signal.raise_signal(signal.SIGALRM)
-        return RunReport(Case(), "", None, 0, 0, 0)
+        return RunReport(Case(BareRaft()), "", None, 0, 0, 0)
 
     monkeypatch.setattr(real_process, "_usage", zip(count(0, cpu_s), count(0, preemptions)).__next__)
-    assert isinstance(watchdog.guarded_report(run, Case(), Trace()).violation, Hang) == hangs
+    assert isinstance(watchdog.guarded_report(run, Case(BareRaft()), Trace()).violation, Hang) == hangs
 
 
 def test_slow_imports_are_no_hang(monkeypatch):
@@ -121,15 +122,15 @@ def test_slow_imports_are_no_hang(monkeypatch):
         for number in range(1000):
             monkeypatch.setitem(sys.modules, f"imported_{number}", sys)
             signal.raise_signal(signal.SIGALRM)
-        return RunReport(Case(), "", None, 0, 0, 0)
+        return RunReport(Case(BareRaft()), "", None, 0, 0, 0)
 
     monkeypatch.setattr(real_process, "_usage", lambda: (0, 0))
-    assert watchdog.guarded_report(run, Case(), Trace()).violation is None
+    assert watchdog.guarded_report(run, Case(BareRaft()), Trace()).violation is None
 
 
 @pytest.mark.timeout(method="signal")
 def test_timer_of_another_library_is_left_alone():
-    run_case(Case())
+    run_case(Case(BareRaft()))
     assert signal.getitimer(signal.ITIMER_REAL)[0] > 0
 
 
@@ -145,7 +146,7 @@ def test_shrinking_ends_at_the_first_hang(first, runs):
 def test_signals_of_an_event_loop_still_arrive(monkeypatch):
     async def main():
         asyncio.get_running_loop().add_signal_handler(signal.SIGUSR1, (arrived := asyncio.Event()).set)
-        watchdog.guarded_report(lambda _: time.sleep(0.5), Case(), Trace())
+        watchdog.guarded_report(lambda _: time.sleep(0.5), Case(BareRaft()), Trace())
         signal.raise_signal(signal.SIGUSR1)
         await asyncio.wait_for(arrived.wait(), 10)
 
@@ -155,7 +156,12 @@ def test_signals_of_an_event_loop_still_arrive(monkeypatch):
 
 @pytest.mark.parametrize(
     ("case", "error"),
-    [(Case(), SystemExit), (Case(), TimeoutError), (REAL, SystemExit), (REAL, pytest.fail.Exception)],
+    [
+        (Case(BareRaft()), SystemExit),
+        (Case(BareRaft()), TimeoutError),
+        (REAL, SystemExit),
+        (REAL, pytest.fail.Exception),
+    ],
 )
 def test_error_of_a_signal_handler_is_no_violation(monkeypatch, case, error):
     def handle(*_):

@@ -12,7 +12,7 @@ from quorker_core.errors import InvalidInput
 from quorker_sim import run
 from quorker_sim.cases.doubts import unstruck
 from quorker_sim.cases.scenario import Expect, ExpectedOutcome, dump, judge, load, parse, shipped, unreached
-from quorker_sim.runs.cluster import run_case
+from quorker_sim.runs.any_case import run_case
 from quorker_sim.runs.narrated import told
 from quorker_sim.verification.mutants.catalogue import MUTANTS, mutant_named
 from quorker_sim.verification.mutants.hunt import overlooked, run_with
@@ -72,7 +72,9 @@ def test_story_of_a_scenario_fits_on_one_screen_in_plain_words(path: Path) -> No
         f"Every guarantee held{' that this run could check' if report.unchecked else ''}, above all:" in text
     )
     assert (
-        TOLD.get(path.stem, "All work has ended." if scenario.case.deployment else "wins the election")
+        TOLD.get(
+            path.stem, "All work has ended." if scenario.case.subject.deployment else "wins the election"
+        )
         in text
     )
 
@@ -82,7 +84,7 @@ def test_story_of_a_scenario_fits_on_one_screen_in_plain_words(path: Path) -> No
 )
 def test_run_that_keeps_going_shows_the_harm_and_reports_its_first_violation(name, safe, unsafe) -> None:
     scenario = load(name)
-    case = replace(scenario.case, keep_going=True)
+    case = scenario.case.changed(keep_going=True)
     assert run(case).check().calls("read-linear")[0]["story_result"] == safe
     with planted(MUTANTS[scenario.expect.mutant]):
         harmed = run(case)
@@ -112,4 +114,4 @@ def test_scenario_that_does_not_reveal_its_planted_bug_is_reported() -> None:
 def test_there_are_enough_scenarios_for_both_kinds_of_clusters() -> None:
     cases = [load(path).case for path in FILES]
     assert len(cases) >= 40
-    assert sum(case.jobs is not None for case in cases) >= 10
+    assert sum(case.subject.jobs is not None for case in cases) >= 10

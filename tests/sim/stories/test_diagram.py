@@ -17,7 +17,8 @@ from quorker_core.raft.state import RaftState
 from quorker_sim import run
 from quorker_sim.cases.case import Case, Fault, FaultKind, Point, Target, Trap, at_level
 from quorker_sim.cases.expansion import LONG_JOBS, expand
-from quorker_sim.runs.cluster import run_case
+from quorker_sim.cases.subjects import BareRaft
+from quorker_sim.runs.any_case import run_case
 from quorker_sim.stories.diagram import SCRIPTS, content_of, lanes_of, page_of
 from quorker_sim.stories.events import NEMESIS, EventKind
 from quorker_sim.stories.spans import StorySpan, spans_of
@@ -128,9 +129,8 @@ def test_faults_are_drawn_from_their_start_to_their_end() -> None:
         Fault(200 * MS, FaultKind.CRASH, 30 * MS, Target.ANY, 2),
         Fault(300 * MS, FaultKind.PAUSE, 10_000 * MS, Target.ANY, 1),
     )
-    case = expand(40)
     story = Story()
-    run_case(type(case)(7, voters=3, plan=plan, chaos_ns=400 * MS), story=story)
+    run_case(Case(BareRaft(), 7, plan=plan, chaos_ns=400 * MS), story=story)
     faults = [(span.from_ns // MS, span.to_ns // MS, span.lane) for span in spans_named(story, "fault")]
     assert faults == [(100, 150, NEMESIS), (200, 230, NEMESIS), (300, 400, NEMESIS)]
     (frozen,) = spans_named(story, "frozen")
@@ -145,7 +145,9 @@ def test_fault_ends_in_time_in_a_run_that_breaks_a_guarantee() -> None:
         Fault(50 * MS, FaultKind.ISOLATE, 900 * MS, Target.ANY, 3),
     )
     story = Story()
-    report = run_case(Case(7, plan=plan, traps=(Trap(Point.VOTED, 1, 4 * MS),), events_max=60), story=story)
+    report = run_case(
+        Case(BareRaft(traps=(Trap(Point.VOTED, 1, 4 * MS),)), 7, plan=plan, events_max=60), story=story
+    )
     assert report.violation is not None
     times = [span.to_ns - span.from_ns for span in spans_named(story, "fault")]
     assert times == [1 * MS, 2 * MS, story.events[-1].at_ns - 50 * MS, 4 * MS]
@@ -153,7 +155,7 @@ def test_fault_ends_in_time_in_a_run_that_breaks_a_guarantee() -> None:
 
 def test_member_that_never_restarts_is_drawn_as_down_until_the_end() -> None:
     story = Story()
-    run_case(Case(7, dead_in_calm=1), story=story)
+    run_case(Case(BareRaft(dead_in_calm=1), 7), story=story)
     (away,) = spans_named(story, "fault")
     assert (" stays " in away.text, away.to_ns) == (True, story.events[-1].at_ns)
 

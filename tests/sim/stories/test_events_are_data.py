@@ -13,7 +13,7 @@ import pytest
 import quorker_sim
 from quorker_sim import run
 from quorker_sim.cases.scenario import load
-from quorker_sim.runs.cluster import run_case
+from quorker_sim.runs.any_case import run_case
 from quorker_sim.stories.diagram import content_of
 from quorker_sim.stories.events import EventKind
 from quorker_sim.stories.explain import EVENTS_MAX, chosen

@@ -11,10 +11,11 @@ import pytest
 from quorker_core.raft.state import RaftState
 from quorker_sim.cases.case import Case, Fault, FaultKind, RunReport, Target
 from quorker_sim.cases.expansion import CHURN, LONG, LONG_JOBS, SHORT, Profile, expand
-from quorker_sim.cases.limits import obstacle
+from quorker_sim.cases.fault_rules import obstacle
 from quorker_sim.cluster.network.links import Network
 from quorker_sim.cluster.network.recording import inbox_for
-from quorker_sim.runs.cluster import Cluster, run_case
+from quorker_sim.runs.any_case import run_case
+from quorker_sim.runs.cluster import Cluster
 from quorker_sim.stories.events import NEMESIS, EventKind, StoryEvent
 from quorker_sim.stories.story import Story, line_of
 from quorker_sim.stories.trace import Trace
@@ -36,7 +37,7 @@ def suffering(*plan: Fault, profile: Profile = LONG_JOBS, seed: int = 0) -> Case
     network."""
     case = expand(seed, replace(profile, sizes=(3,)))
     network = replace(case.network, loss_ppm=0, duplicate_ppm=0, late_ppm=0)
-    return replace(case, plan=plan, traps=(), network=network, dead_in_calm=0)
+    return case.changed(plan=plan, traps=(), network=network, dead_in_calm=0)
 
 
 def of_kind(story: Story, kind: EventKind) -> list[StoryEvent]:
@@ -79,7 +80,7 @@ def test_recording_changes_nothing_when_messages_are_late() -> None:
     for seed in (1, 2, 8):
         case = expand(seed)
         network = replace(case.network, late_ppm=300_000, late_max_ns=500 * MS)
-        case = replace(case, network=network, steady=True)
+        case = case.changed(network=network, steady=True)
         assert obstacle(case) == ""
         assert told(case)[1].digest == run_case(case).digest
 

@@ -9,7 +9,7 @@ import pytest
 
 import quorker_sim
 from quorker_sim.cases.expansion import expand
-from quorker_sim.runs.cluster import build, run_case
+from quorker_sim.runs.any_case import build, run_case
 from quorker_sim.stories.events import RUN, EventKind
 from quorker_sim.stories.story import Story
 from quorker_sim.world.kernel import SimKernel

@@ -12,7 +12,8 @@ import pytest
 import trio
 
 from quorker_core.jobs.commands.catalogue import DeleteJob, EnqueueJobs, NewJob
-from quorker_sim.cases.case import Case, JobsKnobs
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.subjects import JobsOnStack
 from quorker_sim.real.deployment import DATA_DIR, address_of
 from quorker_sim.real.devices import SECRET, Computer, Directory, Process, Site
 from quorker_sim.real.loop import JumpingClock, run_loop
@@ -58,7 +59,7 @@ def run(monkeypatch):
     monkeypatch.setattr(Directory, "fdatasync", counted)
 
     def run(count, main):
-        site, nodes = Site(Case(jobs=JobsKnobs(), real=True), Trace(), JumpingClock()), []
+        site, nodes = Site(Case(JobsOnStack()), Trace(), JumpingClock()), []
         members = {node: address_of(node) for node in range(1, count + 1)}
 
         async def member(node):

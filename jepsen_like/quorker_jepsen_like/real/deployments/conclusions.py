@@ -16,8 +16,8 @@ from quorker_jepsen_like.report import HeldLease
 from quorker_sim.cases.case import Case, JobsKnobs
 from quorker_sim.cases.deployments.faults import RENEWALS
 from quorker_sim.cases.deployments.vocabulary import OPS
-from quorker_sim.cases.real_stack import timing_of
 from quorker_sim.cases.scenario import Scenario
+from quorker_sim.cases.subjects import Deployment
 from quorker_sim.experiments.experiment import Run
 from quorker_sim.experiments.experiment import run as simulate
 from quorker_sim.stories.calls import OK, CallRecord, longest_outage
@@ -94,8 +94,8 @@ class Tolerance(NamedTuple):
 
     @classmethod
     def of(cls, case: Case) -> Tolerance:
-        outage = timing_of(case).election_ms / 1000 + BUSY_SECONDS
-        return cls(outage, outage + (case.jobs or JobsKnobs()).ttl_ms / 1000 / RENEWALS)
+        outage = case.subject.election_timeout_ms / 1000 + BUSY_SECONDS
+        return cls(outage, outage + (case.subject.jobs or JobsKnobs()).ttl_ms / 1000 / RENEWALS)
 
     def __str__(self) -> str:
         return f"outages may differ by {self.outage:.1f} s, and the times of leases by {self.lease:.1f} s"
@@ -172,17 +172,17 @@ def _until_real_end(scenario: Scenario, simulated: Run, real: Conclusions) -> Co
     """Return the forecast for as long as the real run lasted, if a missed renewal explains why the
     ends differ. A schedule goes on after the work, so only one run might see its next job."""
     forecast = conclusions_of(simulated)
-    case = simulated.case
-    knobs = case.jobs or JobsKnobs()
+    case = simulated.case.of(Deployment)
+    knobs = case.subject.jobs
     ledger = simulated.story.ledger
-    if case.deployment is None or case.deployment.until_ms or not (ledger and ledger.store.recurring):
+    if case.subject.deployment.until_ms or not (ledger and ledger.store.recurring):
         return forecast
     renewal = min(knobs.ttl_ms, knobs.invisibility_ms) / 1000 / RENEWALS
     is_near = abs(forecast.end - real.end) <= Tolerance.of(case).outage + renewal
     if forecast.states == real.states or not is_near:
         return forecast
-    deployment = replace(case.deployment, until_ms=round(1000 * real.end))
-    as_long = replace(scenario, case=replace(scenario.case, deployment=deployment))
+    deployment = replace(case.subject.deployment, until_ms=round(1000 * real.end))
+    as_long = replace(scenario, case=scenario.case.changed(deployment=deployment))
     return conclusions_of(simulate(as_long, case.seed))
 
 

@@ -35,8 +35,10 @@ from quorker.worker.executor import Executor
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_jepsen_like import recorded_tasks
 from quorker_sim.cases.case import Case
+from quorker_sim.cases.case_keys import CaseKeys
 from quorker_sim.cases.data import RAW, from_table, to_table
 from quorker_sim.cases.deployments.vocabulary import OF_TASKS
+from quorker_sim.cases.subjects import Deployment
 from quorker_sim.real.forecast.declarations import Declarations, WorkerCrash, built_in_app, without_sentry
 from quorker_sim.real.forecast.users_app import import_app
 from quorker_transport.connection import Connection
@@ -53,15 +55,17 @@ class JobOrders:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
 
-    def write_case(self, case: Case) -> None:
+    def write_case(self, case: Case[Deployment]) -> None:
         """Leave out the operations, which the runner sends one by one."""
-        assert case.deployment is not None
-        knobs = replace(case.deployment, folder=str(Path(case.deployment.folder).resolve()))
+        knobs = replace(case.subject.deployment, folder=str(Path(case.subject.deployment.folder).resolve()))
         self.folder.mkdir(parents=True)
-        (self.folder / "case").write_text(json.dumps(to_table(replace(case, ops=(), deployment=knobs), RAW)))
+        (self.folder / "case").write_text(
+            json.dumps(to_table(CaseKeys.of(case.changed(ops=(), deployment=knobs)), RAW))
+        )
 
-    def read_case(self) -> Case:
-        return from_table(Case, json.loads((self.folder / "case").read_text()), "case", RAW)
+    def read_case(self) -> Case[Deployment]:
+        table = json.loads((self.folder / "case").read_text())
+        return from_table(CaseKeys, table, "case", RAW).case.of(Deployment)
 
     def give(self, order: str) -> None:
         (self.folder / order).touch()
@@ -96,8 +100,7 @@ class ScenarioJobs:
         self.declarations = Declarations(self._app(), self._case)
 
     def _app(self) -> App:
-        knobs = self._case.deployment
-        assert knobs is not None
+        knobs = self._case.subject.deployment
         if not knobs.app:
             return built_in_app()
         own = {name: value for name, value in os.environ.items() if name.startswith("QUORKER_")}

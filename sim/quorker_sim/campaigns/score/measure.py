@@ -18,7 +18,7 @@ from quorker_sim.campaigns.score.verdicts import MutantVerdict, Result
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.expansion import PROFILES, expand
 from quorker_sim.cases.replay import replay_line, seed_line
-from quorker_sim.runs.cluster import run_case
+from quorker_sim.runs.any_case import run_case
 from quorker_sim.runs.processes import Died, Start, answers_to
 from quorker_transport.systems import refuse_windows
 
@@ -93,7 +93,7 @@ def _record(switches: Switches, runs: Runs) -> list[Baseline]:
         report = run_case(case)
         cpu_s = time.process_time() - begun
         is_clean = report.violation is None
-        weight = RAFT_RUNS if case.jobs else 1
+        weight = RAFT_RUNS if case.subject.clients else 1
         found.append(
             Baseline(runs.source, seed, report.digest, report.events, cpu_s, effects, is_clean, weight)
         )

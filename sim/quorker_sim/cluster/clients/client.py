@@ -22,6 +22,7 @@ from quorker_core.session import SessionState
 from quorker_core.session_terms import Resolve
 from quorker_sim.cases.case import QUEUES, Op, OpKind
 from quorker_sim.cases.long_work import CUT_SHORT
+from quorker_sim.cases.subjects import JobsOnCore
 from quorker_sim.cluster.clients.aimed_requests import AimedRequests
 from quorker_sim.cluster.clients.job_requests import JobRequests
 from quorker_sim.cluster.clients.ordering import PLAIN, POISON, EnqueuingClient, is_cut_short
@@ -83,12 +84,13 @@ class SimClient(SessionClient, EnqueuingClient):
         self.is_disturbed = disturbs_fetches(world.case)
         self.takes_jobs = False
         self.declares_tasks = False
-        self.store_requests = StoreRequests(self, world.case)
-        self.drawn_requests = AimedRequests(self, world.case)  # a subclass of `DrawnRequests`
+        case = world.case.of(JobsOnCore)
+        self.store_requests = StoreRequests(self, case)
+        self.drawn_requests = AimedRequests(self, case)  # a subclass of `DrawnRequests`
         self._requests = (
             self.store_requests,
-            JobRequests(self, world.case),
-            StorageApiRequests(self, world.case),
+            JobRequests(self, case),
+            StorageApiRequests(self, case),
             self.drawn_requests,
         )
         self._ways = {kind: way for group in self._requests for kind, way in group.ways().items()}
@@ -98,7 +100,7 @@ class SimClient(SessionClient, EnqueuingClient):
         self._beliefs = beliefs
         self._work_key = key(world.case.seed, "work", number)
         # In runs with drawn jobs, this worker also asks for more jobs whenever its slots are full.
-        self._prefetches = any(op.kind in (OpKind.JOBS, OpKind.BLEND) for op in world.case.ops)
+        self._prefetches = any(op.kind in (OpKind.JOBS, OpKind.BLEND) for op in world.subject.ops)
         self._executing: dict[int, JobGrant] = {}
         # The tokens of the current session. `worker` also has jobs of ended ones, which it reports.
         self._session_tokens: set[int] = set()

@@ -15,8 +15,9 @@ from typing import Final
 from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.packing import Decoded
-from quorker_sim.cases.case import QUEUES, Case, JobsKnobs, Op, OpKind
+from quorker_sim.cases.case import QUEUES, Case, Op, OpKind
 from quorker_sim.cases.data import TypeHint
+from quorker_sim.cases.subjects import WithClients
 from quorker_sim.cluster.clients.ordering import POISON
 from quorker_sim.cluster.clients.requests import OUTCOME_MS, K, Requester, Requests, Ways
 from quorker_sim.cluster.oracles.general.calls import enqueued_by
@@ -58,11 +59,11 @@ class ClientCommands(DrawnCommands):
     Each job gets the options in `always`.
     """
 
-    def __init__(self, client: Requester, case: Case) -> None:
+    def __init__(self, client: Requester, case: Case[WithClients]) -> None:
         super().__init__(client.oracles.store, case.seed, has_model=client.oracles.model is not None)
         self.always: Sequence[str] = ()
         self._client = client
-        knobs = case.jobs or JobsKnobs()
+        knobs = case.subject.jobs
         # A cluster runs fewer seeds than a store alone, so each seed turns more options on.
         self._share_ppm = self.draw.choice((250_000, 500_000, 900_000))
         tasks = 9 * ["task"]
@@ -134,7 +135,7 @@ class DrawnRequests(Requests):
     """Performs the operations `jobs` and `command`, and their variants that have a fixed option or
     command."""
 
-    def __init__(self, client: Requester, case: Case) -> None:
+    def __init__(self, client: Requester, case: Case[WithClients]) -> None:
         super().__init__(client, case)
         self.drawn = ClientCommands(client, case)
         if key(case.seed, "patience", client.id) % 3:

@@ -13,6 +13,7 @@ from quorker_core.jobs.commands.bounds import MISFIRE, ON, UNTIL_START
 from quorker_core.jobs.commands.catalogue import Command
 from quorker_core.packing import Decoded
 from quorker_sim.cases.case import Case, FaultKind, Op, OpKind
+from quorker_sim.cases.subjects import WithClients
 from quorker_sim.cluster.clients.requests import K, Made, Requester, Requests, Ways
 from quorker_sim.cluster.model.strange import DURATION_MAX, EXTREME, MALFORMED
 from quorker_sim.stories.facts import EDITED
@@ -40,7 +41,7 @@ JUMPS: Final = (
 class JobRequests(Requests):
     """Creates and changes jobs. `_batches` has the ids of this client's newest batches."""
 
-    def __init__(self, client: Requester, case: Case) -> None:
+    def __init__(self, client: Requester, case: Case[WithClients]) -> None:
         super().__init__(client, case)
         self._batches: list[str] = []
         self._least_ms = spread_ms(case) // CAUGHT_UP_MAX
@@ -307,7 +308,7 @@ class JobRequests(Requests):
         self.enqueue((job, order))
 
 
-def spread_ms(case: Case) -> int:
+def spread_ms(case: Case[WithClients]) -> int:
     """Return the largest difference between two wall clocks of a case."""
     offsets = [0, *(clock.wall_offset_ms for clock in case.clocks)]
     jumps = sum(abs(fault.amount) for fault in case.plan if fault.kind in JUMPS)

@@ -17,6 +17,7 @@ from quorker_core.packing import Decoded
 from quorker_core.session_terms import Resolve
 from quorker_sim.cases.case import QUEUES, Case, Op, OpKind
 from quorker_sim.cases.numbered_ops import op_from_number
+from quorker_sim.cases.subjects import WithClients
 from quorker_sim.cluster.clients.recorder import CallRecorder, OnRead
 from quorker_sim.cluster.network.connection import SimConnection, SimQuery
 from quorker_sim.cluster.oracles.job_checks import JobOracles, Order
@@ -70,7 +71,7 @@ class Requests:
 
     patience_ms = PATIENCE_MS
 
-    def __init__(self, client: Requester, case: Case) -> None:
+    def __init__(self, client: Requester, case: Case[WithClients]) -> None:
         self.client = client
         self.case = case
 
@@ -118,7 +119,7 @@ class StoreRequests(Requests):
     client wrote log lines. The client may write more of them after another worker has taken the job
     over."""
 
-    def __init__(self, client: Requester, case: Case) -> None:
+    def __init__(self, client: Requester, case: Case[WithClients]) -> None:
         super().__init__(client, case)
         # Each open read, with the oldest log index that its answer may reflect, and its recorder.
         self._reads: dict[int, tuple[SimQuery, int, OnRead]] = {}

@@ -38,4 +38,4 @@ def lock_wait_ms(op: Op) -> int:
 def disturbs_fetches(case: Case) -> bool:
     """Return whether random commands can requeue the fetches of others. Guarantee T3 leaves such a
     fetch out, like one that is not renewed."""
-    return any(op.kind in (OpKind.COMMAND, OpKind.AIM) for op in case.ops)
+    return any(op.kind in (OpKind.COMMAND, OpKind.AIM) for op in case.subject.ops)

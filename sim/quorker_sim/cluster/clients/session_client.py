@@ -15,8 +15,8 @@ from quorker_core.jobs.commands.outcome import Notice
 from quorker_core.packing import Decoded
 from quorker_core.session import ClientSession, SessionConfig, SessionState
 from quorker_core.wire.requests import ProposeRefused
-from quorker_sim.cases.case import JobsKnobs
 from quorker_sim.cases.fault_rules import PAUSE_ENDED
+from quorker_sim.cases.subjects import WithClients
 from quorker_sim.cluster.members.member_node import MemberNode
 from quorker_sim.cluster.members.world import SimWorld
 from quorker_sim.cluster.network.connection import SimConnection
@@ -66,7 +66,7 @@ class SessionClient(ABC):
         self.connection: SimConnection | None = None
         self.seen = 0  # the highest log index that this process knows
         self._world = world
-        self._knobs = world.case.jobs or JobsKnobs()
+        self._knobs = world.case.of(WithClients).subject.jobs
         self._dialer = dialer
         self._draw = Stream(world.case.seed, "client", number)
         self._member = number
@@ -125,10 +125,10 @@ class SessionClient(ABC):
         if self._world.trace.story is not None:
             self._world.trace.story.started(f"c{self.id}", "starts")
         self._starts += 1
-        is_renamed = self._world.case.timing and not self.home and self._starts > 1
+        is_renamed = self._world.subject.timing and not self.home and self._starts > 1
         name = later_name(f"c{self.id}", self._starts) if is_renamed else f"c{self.id}"
         config = SessionConfig(name, self._knobs.ttl_ms, self._knobs.retransmit_ms, idle_ms=self.idle_ms)
-        checked = (WatchedSession if self._world.case.prompt else CheckedSession)(config, 0, self.now_ms)
+        checked = (WatchedSession if self._world.subject.prompt else CheckedSession)(config, 0, self.now_ms)
         checked.who = f"c{self.id}"
         checked.on_answer = self._on_told
         self.session = checked
@@ -326,7 +326,7 @@ class SessionClient(ABC):
         if (
             self.connection is not None
             and self._is_waiting
-            and not (self.home and self._world.case.timing)  # A real client stays with its own member.
+            and not (self.home and self._world.subject.timing)  # A real client stays with its own member.
             and now - self._received_ms >= self._knobs.stuck_ms
         ):
             self.note("client gives up on a member")

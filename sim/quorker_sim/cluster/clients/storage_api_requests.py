@@ -13,6 +13,7 @@ from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.packing import Decoded
 from quorker_sim.cases.case import Case, Op
+from quorker_sim.cases.subjects import WithClients
 from quorker_sim.cluster.clients.requests import OUTCOME_MS, K, Requester, Requests, Ways
 from quorker_sim.cluster.clients.scripts import CREATE, enqueueing
 from quorker_sim.world.randomness import Stream
@@ -31,7 +32,7 @@ OWNERS: Final = ("one", "two")
 class StorageApiRequests(Requests):
     """Sends storage API calls, and remembers its newest lease tokens, lock tokens and job ids."""
 
-    def __init__(self, client: Requester, case: Case) -> None:
+    def __init__(self, client: Requester, case: Case[WithClients]) -> None:
         super().__init__(client, case)
         self._tokens: list[int] = []
         self._lock_tokens: list[int] = []
@@ -66,7 +67,7 @@ class StorageApiRequests(Requests):
     def offer(self, op: Op) -> None:
         """Create a job with an expiry time, and then remove the expiry and enqueue the job in one
         transaction."""
-        if self.case.jobs and self.case.jobs.reliable:
+        if self.case.subject.jobs.reliable:
             self._offer_reliably(op)
             return
         draw = self.draw(op, "asks by contract", "offer")

@@ -54,7 +54,7 @@ class RaftWorkload:
     def _perform_all(self) -> ProcessGenerator:
         """Perform each operation at its time. All are scheduled at the start, so that each runs
         before other events of the same instant."""
-        planned = [(self._world.kernel.until(op.at_ns), op) for op in by_time(self._world.case.ops)]
+        planned = [(self._world.kernel.until(op.at_ns), op) for op in by_time(self._world.subject.ops)]
         for moment, op in planned:
             yield moment
             self._perform(op)

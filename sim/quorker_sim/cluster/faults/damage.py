@@ -105,8 +105,8 @@ class LogDamage(Faults):
 
     def _smallest_set(self) -> int:
         """Return the size of the smallest voter set that any member, running or not, still uses."""
-        if not self._world.case.spares:
-            return self._world.case.voters
+        if not self._world.subject.spares:
+            return self._world.subject.voters
         known = [seen.conf_state for seen in self._world.oracles.seen.values()]
         return min((len(voters) for each in known for voters in majorities_of(each) if voters), default=0)
 
@@ -137,7 +137,7 @@ class FileFaults(Faults):
 
     def __init__(self, world: SimWorld, nodes: Mapping[NodeId, MemberHost]) -> None:
         super().__init__(world, nodes)
-        self._budget = 0 if world.case.spares else (world.case.voters - 1) // 2
+        self._budget = 0 if world.subject.spares else (world.subject.voters - 1) // 2
         self.damaged: list[NodeId] = []
         disks = [*map(_files_of, nodes.values())]
         draw = Stream(world.case.seed, "damaged copies")

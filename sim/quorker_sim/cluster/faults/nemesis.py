@@ -51,7 +51,7 @@ class Nemesis:
         self._job_holder = job_holder
         self._world = world
         self._nodes = nodes
-        self._overlaps = Overlaps(world.case)
+        self._overlaps = Overlaps(world.subject.overlapping)
         damage = FileFaults if world.case.disk.files else LogDamage
         self._faults = [kind(world, nodes) for kind in (NetworkFaults, HostFaults, damage)]
         self._strikes: dict[FaultKind, Strike] = {}
@@ -205,7 +205,7 @@ class HostFaults(Faults):
 
     def slow_applier(self, node: MemberHost, fault: Fault) -> End:
         node.apply_ns = fault.amount
-        return lambda: setattr(node, "apply_ns", self._world.case.machine.apply_ns)
+        return lambda: setattr(node, "apply_ns", self._world.subject.machine.apply_ns)
 
     def transfer(self, node: MemberHost, fault: Fault) -> None:
         """Request a leadership transfer. Like an operator, this may address a member that does not

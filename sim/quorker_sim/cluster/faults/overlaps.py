@@ -5,21 +5,8 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Container
 from functools import partial
-from typing import Final
 
-from quorker_sim.cases.case import Case, FaultKind
-from quorker_sim.cases.deployments.faults import OF_RATES
-from quorker_sim.cases.doubts import OF_SWITCHES
-
-K = FaultKind
-ON_REAL_STACK: Final = OF_SWITCHES | {
-    K.CRASH,
-    K.SILENT_CRASH,
-    K.CLIENT_CRASH,
-    K.POWER_CUT,
-    K.THROTTLE,
-    K.SLOW_PAIR,
-}
+from quorker_sim.cases.case import FaultKind
 
 
 class Overlaps:
@@ -29,12 +16,8 @@ class Overlaps:
     Other cases keep the execution that they were saved with, and `doubts_of` reports an overlap.
     """
 
-    def __init__(self, case: Case) -> None:
-        self._kinds: Container[FaultKind] = ()
-        if case.simulation:
-            self._kinds = ON_REAL_STACK if case.real else OF_SWITCHES
-        if case.deployment:
-            self._kinds = ON_REAL_STACK | {*OF_RATES}
+    def __init__(self, kinds: Container[FaultKind]) -> None:
+        self._kinds = kinds
         self._open = Counter[object]()
         self._held: dict[object, list[Callable[[], None]]] = {}
 

@@ -57,7 +57,7 @@ class MemberHost(ABC):
         self.paused = False
         self.crawling = False  # true while a paused process runs for a moment
         self._catching_up = False  # true while a resumed process reads its inbox
-        self.apply_ns = world.case.machine.apply_ns  # the time that applying one batch takes
+        self.apply_ns = world.subject.machine.apply_ns  # the time that applying one batch takes
         self.on_read: Callable[[NodeId, int], None] = ignore
         self.now_ms = 0  # the time that was last passed to the core
         self.inbox = inbox_for(world.trace.story, is_batch=True)  # what arrived during a freeze
@@ -67,7 +67,7 @@ class MemberHost(ABC):
         self._timer_ms = NO_TIMER
         self._timers = 0  # counts the timers that were set; only the last one fires
         self._armed = world.traps.armed
-        self._is_lazy = world.case.raft.lazy_commit
+        self._is_lazy = world.subject.raft.lazy_commit
         # This is the last commit index sent to the followers, or `ANNOUNCING` while sending is
         # scheduled.
         self._announced_index = 0
@@ -217,7 +217,7 @@ class MemberHost(ABC):
         self.crawling = False
 
     def raft_config(self) -> RaftConfig:
-        knobs: RaftKnobs = self.world.case.raft
+        knobs: RaftKnobs = self.world.subject.raft
         return RaftConfig(
             node_id=self.id,
             election_timeout=knobs.election_ms,
@@ -353,7 +353,7 @@ class MemberHost(ABC):
     def _set_timers(self, raft: Raft) -> None:
         if self._is_lazy and raft.leader == self.id and raft.commit_index > self._announced_index:
             self._announced_index = ANNOUNCING
-            self.later(self.world.case.raft.announce_ms * MS, self._announce_commit)
+            self.later(self.world.subject.raft.announce_ms * MS, self._announce_commit)
         deadline = self.deadline()
         if deadline is not None and deadline < self._timer_ms:
             self._arm(deadline)

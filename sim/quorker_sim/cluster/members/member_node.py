@@ -31,6 +31,7 @@ from quorker_core.raft.effects import ConfigChanged, LeaderChanged, Role, RoleCh
 from quorker_core.raft.messages import NodeId, SnapshotMeta
 from quorker_core.wire.requests import ProposeRefused
 from quorker_sim.cases.case import AFTER_APPLY, BEFORE_APPLY, JobsKnobs, MachineKnobs, Point
+from quorker_sim.cases.subjects import WithClients
 from quorker_sim.cluster.disks.disk import SimDisk
 from quorker_sim.cluster.members.host import MemberHost, Performers
 from quorker_sim.cluster.members.membership import address_of
@@ -82,8 +83,8 @@ class MemberNode(MemberHost):
         super().__init__(world, node_id, clock, disk)
         self.replica: Replica
         self.member: Member[SimConnection]
-        self.member_class: type[Member[SimConnection]] = WatchedMember if world.case.prompt else Member
-        self.knobs = world.case.jobs or JobsKnobs()
+        self.member_class: type[Member[SimConnection]] = WatchedMember if world.subject.prompt else Member
+        self.knobs = world.case.of(WithClients).subject.jobs
         self.colocated: list[ColocatedClient] = []  # clients that live in this process
         self._told = self._settled = 0
         self._saving = False
@@ -91,7 +92,7 @@ class MemberNode(MemberHost):
         self._requested: SnapshotMeta | None = None  # the last snapshot that a fault asked for
         self._snapshot_failures = Stream(world.case.seed, "failed snapshots", node_id)
         self._bounds: LogBounds
-        self._log_share = LogShare(world.case.machine.keep_entries)
+        self._log_share = LogShare(world.subject.machine.keep_entries)
         self._known_cuts: dict[NodeId, int] = {}  # how many cuts of the link to each peer were noticed
         self._polls = 0  # counts the scheduled checks of learners; only the last one runs
         world.on_ended.append(self._on_member_ended)
@@ -166,7 +167,7 @@ class MemberNode(MemberHost):
     def _store_of(self, content: bytes) -> JobStore:
         """Return the store in a snapshot. The first snapshot of a new cluster has no bytes, and its
         store is empty."""
-        size = self.world.case.machine.chunk_bytes
+        size = self.world.subject.machine.chunk_bytes
         chunks = [content[start : start + size] for start in range(0, len(content), size)]
         if len(chunks) > 1:
             self.world.note("snapshot read in several chunks")
@@ -193,7 +194,7 @@ class MemberNode(MemberHost):
         )
 
     def _config(self) -> ReplicaConfig:
-        machine = self.world.case.machine
+        machine = self.world.subject.machine
         groups = self.knobs.pending_groups
         config = ReplicaConfig(
             self.raft_config(),
@@ -251,7 +252,7 @@ class MemberNode(MemberHost):
     def forget(self) -> None:
         self._known_cuts.clear()
         self._waits.clear()
-        self._log_share = LogShare(self.world.case.machine.keep_entries)
+        self._log_share = LogShare(self.world.subject.machine.keep_entries)
         if self._saving:
             self._saving = False
             self.world.note("crashed while saving a snapshot")
@@ -512,12 +513,12 @@ class MemberNode(MemberHost):
 
     def _space_snapshots(self, newest: bytes) -> None:
         """Delay the next snapshot until the log has grown by the size of the newest one."""
-        if self.world.case.machine.spaced_snapshots:
+        if self.world.subject.machine.spaced_snapshots:
             self.replica.space_snapshots(len(newest))
             self._bounds.spacing = len(newest)
 
     def _snapshot_fails(self) -> bool:
-        failure_ppm = self.world.case.machine.snapshot_failure_ppm
+        failure_ppm = self.world.subject.machine.snapshot_failure_ppm
         return not self.world.calm and self._snapshot_failures.chance(failure_ppm)
 
     def _save(self, effect: SaveSnapshot) -> None:
@@ -530,7 +531,7 @@ class MemberNode(MemberHost):
     def _saved(self, effect: SaveSnapshot) -> None:
         incarnation = self.incarnation
         self._saving = False
-        size = self.world.case.machine.chunk_bytes
+        size = self.world.subject.machine.chunk_bytes
         content = b"".join(effect.view.chunks(size))  # read late, to test that the view is frozen
         self.check_snapshot(effect.meta.index, content)
         saved = not self._snapshot_fails() and self.disk.save_snapshot(effect.meta, content)

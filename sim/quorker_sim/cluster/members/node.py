@@ -75,7 +75,7 @@ class SimNode(MemberHost):
         durable = self.disk.durable
         self.state = durable.state
         self._applied_index = durable.snapshot.index
-        kind = WatchedRaft if self.world.case.prompt else Raft
+        kind = WatchedRaft if self.world.subject.prompt else Raft
         core = self._core = kind(self.raft_config(), durable.recovered(), self.now_ms)
         self.drain = core.drain
         self.deadline = core.next_deadline
@@ -127,7 +127,7 @@ class SimNode(MemberHost):
 
     def _truncated(self, effect: Truncated) -> None:
         self.world.note("truncated" if effect.first == effect.last else "truncated several")
-        if effect.first != effect.last and self.world.case.raft.max_append_bytes <= FEW_BYTES:
+        if effect.first != effect.last and self.world.subject.raft.max_append_bytes <= FEW_BYTES:
             self.world.note("truncated more than one append")
 
     # ------------------------------------------------------------------ the replicated machine
@@ -164,7 +164,7 @@ class SimNode(MemberHost):
         if self.reaches(AFTER_APPLY):
             return
         self._core.applied(self._applied_index)
-        every = self.world.case.machine.snapshot_every
+        every = self.world.subject.machine.snapshot_every
         if every and self._applied_index >= self.disk.durable.snapshot.index + every:
             self.save_snapshot()
 
@@ -206,7 +206,7 @@ class SimNode(MemberHost):
             return
         self.world.note("snapshot saved")
         self.observer.tell(EventKind.SNAPSHOT, f"has saved the snapshot to {meta.index}")
-        keep = self.world.case.machine.keep_entries
+        keep = self.world.subject.machine.keep_entries
         keep_from = max(self._core.first_index, meta.index + 1 - keep)
         self.ask(lambda raft: raft.snapshot_made(meta, keep_from))
         self.disk.compact(keep_from)

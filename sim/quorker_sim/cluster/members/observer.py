@@ -53,7 +53,7 @@ class Observer:
         self._story = world.trace.story
         self.has_story = world.trace.story is not None
         self._seen = world.oracles.seen[node_id]
-        self._thorough = world.case.thorough
+        self._thorough = world.subject.thorough
         self._told = 0  # how many of the disk's rare situations the story has
         self._view: invariants.MemberView | None = None
         # This maps the context of each open read to the commit index at which the read began.

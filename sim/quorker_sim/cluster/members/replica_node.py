@@ -76,7 +76,7 @@ class ReplicaNode(MemberNode):
     def work(self) -> bool:
         has_more = super().work()
         store = self.replica.store
-        is_thorough = self.world.case.thorough
+        is_thorough = self.world.subject.thorough
         index = store.applied_index
         intervals = 1 if is_thorough else 1 + len(store.jobs) // JOBS_PER_INTERVAL
         # Round down to a power of two: an interval that grew with the index would keep dividing it.

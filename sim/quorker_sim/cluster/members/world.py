@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.case import Case, Point, Trap
 from quorker_sim.cases.fault_words import POINTS, FaultStart
+from quorker_sim.cases.subjects import OnCore
 from quorker_sim.cluster.network.links import Network
 from quorker_sim.cluster.oracles.checks import Oracles
 from quorker_sim.cluster.oracles.elections import Elections
@@ -49,12 +50,13 @@ class Traps:
 class SimWorld:
     """Holds what all nodes of a run share, and counts the rare situations that the run reaches."""
 
-    case: Case
+    case: Case[OnCore]
     kernel: SimKernel
     trace: Trace
     network: Network
     oracles: Oracles
     traps: Traps
+    subject: OnCore = field(init=False)
     elections: Elections = field(init=False)
     calm: bool = False  # true once all faults have ended
     running: set[NodeId] = field(default_factory=set[NodeId])  # the members that are not down
@@ -64,6 +66,7 @@ class SimWorld:
     begun: set[int | None] = field(default_factory=set[int | None])
 
     def __post_init__(self) -> None:
+        self.subject = self.case.subject
         self.elections = Elections(self.oracles.leaders, self.note)
         self.oracles.note = self.note
         self.network.on_duplicated = self._note_duplicate

@@ -16,6 +16,7 @@ from quorker_core.jobs.commands.outcome import Notice
 from quorker_core.packing import Decoded
 from quorker_core.wire.requests import ProposeRefused
 from quorker_sim.cases.case import Case
+from quorker_sim.cases.subjects import OnCore
 from quorker_sim.cluster.network.links import Network
 from quorker_sim.cluster.network.recording import across
 from quorker_sim.stories.trace import Trace
@@ -44,7 +45,7 @@ class SimQuery:
 class ConnectionWorld(Protocol):
     """Lists what a connection needs of its run."""
 
-    case: Case
+    case: Case[OnCore]
     kernel: SimKernel
     trace: Trace
     network: Network

@@ -43,7 +43,8 @@ from quorker_core.member import entry_work
 from quorker_core.member.replica import Replica
 from quorker_core.raft.messages import NOBODY, Entry, EntryKind, NodeId
 from quorker_core.raft.roles import Leader
-from quorker_sim.cases.case import Case
+from quorker_sim.cases.case import Case, RaftKnobs
+from quorker_sim.cases.subjects import WithClients
 from quorker_sim.stories.events import LOG
 from quorker_sim.world.kernel import ignore
 from quorker_sim.world.phrases import format_duration, format_instant
@@ -100,10 +101,9 @@ def slowest_ppm(case: Case) -> int:
     return -min(case.rates_ppm)
 
 
-def pace_of(case: Case, interval_ms: int) -> Pace:
-    is_ample = case.raft.max_uncommitted_bytes >= AMPLE_BYTES
-    rounds = case.jobs.rounds if case.jobs is not None and is_ample else 1
-    return Pace(slowest_ppm(case), interval_ms, case.raft.heartbeat_ms, rounds)
+def pace_of(case: Case[WithClients], interval_ms: int, raft: RaftKnobs) -> Pace:
+    rounds = case.subject.jobs.rounds if raft.max_uncommitted_bytes >= AMPLE_BYTES else 1
+    return Pace(slowest_ppm(case), interval_ms, raft.heartbeat_ms, rounds)
 
 
 class LateEnds:

@@ -18,6 +18,7 @@ from quorker_core.packing import Decoded
 from quorker_core.raft.messages import LEVEL, NORMAL, Entry
 from quorker_sim.cases.case import DRAW_MAX, Case
 from quorker_sim.cases.sizes import resized
+from quorker_sim.cases.subjects import StoreAlone
 from quorker_sim.cluster.model.reference_model import ReferenceModel
 from quorker_sim.cluster.model.state import CLOCK_ERROR_MS
 from quorker_sim.cluster.oracles.bookkeeping import check_deadline, check_size
@@ -51,17 +52,17 @@ GLANCES_PPM: Final = 150_000
 class StoreRun:
     """Runs one case with `[store]`. Call `run` only once."""
 
-    def __init__(self, case: Case, trace: Trace) -> None:
+    def __init__(self, case: Case[StoreAlone], trace: Trace) -> None:
         self.case = case
         self.trace = trace
         self.sometimes: Counter[str] = Counter()
 
     def run(self) -> None:
         """Make all moves, and then let everything expire. Raises `Violation`."""
-        caps = OF_RULES if self.case.store and self.case.store.small_caps else ()
-        with resized(self.case.sizes), lowered(caps, Stream(self.case.seed, "caps")):
+        caps = OF_RULES if self.case.subject.store.small_caps else ()
+        with resized(self.case.subject.sizes), lowered(caps, Stream(self.case.seed, "caps")):
             self._begin()
-            for move in self.case.moves:
+            for move in self.case.subject.moves:
                 self._apply_all(self.traffic.play(move))
                 if move.name == "read":
                     self._read(Stream(move.draw, "read"))
@@ -70,18 +71,21 @@ class StoreRun:
 
     def _begin(self) -> None:
         case = self.case
-        assert case.store is not None
-        self.store = WatchedStore(level=case.store.level)
+        self.store = WatchedStore(level=case.subject.store.level)
         self.traffic = Traffic(case, self.store)
-        self._general = GeneralChecks(self.store, case.seed, self._note, keeps_history=not case.store.model)
-        self._model = ReferenceModel(self._note) if case.store.model else None
+        self._general = GeneralChecks(
+            self.store, case.seed, self._note, keeps_history=not case.subject.store.model
+        )
+        self._model = ReferenceModel(self._note) if case.subject.store.model else None
         self._schedules = ScheduleChecks(self._note)
         self._glances = Stream(case.seed, "glances")
         self._counts = JobCounts()  # An exception in this code would stop a leader.
         self._answered: set[tuple[int, int]] = set()
         if self.trace.story is not None:
             self.trace.story.now = lambda: self.traffic.lt * MS
-            self.trace.story.facts.begin_alone(case.store.level, keeps_history=not case.store.model)
+            self.trace.story.facts.begin_alone(
+                case.subject.store.level, keeps_history=not case.subject.store.model
+            )
         self._on_level()
 
     def _note(self, situation: str) -> None:

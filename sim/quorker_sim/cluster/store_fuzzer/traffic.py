@@ -23,6 +23,7 @@ from quorker_core.member.founding import draw_founding
 from quorker_core.packing import Decoded
 from quorker_sim.cases.case import Case, Move
 from quorker_sim.cases.store_moves import COMMANDS, FEATURE_OF, weight_of
+from quorker_sim.cases.subjects import StoreAlone
 from quorker_sim.cluster.model.reference_model import ReferenceModel
 from quorker_sim.cluster.store_fuzzer.commands import OF_DURABLE_JOBS, DrawnCommands, needs_lease
 from quorker_sim.cluster.store_fuzzer.fitting import is_well_formed
@@ -71,15 +72,16 @@ class Traffic:
     """Makes the log of a case for `store`. The caller applies each item to the store before it asks
     for the next one."""
 
-    def __init__(self, case: Case, store: JobStore) -> None:
-        assert case.store is not None
+    def __init__(self, case: Case[StoreAlone], store: JobStore) -> None:
         self.lt = 0
-        self.drawn = DrawnCommands(store, case.seed, has_model=case.store.model, focus=case.store.focus)
+        self.drawn = DrawnCommands(
+            store, case.seed, has_model=case.subject.store.model, focus=case.subject.store.focus
+        )
         self.drawn.wt = self.drawn.draw.choice(BEGINNINGS_WT)
         self._store = store
         self._seed = case.seed
-        self._is_known = ReferenceModel().replays if case.store.model else None
-        if case.store.model:  # The reference model has no history.
+        self._is_known = ReferenceModel().replays if case.subject.store.model else None
+        if case.subject.store.model:  # The reference model has no history.
             store.history.assume_empty()
         draw = self.drawn.draw
         self._workers = 1 if self.drawn.is_crowded else draw.choice((1, 2, 2, 3))
@@ -91,8 +93,8 @@ class Traffic:
         self._series_ppm = draw.choice((0, 150_000, 300_000))
         self._backlog = 12 if self.drawn.is_crowded else draw.choice((1, 4))
         self._habits = draw.sample(WITH_REPORTS, draw.below(3))
-        self._late_ppm = 0 if case.store.model else draw.choice((0, 100_000, 400_000))
-        self.drawn.is_unusual = case.store.small_caps
+        self._late_ppm = 0 if case.subject.store.model else draw.choice((0, 100_000, 400_000))
+        self.drawn.is_unusual = case.subject.store.small_caps
         self._groups: list[bytes] = []  # of the next entry
         self._late: list[bytes] = []  # the groups that members have made, but not proposed yet
         self._sent: list[bytes] = []
@@ -426,10 +428,10 @@ class Traffic:
                 self._propose(due)
 
 
-def applied_log(case: Case, store: JobStore) -> Iterator[LogItem]:
+def applied_log(case: Case[StoreAlone], store: JobStore) -> Iterator[LogItem]:
     """Apply the log of a case to `store` without oracles, and yield each item afterwards."""
     traffic = Traffic(case, store)
-    for items in (*map(traffic.play, case.moves), traffic.flush()):
+    for items in (*map(traffic.play, case.subject.moves), traffic.flush()):
         for item in items:
             apply_item(store, item)
             yield item

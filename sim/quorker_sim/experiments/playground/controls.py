@@ -82,7 +82,7 @@ class Controls:
         crash, pause, stall = (Damage(kind, member) for kind in (K.CRASH, K.PAUSE, K.DISK_STALL))
         is_up = nodes[member].raft is not None
         is_frozen = nodes[member].paused
-        has_jobs = self.case.jobs is not None
+        has_jobs = self.case.subject.has_job_store
         is_active = is_up and not is_frozen
         effects = {
             "enqueue": [Effect(self._enqueue, (member,))] if self._has_worker(member) else [],
@@ -153,7 +153,7 @@ class Controls:
     def _enqueue(self, member: int) -> None:
         assert isinstance(self._cluster, JobsCluster)
         op = Op(self._instant(), OpKind.ENQUEUE, member, patience_ms=HOUR_MS)
-        self.case = replace(self.case, ops=(*self.case.ops, op))
+        self.case = self.case.changed(ops=(*self.case.subject.ops, op))
         self._cluster.schedule(op)
 
     def _instant(self) -> int:

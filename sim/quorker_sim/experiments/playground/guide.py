@@ -184,7 +184,7 @@ class Guide:
     def is_ready(self) -> bool:
         """Return whether there is a leader, and every worker has subscribed to jobs."""
         sessions = self.playground.narration.ledger.store.sessions.values()
-        return sum(session.slots > 0 for session in sessions) == self.playground.case.voters
+        return sum(session.slots > 0 for session in sessions) == self.playground.case.subject.voters
 
     @property
     def is_working(self) -> bool:

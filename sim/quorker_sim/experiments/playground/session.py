@@ -9,7 +9,6 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Generator, Iterable
 from contextlib import ExitStack, contextmanager
-from dataclasses import replace
 from typing import Final, NamedTuple
 
 from quorker_core.errors import InvalidInput
@@ -17,9 +16,10 @@ from quorker_sim.cases.case import Case, DiskKnobs, JobsKnobs, NetworkKnobs, Raf
 from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.scenario import Scenario, dump
 from quorker_sim.cases.sizes import resized
+from quorker_sim.cases.subjects import JobsOnCore
 from quorker_sim.experiments.playground.controls import SENTENCES, Controls
 from quorker_sim.experiments.playground.picture import ends_of, picture_of
-from quorker_sim.runs.cluster import build
+from quorker_sim.runs.any_case import build
 from quorker_sim.stories.narration.sentences import Narration
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.trace import Trace
@@ -41,23 +41,25 @@ def slow_cluster(seed: int, members: int) -> Case:
     """Return a cluster whose messages, timers and jobs are slow enough to watch. Each member has
     one worker in its process."""
     return Case(
+        JobsOnCore(
+            voters=members,
+            raft=RaftKnobs(election_ms=3_000, heartbeat_ms=1_000),
+            jobs=JobsKnobs(
+                members,
+                members,
+                ttl_ms=12_000,
+                retransmit_ms=3_000,
+                stuck_ms=60_000,
+                work_ms=5_000,
+                reliable=True,
+            ),
+        ),
         seed=seed,
-        voters=members,
         chaos_ns=SESSION_MS * MS,
         calm_ns=600 * SECOND,
         events_max=10_000_000,
-        raft=RaftKnobs(election_ms=3_000, heartbeat_ms=1_000),
         network=NetworkKnobs(latency="constant", median_ns=300 * MS),
         disk=DiskKnobs(latency="constant", median_ns=100 * MS),
-        jobs=JobsKnobs(
-            members,
-            members,
-            ttl_ms=12_000,
-            retransmit_ms=3_000,
-            stuck_ms=60_000,
-            work_ms=5_000,
-            reliable=True,
-        ),
     )
 
 
@@ -91,13 +93,13 @@ class Playground:
     ) -> None:
         self.case = case or slow_cluster(seed, members)
         check_case(self.case, "playground")
-        if self.case.real:
+        if self.case.subject.has_production_code:
             raise InvalidInput(NO_REAL_STACK)
         self.mutant = mutant
         self.work_max = math.inf
         self.actions = list(actions)
         self.end_ms = min(SESSION_MS, self.case.chaos_ns // MS)
-        self.tick_ms = max(1, self.case.raft.election_ms // TICKS_PER_ELECTION)
+        self.tick_ms = max(1, self.case.subject.election_timeout_ms // TICKS_PER_ELECTION)
         self._start()
 
     def _start(self) -> None:
@@ -157,7 +159,7 @@ class Playground:
     @contextmanager
     def _running(self) -> Generator[None]:
         """Plant the bug in this block, and make an error of the cluster the session's violation."""
-        with resized(self.case.sizes), ExitStack() as stack:
+        with resized(self.case.subject.sizes), ExitStack() as stack:
             if self.mutant:
                 stack.enter_context(planted(mutant_named(self.mutant, "playground")))
             try:
@@ -227,17 +229,17 @@ class Playground:
         """Return a scenario file that repeats the session so far, and then checks the recovery."""
         end_ns = (self.now_ms + 1) * MS
         case = self.controls.case
-        ops = by_time(op for op in case.ops if op.at_ns < end_ns)
+        ops = by_time(op for op in case.subject.ops if op.at_ns < end_ns)
         plan = by_time(self.controls.plan_until(end_ns))
-        case = replace(case, chaos_ns=end_ns + self._backlog_ms() * MS, plan=plan, ops=ops)
+        case = case.changed(chaos_ns=end_ns + self._backlog_ms() * MS, plan=plan, ops=ops)
         return dump(Scenario("playground", case, "A session in the playground."))
 
     def _backlog_ms(self) -> int:
         """Return enough time for a healed cluster to start all unfinished jobs. The simulator skips
         the work of a job that starts after `chaos`."""
-        jobs = self.case.jobs
+        jobs = self.case.subject.jobs
         unfinished = sum(row.state != "Succeeded" for row in self.narration.board.rows)
         if jobs is None or not jobs.reliable or not unfinished:
             return 0
-        recovery_ms = RECOVERY_ELECTIONS * self.case.raft.election_ms + jobs.ttl_ms
+        recovery_ms = RECOVERY_ELECTIONS * self.case.subject.election_timeout_ms + jobs.ttl_ms
         return recovery_ms + unfinished * jobs.work_ms

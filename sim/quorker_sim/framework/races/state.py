@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from typing import Final
 
 from quorker_sim.framework.on_programs import ProgramRun
-from quorker_sim.framework.programs.processes.hosts import ProgramDeployment
+from quorker_sim.framework.programs.processes.hosts import ProgramCluster
 from quorker_sim.framework.programs.services.postgres.bridge import Bridge
 from quorker_sim.framework.races.change_log import ChangeLog
 from quorker_sim.framework.races.comparison import Change
@@ -16,7 +16,7 @@ from quorker_sim.world.units import MS
 JOBS: Final = "jobs of "
 
 
-def bridges_of(deployment: ProgramDeployment) -> list[Bridge]:
+def bridges_of(deployment: ProgramCluster) -> list[Bridge]:
     return [each for each in deployment.engines.values() if isinstance(each, Bridge)]
 
 

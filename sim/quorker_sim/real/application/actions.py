@@ -345,7 +345,7 @@ class Actions:
 
     async def prefetch(self) -> None:
         """Enqueue short jobs that make workers prefetch, and long ones that then fill the slots."""
-        jobs = self._program.process.site.case.jobs
+        jobs = self._program.process.site.subject.jobs
         assert jobs is not None
         short = [self._simple_call(work_ms=0) for _ in range(6 * jobs.clients)]
         long = [

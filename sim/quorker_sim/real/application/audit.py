@@ -173,7 +173,7 @@ async def _check_details(program: Program, job: Job) -> None:
 async def _check_log(program: Program, call: TaskCall, stored: Job) -> None:
     """Check that the lines and the progress of a job's last attempt have reached the store."""
     if not program.ledger.intents.is_quiet or any(
-        op.action == "retain" for op in program.ledger.site.case.ops
+        op.action == "retain" for op in program.ledger.site.subject.ops
     ):
         return  # A full store refuses them.
     job = program.app.job(stored.id)

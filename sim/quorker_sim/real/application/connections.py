@@ -33,7 +33,7 @@ FAR_AHEAD: Final = 1 << 30  # higher than any level or log index
 
 
 def _address(program: Program, draw: Stream) -> str:
-    return address_of(draw.between(1, program.process.site.case.voters))
+    return address_of(draw.between(1, program.process.site.subject.voters))
 
 
 async def broadcast(program: Program, name: str, draw: Stream) -> None:
@@ -64,7 +64,7 @@ async def recall_slowly(program: Program, job_id: str, draw: Stream) -> None:
     """Requeue a job through a member that is slow to read its history. Meanwhile, others may
     requeue the job, and it may return to the disk."""
     site = program.process.site
-    node = draw.between(1, program.process.site.case.voters)
+    node = draw.between(1, program.process.site.subject.voters)
     async with open_client(
         [address_of(node)], secret=SECRET, name="slow", default_timeout=4 * PATIENCE_SECONDS
     ) as client:

@@ -59,15 +59,17 @@ class Ledger:
         case = site.case
         self.site = site
         self.features = Features(case.seed)
-        self.has_default_sizes = any(op.action == "fill" for op in case.ops)
+        self.has_default_sizes = any(op.action == "fill" for op in case.subject.ops)
         self.intents = Intents(
-            is_quiet=not case.plan and not case.spares and not case.machine.snapshot_failure_ppm
+            is_quiet=not case.plan
+            and not case.subject.spares
+            and not case.subject.machine.snapshot_failure_ppm
         )
-        self.intents.is_quiet &= all(op.action not in DISTURBING for op in case.ops)
+        self.intents.is_quiet &= all(op.action not in DISTURBING for op in case.subject.ops)
         self.intents.is_fast = all(
             each.median_ns <= FAST_NS and each.latency != "heavy" for each in (case.network, case.disk)
         )
-        if case.voters == 1 and case.jobs and case.jobs.colocated:
+        if case.subject.voters == 1 and case.subject.jobs.colocated:
             # A single member can commit its own client's commands without I/O. The simulator sees
             # such commits late, so it cannot judge delays.
             self.intents.is_fast = False
@@ -83,10 +85,10 @@ class Ledger:
         self.changed_at: dict[str, float] = {}  # the true time at which a job last changed
         self.returned_at: dict[int, float] = {}  # the true time at which a task returned, by token
         # True if all members may lack the same records of the history.
-        self.may_have_gaps = bool(case.spares and case.plan)
+        self.may_have_gaps = bool(case.subject.spares and case.plan)
         self._is_limited = False  # A size limit may remove jobs from the history.
         self._prefetches = Prefetches(
-            {f"{host}{op.node}" for op in case.ops if op.kind is OpKind.CLOSE for host in "cn"}
+            {f"{host}{op.node}" for op in case.subject.ops if op.kind is OpKind.CLOSE for host in "cn"}
         )
         self._facts: Facts = []
         self._watchers: list[Callable[[], None]] = []

@@ -14,7 +14,6 @@ from quorker import App, Call, NotApplied, Rejected, current_job
 from quorker.jobs import AnyHandle
 from quorker.tasks import RegisteredTask
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
-from quorker_sim.cases.case import JobsKnobs
 from quorker_sim.real.application.calls import Parcel, TaskCall, with_handles
 from quorker_sim.real.application.ledger import HELD_SECONDS, Fact, Ledger
 from quorker_sim.real.application.timeline import AS_SENT, HEADER, IN_BOUNDS, JobTimeline, require
@@ -43,7 +42,7 @@ class Program:
         self.connection = connection
         self.ledger = ledger
         self.holder: Holder  # The operator's program has none.
-        self.grace_seconds = (ledger.site.case.jobs or JobsKnobs()).grace_ms / 1000
+        self.grace_seconds = ledger.site.subject.jobs.grace_ms / 1000
         self.running: dict[int, str] = {}  # job ids, by token
         self.slots = 0
         self.has_lent_slots = self.is_working = False

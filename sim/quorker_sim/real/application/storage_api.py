@@ -12,7 +12,6 @@ from quorker.admin import changes
 from quorker.admin.reads import run
 from quorker_core.errors import Rejected
 from quorker_core.jobs.commands.catalogue import RequeueFetched
-from quorker_sim.cases.case import JobsKnobs
 from quorker_sim.cases.lease_situations import FETCH_EVENTS
 from quorker_sim.real.application.program import Planned, Program
 from quorker_sim.real.application.timeline import TOLD_OF_LOSS, must_raise, require
@@ -80,7 +79,7 @@ async def hold_fetched_job(program: Program, draw: Stream) -> None:
 async def _set_fetch_lease(program: Program) -> int:
     """Set the limit of the case, and return it. Every holder that renews does this first, because
     guarantee T3 does not cover a limit that is lowered during a fetch."""
-    lease_ms = (program.ledger.site.case.jobs or JobsKnobs()).invisibility_ms
+    lease_ms = program.ledger.site.subject.jobs.invisibility_ms
     await run(program.connection, changes.set_store_limits("holder", {"invisibility_ms": lease_ms}))
     return lease_ms
 

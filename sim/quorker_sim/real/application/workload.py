@@ -47,7 +47,7 @@ from quorker_sim.real.application.tasks import FOLDER, open_program, run_worker
 from quorker_sim.real.application.timeline import ENDED, KEPT, LOST, JobTimeline, name_of, require
 from quorker_sim.real.cancellation import cancellable
 from quorker_sim.real.copies import check_copied_files
-from quorker_sim.real.deployment import Deployment
+from quorker_sim.real.deployment import StackCluster
 from quorker_sim.real.devices import Process
 from quorker_sim.real.leases import Holder
 from quorker_sim.real.phrase import Phrase, gaps_words
@@ -65,7 +65,7 @@ STREAK_MIN: Final = 4  # Real workers prefetch only after 16 short jobs in a row
 
 
 @contextmanager
-def open_workload(deployment: Deployment, operator: TrialOperator) -> Generator[AppWorkload]:
+def open_workload(deployment: StackCluster, operator: TrialOperator) -> Generator[AppWorkload]:
     """Yield the workload of a run, and remove its large values afterwards."""
     files, root = import_module("fsspec").url_to_fs(FOLDER)
     with ExitStack() as undo:
@@ -118,7 +118,7 @@ class AppWorkload(RealWorkload):
     """Passes the actions of a test case to the client programs and the simulated operator, and
     checks the outcome."""
 
-    def __init__(self, deployment: Deployment, operator: TrialOperator) -> None:
+    def __init__(self, deployment: StackCluster, operator: TrialOperator) -> None:
         self._deployment = deployment
         self._operator = operator
         self._site = deployment.site
@@ -504,7 +504,7 @@ class AppWorkload(RealWorkload):
             return
         for node in nodes:
             histories.check_history(node, ledger.timeline, self._draw)
-        if not site.case.restores or site.sometimes["final restore"]:
+        if not site.subject.restores or site.sometimes["final restore"]:
             async with (
                 self._connect_for_audit(reader, writes=True) as client,
                 open_program(self._operator.process, client, ledger) as program,
@@ -557,7 +557,7 @@ class AppWorkload(RealWorkload):
 
     async def _sweep(self, program: Program) -> None:
         """Remove the unused large values at once, unless a backup will still need them."""
-        if self._gaps()[0] or (self._site.case.restores and not self._site.sometimes["final restore"]):
+        if self._gaps()[0] or (self._site.subject.restores and not self._site.sometimes["final restore"]):
             return
         for _ in range(2):
             await run_async(program.app, sweep(program.app.large_values, 0))

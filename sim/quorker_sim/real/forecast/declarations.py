@@ -35,6 +35,7 @@ from quorker_sim.cases.case import Case, Fault, FaultKind, Op, OpKind
 from quorker_sim.cases.deployments.task_calls import BUILT_IN_TASK, AppRefused, TaskCall
 from quorker_sim.cases.deployments.values import advice
 from quorker_sim.cases.deployments.vocabulary import OF_TASKS
+from quorker_sim.cases.subjects import Deployment
 from quorker_sim.stories.facts import CALL_HEADER
 from quorker_sim.world.phrases import listed
 
@@ -87,12 +88,11 @@ def _delay_by(function: DelayFunction, task: str, retry: int, failure: Failure) 
 class Declarations:
     """Holds the copy `app` of an App. Raises `AppRefused` if the case does not fit the App."""
 
-    def __init__(self, original: App, case: Case, caller: Caller = directly) -> None:
-        assert case.deployment is not None
+    def __init__(self, original: App, case: Case[Deployment], caller: Caller = directly) -> None:
         self._original = original
         self._caller = caller
-        self._name = case.deployment.app
-        self._work_ms = {each.task: each.time_ms for each in case.deployment.work}
+        self._name = case.subject.deployment.app
+        self._work_ms = {each.task: each.time_ms for each in case.subject.deployment.work}
         self._errors: dict[str, tuple[str, ...]] = {}
         self.app = app = App(original.name, payload_bytes_max=original.payload_bytes_max, runs_in="trio")
         app.task(name=BUILT_IN_TASK)(_never_called)  # for the final checks
@@ -104,7 +104,7 @@ class Declarations:
             )
         for name in self._work_ms:
             self._task(name, "cluster.work")
-        for call in dict.fromkeys(op.call for op in case.ops if op.kind is OpKind.ENQUEUE):
+        for call in dict.fromkeys(op.call for op in case.subject.ops if op.kind is OpKind.ENQUEUE):
             self._with_options(TaskCall.of(call))
         for fault in (each for each in case.plan if each.kind in OF_TASKS):
             self._check_fault(fault)

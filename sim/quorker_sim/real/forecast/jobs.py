@@ -29,7 +29,7 @@ from quorker_sim.cases.deployments.task_calls import AppRefused, TaskCall
 from quorker_sim.cluster.oracles.job_checks import Order
 from quorker_sim.cluster.oracles.owed_jobs import WAITING
 from quorker_sim.real.commands import PATIENCE_MS, CommandWorkload, RealClient
-from quorker_sim.real.deployment import Deployment
+from quorker_sim.real.deployment import StackCluster
 from quorker_sim.real.devices import Process
 from quorker_sim.real.forecast.declarations import RESTART_SECONDS, Declarations, WorkerCrash
 from quorker_sim.real.worker import RESULT, TaskRunner
@@ -118,7 +118,7 @@ class ScenarioWorkload(CommandWorkload):
     """Holds what the clients of a deployment share. `task_faults` has the faults of tasks that
     last, each with its workers. `refusal` is why the App has ended the run."""
 
-    def __init__(self, deployment: Deployment, declarations: Declarations) -> None:
+    def __init__(self, deployment: StackCluster, declarations: Declarations) -> None:
         super().__init__(deployment)
         self.declarations = declarations
         self.clocks_are_set = trio.Event()

@@ -10,8 +10,7 @@ from typing import Final
 from quorker_core.raft.messages import NOBODY
 from quorker_core.raft.roles import Leader
 from quorker_sim.cases.deployments.safeguards import STABLE_LEADER, SUCCESSION
-from quorker_sim.cases.real_stack import timing_of
-from quorker_sim.real.deployment import Deployment
+from quorker_sim.real.deployment import StackCluster
 from quorker_sim.world.violation import Violation
 from quorker_transport.member.node import Node
 
@@ -21,10 +20,10 @@ ELECTIONS_TO_STEP_DOWN: Final = 2  # A leader counts the members that it has hea
 class Leadership:
     """Follows the leader. Call `check` before each jump of the clock."""
 
-    def __init__(self, deployment: Deployment) -> None:
+    def __init__(self, deployment: StackCluster) -> None:
         self._deployment = deployment
         self._site = deployment.site
-        self._election_seconds = timing_of(deployment.site.case).election_ms / 1000
+        self._election_seconds = deployment.site.case.subject.election_timeout_ms / 1000
         self._leader: tuple[Node, int] | None = None  # with its term, at the last look
         self._state = ""
         self._since = 0.0

@@ -9,8 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from quorker_sim.cases.promised_times import FAST_SECONDS
-from quorker_sim.cases.real_stack import timing_of
-from quorker_sim.real.deployment import Deployment
+from quorker_sim.real.deployment import StackCluster
 from quorker_sim.real.forecast.ending import STEPS_PER_ELECTION
 from quorker_sim.world.text import fill, lane
 
@@ -25,11 +24,11 @@ RECOVERY: Final = "The recovery after all faults"
 class Premises:
     """Watches a deployment from time zero to the end of its story."""
 
-    def __init__(self, deployment: Deployment) -> None:
+    def __init__(self, deployment: StackCluster) -> None:
         self._deployment = deployment
         self._site = deployment.site
         self._conditions = deployment.conditions
-        self._step_seconds = timing_of(deployment.site.case).election_ms / 1000 / STEPS_PER_ELECTION
+        self._step_seconds = deployment.site.case.subject.election_timeout_ms / 1000 / STEPS_PER_ELECTION
         self._looked_until = self._had_majority_at = deployment.site.seconds()
 
     def check(self, until: float) -> None:

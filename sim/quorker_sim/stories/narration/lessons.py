@@ -36,9 +36,8 @@ def lesson_lines(report: RunReport, story: Story, narration: Narration) -> Itera
         yield f"  The harm: {LOSSES[oracle][0].lower()}{LOSSES[oracle][1:]}"
         if lesson.unchecked:
             yield f"  After this breach, the simulator cannot check {lesson.unchecked}."
-    deployment = report.case.deployment
-    if deployment and deployment.without and not report.lessons:
-        yield f"Nothing in this run needed {listed(deployment.without)}. Other faults or seeds may need it."
+    if (without := report.case.subject.without) and not report.lessons:
+        yield f"Nothing in this run needed {listed(without)}. Other faults or seeds may need it."
 
 
 def _broken(lesson: Lesson) -> str:

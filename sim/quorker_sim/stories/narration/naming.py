@@ -18,10 +18,10 @@ def capitalized(words: str) -> str:
 def client_name(case: Case, lane: str) -> str:
     """Return the name for the lane of a client. The last client of a deployment is no worker, and
     neither is the operator of a real cluster, who comes after the clients."""
-    if case.real and case.jobs and lane == f"c{case.jobs.clients + 1}":
+    subject = case.subject
+    if subject.has_production_code and lane == f"c{subject.clients + 1}":
         return "the operator"
-    is_last = case.deployment and lane == f"c{len(case.hosts_of_clients)}"
-    return "the client" if is_last else f"worker {lane[1:]}"
+    return "the client" if subject.callers and lane == f"c{subject.clients}" else f"worker {lane[1:]}"
 
 
 def format_entry_range(first: int, last: int = 0) -> str:

@@ -12,7 +12,6 @@ from quorker_core.raft.messages import VoteResponse
 from quorker_sim.cases.blame import guarantee_of
 from quorker_sim.cases.case import Case, FaultKind
 from quorker_sim.cases.oracle_names import LOSSES, ORACLES
-from quorker_sim.cases.real_stack import timing_of
 from quorker_sim.stories.events import EventKind, StoryEvent, Trait
 from quorker_sim.stories.explain import PROBE
 from quorker_sim.stories.foreign_text import recognized
@@ -82,10 +81,10 @@ class Narration:
         self.facts = story.facts
         self.ledger = Ledger(story.facts)
         self.board = JobBoard(story.facts, self.ledger, self._say)
-        counters = {op.counter for op in case.ops if op.counter}
+        counters = {op.counter for op in case.subject.ops if op.counter}
         self.clients = ClientNews(story.facts.hosts, counters, self.ledger, self.board, self._say)
-        self.has_jobs = case.jobs is not None
-        self.election_ms = (timing_of(case) if case.real else case.raft).election_ms
+        self.has_jobs = case.subject.clients > 0
+        self.election_ms = case.subject.election_timeout_ms
         self._case = case
         self._story = story
         self._own_instants = own_instants
@@ -169,7 +168,7 @@ class Narration:
         self.tell(f"{verdict}: “{self.written(promise)}.”", "bad")
 
     def _is_news(self, event: StoryEvent) -> bool:
-        is_start = not (event.at_ns or event.kind is EventKind.FAULT or self._case.deployment)
+        is_start = self._case.subject.has_troubles and not (event.at_ns or event.kind is EventKind.FAULT)
         return not is_start and event.at_ns not in self._own_instants and not PROBE.fullmatch(event.lane)
 
     def _follow_log(self, count: int) -> None:
@@ -241,7 +240,7 @@ class Narration:
             case EventKind.CONFIG if self._roles.get(who) == "leader" and text not in self._configurations:
                 self._configurations.add(text)
                 return fill("the cluster now {}", without(text, Tag.SINCE))
-            case EventKind.OPERATION if "news" in event.details and self._case.timing:
+            case EventKind.OPERATION if "news" in event.details and self._case.subject.timing:
                 return event.text_in("news")
             case EventKind.OPERATION if Trait.MEMBERSHIP in event.traits:
                 return fill("{} {}", who, text)
@@ -256,7 +255,7 @@ class Narration:
             self._say(f"The planned fault `{word}` has no effect.", "warn")
         elif event.kind is EventKind.FAULT:
             self._committed_at[event.number] = self.ledger.position
-            if self._case.real and (
+            if self._case.subject.has_production_code and (
                 event.details["fault"] in KILLS or event.details.get("word") in ("lost-disk", "damaged-disk")
             ):
                 self._kills.update(dict.fromkeys(map(str, event.values(Tag.LANE) or self._roles), event))
@@ -372,4 +371,4 @@ class Narration:
         for event in reversed(earlier):
             if event.lane == member and isinstance(voters := event.details.get("voters"), list):
                 return {*voters}
-        return {f"n{node}" for node in range(1, self._case.voters + 1)}
+        return {f"n{node}" for node in range(1, self._case.subject.voters + 1)}

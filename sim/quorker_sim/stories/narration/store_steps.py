@@ -274,5 +274,5 @@ class FailureNarration(Narration):
         return fill(
             "It lasts until about {}{}.",
             end,
-            "" if self._case.store else fill(", and work must stop {}", stop),
+            fill(", and work must stop {}", stop) if self._case.subject.has_cluster else "",
         )

@@ -28,8 +28,8 @@ from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.cases.expansion import PROFILES
 from quorker_sim.cases.replay import REAL_PACKAGES, packages_hash, replay_line, seed_line
 from quorker_sim.cases.scenario import save
-from quorker_sim.runs.cluster import run_case
-from quorker_sim.runs.failures import CaseFailure
+from quorker_sim.runs.any_case import run_case
+from quorker_sim.runs.case_failure import CaseFailure
 from quorker_sim.runs.processes import (
     ANSWERS_AHEAD,
     SPAWN,

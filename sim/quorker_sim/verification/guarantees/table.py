@@ -68,7 +68,7 @@ class Guarantee:
 
     def is_at_stake(self, report: RunReport) -> bool:
         """Return whether the guarantee's production code met one of its situations in this run."""
-        has_code = report.case.real or not self.real_code
+        has_code = report.case.subject.has_production_code or not self.real_code
         return has_code and any(situation in report.sometimes for situation in self.situations)
 
 

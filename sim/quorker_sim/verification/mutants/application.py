@@ -25,6 +25,7 @@ from quorker_core.jobs.tables import Tables
 from quorker_core.member import changes
 from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind
 from quorker_sim.cases.expansion import API, HISTORY, PRODUCT, STEPS, WORKFLOWS, expand_plain
+from quorker_sim.cases.subjects import BuiltInApp, JobsOnCore
 from quorker_sim.cluster.oracles.general.steps import CANCELLED, RECEIVED, RECORDED, UNDONE, WOKEN
 from quorker_sim.verification.mutants.cases import store_alone
 from quorker_sim.verification.mutants.mutant import Original, always, around, before, bug, instead
@@ -69,15 +70,13 @@ def of_enqueues(seed: int) -> Case:
     child, which is rare in the profiles."""
     ops = tuple(Op((1_100 + 60 * at) * MS, OpKind.USE, 1, action="enqueue", draw=at) for at in range(12))
     jobs = JobsKnobs(clients=1, colocated=0, slots=4)
-    return Case(
-        seed, 1, chaos_ns=2_000 * MS, calm_ns=30_000 * MS, ops=ops, jobs=jobs, real=True, application=True
-    )
+    return Case(BuiltInApp(voters=1, ops=ops, jobs=jobs), seed, chaos_ns=2_000 * MS, calm_ns=30_000 * MS)
 
 
 def of_bodies(seed: int) -> Case:
     """Return a case like `of_enqueues`, with durable jobs that get signals and cancels."""
     case = of_enqueues(seed)
-    return replace(case, ops=tuple(replace(op, action="workflow") for op in case.ops))
+    return case.changed(ops=tuple(replace(op, action="workflow") for op in case.subject.ops))
 
 
 def _cover_before_writing(
@@ -200,7 +199,7 @@ durable: Final = store_alone("steps")
 def durable_clients(seed: int) -> Case:
     """Return a case whose clients send series of signals, and cancel, delete or requeue their jobs
     at the worst moments. The store's fuzzer does that too rarely."""
-    return Case(seed=seed, voters=1, jobs=JobsKnobs(durable_jobs=8))
+    return Case(JobsOnCore(voters=1, jobs=JobsKnobs(durable_jobs=8)), seed=seed)
 
 
 def _any_token_writes(held_by: Original, tables: Tables, command: object) -> object:

@@ -43,11 +43,11 @@ from quorker_sim.cases.expansion import (
     Profile,
     expand_plain,
 )
-from quorker_sim.cases.fault_rules import mask_of_all, why_idle
+from quorker_sim.cases.fault_rules import mask_of_all, obstacle, why_idle
 from quorker_sim.cases.fault_table import HOUR_MS, YEAR_MS
-from quorker_sim.cases.limits import obstacle
 from quorker_sim.cases.numbered_ops import op_from_number
 from quorker_sim.cases.store_moves import partner_of, store_case
+from quorker_sim.cases.subjects import BareRaft, JobsOnCore, OnCore
 from quorker_sim.world.randomness import MILLION, Stream
 from quorker_sim.world.units import MS
 
@@ -63,12 +63,12 @@ def _changed(case: Case, **changes: Any) -> Case:
     names. Faults after the chaos are left out, and so is a steady phase that the changes rule
     out."""
     knobs = {
-        name: replace(getattr(case, name), **value) if isinstance(value, dict) else value
+        name: replace(case.value_of(name), **value) if isinstance(value, dict) else value
         for name, value in changes.items()
     }
-    case = replace(case, **knobs)
+    case = case.changed(**knobs)
     plan = tuple(fault for fault in case.plan if fault.at_ns <= case.chaos_ns)
-    return replace(case, plan=plan, steady=case.steady and not obstacle(case))
+    return case.changed(plan=plan, steady=case.value_of("steady") and not obstacle(case.of(OnCore)))
 
 
 def _staged(case: Case, **changes: object) -> Case:
@@ -95,7 +95,7 @@ def _draw_ops(draw: Stream, times: range, kinds: Sequence[OpKind], clients: int)
 
 
 def _clients_of(case: Case) -> int:
-    return (case.jobs or JobsKnobs()).clients
+    return case.subject.clients
 
 
 # ---------------------------------------------------------------------- runs of a campaign
@@ -194,7 +194,7 @@ def diverging(seed: int) -> Case:
     draw = Stream(seed, "diverging")
     case = expand_plain(seed, FIVE if seed % 2 else TRIO)
     ops = [
-        op_from_number(at_ns, OpKind.PROPOSE, draw.between(1, case.voters), draw.choice((1, 1, 4)))
+        op_from_number(at_ns, OpKind.PROPOSE, draw.between(1, case.subject.voters), draw.choice((1, 1, 4)))
         for at_ns in _times(case, 20, 2)
     ]
     ways = (FaultKind.ISOLATE, FaultKind.MUTE)
@@ -229,7 +229,7 @@ def swapping(seed: int) -> Case:
     are slow to apply entries."""
     draw = Stream(seed, "swapping")
     case = expand_plain(seed, CHURN)
-    nodes = case.voters + case.spares
+    nodes = case.subject.voters + case.subject.spares
     kinds = (OpKind.SWAP, OpKind.SWAP, OpKind.ADD_VOTER, OpKind.REMOVE, OpKind.PROPOSE)
     ops = [
         op_from_number(at_ns, draw.choice(kinds), draw.between(1, nodes), draw.between(1, nodes))
@@ -298,11 +298,10 @@ def forwarded_reads(seed: int) -> Case:
         for _ in range(25)
     ]  # fmt: skip
     return Case(
+        BareRaft(ops=tuple(ops), raft=RaftKnobs(election_ms=80, heartbeat_ms=8)),
         seed=seed,
         chaos_ns=900 * MS,
         plan=by_time(plan),
-        ops=tuple(ops),
-        raft=RaftKnobs(election_ms=80, heartbeat_ms=8),
         network=NetworkKnobs(late_ppm=200_000, late_max_ns=60 * MS),
         disk=DiskKnobs(median_ns=MS // 10),
     )
@@ -340,7 +339,7 @@ def limited(seed: int) -> Case:
     case = busy(seed)
     kinds = (*[OpKind.LIMITED] * 4, OpKind.PULL, OpKind.DELETE, OpKind.FETCH)
     ops = _draw_ops(Stream(seed, "limited"), _times(case, 200, 40), kinds, _clients_of(case))
-    return replace(case, ops=ops)
+    return case.changed(ops=ops)
 
 
 def busy_at_level_3(seed: int) -> Case:
@@ -356,7 +355,7 @@ def working(seed: int) -> Case:
     case = busy(seed)
     kinds = (*[OpKind.JOURNAL] * 2, OpKind.DIVIDE, OpKind.PAUSE_SERVER, *[OpKind.ENQUEUE] * 2)
     ops = _draw_ops(Stream(seed, "working"), _times(case, 200, 25), kinds, _clients_of(case))
-    return replace(case, ops=ops)
+    return case.changed(ops=ops)
 
 
 def by_contract(seed: int) -> Case:
@@ -400,8 +399,8 @@ def keeping_time(seed: int) -> Case:
 def keeping_dates(seed: int) -> Case:
     """Return a case like `keeping_time`, with a start date and an end date on every schedule."""
     case = keeping_time(seed)
-    ops = [replace(op, start_ms=50, end_ms=300) if op.kind is OpKind.RECUR else op for op in case.ops]
-    return replace(case, ops=tuple(ops))
+    ops = [replace(op, start_ms=50, end_ms=300) if op.kind is OpKind.RECUR else op for op in case.subject.ops]
+    return case.changed(ops=tuple(ops))
 
 
 def wrong_for_good(seed: int) -> Case:
@@ -429,7 +428,12 @@ def timed_delays(seed: int) -> Case:
     fault = Fault(400 * MS, FaultKind.CLOCK_WRONG_FOR_GOOD, 400 * MS, Target.ALL, amount=by_ms)
     ops = [Op(at_ms * MS, OpKind.ENQUEUE, 1, delay_ms=draw.between(1_000, 4_000)) for at_ms in (300, 600)]
     jobs = JobsKnobs(clients=1, colocated=0, ttl_ms=5_000, reliable=True)
-    return Case(seed, draw.choice((1, 3)), chaos_ns=800 * MS, plan=(fault,), ops=tuple(ops), jobs=jobs)
+    return Case(
+        JobsOnCore(voters=draw.choice((1, 3)), ops=tuple(ops), jobs=jobs),
+        seed,
+        chaos_ns=800 * MS,
+        plan=(fault,),
+    )
 
 
 # ---------------------------------------------------------------------- leases
@@ -448,7 +452,7 @@ def cut_off(seed: int) -> Case:
     return _staged(
         case,
         plan=tuple(plan),
-        ops=tuple(replace(op, node=min(op.node, 4)) for op in case.ops),
+        ops=tuple(replace(op, node=min(op.node, 4)) for op in case.subject.ops),
         raft={"election_ms": 150, "heartbeat_ms": 30, "pre_vote": True, "check_quorum": True},
         network=NetworkKnobs(),
         disk=DiskKnobs(),
@@ -471,13 +475,13 @@ def overloaded(seed: int) -> Case:
 
 def small_entries(seed: int) -> Case:
     """Return a case like `overloaded`, in which few commands fill a log entry."""
-    return replace(overloaded(seed), sizes=SizeKnobs(entry_work=6), prompt=True)
+    return overloaded(seed).changed(sizes=SizeKnobs(entry_work=6), prompt=True)
 
 
 def repeating(seed: int) -> Case:
     """Return a case like `overloaded`, with impatient clients, so that members refuse the
     second copy of a request whose first copy they have accepted."""
-    case = replace(overloaded(seed), chaos_ns=1_200 * MS, plan=(), ops=())
+    case = overloaded(seed).changed(chaos_ns=1_200 * MS, plan=(), ops=())
     draw = Stream(seed, "repeating")
     ops = [replace(op, patience_ms=draw.between(20, 90)) for op in _enqueued(draw, _times(case, 600, 15))]
     return _changed(case, ops=tuple(ops), disk=DiskKnobs(median_ns=30 * MS), jobs={"retransmit_ms": 15})
@@ -554,7 +558,7 @@ def crowded(seed: int) -> Case:
             least_retention_ms=draw.choice((0, 300)),
         ),
     )
-    return replace(case, ops=_draw_ops(draw, _times(case, 300, 30), kinds, 3))
+    return case.changed(ops=_draw_ops(draw, _times(case, 300, 30), kinds, 3))
 
 
 def editing(seed: int) -> Case:
@@ -574,7 +578,7 @@ def contending(seed: int) -> Case:
         op_from_number(at_ns, OpKind.LOCK, draw.between(1, 4), draw.below(1 << 10) | 2)
         for at_ns in _times(case, 200, 30)
     ]
-    return replace(case, ops=tuple(replace(op, hold_ms=draw.log_uniform(10, 4_000)) for op in ops))
+    return case.changed(ops=tuple(replace(op, hold_ms=draw.log_uniform(10, 4_000)) for op in ops))
 
 
 def lagging(seed: int) -> Case:
@@ -587,13 +591,13 @@ def lagging(seed: int) -> Case:
     ]
     machine = MachineKnobs(snapshot_every=8)
     disk = DiskKnobs(median_ns=8 * MS)
-    return replace(case, plan=tuple(plan), machine=machine, disk=disk)
+    return case.changed(plan=tuple(plan), machine=machine, disk=disk)
 
 
 def trimming(seed: int) -> Case:
     """Return a case like `lagging`, with almost no log in memory, and snapshots only for members
     that need one."""
-    return replace(lagging(seed), machine=MachineKnobs(keep_bytes=1))
+    return lagging(seed).changed(machine=MachineKnobs(keep_bytes=1))
 
 
 def visiting(seed: int) -> Case:
@@ -618,8 +622,7 @@ def stalling(seed: int) -> Case:
         Fault(at_ns, FaultKind.DISK_STALL, draw.between(100, 300) * MS, Target.FOLLOWER)
         for at_ns in _times(case, 300, 400)
     ]
-    return replace(
-        case,
+    return case.changed(
         plan=tuple(plan),
         ops=_draw_ops(draw, _times(case, 100, 10), (OpKind.ENQUEUE, OpKind.PULL), 3),
         machine=MachineKnobs(snapshot_every=8),
@@ -664,7 +667,7 @@ def joining(seed: int) -> Case:
     """Return a case in which an operator adds a fourth member."""
     case = retiring(seed)
     at_ns = Stream(seed, "joining").below(case.chaos_ns)
-    return with_ops(replace(case, spares=1, steady=False), [Op(at_ns, OpKind.ADD_MEMBER, 4)])
+    return with_ops(case.changed(spares=1, steady=False), [Op(at_ns, OpKind.ADD_MEMBER, 4)])
 
 
 # ---------------------------------------------------------------------- disks
@@ -700,7 +703,7 @@ def dying(seed: int) -> Case:
 
 def saving(seed: int) -> Case:
     """Return a case like `dying`, with a snapshot every few entries."""
-    return replace(dying(seed), machine=MachineKnobs(snapshot_every=4))
+    return dying(seed).changed(machine=MachineKnobs(snapshot_every=4))
 
 
 def damaging(seed: int) -> Case:

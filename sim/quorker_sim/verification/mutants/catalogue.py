@@ -95,9 +95,9 @@ def _cost(mutant: Mutant) -> int:
     without, and ten times more again if it exhausts its event budget. A run of the real stack is
     never cheap."""
     case = _first_case(mutant.case)
-    if case.real:
+    if case.subject.has_production_code:
         return mutant.budget * FAST_RUNS
-    with_jobs = (case.jobs or case.store) is not None
+    with_jobs = case.subject.has_job_store
     spends_events = with_jobs and "event budget" in mutant.oracles
     return mutant.budget * (3 if with_jobs else 1) * (10 if spends_events else 1)
 

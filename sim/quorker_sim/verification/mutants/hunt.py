@@ -15,7 +15,7 @@ from enum import StrEnum
 from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.cases.oracle_names import ORACLES
 from quorker_sim.cases.scenario import Scenario
-from quorker_sim.runs.cluster import run_case
+from quorker_sim.runs.any_case import run_case
 from quorker_sim.runs.interpreter import Interpreter, ask
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.mutant import Mutant, planted

@@ -18,6 +18,7 @@ from quorker_core.member.log_time import LogClock
 from quorker_core.packing import Decoded
 from quorker_core.raft import quorum
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind
+from quorker_sim.cases.subjects import JobsOnCore
 from quorker_sim.cluster.disks.disk import SimDisk
 from quorker_sim.cluster.faults.safeguards import stamp_with_wall_time
 from quorker_sim.cluster.oracles.checks import Oracles
@@ -45,7 +46,12 @@ def _accept_from_ended_session(
 def _frozen_past_its_lease(seed: int) -> Case:
     freeze = Fault(500 * MS, FaultKind.PAUSE, 1_500 * MS, node=seed % 3 + 1)
     jobs = JobsKnobs(colocated=3, work_ms=1_000, reliable=True)
-    return Case(seed, chaos_ns=3 * SECOND, plan=(freeze,), ops=(Op(400 * MS, OpKind.ENQUEUE, 1),), jobs=jobs)
+    return Case(
+        JobsOnCore(ops=(Op(400 * MS, OpKind.ENQUEUE, 1),), jobs=jobs),
+        seed,
+        chaos_ns=3 * SECOND,
+        plan=(freeze,),
+    )
 
 
 def _stop_judging_time(oracles: JobOracles, *_: object) -> None:

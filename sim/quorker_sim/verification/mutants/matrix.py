@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from statistics import median
 from typing import Final
 
+from quorker_sim.runs.any_case import run_case
 from quorker_sim.runs.determinism import can_run_app
 from quorker_sim.runs.interpreter import Interpreter
 from quorker_sim.runs.processes import map_names
@@ -70,7 +71,7 @@ def measure(name: str, runs_max: int = 0, shrinks: bool = False) -> Row:
 
 def _shrunk_faults(mutant: Mutant, seed: int) -> int:
     with planted(mutant):
-        return shrink(mutant.case(seed), runs_max=SHRINK_RUNS).faults
+        return shrink(mutant.case(seed), run_case, runs_max=SHRINK_RUNS).faults
 
 
 def matrix(names: Iterable[str], jobs: int, measure_one: Callable[[str], Row] = measure) -> Iterator[Row]:
@@ -83,7 +84,9 @@ def replayed(rows: Sequence[Row], places: Sequence[Interpreter], jobs: int) -> l
     difference. An interpreter that lacks the dependencies of an App skips the runs that use one."""
     shown = [row for row in rows if row.seed is not None]
     seeds = {row.name: row.seed or 0 for row in shown}
-    without_app = {name: seed for name, seed in seeds.items() if not MUTANTS[name].case(seed).application}
+    without_app = {
+        name: seed for name, seed in seeds.items() if not MUTANTS[name].case(seed).subject.runs_built_in_app
+    }
     with ThreadPoolExecutor(jobs) as pool:  # each environment is a process of its own
         answers = pool.map(
             digests_in, places, [seeds if can_run_app(each) else without_app for each in places]

@@ -100,7 +100,7 @@ def small_pieces(seed: int) -> Case:
 def spoiled_snapshot(seed: int) -> Case:
     case = expand(seed, FILES_TRIO)
     spoil = Fault(case.chaos_ns - MS, FaultKind.SPOIL_SNAPSHOT, MS, amount=seed)
-    return replace(case, plan=(spoil,), dead_in_calm=0, machine=MachineKnobs(snapshot_every=4))
+    return case.changed(plan=(spoil,), dead_in_calm=0, machine=MachineKnobs(snapshot_every=4))
 
 
 def _announce_by_heartbeat(raft: Raft, peer: int) -> None:
@@ -354,11 +354,11 @@ FAIRNESS: Final = (
 
 
 def watched(seed: int) -> Case:
-    return replace(expand_plain(seed, CHURN), prompt=True)
+    return expand_plain(seed, CHURN).changed(prompt=True)
 
 
 def watched_jobs(seed: int) -> Case:
-    return replace(expand_plain(seed, JOBS), prompt=True)
+    return expand_plain(seed, JOBS).changed(prompt=True)
 
 
 DELAYS: Final = (

@@ -6,7 +6,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from contextvars import copy_context
-from dataclasses import replace
 from pkgutil import resolve_name
 from typing import TYPE_CHECKING, Final
 from unittest.mock import patch
@@ -82,14 +81,14 @@ def real(seed: int) -> Case:
 
 
 def real_restore(seed: int) -> Case:
-    return replace(real(seed), restores=True)
+    return real(seed).changed(restores=True)
 
 
 def real_power_cuts(seed: int) -> Case:
     """Return a case in which all members lose their power twice."""
     case = real(seed)
     plan = (Fault(case.chaos_ns * fifths // 5, FaultKind.POWER_CUT, 50 * MS) for fifths in (2, 4))
-    return replace(case, plan=tuple(plan), machine=MachineKnobs(), restores=False)
+    return case.changed(plan=tuple(plan), machine=MachineKnobs(), restores=False)
 
 
 def trial(seed: int) -> Case:

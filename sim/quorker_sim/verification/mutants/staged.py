@@ -19,6 +19,7 @@ from quorker_sim.cases.case import (
     RaftKnobs,
     by_time,
 )
+from quorker_sim.cases.subjects import BareRaft
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.units import MS
 
@@ -41,12 +42,10 @@ def _exchange(seed: int, split_ns: int, plan: tuple[Fault, ...], network: Networ
     begin = Fault(15 * MS, FaultKind.CAMPAIGN, MS, node=1)
     split = Fault(_CHANGED_NS + split_ns, FaultKind.SPLIT, 180 * MS, amount=0b10010)
     return Case(
+        BareRaft(spares=1, ops=tuple(ops), raft=RaftKnobs(election_ms=30, heartbeat_ms=6, pre_vote=False)),
         seed=seed,
-        spares=1,
         chaos_ns=320 * MS,
         plan=by_time((begin, split, *plan)),
-        ops=tuple(ops),
-        raft=RaftKnobs(election_ms=30, heartbeat_ms=6, pre_vote=False),
         network=network,
         disk=DiskKnobs(latency="exponential", median_ns=2 * MS),
     )
@@ -98,11 +97,13 @@ def reborn(seed: int) -> Case:
         Fault(died_ns + 2 * MS, FaultKind.CAMPAIGN, MS, node=1),
     )
     return Case(
+        BareRaft(
+            ops=tuple(Op(at_ns, OpKind.PROPOSE, 1) for at_ns in range(30 * MS, 180 * MS, MS)),
+            raft=RaftKnobs(election_ms=40, heartbeat_ms=8, pre_vote=False, check_quorum=False),
+        ),
         seed=seed,
         chaos_ns=200 * MS,
         plan=plan,
-        ops=tuple(Op(at_ns, OpKind.PROPOSE, 1) for at_ns in range(30 * MS, 180 * MS, MS)),
-        raft=RaftKnobs(election_ms=40, heartbeat_ms=8, pre_vote=False, check_quorum=False),
         network=NetworkKnobs(median_ns=MS, late_ppm=400_000, late_max_ns=60 * MS),
         disk=DiskKnobs(median_ns=MS // 2),
     )
@@ -119,12 +120,14 @@ def waking(seed: int) -> Case:
         Fault(draw.between(85, 100) * MS, FaultKind.CAMPAIGN, MS, node=3),
     )
     return Case(
+        BareRaft(
+            voters=5,
+            ops=tuple(Op(at_ns, OpKind.PROPOSE, 1) for at_ns in range(30 * MS, 130 * MS, 2 * MS)),
+            raft=RaftKnobs(election_ms=60, heartbeat_ms=8, pre_vote=False, check_quorum=False),
+        ),
         seed=seed,
-        voters=5,
         chaos_ns=200 * MS,
         plan=plan,
-        ops=tuple(Op(at_ns, OpKind.PROPOSE, 1) for at_ns in range(30 * MS, 130 * MS, 2 * MS)),
-        raft=RaftKnobs(election_ms=60, heartbeat_ms=8, pre_vote=False, check_quorum=False),
         network=NetworkKnobs(median_ns=MS),
     )
 
@@ -134,13 +137,15 @@ def shuffled(seed: int) -> Case:
     duplicates."""
     ops = [Op(at_ns, OpKind.PROPOSE, 0, count=4) for at_ns in range(100 * MS, 200 * MS, 4 * MS)]
     return Case(
+        BareRaft(
+            voters=1,
+            spares=1,
+            ops=(*ops, Op(210 * MS, OpKind.ADD_LEARNER, 2)),
+            raft=RaftKnobs(max_append_bytes=1),
+        ),
         seed=seed,
-        voters=1,
-        spares=1,
         chaos_ns=500 * MS,
         events_max=16_000,
-        ops=(*ops, Op(210 * MS, OpKind.ADD_LEARNER, 2)),
-        raft=RaftKnobs(max_append_bytes=1),
         network=NetworkKnobs(latency="heavy", median_ns=2 * MS, duplicate_ppm=300_000),
     )
 
@@ -160,12 +165,14 @@ def overwritten(seed: int) -> Case:
     )
     ops = (Op(at_ns, OpKind.PROPOSE, 1) for at_ns in range(30 * MS, 50 * MS, 5 * MS))
     return Case(
+        BareRaft(
+            voters=5,
+            ops=(*ops, Op(60 * MS, OpKind.PROPOSE, 1, count=4)),
+            raft=RaftKnobs(election_ms=60, heartbeat_ms=8, pre_vote=False, check_quorum=False),
+        ),
         seed=seed,
-        voters=5,
         chaos_ns=200 * MS,
         plan=plan,
-        ops=(*ops, Op(60 * MS, OpKind.PROPOSE, 1, count=4)),
-        raft=RaftKnobs(election_ms=60, heartbeat_ms=8, pre_vote=False, check_quorum=False),
         network=NetworkKnobs(median_ns=MS),
         disk=DiskKnobs(median_ns=2 * MS),
     )

@@ -28,6 +28,7 @@ from quorker_sim.cases.case import (
     with_jobs,
 )
 from quorker_sim.cases.expansion_faults import with_crashes_at_first_start
+from quorker_sim.cases.subjects import JobsOnCore, OnCore
 from quorker_sim.verification.mutants.mutant import (
     Original,
     after,
@@ -57,18 +58,20 @@ def _upgraded(
     steps = [Fault(at * MS, FaultKind.UPGRADE, 0, node=node) for node, at in enumerate(steps_ms, 1)]
     work = [Op(at_ms * MS, OpKind.ENQUEUE, 1 + at_ms // 20 % 3) for at_ms in range(100, 1_900, 20)]
     return Case(
+        JobsOnCore(
+            spares=1,
+            raft=RaftKnobs(election_ms=120, heartbeat_ms=20),
+            jobs=JobsKnobs(
+                supports=FIRST_LEVEL, clients=3, colocated=3, retransmit_ms=50, stuck_ms=100, work_ms=10
+            ),
+            ops=by_time((*work, *changes)),
+        ),
         seed=seed,
-        spares=1,
         chaos_ns=2_000 * MS,
         calm_ns=30_000 * MS,
-        raft=RaftKnobs(election_ms=120, heartbeat_ms=20),
         network=NetworkKnobs(median_ns=5 * MS),
         disk=DiskKnobs(median_ns=10 * MS),
-        jobs=JobsKnobs(
-            supports=FIRST_LEVEL, clients=3, colocated=3, retransmit_ms=50, stuck_ms=100, work_ms=10
-        ),
         plan=by_time((*steps, *plan)),
-        ops=by_time((*work, *changes)),
     )
 
 
@@ -101,19 +104,15 @@ def dying_members(seed: int) -> Case:
     a second."""
     case = _upgraded(seed)
     deaths = [Fault((500 + 700 * turn) * MS, FaultKind.CRASH, 500 * MS, node=1 + turn) for turn in (0, 1)]
-    jobs = replace(case.jobs or JobsKnobs(), supports=NEWEST, slots=32)
-    return replace(
-        case,
-        plan=tuple(deaths),
-        jobs=jobs,
-        disk=DiskKnobs(median_ns=2 * MS),
-        network=NetworkKnobs(median_ns=MS),
+    jobs = replace(case.subject.jobs or JobsKnobs(), supports=NEWEST, slots=32)
+    return case.changed(
+        plan=tuple(deaths), jobs=jobs, disk=DiskKnobs(median_ns=2 * MS), network=NetworkKnobs(median_ns=MS)
     )
 
 
 def first_start(seed: int) -> Case:
     """Return a case in which members of a new cluster crash during its first start."""
-    return with_crashes_at_first_start(replace(dying_members(seed), plan=(), spares=0))
+    return with_crashes_at_first_start(dying_members(seed).of(OnCore).changed(plan=(), spares=0))
 
 
 def first_start_with_two_levels(seed: int) -> Case:
@@ -135,7 +134,7 @@ def dying_again(seed: int) -> Case:
     for node, at_ms in ((1, 500), (2, 1_200)):
         plan.append(Fault(at_ms * MS, kind, 60 * MS, node=node))
         plan.append(Fault((at_ms + draw.between(*back_ms)) * MS, FaultKind.CRASH, 400 * MS, node=node))
-    return replace(dying_members(seed), plan=tuple(plan), disk=DiskKnobs(median_ns=10 * MS))
+    return dying_members(seed).changed(plan=tuple(plan), disk=DiskKnobs(median_ns=10 * MS))
 
 
 # ---------------------------------------------------------------------- bugs

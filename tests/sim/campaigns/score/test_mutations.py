@@ -16,7 +16,7 @@ from quorker_sim.campaigns.score.mutations import (
     switchable,
 )
 from quorker_sim.cases.expansion import SHORT, expand
-from quorker_sim.runs.cluster import run_case
+from quorker_sim.runs.any_case import run_case
 from quorker_sim.verification.instrument import compile_functions, path_of
 
 FILE = "prng.py"

@@ -20,12 +20,13 @@ from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.store import JobStore
 from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind
 from quorker_sim.cases.scenario import load
+from quorker_sim.cases.subjects import JobsOnCore
 from quorker_sim.cluster.clients.client import SimClient
 from quorker_sim.cluster.clients.job_requests import STRANGE, record_of
 from quorker_sim.cluster.clients.requests import StoreRequests
 from quorker_sim.cluster.model.reference_model import ReferenceModel
 from quorker_sim.cluster.model.strange import EXTREME, MALFORMED
-from quorker_sim.runs.cluster import run_case
+from quorker_sim.runs.any_case import run_case
 from quorker_sim.runs.jobs_cluster import JobsCluster
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import ignore
@@ -66,7 +67,7 @@ class Thinking:
 
 def asked(kind: OpKind) -> tuple[Thinking, StoreRequests]:
     client = Thinking()
-    asks = StoreRequests(client, Case(1))
+    asks = StoreRequests(client, Case(JobsOnCore(), 1))
     asks.ways()[kind](Op(0, kind, 1))
     return client, asks
 
@@ -149,9 +150,9 @@ def test_every_malformed_command_is_refused_with_a_reason() -> None:
 
 @pytest.mark.slow
 def test_client_sends_all_malformed_commands() -> None:
-    case = Case(1, jobs=JobsKnobs(clients=1, colocated=0), calm_ns=5 * SECOND)
+    case = Case(JobsOnCore(jobs=JobsKnobs(clients=1, colocated=0)), 1, calm_ns=5 * SECOND)
     ops = tuple(Op((200 + 5 * place) * MS, OpKind.STRANGE, 1, draw=0) for place in range(len(STRANGE) + 1))
-    cluster = JobsCluster(replace(case, ops=ops), Trace())
+    cluster = JobsCluster(case.changed(ops=ops), Trace())
     cluster.run()
     assert cluster.world.sometimes["strange command refused"] == len(MALFORMED)
     assert len(STRANGE) == len(MALFORMED) + len(EXTREME)

@@ -10,16 +10,17 @@ from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.store import JobStore
 from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind
+from quorker_sim.cases.subjects import JobsOnCore
 from quorker_sim.cluster.clients.drawn_requests import DRAWN, ClientCommands, DrawnRequests
 from quorker_sim.cluster.store_fuzzer.commands import DrawnCommands
 from quorker_sim.cluster.store_fuzzer.declarations import job_options, options_in, options_of
 from quorker_sim.cluster.store_fuzzer.fitting import is_well_formed
-from quorker_sim.runs.cluster import build as build_cluster
+from quorker_sim.runs.any_case import build as build_cluster
 from quorker_sim.stories.facts import name_in
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.randomness import Stream
 
-DURABLE = Case(voters=1, jobs=JobsKnobs(durable_jobs=4))
+DURABLE = Case(JobsOnCore(voters=1, jobs=JobsKnobs(durable_jobs=4)))
 
 
 @pytest.fixture(scope="module")
@@ -56,7 +57,7 @@ def test_random_requests_include_every_command_with_each_of_its_options(sent):
 
 
 def test_seeds_turn_on_different_subsets_of_features():
-    cluster = build_cluster(Case(voters=1, jobs=JobsKnobs()), Trace())
+    cluster = build_cluster(Case(JobsOnCore(voters=1)), Trace())
     cluster.run()
     client, subsets = cluster.clients[1], []
     for seed in range(20):
@@ -87,7 +88,7 @@ def test_values_for_a_new_record_type_are_generated_from_its_declaration_alone()
 
 
 def test_random_edit_keeps_the_name_by_which_the_oracles_know_a_job():
-    case = Case(voters=1, jobs=JobsKnobs(), ops=(Op(0, OpKind.SEND, 1),))
+    case = Case(JobsOnCore(voters=1, ops=(Op(0, OpKind.SEND, 1),)))
     cluster = build_cluster(case, Trace())
     cluster.run()
     job, *_ = cluster.jobs.current_store().jobs.values()

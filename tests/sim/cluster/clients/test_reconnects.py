@@ -4,7 +4,8 @@ from unittest.mock import patch
 
 from quorker_core.member.deliveries import Deliveries
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind
-from quorker_sim.runs.cluster import run_case
+from quorker_sim.cases.subjects import JobsOnCore
+from quorker_sim.runs.any_case import run_case
 from quorker_sim.world.units import MS
 
 
@@ -21,7 +22,7 @@ def attachments(*faults):
 
     enqueues = tuple(Op(at * MS, OpKind.ENQUEUE, 1) for at in (400, 410))
     jobs = JobsKnobs(clients=1, colocated=0, slots=2, ttl_ms=1_000, work_ms=4_000)
-    case = Case(0, voters=1, chaos_ns=4_000 * MS, plan=faults, ops=enqueues, jobs=jobs)
+    case = Case(JobsOnCore(voters=1, ops=enqueues, jobs=jobs), 0, chaos_ns=4_000 * MS, plan=faults)
     with patch.object(Deliveries, "attach", record):
         assert run_case(case).violation is None
     return found

@@ -12,7 +12,7 @@ from quorker_sim.cases.case import DiskKnobs
 from quorker_sim.cases.expansion import FILES, expand
 from quorker_sim.cluster.disks.file_disk import FileDisk
 from quorker_sim.cluster.faults import damaged_copies
-from quorker_sim.runs.cluster import run_case
+from quorker_sim.runs.any_case import run_case
 from quorker_sim.world.randomness import MILLION, Stream
 from quorker_sim.world.units import MS
 from quorker_sim.world.violation import Violation

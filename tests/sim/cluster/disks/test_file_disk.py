@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import Any
 
 import pytest
@@ -19,7 +19,7 @@ from quorker_sim.cluster.disks.crash_states import ForgetfulFileSystem
 from quorker_sim.cluster.disks.disk import DurableLog
 from quorker_sim.cluster.disks.file_disk import FileDisk
 from quorker_sim.cluster.faults.damage import make_stale, misdirect, proven, rot, spoil_snapshot
-from quorker_sim.runs.cluster import run_case
+from quorker_sim.runs.any_case import run_case
 from quorker_sim.world.kernel import SimKernel
 from quorker_sim.world.units import MS, SECOND
 from quorker_sim.world.violation import Violation
@@ -273,7 +273,7 @@ def test_faults_damage_no_more_disks_than_the_cluster_tolerates() -> None:
     )
     for voters, spares, hurt in ((1, 0, 0), (2, 0, 0), (3, 0, 1), (4, 0, 1), (5, 0, 2), (3, 1, 0)):
         some = tuple(blow for blow in blows if blow.node <= voters)
-        report = run_case(replace(case, voters=voters, spares=spares, clocks=(), ops=(), traps=(), plan=some))
+        report = run_case(case.changed(voters=voters, spares=spares, clocks=(), ops=(), traps=(), plan=some))
         assert report.violation is None
         assert report.sometimes.get("disk damaged", 0) == hurt
 
@@ -282,7 +282,7 @@ def test_file_faults_have_no_effect_on_a_disk_without_simulated_files() -> None:
     case = expand(1, SHORT)
     assert not case.disk.files
     plan = tuple(Fault(MS, kind, MS) for kind in FaultKind if kind.startswith("file-"))
-    report = run_case(replace(case, plan=plan, traps=()))
+    report = run_case(case.changed(plan=plan, traps=()))
     assert report.violation is None
     assert "disk damaged" not in report.sometimes
 

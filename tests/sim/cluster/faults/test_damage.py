@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import Counter
 from contextlib import ExitStack
-from dataclasses import replace
 from itertools import product
 
 import pytest
@@ -23,9 +22,11 @@ from quorker_sim.cases.expansion import DAMAGE, DAMAGED_JOBS, SHORT, Profile, ex
 from quorker_sim.cases.expansion_faults import DAMAGE_OF_LOGS
 from quorker_sim.cases.fault_table import UNNOTICED
 from quorker_sim.cases.replay import seed_line
+from quorker_sim.cases.subjects import BareRaft
 from quorker_sim.cluster.disks.disk import DurableLog
 from quorker_sim.cluster.disks.record_files import RecordFiles, recover_hard_state
-from quorker_sim.runs.cluster import Cluster, run_case
+from quorker_sim.runs.any_case import run_case
+from quorker_sim.runs.cluster import Cluster
 from quorker_sim.stories.trace import Trace
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.mutant import always, around, instead
@@ -68,7 +69,7 @@ def test_faults_never_wipe_half_of_the_members_at_once() -> None:
     plan = tuple(
         Fault(at_ms * MS, FaultKind.WIPE, 5 * MS, Target.ANY, 1 + at_ms % 3) for at_ms in range(100, 110)
     )
-    cluster = Cluster(Case(1, plan=plan, chaos_ns=115 * MS), Trace(None))
+    cluster = Cluster(Case(BareRaft(), 1, plan=plan, chaos_ns=115 * MS), Trace(None))
     cluster.run()
     assert 0 < cluster.world.sometimes["fault wipe"] < len(plan)
     assert cluster.world.sometimes["fault wipe"] == cluster.world.sometimes["damage wipe"]
@@ -78,15 +79,15 @@ def test_limit_on_wiped_disks_follows_the_number_of_voters_after_membership_chan
     """One of four voters may lose its data. After two have left, none may."""
     wipe = Fault(300 * MS, FaultKind.WIPE, 5 * MS, Target.ANY, 2)
     gone = (Op(100 * MS, OpKind.REMOVE, 3), Op(160 * MS, OpKind.REMOVE, 4))
-    case = Case(1, voters=4, spares=1, plan=(wipe,))
+    case = Case(BareRaft(voters=4, spares=1), 1, plan=(wipe,))
     assert "fault wipe" in run_case(case).sometimes
-    assert "fault wipe" not in run_case(replace(case, ops=gone)).sometimes
+    assert "fault wipe" not in run_case(case.changed(ops=gone)).sometimes
 
 
 def test_roll_back_fault_after_the_chaos_phase_has_no_effect() -> None:
     fault = Fault(100 * MS, FaultKind.ROLL_BACK, 200 * MS, Target.ANY, 2)
-    assert "fault roll-back" in run_case(Case(1, plan=(fault,))).sometimes
-    assert "fault roll-back" not in run_case(Case(1, plan=(fault,), chaos_ns=250 * MS)).sometimes
+    assert "fault roll-back" in run_case(Case(BareRaft(), 1, plan=(fault,))).sometimes
+    assert "fault roll-back" not in run_case(Case(BareRaft(), 1, plan=(fault,), chaos_ns=250 * MS)).sometimes
 
 
 # Detection
@@ -104,7 +105,7 @@ def test_recovery_of_damaged_records_marks_the_entries_and_keeps_the_vote(count)
 
 def struck(*kinds, files=False):
     plan = tuple(Fault((300 + at) * MS, kind, 20 * MS, node=2, amount=2) for at, kind in enumerate(kinds))
-    return Case(1, plan=plan, chaos_ns=400 * MS, disk=DiskKnobs(files=files))
+    return Case(BareRaft(), 1, plan=plan, chaos_ns=400 * MS, disk=DiskKnobs(files=files))
 
 
 (TAKEN_FOR_TORN,) = MUTANTS["any-damage-passes-for-a-torn-tail"].changes
@@ -164,10 +165,9 @@ def test_leader_and_member_notice_that_the_members_disk_was_rolled_back(files: b
     ops = tuple(Op(at_ms * MS, OpKind.PROPOSE, 0) for at_ms in range(200, 800, 5))
     fault = Fault(400 * MS, FaultKind.ROLL_BACK, 200 * MS, Target.FOLLOWER, 2, UNNOTICED)
     case = Case(
+        BareRaft(ops=ops, raft=RaftKnobs(election_ms=200, heartbeat_ms=10)),
         7,
         plan=(fault,),
-        ops=ops,
-        raft=RaftKnobs(election_ms=200, heartbeat_ms=10),
         disk=DiskKnobs(files=files),
     )
     said: list[str] = []

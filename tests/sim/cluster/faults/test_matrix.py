@@ -11,6 +11,7 @@ import pytest
 from quorker_sim import Oracle, Simulation
 from quorker_sim.cases.case import Case, DiskKnobs, JobsKnobs, NetworkKnobs
 from quorker_sim.cases.fault_table import KINDS, RULES, On
+from quorker_sim.cases.subjects import SimulationOnCore, SimulationOnStack
 from quorker_sim.world.units import MS
 from quorker_transport.machine import this_machine
 from tests.sim.cluster.faults import symptoms
@@ -162,13 +163,13 @@ def observe(on, kind, arguments):
         On.HOSTS: symptoms.feeling_hosts(seen),
         On.PROGRAMS: symptoms.feeling_programs(seen),
     }
+    # With a shorter lease, a real client closes its connection while a reply is late.
+    jobs = JobsKnobs(clients=3, colocated=0, ttl_ms=5_000 if on is On.APP else JobsKnobs().ttl_ms)
     case = Case(
+        (SimulationOnStack if on in On.APP | On.PROGRAMS else SimulationOnCore)(jobs=jobs),
         chaos_ns=(2 * BEFORE_MS + FAULT_MS + AFTER_MS) * MS,
         network=NetworkKnobs("constant", (3 if sample else LATENCY_MS) * MS),
         disk=DiskKnobs(files=on is On.APP or RULES[kind].of == "files"),
-        # With a shorter lease, a real client closes its connection while a reply is late.
-        jobs=JobsKnobs(clients=3, colocated=0, ttl_ms=5_000 if on is On.APP else JobsKnobs().ttl_ms),
-        real=on in On.APP | On.PROGRAMS,
     )
     return Simulation(targets[on], Warming, watch, strike).run(case), seen, began[0]
 

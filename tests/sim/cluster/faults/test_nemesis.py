@@ -15,7 +15,9 @@ from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind
 from quorker_sim.cases.expansion import JOBS_CHURN, LONG_JOBS, SHORT, Profile, expand
 from quorker_sim.cases.expansion_faults import OF_CLIENTS, OF_HOSTS
 from quorker_sim.cases.fault_table import rule_of
-from quorker_sim.runs.cluster import Cluster, run_case
+from quorker_sim.cases.subjects import BareRaft, JobsOnCore
+from quorker_sim.runs.any_case import run_case
+from quorker_sim.runs.cluster import Cluster
 from quorker_sim.runs.jobs_cluster import JobsCluster
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.clock import EPOCH_MS
@@ -27,7 +29,7 @@ OF_WALL_CLOCKS = {kind for kind in FaultKind if rule_of(kind).of == "wall clocks
 def struck(kind: FaultKind, amount: int) -> Cluster:
     """A fault strikes member 2 at 500 ms for 200 ms."""
     fault = Fault(500 * MS, kind, 200 * MS, Target.ANY, 2, amount)
-    cluster = Cluster(Case(seed=3, plan=(fault,)), Trace())
+    cluster = Cluster(Case(BareRaft(), seed=3, plan=(fault,)), Trace())
     for node in cluster.nodes.values():
         node.start()
     cluster.nemesis.start()
@@ -110,9 +112,9 @@ def test_frozen_member_handles_its_waiting_messages_in_one_batch_when_it_resumes
 
 def test_crash_of_a_slow_node_breaks_no_guarantee() -> None:
     case = Case(
+        BareRaft(ops=tuple(Op(at * MS, OpKind.PROPOSE, 0) for at in range(100, 700, 10))),
         seed=4,
         chaos_ns=800 * MS,
-        ops=tuple(Op(at * MS, OpKind.PROPOSE, 0) for at in range(100, 700, 10)),
         plan=(
             Fault(200 * MS, FaultKind.SLOW_NODE, 500 * MS, Target.LEADER, 1, 3_000),
             Fault(300 * MS, FaultKind.CRASH, 5 * MS, Target.ANY, 1),
@@ -127,7 +129,9 @@ def test_clients_have_their_own_clocks() -> None:
         Fault(100 * MS, FaultKind.CLIENT_CLOCK_RATE, MS, Target.ANY, 1, 50_000),
         Fault(100 * MS, FaultKind.CLIENT_WALL_JUMP, MS, Target.ANY, 1, 7_000),
     )
-    case = Case(seed=1, voters=1, chaos_ns=1_100 * MS, plan=plan, jobs=JobsKnobs(clients=1, colocated=0))
+    case = Case(
+        JobsOnCore(voters=1, jobs=JobsKnobs(clients=1, colocated=0)), seed=1, chaos_ns=1_100 * MS, plan=plan
+    )
     cluster = JobsCluster(case, Trace())
     for node in cluster.nodes.values():
         node.start()
@@ -145,13 +149,12 @@ def test_clients_have_their_own_clocks() -> None:
 def test_every_crash_point_can_be_reached_with_a_job_store(point: Point) -> None:
     """Snapshots are taken every few entries. A received snapshot needs a member that lags."""
     case = expand(11, LONG_JOBS)
-    case = replace(
-        case,
+    case = case.changed(
         voters=3,
         plan=(),
         dead_in_calm=0,
         traps=(Trap(point, 1, 20 * MS),),
-        machine=replace(case.machine, snapshot_every=5, keep_entries=0),
+        machine=replace(case.subject.machine, snapshot_every=5, keep_entries=0),
     )
     assert sprung(case, point)
 
@@ -160,13 +163,12 @@ def test_every_crash_point_can_be_reached_with_a_job_store(point: Point) -> None
 def test_member_can_be_crashed_at_the_moment_it_receives_a_snapshot() -> None:
     cut = Fault(300 * MS, FaultKind.ISOLATE, 700 * MS, Target.FOLLOWER, 2)
     case = expand(11, LONG_JOBS)
-    case = replace(
-        case,
+    case = case.changed(
         voters=3,
         plan=(cut,),
         dead_in_calm=0,
         traps=(Trap(Point.SNAPSHOT_RECEIVED, 1, 20 * MS),),
-        machine=replace(case.machine, snapshot_every=3, keep_entries=0),
+        machine=replace(case.subject.machine, snapshot_every=3, keep_entries=0),
     )
     assert sprung(case, Point.SNAPSHOT_RECEIVED)
 
@@ -196,7 +198,7 @@ def test_churn_profile_changes_the_membership_in_most_runs_with_jobs() -> None:
         cluster = JobsCluster(case, Trace())
         cluster.run()
         changed += any(
-            durable.snapshot.conf_state.voters != tuple(range(1, case.voters + 1))
+            durable.snapshot.conf_state.voters != tuple(range(1, case.subject.voters + 1))
             or any(entry.kind for entry in durable.entries)
             for durable in (node.disk.durable for node in cluster.nodes.values())
         )

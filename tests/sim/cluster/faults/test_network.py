@@ -9,6 +9,7 @@ import pytest
 from quorker_sim.cases.case import Case, Fault, FaultKind, Target
 from quorker_sim.cases.expansion import SHORT, expand
 from quorker_sim.cases.expansion_faults import OF_NETWORKS
+from quorker_sim.cases.subjects import BareRaft
 from quorker_sim.cluster.faults.network import unseen
 from quorker_sim.cluster.members.host import leader_of
 from quorker_sim.cluster.members.node import SimNode
@@ -26,7 +27,7 @@ class Struck:
         self, kind: FaultKind, amount: int = 0, target: Target = Target.ANY, voters: int = 5
     ) -> None:
         fault = Fault(500 * MS, kind, 200 * MS, target, 2, amount)
-        self.cluster = Cluster(Case(seed=3, voters=voters, plan=(fault,)), Trace())
+        self.cluster = Cluster(Case(BareRaft(voters=voters), seed=3, plan=(fault,)), Trace())
         for node in self.cluster.nodes.values():
             node.start()
         self.cluster.nemesis.start()

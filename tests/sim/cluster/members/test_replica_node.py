@@ -10,18 +10,18 @@ from quorker_core.member.member import Member
 from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind, RaftKnobs, Target, at_level
 from quorker_sim.cases.limits import check_case
+from quorker_sim.cases.subjects import JobsOnCore
 from quorker_sim.cluster.members.host import leader_of
-from quorker_sim.runs.cluster import run_case
+from quorker_sim.runs.any_case import run_case
 from quorker_sim.runs.jobs_cluster import JobsCluster
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.units import MS, SECOND
 
 CASE = Case(
+    JobsOnCore(raft=RaftKnobs(election_ms=180, heartbeat_ms=30), jobs=JobsKnobs(colocated=3)),
     seed=1,
     chaos_ns=800 * MS,
     calm_ns=30 * SECOND,
-    raft=RaftKnobs(election_ms=180, heartbeat_ms=30),
-    jobs=JobsKnobs(colocated=3),
 )
 
 
@@ -52,7 +52,7 @@ def test_leader_transfers_its_leadership_before_a_graceful_stop() -> None:
 
 @pytest.mark.slow
 def test_leader_promotes_a_new_learner_to_a_voter() -> None:
-    case = replace(CASE, spares=1, ops=(Op(500 * MS, OpKind.ADD_MEMBER, 4),))
+    case = CASE.changed(spares=1, ops=(Op(500 * MS, OpKind.ADD_MEMBER, 4),))
     leader = leader_of(suffered(case=case).nodes)
     assert leader is not None
     assert leader.replica.raft.conf_state.voters == (1, 2, 3, 4)

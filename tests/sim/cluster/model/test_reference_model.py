@@ -153,14 +153,14 @@ def test_runs_send_every_kind_of_request_and_the_model_checks_them():
     asked = set()
     for seed in range(12):
         case = expand_plain(seed, LONG_JOBS)
-        cluster = JobsCluster(replace(case, dead_in_calm=0), Trace())
+        cluster = JobsCluster(case.changed(dead_in_calm=0), Trace())
         cluster.run()
         model, real_time = cluster.jobs.model, cluster.jobs.real_time
         assert model.state.index > 10
         assert model.state.jobs
         reads += real_time.reads
         linearizable += real_time.linearizable_reads
-        asked |= {op.kind for op in case.ops}
+        asked |= {op.kind for op in case.subject.ops}
     assert min(reads - linearizable, linearizable) >= 3
     assert len(asked) >= 12
 

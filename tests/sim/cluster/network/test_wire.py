@@ -18,9 +18,11 @@ from quorker_core.raft.messages import (
 from quorker_core.wire.frames import HEADER_BYTES, FrameReader
 from quorker_core.wire.requests import ProposeRefused
 from quorker_sim.cases.case import Case, Fault, FaultKind, NetworkKnobs, Op, OpKind
+from quorker_sim.cases.subjects import BareRaft
 from quorker_sim.cluster.network.links import Network
 from quorker_sim.cluster.network.wire import FLIPPED_EVERY, LIMITS, Wire, pieces, size_of
-from quorker_sim.runs.cluster import Cluster, run_case
+from quorker_sim.runs.any_case import run_case
+from quorker_sim.runs.cluster import Cluster
 from quorker_sim.stories.trace import Trace
 from quorker_sim.stories.words import Forwarded
 from quorker_sim.world.kernel import Callback, SimKernel
@@ -113,13 +115,13 @@ def test_encoding_messages_as_real_bytes_does_not_change_a_run() -> None:
     """Nothing else in a run depends on the encoded bytes."""
     ops = tuple(Op(at * MS, OpKind.PROPOSE, 0) for at in range(150, 600, 5))
     plan = (Fault(300 * MS, FaultKind.CRASH, 20 * MS),)
-    case = Case(seed=5, chaos_ns=600 * MS, ops=ops, plan=plan)
+    case = Case(BareRaft(ops=ops), seed=5, chaos_ns=600 * MS, plan=plan)
     plain, real = (
         run_case(
             Case(
+                BareRaft(ops=ops),
                 seed=case.seed,
                 chaos_ns=case.chaos_ns,
-                ops=ops,
                 plan=plan,
                 network=NetworkKnobs(wire_bytes=wire_bytes),
             )
@@ -135,7 +137,9 @@ def test_run_with_resets_recovers() -> None:
     plan = tuple(
         Fault(at * MS, FaultKind.CONNECTION_RESET, MS, node=1 + at % 3) for at in range(200, 600, 20)
     )
-    case = Case(seed=5, chaos_ns=600 * MS, ops=ops, plan=plan, network=NetworkKnobs(wire_bytes=True))
+    case = Case(
+        BareRaft(ops=ops), seed=5, chaos_ns=600 * MS, plan=plan, network=NetworkKnobs(wire_bytes=True)
+    )
     cluster = Cluster(case, Trace())
     cluster.run()
     assert cluster.world.network.torn > 3

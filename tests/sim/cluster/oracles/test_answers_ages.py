@@ -9,7 +9,7 @@ import pytest
 from quorker_core.member.reads import UNKNOWN
 from quorker_sim.cases.expansion import LONG_JOBS, expand
 from quorker_sim.cluster.oracles.answers import Ages
-from quorker_sim.runs.cluster import run_case
+from quorker_sim.runs.any_case import run_case
 from quorker_sim.verification.mutants.cases import asking
 from quorker_sim.world.units import MS
 from quorker_sim.world.violation import Violation

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 import pytest
 
 from quorker_sim.cases.case import Case, NetworkKnobs
+from quorker_sim.cases.subjects import BareRaft
 from quorker_sim.cluster.members.world import SimWorld, Traps
 from quorker_sim.cluster.network.links import Network
 from quorker_sim.cluster.oracles.beliefs import Beliefs
@@ -32,7 +33,12 @@ def nowhere(_: Callback) -> None: ...
 def world() -> SimWorld:
     kernel = SimKernel()
     return SimWorld(
-        Case(1), kernel, Trace(), Network(kernel, 1, NetworkKnobs(), nowhere), Oracles({}), Traps((), None)
+        Case(BareRaft(), 1),
+        kernel,
+        Trace(),
+        Network(kernel, 1, NetworkKnobs(), nowhere),
+        Oracles({}),
+        Traps((), None),
     )
 
 

@@ -10,8 +10,9 @@ from quorker_core.raft import membership, replication
 from quorker_core.raft.progress import FollowerProgress
 from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind
 from quorker_sim.cases.expansion import AIMED, CHURN, FILES, SHORT, expand
+from quorker_sim.cases.subjects import JobsOnCore
 from quorker_sim.cluster.disks.crash_states import ForgetfulFileSystem
-from quorker_sim.runs.cluster import run_case
+from quorker_sim.runs.any_case import run_case
 from quorker_sim.verification.mutants.mutant import always, around, bug, instead, planted
 from quorker_sim.world.units import MS, SECOND
 
@@ -39,7 +40,9 @@ def test_bookkeeping_mistake_in_raft_is_reported(text):
 
 def test_caller_that_is_never_told_of_the_end_of_its_job_is_reported(monkeypatch):
     ops = Op(400 * MS, OpKind.ENQUEUE, 1, delay_ms=300), Op(500 * MS, OpKind.SURVEY, 1)
-    case = Case(voters=1, calm_ns=SECOND, ops=ops, jobs=JobsKnobs(clients=1, compare_entries=True))
+    case = Case(
+        JobsOnCore(voters=1, ops=ops, jobs=JobsKnobs(clients=1, compare_entries=True)), calm_ns=SECOND
+    )
     assert run_case(case).violation is None
     monkeypatch.setattr(Waits, "on_finished", always(None))
     assert "callers that wait" in str(run_case(case).violation)

@@ -5,6 +5,7 @@ import pytest
 from quorker_core.jobs.kernel import due
 from quorker_core.jobs.kernel.job_table import Jobs
 from quorker_sim.cases.case import Case, JobsKnobs
+from quorker_sim.cases.subjects import JobsOnCore
 from quorker_sim.cluster.oracles import expiry
 from quorker_sim.runs.jobs_cluster import JobsCluster
 from quorker_sim.stories.trace import Trace
@@ -13,7 +14,9 @@ from quorker_sim.world.violation import Violation
 
 
 def finished_run():
-    cluster = JobsCluster(Case(voters=1, chaos_ns=200 * MS, jobs=JobsKnobs(expire_all=True)), Trace())
+    cluster = JobsCluster(
+        Case(JobsOnCore(voters=1, jobs=JobsKnobs(expire_all=True)), chaos_ns=200 * MS), Trace()
+    )
     cluster.run()
     return cluster
 

@@ -14,18 +14,20 @@ from quorker_core.errors import StorageError
 from quorker_core.raft.effects import DiskWentBack, Fatal, Persist
 from quorker_core.raft.log import RaftLog
 from quorker_core.raft.messages import ConfState, DataLoss, Entry, HardState, SnapshotMeta
-from quorker_sim.cases.case import Case, DiskKnobs, JobsKnobs, Op, OpKind
+from quorker_sim.cases.case import Case, DiskKnobs, Op, OpKind
+from quorker_sim.cases.subjects import BareRaft, JobsOnCore
 from quorker_sim.cluster.disks.disk import DurableLog
 from quorker_sim.cluster.disks.file_disk import FileDisk
 from quorker_sim.cluster.oracles.checks import Oracles
-from quorker_sim.runs.cluster import Cluster, run_case
+from quorker_sim.runs.any_case import run_case
+from quorker_sim.runs.cluster import Cluster
 from quorker_sim.runs.jobs_cluster import JobsCluster
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import SimKernel
 from quorker_sim.world.units import MS
 from quorker_sim.world.violation import Violation, plain_name
 
-CASE = Case(seed=1, chaos_ns=200 * MS)
+CASE = Case(BareRaft(), seed=1, chaos_ns=200 * MS)
 BASE = SnapshotMeta(1, 1, ConfState((1, 2, 3)))
 
 
@@ -68,7 +70,7 @@ def test_broken_raft_invariant_is_reported_as_a_violation(node: Any) -> None:
 
 
 def test_oracle_rejects_disks_from_which_no_store_can_be_rebuilt() -> None:
-    jobs = replace(CASE, jobs=JobsKnobs(), ops=(Op(100 * MS, OpKind.ENQUEUE, 1),), chaos_ns=1_000 * MS)
+    jobs = CASE.turned_into(JobsOnCore).changed(ops=(Op(100 * MS, OpKind.ENQUEUE, 1),), chaos_ns=1_000 * MS)
     cluster = JobsCluster(jobs, Trace())
     cluster.suffer()
     for node in cluster.nodes.values():

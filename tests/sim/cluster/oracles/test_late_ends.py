@@ -11,6 +11,7 @@ from quorker_core.jobs.commands.batch import encode_entry, encode_group
 from quorker_core.jobs.commands.catalogue import Command, ExpireSessions, KeepAlive, encode
 from quorker_core.raft.messages import Entry
 from quorker_sim.cases.case import Case, ClockKnobs, Fault, FaultKind, JobsKnobs, RaftKnobs
+from quorker_sim.cases.subjects import BareRaft, JobsOnCore
 from quorker_sim.cluster.model.state import ModelSession
 from quorker_sim.cluster.oracles.lease_times import LateEnds, Pace, WatchedLeader, pace_of, slowest_ppm
 from quorker_sim.world.units import MS
@@ -75,7 +76,7 @@ def test_log_time_slower_than_the_slowest_clock_is_rejected(term: int) -> None:
 
 def test_slowest_clock_rate_considers_all_members_and_faults_but_no_clients() -> None:
     clocks = (ClockKnobs(5_000), ClockKnobs(-3_000), ClockKnobs(0), ClockKnobs(-80_000))
-    case = Case(seed=1, chaos_ns=MS, clocks=clocks)  # the last clock is a client's
+    case = Case(BareRaft(), seed=1, chaos_ns=MS, clocks=clocks)  # the last clock is a client's
     assert slowest_ppm(case) == 3_000
     slower = Fault(MS, FaultKind.CLOCK_RATE, 0, amount=-40_000)
     assert slowest_ppm(replace(case, plan=(slower,))) == 40_000
@@ -83,9 +84,9 @@ def test_slowest_clock_rate_considers_all_members_and_faults_but_no_clients() ->
 
 
 def test_oracle_assumes_one_entry_in_flight_if_few_uncommitted_bytes_are_allowed() -> None:
-    case = Case(seed=1, jobs=JobsKnobs(rounds=8))
-    assert pace_of(case, 10).rounds == 8
-    assert pace_of(replace(case, raft=RaftKnobs(max_uncommitted_bytes=1024)), 10).rounds == 1
+    case = Case(JobsOnCore(jobs=JobsKnobs(rounds=8)), seed=1)
+    assert pace_of(case, 10, RaftKnobs()).rounds == 8
+    assert pace_of(case, 10, RaftKnobs(max_uncommitted_bytes=1024)).rounds == 1
 
 
 # ---------------------------------------------------------------- the leader

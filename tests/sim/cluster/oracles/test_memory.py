@@ -18,8 +18,9 @@ from quorker_core.raft.config import DurableState, RaftConfig
 from quorker_core.raft.messages import ConfState, Entry, HardState, SnapshotMeta
 from quorker_core.raft.roles import Leader, ReadRequest
 from quorker_core.session import ClientSession, SessionConfig
-from quorker_sim.cases.case import Case, JobsKnobs, RaftKnobs
+from quorker_sim.cases.case import Case, RaftKnobs
 from quorker_sim.cases.expansion import JOBS, expand
+from quorker_sim.cases.subjects import JobsOnCore
 from quorker_sim.cluster.members.host import leader_of
 from quorker_sim.cluster.oracles.memory import AT_REST, LogShare, weigh, weigh_at_rest, weigh_client
 from quorker_sim.runs.jobs_cluster import JobsCluster
@@ -131,7 +132,7 @@ def test_oracle_rejects_too_many_reads_waiting_on_an_idle_leader(replica: Replic
 
 def recover_from_lost_reads() -> None:
     """A follower forwards many reads, which are lost just before all faults end."""
-    cluster = JobsCluster(Case(seed=1, jobs=JobsKnobs(), raft=RaftKnobs(election_ms=600)), Trace())
+    cluster = JobsCluster(Case(JobsOnCore(raft=RaftKnobs(election_ms=600)), seed=1), Trace())
     cluster.start()
     cluster.phase("chaos", 3 * SECOND)
     leader = leader_of(cluster.nodes)
@@ -176,5 +177,5 @@ def test_client_that_is_never_answered_is_rejected() -> None:
 
 
 def test_some_runs_allow_only_a_few_pending_command_groups() -> None:
-    rooms = {expand(seed, JOBS).jobs.pending_groups for seed in range(100)}  # type: ignore[union-attr]
+    rooms = {expand(seed, JOBS).subject.jobs.pending_groups for seed in range(100)}  # type: ignore[union-attr]
     assert rooms == {0, 1, 2, 3, 4}

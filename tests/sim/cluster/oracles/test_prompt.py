@@ -1,7 +1,5 @@
 """The oracles for promptness see delays that no other oracle sees, and never change a run."""
 
-from dataclasses import replace
-
 import pytest
 
 from quorker_core import session
@@ -10,7 +8,7 @@ from quorker_core.jobs.commands.catalogue import CompleteJob, DeleteJob
 from quorker_core.session import ClientSession, SessionConfig
 from quorker_sim.cases.expansion import DAMAGE, JOBS, SHORT, expand
 from quorker_sim.cluster.oracles.prompt.sessions import WatchedSession
-from quorker_sim.runs.cluster import run_case
+from quorker_sim.runs.any_case import run_case
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.hunt import hunt
 from quorker_sim.verification.mutants.mutant import always, planted
@@ -33,12 +31,12 @@ def test_bug_that_a_timeout_would_hide_is_found_only_with_promptness_checks(name
     report = hunt(MUTANTS[name]).report
     assert report.violation.oracle == oracle
     with planted(MUTANTS[name]):
-        assert run_case(replace(report.case, prompt=False)).violation is None
+        assert run_case(report.case.changed(prompt=False)).violation is None
 
 
 @pytest.mark.parametrize(("seed", "profile"), [(572, DAMAGE), (18588, SHORT), (1, JOBS)])
 def test_promptness_checks_do_not_change_a_run(seed, profile):
-    plain, watched = (run_case(replace(expand(seed, profile), prompt=each)) for each in (False, True))
+    plain, watched = (run_case(expand(seed, profile).changed(prompt=each)) for each in (False, True))
     assert (watched.violation, watched.digest) == (None, plain.digest)
 
 

@@ -7,6 +7,7 @@ from quorker_core.jobs.levels import NEWEST
 from quorker_sim.cases.case import Case, Fault, FaultKind, Target
 from quorker_sim.cases.fault_rules import why_idle
 from quorker_sim.cases.fault_table import YEAR_MS
+from quorker_sim.cases.subjects import BareRaft, JobsOnCore
 from quorker_sim.cluster.oracles.schedules import LAG_MS, Punctual, ScheduleChecks
 from quorker_sim.runs.jobs_cluster import JobsCluster
 from quorker_sim.stories.trace import Trace
@@ -102,7 +103,7 @@ def test_recurring_job_that_does_not_fire_is_rejected():
 def test_wrong_clock_fault_affects_its_targets_until_the_fault_ends(target, wrong, amount):
     fault = Fault(100 * MS, FaultKind.CLOCK_WRONG_FOR_GOOD, 200 * MS, target, 2, amount)
     for chaos_ms, expected in ((200, wrong), (400, [])):
-        case = Case(1, chaos_ns=chaos_ms * MS, plan=(fault,))
+        case = Case(JobsOnCore(), 1, chaos_ns=chaos_ms * MS, plan=(fault,))
         cluster = JobsCluster(case, Trace())
         cluster.suffer()
         assert [node.id for node in cluster.nodes.values() if node.clock.wall_offset_ms] == expected
@@ -110,4 +111,6 @@ def test_wrong_clock_fault_affects_its_targets_until_the_fault_ends(target, wron
 
 def test_only_clock_faults_may_target_all_nodes():
     fault = Fault(0, FaultKind.CRASH, 1, Target.ALL)
-    assert list(why_idle(fault, Case(1))) == ["target: only clock-wrong-for-good strikes all nodes; name one"]
+    assert list(why_idle(fault, Case(BareRaft(), 1))) == [
+        "target: only clock-wrong-for-good strikes all nodes; name one"
+    ]

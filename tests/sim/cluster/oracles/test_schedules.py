@@ -12,6 +12,7 @@ import pytest
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_sim.cases.case import Case, ClockKnobs, Fault, FaultKind
+from quorker_sim.cases.subjects import BareRaft
 from quorker_sim.cluster.clients.job_requests import spread_ms
 from quorker_sim.cluster.oracles.schedules import ScheduleChecks
 from quorker_sim.world.violation import Violation, plain_name
@@ -274,9 +275,9 @@ def test_misfire_skip_must_fire_slots_only_if_it_has_a_grace_period(
 def test_clock_spread_is_the_sum_of_offsets_and_all_jumps() -> None:
     jumps = (Fault(0, FaultKind.WALL_JUMP, 1, amount=-30), Fault(0, FaultKind.CLIENT_WALL_JUMP, 1, amount=12))
     other = (Fault(0, FaultKind.CRASH, 1, amount=999),)
-    case = Case(1, clocks=(ClockKnobs(0, -5), ClockKnobs(0, 3)), plan=jumps + other)
+    case = Case(BareRaft(), 1, clocks=(ClockKnobs(0, -5), ClockKnobs(0, 3)), plan=jumps + other)
     assert spread_ms(case) == 50
-    assert spread_ms(Case(1)) == 0
+    assert spread_ms(Case(BareRaft(), 1)) == 0
 
 
 @pytest.mark.parametrize("misfire", ["once", "all"])

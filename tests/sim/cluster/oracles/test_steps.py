@@ -8,16 +8,17 @@ from quorker_core.errors import InvalidInput
 from quorker_sim.cases.case import Case, JobsKnobs, at_level
 from quorker_sim.cases.coverage import WITH_STEPS
 from quorker_sim.cases.limits import check_case
-from quorker_sim.runs.cluster import run_case
+from quorker_sim.cases.subjects import JobsOnCore
+from quorker_sim.runs.any_case import run_case
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.hunt import hunt
 
-ONE_MEMBER = Case(voters=1, jobs=JobsKnobs(durable_jobs=8))
+ONE_MEMBER = Case(JobsOnCore(voters=1, jobs=JobsKnobs(durable_jobs=8)))
 
 
 @pytest.mark.slow
 def test_random_durable_jobs_keep_the_guarantees_in_a_cluster():
-    busy = replace(ONE_MEMBER, jobs=JobsKnobs(durable_jobs=24, slots=8))
+    busy = ONE_MEMBER.changed(jobs=JobsKnobs(durable_jobs=24, slots=8))
     reports = [run_case(case) for case in (ONE_MEMBER, busy)]
     assert [report.violation for report in reports] == [None] * 2
     assert {name for report in reports for name in report.sometimes} >= set(WITH_STEPS)

@@ -18,10 +18,11 @@ from quorker_sim.cases.case import Case, Move, StoreKnobs
 from quorker_sim.cases.expansion import STORE, expand
 from quorker_sim.cases.replay import case_of, token_of
 from quorker_sim.cases.scenario import Scenario, dump, parse
+from quorker_sim.cases.subjects import StoreAlone
 from quorker_sim.cluster.store_fuzzer.caps import OF_QUERIES, OF_RULES, lowered, modules_with
 from quorker_sim.cluster.store_fuzzer.commands import DrawnCommands
 from quorker_sim.cluster.store_fuzzer.declarations import job_options, options_in
-from quorker_sim.runs.cluster import run_case
+from quorker_sim.runs.any_case import run_case
 from quorker_sim.runs.shrink import shrink
 from quorker_sim.stories.diagram import page_of
 from quorker_sim.stories.explain import explain
@@ -32,7 +33,7 @@ from tests.support.drawn_logs import drawn_log
 
 def case_with(*names, model=False):
     moves = tuple(Move(name, draw) for draw, name in enumerate(names))
-    return Case(seed=2, voters=1, store=StoreKnobs(model=model), moves=moves)
+    return Case(StoreAlone(store=StoreKnobs(model=model), moves=moves), seed=2)
 
 
 @pytest.mark.slow
@@ -91,7 +92,7 @@ def test_cap_that_a_run_lowers_does_not_stay_in_the_decoder(monkeypatch):
 def test_run_is_the_same_with_and_without_a_story():
     case = case_with(*["EnqueueJobs", "CompleteJob", "deadline"] * 5, "read")
     assert run_case(case).digest == run_case(case, story=Story()).digest
-    assert run_case(case).digest != run_case(replace(case, moves=case.moves[1:])).digest
+    assert run_case(case).digest != run_case(case.changed(moves=case.subject.moves[1:])).digest
 
 
 def plant(monkeypatch, kind, handler):
@@ -106,8 +107,8 @@ def test_failure_shrinks_to_a_few_moves_that_replay_and_are_explained(monkeypatc
         lambda store, command: (0, True) if command.job_id in store.jobs else rejected("not_found"),
     )
     case = case_with(*["EnqueueJobs", "wait", "SetRule", "FailJob", "DeleteJob"] * 8, model=True)
-    found = shrink(case)
-    assert [move.name for move in found.case.moves] == ["EnqueueJobs", "DeleteJob"]
+    found = shrink(case, run_case)
+    assert [move.name for move in found.case.subject.moves] == ["EnqueueJobs", "DeleteJob"]
     saved = parse(dump(Scenario("saved", found.case))).case
     assert saved == case_of(token_of(found.case))[0] == found.case
 
@@ -140,7 +141,7 @@ def test_change_of_an_outdated_copy_of_a_job_is_noticed(monkeypatch):
 def first_violation(focus, *names):
     """Return the first violation in a few runs that repeat these moves."""
     knobs = StoreKnobs(focus=focus)
-    cases = (replace(case_with(*names * 8), seed=seed, store=knobs) for seed in range(20))
+    cases = (case_with(*names * 8).changed(seed=seed, store=knobs) for seed in range(20))
     return next(filter(None, (run_case(case).violation for case in cases)))
 
 

@@ -37,7 +37,7 @@ def main():
         failure = simulation.search(SEEDS).failure
         smallest = failure.shrink().case
         print(
-            f"{name}: seed {failure.case.seed}, shrunk to {len(smallest.plan)} faults and {len(smallest.custom)} requests"
+            f"{name}: seed {failure.case.seed}, shrunk to {len(smallest.plan)} faults and {len(smallest.subject.custom)} requests"
         )
     for name, simulation in PASSING.items():
         print(f"{name}: {simulation.check(SEEDS)}")

@@ -1,7 +1,6 @@
 """Runs one function in a client, beside the programs of a test."""
 
 import warnings
-from dataclasses import replace
 
 from quorker_sim import Simulation, Workload
 from quorker_sim.cases.case import CustomStep
@@ -21,7 +20,7 @@ def run_script(script, hosts=None, *, seed=0, **options):
             yield from script(self.cluster, client)
 
     simulation = Simulation(with_functions(hosts or {"server": idle}, **options), Script, faults=[])
-    return simulation.run(replace(simulation.case(seed), custom=(CustomStep(100 * MS, "Script"),)))
+    return simulation.run(simulation.case(seed).changed(custom=(CustomStep(100 * MS, "Script"),)))
 
 
 def run_call(function, hosts=None, **options):

@@ -3,7 +3,6 @@
 import asyncio
 import logging
 from contextlib import closing
-from dataclasses import replace
 from functools import partial
 
 import pytest
@@ -54,7 +53,7 @@ class Gets(Workload):
 def run_of(hosts, workload=Gets, *, changes=(), **options):
     """Make one request, 100 ms after the setup."""
     simulation = Simulation(with_functions(hosts, **options), workload, faults=[])
-    case = replace(simulation.case(0), custom=(CustomStep(100 * MS, workload.__name__),), **dict(changes))
+    case = simulation.case(0).changed(custom=(CustomStep(100 * MS, workload.__name__),), **dict(changes))
     return simulation.run(case)
 
 
@@ -74,7 +73,7 @@ def test_server_error_fails_each_case_of_hypothesis_that_has_a_request():
     @settings(max_examples=5, deadline=None, database=None)
     @given(simulation.cases())
     def test(case):
-        assert bool(simulation.run(case).violation) == bool(case.custom)
+        assert bool(simulation.run(case).violation) == bool(case.subject.custom)
 
     test()
 

@@ -127,7 +127,7 @@ def test_some_default_seeds_have_an_outage_that_outlasts_timeouts_and_requests_a
 
     for_ns, fault, case = longest()
     assert for_ns > 60 * SECOND
-    assert case.custom[-1].at_ns >= fault.at_ns + for_ns
+    assert case.subject.custom[-1].at_ns >= fault.at_ns + for_ns
     assert longest(faults=["crash"])[0] < 3 * SECOND
     assert longest(duration=2)[0] <= 2 * SECOND
 
@@ -142,7 +142,9 @@ def test_cancellations_aim_at_no_more_than_half_of_the_requests(most):
     cases = [*map(Simulation(with_functions({"server": idle}), Calls).case, range(40))]
     counts = [sum(fault.kind == "client-cancel" for fault in case.plan) for case in cases]
     assert any(counts)
-    assert all(count <= max(1, len(case.custom) // 2) for count, case in zip(counts, cases, strict=True))
+    assert all(
+        count <= max(1, len(case.subject.custom) // 2) for count, case in zip(counts, cases, strict=True)
+    )
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,6 @@ import socket
 import sys
 import time
 from contextlib import suppress
-from dataclasses import replace
 from functools import partial
 
 import anyio
@@ -172,8 +171,7 @@ def test_failure_before_the_first_request_is_saved_without_shrinking(monkeypatch
 )
 def test_failure_after_a_request_or_a_fault_is_shrunk(request_ms, fault_ms, is_early):
     late = Simulation(with_functions({"web": partial(breaks, 0.5), "other": worker}), Visits, faults=[])
-    case = replace(
-        late.case(0),
+    case = late.case(0).changed(
         custom=tuple(CustomStep(ms * MS, "Visits") for ms in request_ms),
         plan=tuple(Fault(ms * MS, FaultKind.PAUSE, 10 * MS, host="other") for ms in fault_ms),
     )

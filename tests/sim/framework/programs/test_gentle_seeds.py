@@ -57,10 +57,10 @@ def test_search_begins_gently_and_keeps_harsh_seeds(first, app, duration):
     assert [len(case.plan) for case in cases[:3]] == [0, 1, 1]
     for case, kind in zip(cases[3:5], ["hold", "crash"], strict=True):
         assert sum(fault.kind == kind for fault in case.plan) >= 5
-    assert [len(case.custom) for case in cases[:4]] == [10, 20, 20, 20]
+    assert [len(case.subject.custom) for case in cases[:4]] == [10, 20, 20, 20]
     for case in cases[:3]:
-        assert (case.clocks, case.traps) == ((), ())
-        assert any(later.at_ns - each.at_ns < MS for each, later in pairwise(case.custom))
+        assert (case.clocks, case.subject.traps) == ((), ())
+        assert any(later.at_ns - each.at_ns < MS for each, later in pairwise(case.subject.custom))
     assert sum(len({fault.kind for fault in case.plan}) > 2 for case in cases) >= 50
 
 
@@ -137,7 +137,7 @@ def test_lock_in_redis_expires_on_a_slow_network_without_faults():
     simulation = Simulation(Programs({"cache": Redis()}), Calls(work, requests=4), faults=[])
     smallest = simulation.search().failure.shrink(20)
     assert "the lock has expired" in str(smallest.violation)
-    assert smallest.case.fast_periods
+    assert smallest.case.subject.fast_periods
 
 
 def test_programs_without_a_service_also_get_slow_networks_without_faults():
@@ -164,7 +164,7 @@ def refuse():
 def test_error_without_a_fault_is_shrunk_to_one_request(call):
     search = Simulation(with_functions({"web": echo}), Calls(*call, requests=4)).search([2_000])
     smallest = search.failure.shrink()
-    assert (smallest.case.plan, len(smallest.case.custom)) == ((), 1)
+    assert (smallest.case.plan, len(smallest.case.subject.custom)) == ((), 1)
 
 
 def test_story_of_a_shrunk_failure_comes_from_the_run_that_failed():

@@ -3,7 +3,6 @@
 import importlib
 import re
 import sys
-from dataclasses import replace
 from functools import partial
 
 import pytest
@@ -49,7 +48,7 @@ def numbers_around_a_crash(programs, take):
             yield client.call(take)
 
     simulation = Simulation(programs, Takes, faults=[])
-    case = replace(simulation.case(0), custom=(CustomStep(100 * MS, "Takes"),))
+    case = simulation.case(0).changed(custom=(CustomStep(100 * MS, "Takes"),))
     return [call.value for call in simulation.run(case).check().history]
 
 

@@ -3,7 +3,6 @@
 import asyncio
 import re
 from contextlib import closing
-from dataclasses import replace
 from functools import partial
 
 import pytest
@@ -72,7 +71,7 @@ def run_of(hosts, before=(ask,), after=(ask,), wait_seconds=None, **options):
                 yield client.call(function, timeout_ms=300)
 
     simulation = Simulation(with_functions(hosts, **options), Script, faults=[], wait_seconds=wait_seconds)
-    return simulation.run(replace(simulation.case(0), custom=(CustomStep(100 * MS, "Script", 1),)))
+    return simulation.run(simulation.case(0).changed(custom=(CustomStep(100 * MS, "Script", 1),)))
 
 
 def stalling(seconds):

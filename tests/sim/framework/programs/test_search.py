@@ -3,7 +3,6 @@
 import asyncio
 import itertools
 import re
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -35,8 +34,8 @@ def test_bug_is_found_and_shrunk(bug):
         failure = BUGS[bug].run(Path(__file__).with_name("split_message.toml"))
     smallest = failure.shrink(runs=40)
     assert smallest.violation.oracle == "Writes"
-    assert len(smallest.case.plan) <= 2 < len(failure.case.plan) + len(failure.case.custom)
-    assert len(smallest.case.custom) <= 2
+    assert len(smallest.case.plan) <= 2 < len(failure.case.plan) + len(failure.case.subject.custom)
+    assert len(smallest.case.subject.custom) <= 2
 
 
 @pytest.mark.slow
@@ -73,7 +72,7 @@ def test_each_kind_of_fault_strikes_programs():
         plan = (
             Fault(200 * MS, kind, 100 * MS, node=2, amount=amount, peer=int(kind in OF_PAIRS), host=host),
         )
-        run = simulation.run(replace(case, chaos_ns=400 * MS, custom=(), plan=plan)).check()
+        run = simulation.run(case.changed(chaos_ns=400 * MS, custom=(), plan=plan)).check()
         assert run.report.sometimes.get(f"fault {kind}", 0) == (kind not in NEED_CALLS)
 
 

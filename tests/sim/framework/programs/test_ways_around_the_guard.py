@@ -37,8 +37,8 @@ def run(request):
         target = with_functions({"server": idle}) if request.param == "Programs" else App("shop")
         simulation = Simulation(target, Call, faults=[], **options)
         case = simulation.case(0)
-        jobs = replace(case.jobs, colocated=int(request.param == "App in a member"))
-        return simulation.run(replace(case, jobs=jobs, custom=(CustomStep(100 * MS, "Call"),)))
+        jobs = replace(case.subject.jobs, colocated=int(request.param == "App in a member"))
+        return simulation.run(case.changed(jobs=jobs, custom=(CustomStep(100 * MS, "Call"),)))
 
     return run
 

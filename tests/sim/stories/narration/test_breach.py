@@ -16,8 +16,10 @@ from quorker_sim import run
 from quorker_sim.cases.blame import breach_label
 from quorker_sim.cases.case import Case, JobsKnobs
 from quorker_sim.cases.disk_trials import Trial, trial
+from quorker_sim.cases.subjects import BareRaft, JobsOnCore, JobsOnStack
 from quorker_sim.cluster.clients.client import SimClient
 from quorker_sim.real.operator import Operator
+from quorker_sim.runs.any_case import run_case
 from quorker_sim.runs.narrated import narrated
 from quorker_sim.runs.shrink import shrink
 from quorker_sim.stories.diagram import content_of
@@ -56,7 +58,7 @@ NARROW_CASES = {
     "debounced-calls-overtake": store_alone("tenants"),
     "follower-commits-unverified": diverging,
     "removal-leaves-no-majority": lambda seed: using(*3 * ["hand-over"], voters=3, seed=seed),
-    "stale-tokens-write-steps": lambda seed: Case(seed, voters=1, jobs=JobsKnobs(durable_jobs=8)),
+    "stale-tokens-write-steps": lambda seed: Case(JobsOnCore(voters=1, jobs=JobsKnobs(durable_jobs=8)), seed),
     "unique-keys-are-not-looked-up": store_alone("tenants"),
     "weights-are-ignored": store_alone("tenants"),
 }
@@ -130,11 +132,14 @@ def names_of(violation, story):
 
 def with_few_faults(case):
     """Shrink a case only until a story must have all of its faults, which saves most runs."""
-    counts = [len(case.plan) + len(case.traps)]
+    counts = [len(case.plan) + len(case.subject.traps)]
     if counts[0] <= FAULTS_TOLD:
         return case
     return shrink(
-        case, on_step=lambda step: counts.append(step.size[0]), is_stopped=lambda: counts[-1] <= FAULTS_TOLD
+        case,
+        run_case,
+        on_step=lambda step: counts.append(step.size[0]),
+        is_stopped=lambda: counts[-1] <= FAULTS_TOLD,
     ).case
 
 
@@ -281,7 +286,7 @@ def test_story_says_that_a_worker_dies_with_its_member():
 )
 def test_process_keeps_one_noun_in_a_sentence_and_its_own_in_the_trace(detail, words):
     assert recognized(detail) == detail
-    assert Narration(Case(), Story()).in_story_names(recognized(detail)) == words
+    assert Narration(Case(BareRaft()), Story()).in_story_names(recognized(detail)) == words
 
 
 def test_story_and_timeline_have_only_the_election_that_went_wrong():
@@ -338,7 +343,7 @@ def test_story_survives_a_malformed_answer_of_the_store(monkeypatch):
 def test_exception_is_about_the_member_that_raises_it(monkeypatch, is_real):
     applied = Raft.applied
     monkeypatch.setattr(Raft, "applied", lambda raft, *to: 1 / 0 if raft.node_id == 2 else applied(raft, *to))
-    report, _ = narrated(Case(jobs=JobsKnobs(), real=is_real), Story())
+    report, _ = narrated(Case(JobsOnStack() if is_real else JobsOnCore()), Story())
     assert report.violation.oracle == "exception"
     assert [lane for kind, lane in report.violation.subjects if kind == "who"] == ["n2"]
 

@@ -1,7 +1,6 @@
 """One narrator tells the jobs, fetches, locks, reads and moves of both engines."""
 
 import re
-from dataclasses import replace
 from functools import cache
 from unittest.mock import patch
 
@@ -13,7 +12,7 @@ from quorker_sim import run
 from quorker_sim.cases.expansion import PROFILES, expand
 from quorker_sim.commands import runs
 from quorker_sim.real.log import CommittedLog
-from quorker_sim.runs import cluster
+from quorker_sim.runs import any_case
 from quorker_sim.runs.narrated import narrated
 from quorker_sim.stories.diagram import content_of
 from quorker_sim.stories.narration.sentences import Narration
@@ -226,7 +225,7 @@ def test_drawn_run_has_distinct_names_no_breach_and_the_same_course_when_told(pr
 
 
 def test_ledger_follows_real_members_through_their_history_and_a_restore():
-    case, story = replace(expand(4, PROFILES["history"]), restores=True), Story()
+    case, story = expand(4, PROFILES["history"]).changed(restores=True), Story()
     with patch.object(CommittedLog, "tell", autospec=True, side_effect=CommittedLog.tell) as tell:
         narrated(case, story)
     assert story.ledger.store.chain == tell.call_args.args[0].store.chain
@@ -260,7 +259,7 @@ def test_story_decodes_a_job_only_when_it_changes():
 
 
 def test_replay_simulates_once(capsys):
-    with patch.object(cluster, "report_of", wraps=cluster.report_of) as simulate:
+    with patch.object(any_case, "report_of", wraps=any_case.report_of) as simulate:
         assert runs.replay("partition-leader") == 0
     assert simulate.call_count == 1
     assert "wins the election" in capsys.readouterr().out

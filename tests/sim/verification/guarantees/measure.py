@@ -21,7 +21,7 @@ import tomli_w
 
 from quorker_sim.cases.blame import TABLE
 from quorker_sim.cases.expansion import PROFILES
-from quorker_sim.runs.cluster import run_case
+from quorker_sim.runs.any_case import run_case
 from quorker_sim.verification.guarantees.schedule import COSTS
 from quorker_sim.verification.guarantees.sources import SourceKind, all_sources, source_named
 from quorker_sim.verification.guarantees.table import GUARANTEES, selected
@@ -51,14 +51,18 @@ def sample(name):
 
 
 def layers_of(case):
-    return case.real, case.application, bool(case.jobs or case.store)
+    return (
+        case.subject.has_production_code,
+        case.subject.runs_built_in_app,
+        bool(case.subject.jobs or case.subject.store),
+    )
 
 
 def bug_found(profile, guarantee):
     """Return the name of a bug of the guarantee that the profile finds, or None. Bugs come first
     if their own cases run the same code as the profile, and need few runs."""
     make, is_main = source_named(profile).case, profile in guarantee.mainly
-    only_hunts = guarantee.real_code and not make(0).real
+    only_hunts = guarantee.real_code and not make(0).subject.has_production_code
     if not (is_main or only_hunts or {*guarantee.situations} & sample(profile)[1]):
         return None
     layers, first_case = layers_of(make(0)), cache(lambda make: make(0))

@@ -17,7 +17,7 @@ from quorker_jepsen_like.commands import COMMAND
 from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.cases.expansion import SHORT, expand
 from quorker_sim.cases.scenario import judge, load
-from quorker_sim.runs.cluster import run_case
+from quorker_sim.runs.any_case import run_case
 from quorker_sim.runs.processes import Died
 from quorker_sim.verification.guarantees import fuzz
 from quorker_sim.verification.guarantees.fuzz import (

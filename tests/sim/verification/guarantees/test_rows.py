@@ -7,7 +7,8 @@ from pkgutil import resolve_name
 import pytest
 
 from quorker_sim.cases.case import Case, RunReport
-from quorker_sim.runs.cluster import run_case
+from quorker_sim.cases.subjects import BareRaft
+from quorker_sim.runs.any_case import run_case
 from quorker_sim.verification.guarantees.fuzz import Chunk, Totals, run_chunk
 from quorker_sim.verification.guarantees.schedule import Schedule
 from quorker_sim.verification.guarantees.sources import first_source
@@ -68,7 +69,7 @@ def test_twins_count_only_if_they_run_all_the_code_of_the_row(guarantee):
         return rows_of([guarantee], totals)[0]
 
     assert row_after(source.case(0)).verdict is Verdict.HELD
-    on_twins = row_after(Case())
+    on_twins = row_after(Case(BareRaft()))
     assert on_twins.verdict is (Verdict.NOT_TESTED if guarantee.real_code else Verdict.HELD)
     assert all(name in on_twins.reason for name in guarantee.real_code)
 

@@ -19,6 +19,7 @@ from quorker_sim.cases.coverage import NOTED
 from quorker_sim.cases.expansion import PROFILES
 from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.oracle_names import ORACLES
+from quorker_sim.cases.subjects import BareRaft
 from quorker_sim.verification.guarantees.fuzz import FailedSeed, Totals
 from quorker_sim.verification.guarantees.schedule import COSTS, Schedule
 from quorker_sim.verification.guarantees.sources import SourceKind, all_sources, first_source, source_named
@@ -115,7 +116,7 @@ def test_aimed_cases_are_valid_so_that_their_failures_can_be_saved_and_replayed(
 def test_run_counts_only_with_the_situation_and_from_a_source_of_the_guarantee():
     def at_stake(source, *situations):
         return source_named(source).at_stake(
-            RunReport(Case(), "", None, 1, 1, 1, dict.fromkeys(situations, 1))
+            RunReport(Case(BareRaft()), "", None, 1, 1, 1, dict.fromkeys(situations, 1))
         )
 
     assert at_stake("jobs") == []

@@ -17,7 +17,7 @@ import pytest
 from quorker_core.raft.messages import RequestVote
 from quorker_core.raft.state import RaftState
 from quorker_sim.cases.expansion import JOBS, SHORT, expand
-from quorker_sim.runs.cluster import run_case
+from quorker_sim.runs.any_case import run_case
 from quorker_sim.runs.determinism import can_run_app, interpreters
 from quorker_sim.runs.interpreter import Interpreter
 from quorker_sim.verification.mutants import catalogue
@@ -82,7 +82,7 @@ def test_planted_bug_is_found(name):
 )
 def test_failing_run_passes_without_the_setting_that_reveals_its_bug(name, section, without):
     case = found(name).report.case
-    case = replace(case, **{section: replace(getattr(case, section), **without)})
+    case = case.changed(**{section: replace(case.value_of(section), **without)})
     with planted(MUTANTS[name]):
         assert run_case(case).violation is None
 
@@ -90,14 +90,14 @@ def test_failing_run_passes_without_the_setting_that_reveals_its_bug(name, secti
 @pytest.mark.parametrize("name", EQUIVALENT)
 def test_bug_that_changes_no_behavior_is_never_reported(name):
     mutant = MUTANTS[name]
-    runs = EQUIVALENT_RUNS[mutant.case(0).jobs is not None]
+    runs = EQUIVALENT_RUNS[mutant.case(0).subject.jobs is not None]
     assert hunt(mutant, runs).verdict is HuntResult.SILENT
 
 
 @pytest.mark.parametrize("name", CASES)
 def test_runs_designed_for_planted_bugs_pass_without_them(name):
     make = CASES[name]
-    for seed in range(CLEAN_RUNS[make(0).jobs is not None]):
+    for seed in range(CLEAN_RUNS[make(0).subject.jobs is not None]):
         assert run_case(make(seed)).violation is None, seed
 
 

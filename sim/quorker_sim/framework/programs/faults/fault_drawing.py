@@ -74,7 +74,9 @@ class FaultDrawing:
         draw = Stream(case.seed, "faults of hosts")
         faults = [draw_fault(draw, case, kinds) for _ in range(draw.between(1, FAULTS_MAX))]
         likely = [kind for kind in LIKELY if kind in kinds] or kinds
-        for step in draw.sample(case.custom, min(len(case.custom), draw.between(1, AIMED_MAX))):
+        for step in draw.sample(
+            case.subject.custom, min(len(case.subject.custom), draw.between(1, AIMED_MAX))
+        ):
             at_ns = min(
                 case.chaos_ns, step.at_ns + draw.below(draw.choice(HOPS) * case.network.median_ns + 1)
             )
@@ -100,8 +102,8 @@ def draw_cancels(case: Case) -> Iterator[Fault]:
     its first call, so that each one can be shrunk away by itself. They aim at no more than half of
     the requests, because only calls that complete can show what a fault has done."""
     draw = Stream(case.seed, "cancellations")
-    most = max(1, min(CANCELS_MAX, len(case.custom) // 2))
-    for step in draw.sample(case.custom, draw.between(1, most)):
+    most = max(1, min(CANCELS_MAX, len(case.subject.custom) // 2))
+    for step in draw.sample(case.subject.custom, draw.between(1, most)):
         for_ns = 2 * LEAD_NS if draw.below(4) else draw.log_uniform(20, 1_000) * MS
         moment = draw.between(1, draw.choice(MOMENTS_MAX))
         yield Fault(max(0, step.at_ns - LEAD_NS), K.CLIENT_CANCEL, for_ns, amount=moment, client=step.client)
@@ -111,7 +113,7 @@ def with_followers(case: Case) -> Case:
     """Move other requests close behind the cancelled ones, on the same client. What a
     cancellation leaves in a pool often harms only a call that comes at once."""
     draw = Stream(case.seed, "followers")
-    steps = [*case.custom]
+    steps = [*case.subject.custom]
     cancels = [fault for fault in case.plan if fault.kind is K.CLIENT_CANCEL]
     aimed = {fault.at_ns + LEAD_NS for fault in cancels}
     free = [number for number, step in enumerate(steps) if step.at_ns not in aimed]
@@ -119,4 +121,4 @@ def with_followers(case: Case) -> Case:
         delay_ns = 2 * LEAD_NS + draw.log_uniform(1, 2 * HOPS[-1]) * case.network.median_ns
         at_ns = min(case.chaos_ns, fault.at_ns + delay_ns)
         steps[number] = replace(steps[number], at_ns=at_ns, client=fault.client or steps[number].client)
-    return replace(case, custom=by_time(steps))
+    return case.changed(custom=by_time(steps))

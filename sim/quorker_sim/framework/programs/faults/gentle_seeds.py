@@ -88,7 +88,7 @@ def without_faults(case: Case) -> Case:
     """Return the case in a healthy world, in most seeds with overlapping requests."""
     median_ns = Stream(case.seed, "fast network").between(*FAST_NS)
     network = replace(case.network, median_ns=median_ns)
-    case = replace(case, network=network, clocks=(), plan=(), traps=())
+    case = case.changed(network=network, clocks=(), plan=(), traps=())
     return in_bursts(case, GAPS, BURSTS[case.seed % len(BURSTS)])
 
 
@@ -96,7 +96,7 @@ def with_slow_and_fast_periods(case: Case) -> Case:
     """Return the case with a network for programs that use a service. Some of their bugs need late
     messages, but a call with hundreds of round trips must still end within a second."""
     median_ns = Stream(case.seed, "slow network").log_uniform(*SLOW_NS)
-    return replace(case, network=replace(case.network, median_ns=median_ns), fast_periods=True)
+    return case.changed(network=replace(case.network, median_ns=median_ns), fast_periods=True)
 
 
 def with_gentle_faults(case: Case, faults: FaultDrawing, steps: Sequence[Step]) -> Case:

@@ -14,7 +14,7 @@ from quorker_sim.cases.fault_words import FaultStart, NodeWords
 from quorker_sim.cluster.disks.crash_states import UNLIMITED
 from quorker_sim.cluster.faults.network import links_across
 from quorker_sim.framework.programs.network.sockets import UNNAMED
-from quorker_sim.framework.programs.processes.hosts import ProgramDeployment
+from quorker_sim.framework.programs.processes.hosts import ProgramCluster
 from quorker_sim.framework.programs.processes.process import ProgramProcess
 from quorker_sim.real.devices import Socket
 from quorker_sim.real.faults import Strike
@@ -29,7 +29,7 @@ class HostStrike(Strike):
     """Performs a fault on a host instead of a member. The faults of one host cut it off from all
     other computers, including clients."""
 
-    def __init__(self, deployment: ProgramDeployment, fault: Fault) -> None:
+    def __init__(self, deployment: ProgramCluster, fault: Fault) -> None:
         super().__init__(deployment, fault)
         self._members = deployment.hosts
         self._node_words = NodeWords("host", "all others", deployment.hosts)

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from quorker_sim.cases.subjects import SimulationOnStack
 from quorker_sim.framework.handles import SimulatedCluster
 from quorker_sim.framework.programs.verdict.before_faults import START_SECONDS
 from quorker_sim.stories.events import EventKind
@@ -27,7 +28,7 @@ class StartingServers:
 
     def __init__(self, cluster: SimulatedCluster) -> None:
         self._cluster = cluster
-        self._is_over = not cluster.case.waits_for_servers
+        self._is_over = not cluster.case.of(SimulationOnStack).subject.waits_for_servers
 
     async def wait(
         self, client: ProgramProcess, name: str, port: int, deadline: float, is_wanted: Callable[[], bool]

@@ -24,7 +24,7 @@ from quorker.runtime.loop_choice import enter_internal_loop
 from quorker_sim.framework.app_process import connecting, simulating_app
 from quorker_sim.framework.evidence import Demands
 from quorker_sim.framework.programs.network.asyncio_loop import WorkerLoop
-from quorker_sim.framework.programs.processes.hosts import ProgramDeployment
+from quorker_sim.framework.programs.processes.hosts import ProgramCluster
 from quorker_sim.framework.programs.processes.in_member import log_failure_as_guest
 from quorker_sim.framework.programs.processes.named import SeveralPrograms
 from quorker_sim.framework.programs.processes.outbox_watch import OutboxWatch
@@ -44,7 +44,7 @@ from quorker_transport.connection import Connection
 class AppConnections:
     """Holds the connections of one run. Without an App, it refuses programs that connect."""
 
-    def __init__(self, app: App | None, deployment: ProgramDeployment, proofs: Demands) -> None:
+    def __init__(self, app: App | None, deployment: ProgramCluster, proofs: Demands) -> None:
         self._app = app
         self._deployment = deployment
         self._proofs = proofs

@@ -14,7 +14,7 @@ import trio
 from quorker.isolation.error_rule import leaves_of
 from quorker_core.errors import InvalidInput, NotApplied, Rejected, Unknown
 from quorker_sim.framework.handles import TIMEOUT_MS, Done, SimulatedCluster
-from quorker_sim.framework.programs.processes.hosts import ProgramDeployment
+from quorker_sim.framework.programs.processes.hosts import ProgramCluster
 from quorker_sim.framework.programs.processes.process import ProgramProcess
 from quorker_sim.framework.programs.verdict.lines import class_and_line
 from quorker_sim.framework.programs.verdict.waits import Stack, place_of, stack_of, trio_stacks
@@ -33,7 +33,7 @@ class Caller:
     """Performs the calls of a workload in the process of a client."""
 
     def __init__(
-        self, deployment: ProgramDeployment, process: ProgramProcess, cluster: SimulatedCluster
+        self, deployment: ProgramCluster, process: ProgramProcess, cluster: SimulatedCluster
     ) -> None:
         self._deployment = deployment
         self._process = process
@@ -127,7 +127,7 @@ class Caller:
 class _Call:
     """Runs one function, lets a fault cancel it, and knows where it waited at its timeout."""
 
-    def __init__(self, deployment: ProgramDeployment, process: Process) -> None:
+    def __init__(self, deployment: ProgramCluster, process: Process) -> None:
         self._deployment = deployment
         self._process = process
         self._awaited: object = None
@@ -163,7 +163,7 @@ class _Call:
         return cancellable(self._process, begin)
 
 
-def tell_waits(deployment: ProgramDeployment, known: str = "") -> None:
+def tell_waits(deployment: ProgramCluster, known: str = "") -> None:
     """Add to the story where the tasks of all hosts and clients wait, except at `known`."""
     for process in (
         each for host in deployment.processes.values() for each in host.family if not each.is_dead

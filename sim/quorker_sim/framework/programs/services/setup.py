@@ -8,6 +8,7 @@ from dataclasses import replace
 from typing import Final
 
 from quorker_sim.cases.case import Case, JobsKnobs, NetworkKnobs
+from quorker_sim.cases.subjects import SimulationOnStack
 from quorker_sim.framework.programs.processes.hosts import Installation
 from quorker_sim.framework.programs.processes.named import Main
 from quorker_sim.framework.programs.services.service import SETUP_LEAD_MS, Service
@@ -38,11 +39,9 @@ def surroundings(usual: Installation) -> dict[str, object]:
 
 def setup_case(installation: Installation) -> Case:
     return Case(
+        SimulationOnStack(voters=len(installation.mains), jobs=JobsKnobs(clients=1, colocated=0)),
         SEED,
-        len(installation.mains),
         chaos_ns=MS,
         calm_ns=SETUP_LEAD_MS * MS,
         network=NetworkKnobs(median_ns=20 * US),
-        jobs=JobsKnobs(clients=1, colocated=0),
-        real=True,
     )

@@ -32,7 +32,7 @@ from quorker_core.jobs.commands.catalogue import (
 from quorker_core.packing import Decoded
 from quorker_core.session_terms import Resolve
 from quorker_sim.cases.case import Fault, FaultKind, Step
-from quorker_sim.framework.programs.processes.hosts import ProgramDeployment
+from quorker_sim.framework.programs.processes.hosts import ProgramCluster
 from quorker_sim.framework.programs.processes.process import ProgramProcess, here
 from quorker_sim.framework.programs.standard_library import Replacements
 from quorker_sim.framework.programs.storage_api.story import StorageStory
@@ -45,7 +45,7 @@ MAY_DO_NOTHING: Final = (FetchNext, AckFetched, RequeueFetched, RenewFetched, Tr
 """These commands return a false value if they have changed nothing."""
 
 
-def watching_storage(deployment: ProgramDeployment, story: StorageStory) -> Replacements:
+def watching_storage(deployment: ProgramCluster, story: StorageStory) -> Replacements:
     """Return the replacements with which a run sees what its programs do with the storage API."""
 
     def connect(real: Any, storage: object, /, connection: Any, *args: Any, **named: Any) -> None:
@@ -66,7 +66,7 @@ def watching_storage(deployment: ProgramDeployment, story: StorageStory) -> Repl
 class WatchedConnection:
     """Passes everything on to a `Connection`, and counts the steps before and after each call."""
 
-    def __init__(self, connection: Connection, deployment: ProgramDeployment, story: StorageStory) -> None:
+    def __init__(self, connection: Connection, deployment: ProgramCluster, story: StorageStory) -> None:
         self._connection = connection
         self._deployment = deployment
         self._story = story

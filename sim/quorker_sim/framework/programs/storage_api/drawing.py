@@ -9,7 +9,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Step, Target
+from quorker_sim.cases.case import Case, Fault, FaultKind, Step, Target
+from quorker_sim.cases.subjects import WithClients
 from quorker_sim.framework.programs.faults.gentle_seeds import Mix, mix_of
 from quorker_sim.framework.step_drawing import request_times, with_added
 from quorker_sim.world.randomness import Stream
@@ -41,7 +42,7 @@ def with_call_faults(case: Case, kinds: Sequence[FaultKind] | None) -> Case:
 
 
 def _pause(draw: Stream, case: Case, at_ns: int) -> Fault:
-    ttl_ms = (case.jobs or JobsKnobs()).ttl_ms
+    ttl_ms = case.of(WithClients).subject.jobs.ttl_ms
     for_ns = draw.between(ttl_ms * 3 // 2, ttl_ms * 3) * MS
     nth = draw.between(1, BEFORE_WORK_MAX)
     return Fault(at_ns, K.PAUSE, for_ns, Target.ALL, step=Step.AFTER_CALL, nth=nth)

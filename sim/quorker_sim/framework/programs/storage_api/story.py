@@ -25,7 +25,7 @@ from quorker_core.packing import Decoded
 from quorker_core.raft.messages import Entry
 from quorker_sim.framework.programs.storage_api.words import StorageWords, job_words
 from quorker_sim.framework.summary import harmless
-from quorker_sim.real.deployment import Deployment
+from quorker_sim.real.deployment import StackCluster
 from quorker_sim.real.devices import Process
 from quorker_sim.stories.events import LOG, NO_TRAIT, EventKind, Note, Trait
 from quorker_sim.stories.names import lane_of
@@ -45,7 +45,7 @@ class _Held(NamedTuple):
 class StorageStory:
     """Adds lines to the story, if the run records one."""
 
-    def __init__(self, deployment: Deployment) -> None:
+    def __init__(self, deployment: StackCluster) -> None:
         self._sent = set[str]()  # quorker's own code sends commands of this API too
         self._resources = set[str]()
         self._deployment = deployment

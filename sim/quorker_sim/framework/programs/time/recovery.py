@@ -6,19 +6,19 @@ from collections import Counter
 from collections.abc import Iterable
 
 from quorker_sim.cases.case import Fault, FaultKind
-from quorker_sim.framework.programs.processes.hosts import ProgramDeployment
+from quorker_sim.framework.programs.processes.hosts import ProgramCluster
 from quorker_sim.framework.programs.processes.process import ProgramProcess
 from quorker_sim.stories.events import EventKind
 
 
-def tell_wrong_clocks(deployment: ProgramDeployment) -> None:
+def tell_wrong_clocks(deployment: ProgramCluster) -> None:
     """Tell which clocks are wrong from the start, because no fault announces them."""
     for name, computer in deployment.computers.items():
         if errors := computer.clock.errors():
             deployment.site.tell(name, EventKind.NOTE, f"has a clock that {errors}", outlined=1)
 
 
-def reset_clocks(deployment: ProgramDeployment, injected: Iterable[Fault]) -> None:
+def reset_clocks(deployment: ProgramCluster, injected: Iterable[Fault]) -> None:
     """Give each host and client the true rate and the true time. Beside an App, the recovery of
     the cluster sets the wall clocks instead, because its jobs must become due."""
     site = deployment.site

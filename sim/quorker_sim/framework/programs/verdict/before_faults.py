@@ -28,14 +28,14 @@ LATENCY_MAX_NS: Final = MS  # the default of a scenario file, and of the cases o
 
 def has_healthy_world(case: Case) -> bool:
     """Return whether nothing but its planned faults disturbs a case."""
-    is_slow = case.fast_periods or case.network.median_ns > LATENCY_MAX_NS
+    is_slow = case.value_of("fast_periods") or case.network.median_ns > LATENCY_MAX_NS
     has_wrong_clock = any(clock != ClockKnobs() for clock in case.clocks)
-    return not (is_slow or has_wrong_clock or case.ops)
+    return not (is_slow or has_wrong_clock or case.subject.ops)
 
 
 def is_plain(case: Case) -> bool:
     """Return whether a case has requests, and nothing that could excuse an incident."""
-    return bool(case.custom) and not (case.plan or case.traps) and has_healthy_world(case)
+    return bool(case.subject.custom) and not (case.plan or case.subject.traps) and has_healthy_world(case)
 
 
 class Incident(NamedTuple):

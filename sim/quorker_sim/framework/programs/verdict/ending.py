@@ -9,14 +9,14 @@ import trio
 from quorker_sim.framework.evidence import Evidence
 from quorker_sim.framework.handles import SimulatedCluster
 from quorker_sim.framework.programs.processes.caller import Caller
-from quorker_sim.framework.programs.processes.hosts import ProgramDeployment
+from quorker_sim.framework.programs.processes.hosts import ProgramCluster
 from quorker_sim.framework.programs.verdict.before_faults import START_SECONDS, WORKING
 from quorker_sim.framework.programs.verdict.recovery import Recovery
 from quorker_sim.world.violation import Violation
 
 
 async def judge_ending(
-    deployment: ProgramDeployment, cluster: SimulatedCluster, callers: Mapping[int, Caller]
+    deployment: ProgramCluster, cluster: SimulatedCluster, callers: Mapping[int, Caller]
 ) -> None:
     """Fail the run for a forgotten error, an incident, or a server that never answers again."""
     errors = deployment.errors

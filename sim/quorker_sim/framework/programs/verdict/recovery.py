@@ -22,7 +22,7 @@ from quorker_core.errors import Unknown
 from quorker_sim.cases.units import duration_text
 from quorker_sim.framework.handles import PATIENT_MS, ClientCall, SimulatedCluster, request_words
 from quorker_sim.framework.programs.processes.caller import Caller, tell_waits
-from quorker_sim.framework.programs.processes.hosts import ProgramDeployment
+from quorker_sim.framework.programs.processes.hosts import ProgramCluster
 from quorker_sim.framework.silent_hosts import ANSWERED, IF_INTENDED, PATIENCE_NS
 from quorker_sim.world.violation import Violation
 
@@ -40,7 +40,7 @@ class Recovery:
     """Repeats calls in a run whose checks have passed."""
 
     def __init__(
-        self, deployment: ProgramDeployment, cluster: SimulatedCluster, callers: Mapping[int, Caller]
+        self, deployment: ProgramCluster, cluster: SimulatedCluster, callers: Mapping[int, Caller]
     ) -> None:
         self._deployment = deployment
         self._cluster = cluster

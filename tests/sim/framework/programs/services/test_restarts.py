@@ -4,7 +4,6 @@ import asyncio
 import sys
 import time
 from contextlib import closing, suppress
-from dataclasses import replace
 from functools import partial
 from itertools import pairwise
 
@@ -51,7 +50,7 @@ def run_outage(program, server=None, seconds=1, **options):
     programs = with_functions({"db": server or Redis(), "worker": main}, **options)
     simulation = Simulation(programs, Outage, faults=[], duration=seconds + 0.5)
     return (
-        simulation.run(replace(simulation.case(0), custom=(CustomStep(300 * MS, "Outage"),))),
+        simulation.run(simulation.case(0).changed(custom=(CustomStep(300 * MS, "Outage"),))),
         starts,
         errors,
     )

@@ -31,7 +31,7 @@ K = FaultKind
 AIMED: Final = (K.CRASH, K.ISOLATE, K.DEAF, K.PAUSE, K.POWER_CUT, K.LINE_STALL, K.CLIENT_CRASH)
 
 
-class Subject(ABC):
+class SimulatedCode(ABC):
     """Draws and runs the cases of one kind of code: a state machine, an App, `Hosts` or
     `Programs`."""
 
@@ -146,8 +146,7 @@ def _with_chosen_faults(case: Case, kinds: Sequence[FaultKind]) -> Case:
     """Return the case with a healthy network, true clocks, and faults of the chosen kinds."""
     draw = Stream(case.seed, "chosen faults")
     count = draw.between(1, FAULTS_MAX) if kinds else 0
-    case = replace(
-        case,
+    case = case.changed(
         traps=(),
         ops=(),
         spares=0,
@@ -169,7 +168,7 @@ def _with_aimed_faults(case: Case, chosen: Sequence[FaultKind] | None) -> Case:
     plan = [*case.plan]
     kinds = [kind for kind in AIMED if chosen is None or kind in chosen]
     if kinds:
-        for step in draw.sample(case.custom, draw.below(3)):
+        for step in draw.sample(case.subject.custom, draw.below(3)):
             at_ns = min(case.chaos_ns, step.at_ns + draw.below(4 * case.network.median_ns))
             plan.append(Fault(at_ns, draw.choice(kinds), draw.between(100, 1_500) * MS, Target.LEADER))
     return without_idle_faults(replace(case, plan=by_time(plan)))

@@ -20,7 +20,7 @@ from pathlib import Path
 from rounds import measure_rounds, parser_of, table
 
 from quorker_sim.cases.case import Case
-from quorker_sim.cases.expansion import PROFILES, expand
+from quorker_sim.cases.profiles import PROFILES, expand
 from quorker_sim.runs.any_case import run_case
 
 Figures = dict[str, float]

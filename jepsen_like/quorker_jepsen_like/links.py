@@ -14,7 +14,7 @@ from typing import Final, TypeAlias
 
 import trio
 
-from quorker_sim.cluster.faults.network import links_around
+from quorker_sim.cases.fault_targets import links_around
 from quorker_transport.network.endpoint import parse_endpoint
 
 Pair: TypeAlias = tuple[int, int]

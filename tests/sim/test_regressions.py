@@ -27,7 +27,7 @@ from quorker_core.raft.messages import NOBODY
 from quorker_core.session import ClientSession
 from quorker_core.wire.roster import Roster
 from quorker_sim.cases.case import Case, DiskKnobs, Fault, FaultKind, Op, OpKind, Target, at_level
-from quorker_sim.cases.expansion import JOBS, LONG_JOBS, expand_plain
+from quorker_sim.cases.profiles import JOBS, LONG_JOBS, expand_plain
 from quorker_sim.cases.scenario import judge, load
 from quorker_sim.cases.subjects import BareRaft
 from quorker_sim.cluster.disks.file_disk import FileDisk

@@ -29,7 +29,7 @@ from quorker_sim.campaigns.score.measure import RAFT_RUNS, measure, measure_on
 from quorker_sim.campaigns.score.mutations import Mutation
 from quorker_sim.campaigns.score.runs_of_verify import runs_of_verify
 from quorker_sim.campaigns.score.verdicts import MutantVerdict, Result, shares
-from quorker_sim.cases.expansion import FEATURES, PROFILES, expand
+from quorker_sim.cases.profiles import FEATURES, PROFILES, expand
 from quorker_sim.cases.replay import seed_line
 from quorker_sim.commands.fuzz import FuzzOptions
 from quorker_sim.commands.runs import Output

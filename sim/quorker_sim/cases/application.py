@@ -20,9 +20,9 @@ from quorker_sim.cases.case import (
     by_time,
 )
 from quorker_sim.cases.fault_rules import without_idle_faults
+from quorker_sim.cases.lease_situations import DISTURBING
 from quorker_sim.cases.real_stack import (
-    FAULTS,
-    LIKELY_FAULTS,
+    APP_FAULTS,
     READY_NS,
     draw_fault,
     moment,
@@ -78,11 +78,8 @@ HISTORY: Final = (
     *2 * ("burst", "batch", "recall", "back-up", "read", "search", "damage-history", "copy-member"),
     "enqueue", "chain", "workflow", "change", "bulk", "retain", "restore", "api",
 )  # fmt: skip
-KINDS: Final = (*FAULTS, *3 * (*LIKELY_FAULTS, F.DISK_STALL, F.CLIENT_CRASH, F.CLIENT_PAUSE, F.STOP))
 AIMED_KINDS: Final = (*4 * (F.LINE_STALL,), F.LINE_RESET, F.CLIENT_PAUSE, F.CRASH)
 """These faults also strike between a call and its answer, which a random time rarely does."""
-DISTURBING: Final = ("restore", "hand-over", "restart-worker", "stop-worker", "shorten-timeouts")
-"""These actions delay or repeat jobs, as a fault does."""
 EVENTS_MAX: Final = 60_000
 FILL_EVERY: Final = 16  # One in this many seeds keeps the default sizes, and fills whole chunks.
 
@@ -114,7 +111,7 @@ def drawn(draft: Case[BareRaft], actions: Sequence[str], faults_max: int, ops_ma
     if is_quiet:
         case = _without_faults(case, ops)
         return with_changes_of_members(draw, case) if changes_members else case
-    plan = [draw_fault(draw, case, KINDS) for _ in range(draw.between(1, faults_max))]
+    plan = [draw_fault(draw, case, APP_FAULTS) for _ in range(draw.between(1, faults_max))]
     plan += [replace(draw_fault(draw, case, AIMED_KINDS), at_ns=op.at_ns) for op in draw.sample(ops, 2)]
     # Half of the seeds get a late crash, when members already have snapshots and histories.
     if draw.below(2):

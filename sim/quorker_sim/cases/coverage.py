@@ -5,22 +5,33 @@ The simulator notes them with `World.note`. A scenario can require some in `some
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterable, Mapping
+from collections.abc import Iterable
 from typing import Final
 
-from quorker_sim.cases.case import FaultKind
-from quorker_sim.cases.disk_trials import OF_DISKS
-from quorker_sim.cases.expansion import PROFILES, Profile
-from quorker_sim.cases.expansion_faults import DAMAGE_OF_LOGS
-from quorker_sim.cases.fault_rules import PAUSE_ENDED
+from quorker_sim.cases.case import (
+    FaultKind,
+)
+from quorker_sim.cases.fault_rules import DAMAGE_OF_LOGS, PAUSE_ENDED
 from quorker_sim.cases.lease_situations import OF_LEASES
 from quorker_sim.cases.long_work import CUT_SHORT
-from quorker_sim.cases.wait_trials import OF_WAITS
 from quorker_sim.world.naming import NAMES
-from quorker_sim.world.randomness import MILLION
 
 OF_BARE_MEMBERS: Final = ("ForwardProposal", "ForwardRead", "ReadResponse")
 OF_DAMAGE: Final = ("RejoinRequest", "RejoinResponse")
+LATE_WORK: Final = "a healthy worker got new work long after a fault"
+OF_WAITS: Final = {LATE_WORK: "guarantee A4 is exercised"}
+OF_DISKS: Final = {
+    "large snapshot received": "a snapshot is larger than what a leader sends without a confirmation",
+    "snapshot interrupted": "a fault strikes while a member receives a snapshot",
+    "snapshot refused": "a member refuses its leader's snapshot, or gives it up",
+    "found no room": "a write to the log waits for disk space",
+    "disk nearly full": "a leader notices that its disk is nearly full",
+    "fsync of a file failed": "a disk fails an fsync",
+    "disk damaged": "durable bytes of a file change",
+    "directory refused": "members refuse a peer whose directory is empty or old",
+    "rejoins": "a member that has lost data gives up its vote",
+    "diverged member stopped": "a member finds that its state differs from the majority's",
+}
 
 
 def _duplicates(names: Iterable[str]) -> dict[str, str]:
@@ -136,30 +147,10 @@ WITH_STEPS: Final = {
     "stale step record refused": "a worker writes a step record after its lease has ended",
     "wait ended before its job parked": "a wait ends between its record and the end of the run",
 }
-SITUATION_GROUPS: Final[tuple[tuple[Mapping[str, str], Callable[[Profile], bool]], ...]] = (
-    (ANYWHERE, lambda _: True),
-    (WITHOUT_JOBS, lambda profile: not profile.jobs),
-    (WITH_JOBS, lambda profile: profile.jobs),
-    (WITH_STEPS, lambda profile: profile.durable_ppm > 0),
-    (IN_BURSTS, lambda profile: profile.bursts),
-    (ALL_AT_ONCE, lambda profile: profile.mixed),
-    (AIMED_AT, lambda profile: profile.aimed_ops_max > 0),
-    (DRAWN, lambda profile: profile.drawn_ops_max > 0),
-    (WITH_CHURN, lambda profile: profile.churn_ppm > 0),
-    (WITH_NEW_MEMBERS, lambda profile: profile.jobs and profile.churn_ppm == MILLION),
-    (WITHOUT_CHURN, lambda profile: profile.churn_ppm < MILLION),
-    (WITH_DAMAGE, lambda profile: profile.damage_max > 0),
-    (ON_FILES, lambda profile: profile.files_ppm == MILLION),
-    (WITH_UPGRADES, lambda profile: profile.upgrades),
-)
-"""Pairs each group of situations with a function that says whether a profile can reach the
-group."""
 SITUATIONS: Final = (
-    {name: text for group, _ in SITUATION_GROUPS for name, text in group.items()}
-    | OF_LEASES
-    | OF_DISKS
-    | OF_WAITS
-)
+    ANYWHERE | WITHOUT_JOBS | WITH_JOBS | WITH_STEPS | IN_BURSTS | ALL_AT_ONCE | AIMED_AT | DRAWN | WITH_CHURN
+    | WITH_NEW_MEMBERS | WITHOUT_CHURN | WITH_DAMAGE | ON_FILES | WITH_UPGRADES | OF_LEASES | OF_DISKS | OF_WAITS
+)  # fmt: skip
 OTHER_TURNS: Final = (
     "began anew", "disk broke", "disk has space again",
     "full leader handed over",
@@ -184,24 +175,3 @@ NOTED: Final = frozenset(
     ]
 )
 """Holds the name of every situation that a run can record with `World.note`."""
-
-
-def wanted_of(profiles: Iterable[str]) -> dict[str, str]:
-    """Return the rare situations that a campaign over these profiles must reach, each with its
-    description."""
-    named = [PROFILES[name] for name in profiles]
-    chosen = [each for each in named if not (each.real or each.store_alone)]
-    wanted = dict(OF_LEASES) if any(each.trials for each in named) else {}
-    if any(each.disk_trials for each in named):
-        wanted |= OF_DISKS
-    if any(each.wait_trials for each in named):
-        wanted |= OF_WAITS
-    for group, is_possible in SITUATION_GROUPS:
-        if any(map(is_possible, chosen)):
-            wanted |= group
-    return wanted
-
-
-def never_seen(profiles: Iterable[str], seen: Container[str]) -> dict[str, str]:
-    """Return the situations that a campaign over these profiles should have reached and did not."""
-    return {name: text for name, text in wanted_of(profiles).items() if name not in seen}

@@ -31,18 +31,6 @@ F = FaultKind
 K = OpKind
 LEADER = Target.LEADER
 FOLLOWER = Target.FOLLOWER
-OF_DISKS: Final = {
-    "large snapshot received": "a snapshot is larger than what a leader sends without a confirmation",
-    "snapshot interrupted": "a fault strikes while a member receives a snapshot",
-    "snapshot refused": "a member refuses its leader's snapshot, or gives it up",
-    "found no room": "a write to the log waits for disk space",
-    "disk nearly full": "a leader notices that its disk is nearly full",
-    "fsync of a file failed": "a disk fails an fsync",
-    "disk damaged": "durable bytes of a file change",
-    "directory refused": "members refuse a peer whose directory is empty or old",
-    "rejoins": "a member that has lost data gives up its vote",
-    "diverged member stopped": "a member finds that its state differs from the majority's",
-}
 LARGE_SEGMENT: Final = 32_768  # No run fills it, and each new log file would count as a seal.
 INTERRUPTIONS: Final = (F.CONNECTION_RESET, F.CRASH, F.SILENT_CRASH, F.STOP, F.ISOLATE, F.PAUSE, F.DISK_STALL)
 DAMAGE: Final = (F.FILE_ROT, F.FILE_STALE, F.FILE_MISDIRECTED, F.SPOIL_SNAPSHOT, F.LOSE_SUFFIX)

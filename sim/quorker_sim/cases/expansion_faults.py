@@ -24,7 +24,7 @@ from quorker_sim.cases.case import (
     with_jobs,
     with_ops,
 )
-from quorker_sim.cases.fault_rules import without_idle_faults
+from quorker_sim.cases.fault_rules import DAMAGE_OF_FILES, DAMAGE_OF_LOGS, without_idle_faults
 from quorker_sim.cases.fault_table import rule_of
 from quorker_sim.cases.subjects import BareRaft, CoreCaseT, JobsOnCore
 from quorker_sim.world.randomness import Stream
@@ -38,11 +38,9 @@ OF_HOSTS: Final = (K.WALL_STEP, K.WALL_STROBE, K.WALL_SLEW, K.WALL_FREEZE, K.SLO
 OF_CLIENTS: Final = (K.CLIENT_CLOCK_RATE, K.CLIENT_WALL_JUMP)
 DURING_CHANGES: Final = (K.TRANSFER, K.TRANSFER, K.CAMPAIGN, K.SNAPSHOT, K.PAUSE, K.ISOLATE, K.CRASH)
 OF_FILES: Final = (K.FILE_ERROR, K.FILE_FULL, K.FSYNC_ERROR, K.CRASH, K.POWER_CUT)
-DAMAGE_OF_FILES: Final = (K.FILE_ROT, K.FILE_STALE, K.FILE_MISDIRECTED, K.ROLL_BACK, K.WIPE)
 OF_FIRST_STARTS: Final = (
     Point.ELECTED, Point.PERSIST_ISSUED, Point.DURABLE, Point.RELEASED, Point.BEFORE_APPLY, Point.AFTER_APPLY,
 )  # fmt: skip
-DAMAGE_OF_LOGS: Final = (K.LOSE_SUFFIX, K.SPOIL_SNAPSHOT, K.WIPE, K.ROLL_BACK)
 
 
 def with_plan(case: CaseT, more: Iterable[Fault]) -> CaseT:

@@ -569,15 +569,13 @@ def _striking(*whom: Strikes) -> frozenset[FaultKind]:
     return frozenset(kind for kind, rule in RULES.items() if rule.strikes in whom)
 
 
-OF_CLIENTS: Final = _striking(Strikes.CLIENT)
-OF_PAIRS: Final = _striking(Strikes.PAIR)
-OF_NO_MEMBER: Final = _striking(Strikes.CLIENT, Strikes.SEVERAL)
-"""These faults have no single member as their target, whichever member the plan names."""
-OF_SIDES: Final = frozenset(kind for kind, rule in RULES.items() if rule.unit is NODES)
-
-
 OF_SWITCHES: Final = frozenset({
     K.PAUSE, K.CLIENT_PAUSE, K.DISK_STALL, K.DISK_SLOW, K.DISK_LOW, K.FILE_FULL, K.SLOW_APPLIER, K.WALL_SLEW,
     K.WALL_FREEZE, K.LINE_STALL,
 })  # fmt: skip
 """These faults switch something on, and their end switches it off. They do not add up."""
+OF_CLIENTS: Final = _striking(Strikes.CLIENT)
+OF_PAIRS: Final = _striking(Strikes.PAIR)
+OF_NO_MEMBER: Final = _striking(Strikes.CLIENT, Strikes.SEVERAL)
+"""These faults have no single member as their target, whichever member the plan names."""
+OF_SIDES: Final = frozenset(kind for kind, rule in RULES.items() if rule.unit is NODES)

@@ -32,7 +32,14 @@ from quorker_sim.cases.case import (
 )
 from quorker_sim.cases.fault_rules import without_idle_faults
 from quorker_sim.cases.fault_table import OF_CLIENTS
-from quorker_sim.cases.lease_situations import BRIEF_HOLDS_MS, CALL_SECONDS, Held, Trouble, situation_of
+from quorker_sim.cases.lease_situations import (
+    BRIEF_HOLDS_MS,
+    CALL_SECONDS,
+    MOMENTS,
+    Held,
+    Trouble,
+    situation_of,
+)
 from quorker_sim.cases.real_stack import draw_fault
 from quorker_sim.cases.subjects import BuiltInApp, JobsOnStack
 from quorker_sim.world.randomness import MILLION, Stream
@@ -49,7 +56,6 @@ SECOND_FAULTS: Final = (
 )  # fmt: skip
 TIMINGS: Final = (*3 * (("default", 10_000),), ("fast", 5_000))  # each with its usual lease
 SETTLED_NS: Final = 5 * SECOND  # By then, clients with the default timing have moved to the leader.
-MOMENTS: Final = (1, 16)  # the first and the last moment at which a call is cancelled
 LEASE_MS: Final = 1_000  # the shortest lease that a client can have
 DROPPED_LEASES_MS: Final = (3_000, 3_000, 5_000, 10_000)  # These leave time for even a slow handshake.
 FETCHES: Final = ("fetch", "renewed-fetch", "renewed-fetch")

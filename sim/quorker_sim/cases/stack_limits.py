@@ -17,11 +17,16 @@ from quorker_sim.cases.data import slots_of
 from quorker_sim.cases.deployments.vocabulary import WORDS
 from quorker_sim.cases.fault_rules import HARMFUL
 from quorker_sim.cases.fault_table import KINDS, On, kinds_on
-from quorker_sim.cases.real_stack import FURTHER_OPS, LIKELY_OPS
 from quorker_sim.cases.subjects import OnStack
 
 K = OpKind
 F = FaultKind
+LIKELY_OPS: Final = (K.ENQUEUE, K.SEND, K.SEND, K.READ_LOCAL, K.READ_LINEAR, K.READ_LINEAR)
+FURTHER_OPS: Final = (
+    K.LOCK, K.DELETE, K.REQUEUE, K.CLOSE, K.CHAIN, K.BRIEF, K.RESCHEDULE, K.EDIT, K.PAUSE_QUEUE, K.COLLECT,
+    K.LEASED_LOCK, K.RECUR, K.BATCH, K.LIMITED, K.JOURNAL, K.DIVIDE, K.PAUSE_SERVER, K.MEDLEY, K.CANCEL_LOCK,
+    K.ADMINISTER, K.TENANT, K.ORDERED, K.DEBOUNCE,
+)  # fmt: skip
 OPS: Final = (
     *LIKELY_OPS, *FURTHER_OPS, K.JOIN, K.CALL_OFF, K.SET_RULE, K.PULL, K.CANCEL_FETCH, K.CONTRACT, K.OFFER, K.FETCH,
     K.OWNED_LOCK, K.READ_JOB, K.STRANGE, K.SPREAD, K.MIX_UP, K.JOBS, K.COMMAND, K.INCREMENT,

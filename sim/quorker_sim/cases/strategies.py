@@ -27,7 +27,7 @@ from quorker_sim.cases.case import (
 )
 from quorker_sim.cases.fault_rules import DAMAGE, UNNOTICED, without_idle_faults
 from quorker_sim.cases.fault_table import On, kinds_on, rule_of
-from quorker_sim.cases.lease_trials import MOMENTS
+from quorker_sim.cases.lease_situations import MOMENTS
 from quorker_sim.cases.subjects import UsersSimulation
 from quorker_sim.world.units import MS
 

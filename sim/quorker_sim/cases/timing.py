@@ -19,13 +19,17 @@ from quorker_sim.cases.case_keys import CaseKeys
 from quorker_sim.cases.data import Table, slots_of
 from quorker_sim.cases.limits import ELECTIONS_IN_RECOVERY
 from quorker_sim.cases.long_work import waiting_ns
-from quorker_sim.cases.real_stack import blocking_sync_ns
+from quorker_sim.cases.stack_times import blocking_sync_ns
 from quorker_sim.cases.units import duration_text
 from quorker_sim.world.units import MS, SECOND
 
 BARE: Final = {"at", "kind", "node"}
 OF_REAL_STACK: Final = ("ttl", "timing")
 OF_TWINS: Final = ("ttl", "election", "heartbeat", "retransmit", "stuck")
+# The event budget of a scenario has these shares for each member and client.
+EVENTS_PER_SECOND: Final = 1_000
+EVENTS_PER_HEARTBEAT: Final = 10
+EVENTS_PER_REQUEST: Final = 100
 
 
 def with_timing(keys: CaseKeys, written: Table, where: str) -> CaseKeys:
@@ -71,12 +75,6 @@ def keep_timeouts(keys: CaseKeys, table: Table) -> None:
             value = getattr(knobs, slot.attribute)
             if slot.key in (OF_REAL_STACK if keys.real else OF_TWINS):
                 table.setdefault(section, {})[slot.key] = value if slot.words else slot.unit.write(value)
-
-
-# The event budget of a scenario has these shares for each member and client.
-EVENTS_PER_SECOND: Final = 1_000
-EVENTS_PER_HEARTBEAT: Final = 10
-EVENTS_PER_REQUEST: Final = 100
 
 
 def fitting_budget(keys: CaseKeys) -> int:

@@ -67,8 +67,6 @@ LOST_MS: Final = 200  # a time within the faults of `lose_messages`
 DRIFT_PPM: Final = 30_000  # With exact clocks, TCP would repeat on an old and a new connection in step.
 RUNNING_JOBS: Final = 3
 SLOTS: Final = RUNNING_JOBS + 2
-LATE_WORK: Final = "a healthy worker got new work long after a fault"
-OF_WAITS: Final = {LATE_WORK: "guarantee A4 is exercised"}
 
 
 def trial(seed: int) -> Case:

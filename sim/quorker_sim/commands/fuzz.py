@@ -17,12 +17,12 @@ from quorker.isolation.not_tested import require_assertions
 from quorker_core.errors import EXIT_INTERRUPTED, EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_sim.cases.blame import breach_label
 from quorker_sim.cases.case import Case
-from quorker_sim.cases.coverage import never_seen
-from quorker_sim.cases.expansion import PROFILES
 from quorker_sim.cases.lease_situations import OF_LEASES
 from quorker_sim.cases.limits import checked_seed
+from quorker_sim.cases.profiles import PROFILES
 from quorker_sim.cases.replay import file_line, replay_line, seed_line
 from quorker_sim.cases.units import duration_text
+from quorker_sim.cases.wanted import never_seen
 from quorker_sim.commands.failures import print_failure
 from quorker_sim.commands.progress import campaign_progress
 from quorker_sim.commands.runs import Jobs, Output, Scheduler, Time, check_budget, process_count, writing

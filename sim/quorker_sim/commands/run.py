@@ -22,12 +22,12 @@ from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_sim.cases.arguments import ArgumentKind, require_kind
 from quorker_sim.cases.blame import breach_words
 from quorker_sim.cases.case import Case, OpKind, Point
-from quorker_sim.cases.expansion import PROFILES
 from quorker_sim.cases.fault_table import KINDS
 from quorker_sim.cases.keys import NOTES, Section, common_sections, deployment_sections, sections
 from quorker_sim.cases.limits import checked_seed
 from quorker_sim.cases.nearby import SCHEDULES
 from quorker_sim.cases.oracle_names import ORACLES
+from quorker_sim.cases.profiles import PROFILES
 from quorker_sim.cases.real_processes import obstacles
 from quorker_sim.cases.replay import file_line
 from quorker_sim.cases.scenario import (

@@ -28,8 +28,8 @@ from quorker_sim.cases.arguments import ArgumentKind, kind_of, require_kind
 from quorker_sim.cases.blame import breach_words
 from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.cases.course import change_of_course
-from quorker_sim.cases.expansion import PROFILES, SHORT, expand
 from quorker_sim.cases.limits import checked_seed
+from quorker_sim.cases.profiles import PROFILES, SHORT, expand
 from quorker_sim.cases.replay import PREFIX, case_of, file_line, replay_line, seed_line
 from quorker_sim.cases.scenario import Expect, ExpectedOutcome, Scenario, is_handwritten, load
 from quorker_sim.cases.units import duration_text

@@ -6,11 +6,10 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from quorker_sim.cases.application import KINDS
 from quorker_sim.cases.case import Case, FaultKind, JobsKnobs, by_time
 from quorker_sim.cases.expansion import Profile, stack_case
 from quorker_sim.cases.fault_rules import without_idle_faults
-from quorker_sim.cases.real_stack import AROUND_CLIENTS, disturbs_clients, draw_fault
+from quorker_sim.cases.real_stack import APP_FAULTS, AROUND_CLIENTS, disturbs_clients, draw_fault
 from quorker_sim.cases.subjects import SimulationOnStack
 from quorker_sim.world.randomness import Stream
 
@@ -23,7 +22,7 @@ def app_case(seed: int, members: int) -> Case[SimulationOnStack]:
     profile = Profile("real", (members,), (1_800, 3_000), FAULTS_MAX, 20, 0, jobs=True)
     case = stack_case(seed, profile).turned_into(SimulationOnStack)
     jobs = JobsKnobs(clients=2, colocated=draw.below(2), slots=draw.choice((2, 4)))
-    plan = by_time(draw_fault(draw, case, KINDS) for _ in range(draw.between(2, FAULTS_MAX)))
+    plan = by_time(draw_fault(draw, case, APP_FAULTS) for _ in range(draw.between(2, FAULTS_MAX)))
     return without_idle_faults(case.changed(jobs=jobs, plan=plan, ops=()))
 
 

@@ -26,6 +26,7 @@ from quorker_sim.cases.limits import ONLY_OF_HOSTS
 from quorker_sim.cases.subjects import SimulationOnCore
 from quorker_sim.cluster.members.host import leader_of
 from quorker_sim.cluster.members.machine_node import MachineNode
+from quorker_sim.cluster.report import report_of
 from quorker_sim.framework.director import Part
 from quorker_sim.framework.fast_stage import FastStage
 from quorker_sim.framework.handles import ClientCall, Done, SimulatedCluster
@@ -34,7 +35,6 @@ from quorker_sim.framework.refusals import refusal
 from quorker_sim.framework.simulated_code import SimulatedCode
 from quorker_sim.framework.timeline import Resolve, Timeline
 from quorker_sim.runs.machine_cluster import MachineCluster
-from quorker_sim.runs.reports import report_of
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.units import MS, SECOND
 

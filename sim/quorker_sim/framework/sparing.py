@@ -15,7 +15,7 @@ from quorker_core.errors import InvalidInput
 from quorker_sim.cases.case import Case, ClockKnobs, Fault, FaultKind, Target
 from quorker_sim.cases.fault_rules import without_idle_faults
 from quorker_sim.cases.fault_table import OF_NO_MEMBER, OF_PAIRS
-from quorker_sim.cluster.faults.network import peer_of
+from quorker_sim.cases.fault_targets import peer_of
 from quorker_sim.world.randomness import key
 
 T = TypeVar("T")

@@ -16,10 +16,10 @@ from quorker_sim.cases.case import Fault, FaultKind, Target
 from quorker_sim.cases.deployments.faults import Link
 from quorker_sim.cases.fault_rules import HARMFUL, PAUSE_ENDED, struck_client
 from quorker_sim.cases.fault_table import OF_CLIENTS, OF_NO_MEMBER, OF_PAIRS, UNNOTICED
+from quorker_sim.cases.fault_targets import draws_of, links_across, peer_of, unseen
 from quorker_sim.cases.fault_words import MEMBERS, NO_HOLDER, FaultStart, describe_fault
 from quorker_sim.cluster.disks.crash_states import UNLIMITED
-from quorker_sim.cluster.faults.damage import DAMAGE
-from quorker_sim.cluster.faults.network import draws_of, links_across, peer_of, unseen
+from quorker_sim.cluster.disks.damage import DAMAGE
 from quorker_sim.real.deployment import StackCluster, address_of
 from quorker_sim.real.devices import Harm, Process
 from quorker_sim.real.repairs import RESTART_SECONDS, DirectoryCopy, damage_files

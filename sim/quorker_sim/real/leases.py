@@ -18,9 +18,8 @@ from quorker_core.jobs.commands.outcome import ApplyResult, Cancellation, LockGr
 from quorker_core.jobs.records.sessions import Session
 from quorker_core.jobs.store import JobStore
 from quorker_core.timing import TIMINGS
-from quorker_sim.cases.application import DISTURBING
 from quorker_sim.cases.case import Case, FaultKind
-from quorker_sim.cases.lease_situations import Stake
+from quorker_sim.cases.lease_situations import DISTURBING, Stake
 from quorker_sim.cases.subjects import OnStack
 from quorker_sim.cluster.oracles.beliefs import TIMED_OUT, Beliefs
 from quorker_sim.real.conditions import Conditions

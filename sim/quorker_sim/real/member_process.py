@@ -16,9 +16,9 @@ import trio
 from quorker_core.disk.filesystem import SECTOR_BYTES
 from quorker_core.disk.identity import IDENT, decode_identity
 from quorker_core.errors import CorruptionError
-from quorker_sim.cases.real_stack import blocking_sync_ns
+from quorker_sim.cases.stack_times import blocking_sync_ns
 from quorker_sim.cluster.disks.crash_states import Image
-from quorker_sim.cluster.faults.damage import LOG
+from quorker_sim.cluster.disks.damage import LOG
 from quorker_sim.real.devices import Computer, Process, Site
 from quorker_sim.stories.events import EventKind, Note
 from quorker_sim.stories.facts import sectors_of_log

@@ -15,8 +15,8 @@ from typing import Final
 from quorker_core.disk.identity import IDENT
 from quorker_core.errors import CorruptionError, IdentityMismatch, QuorkerError
 from quorker_sim.cluster.disks.crash_states import Image
+from quorker_sim.cluster.disks.damage import FilesAtRest
 from quorker_sim.cluster.disks.file_disk import REDUNDANT
-from quorker_sim.cluster.faults.damage import FilesAtRest
 from quorker_sim.real.devices import Computer, Directory, Harm, Process, Site
 from quorker_sim.stories.events import ENDS, EventKind
 from quorker_sim.stories.words import damaged_disk, format_record

@@ -23,7 +23,8 @@ from quorker_sim.cases.subjects import (
     StoreAlone,
     UsersSimulation,
 )
-from quorker_sim.runs.reports import report_of, report_of_real
+from quorker_sim.cluster.report import report_of
+from quorker_sim.real.report import report_of_real
 from quorker_sim.runs.watchdog import Watchdog, guarded_report
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.trace import Trace

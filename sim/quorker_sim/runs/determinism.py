@@ -16,7 +16,7 @@ from typing import Final
 
 from quorker_core.packing import Decoded
 from quorker_sim.cases.case import Case
-from quorker_sim.cases.expansion import expand
+from quorker_sim.cases.profiles import expand
 from quorker_sim.cases.replay import case_of, token_of
 from quorker_sim.runs.any_case import run_case
 from quorker_sim.runs.interpreter import (

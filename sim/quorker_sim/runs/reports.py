@@ -1,34 +1,26 @@
-"""Runs a cluster of either engine to its end, and turns the outcome into a report."""
+"""Turns the error that ends a run into a violation, and into the end of its story."""
 
 from __future__ import annotations
 
 import gc
 import signal
 import traceback
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Generator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.store import JobStore
 from quorker_core.raft.core import Raft
 from quorker_sim.cases.blame import breach_label, verdict_lines
-from quorker_sim.cases.case import Case, RunReport
+from quorker_sim.cases.case import Case
 from quorker_sim.cases.deployments.task_calls import AppRefused
 from quorker_sim.cases.oracle_names import consequences_of
-from quorker_sim.cluster.oracles.checks import FIRST
-from quorker_sim.runs.phases import AnyPhases
 from quorker_sim.stories.events import RUN, is_process
 from quorker_sim.stories.foreign_text import actor_in, recognized
 from quorker_sim.stories.story import Story
-from quorker_sim.stories.trace import What
 from quorker_sim.world.text import Tag, values_in
 from quorker_sim.world.violation import About, Violation, hints_of, violation_of
-
-if TYPE_CHECKING:
-    from collections.abc import Generator
-
-    from quorker_sim.real.stack import RealStack
 
 OF_ANY_CODE: Final = ("exception", "liveness", "event budget")
 """In a `Simulation`, the user's own code can break these guarantees."""
@@ -129,52 +121,7 @@ def _worked_on(error: BaseException | None) -> About:
     return about
 
 
-def report_of(cluster: AnyPhases) -> RunReport:
-    """Run a cluster of the fast simulator through all its phases."""
-    case = cluster.case
-    trace = cluster.world.trace
-    violation = violation_in(cluster.run, case, trace.story)
-    world = cluster.world
-    trace.record(world.kernel.now, What.PHASE, 0, world.oracles.commit_index, world.oracles.states[-1])
-    return RunReport(
-        case=case,
-        digest=trace.digest(),
-        violation=violation,
-        events=trace.events,
-        true_ns=world.kernel.now,
-        committed=world.oracles.commit_index - FIRST,
-        sometimes=dict(sorted(world.sometimes.items())),
-        missed=_missed(case, world.begun, world.sometimes),
-    )
-
-
-def report_of_real(cluster: RealStack) -> RunReport:
-    """Run a cluster of the real stack through all its phases."""
-    case = cluster.site.case
-    trace = cluster.site.trace
-    with collection_paused():
-        cluster.run()
-    site = cluster.site
-    committed = cluster.deployment.committed
-    violation = site.violation
-    sometimes = dict(sorted(site.sometimes.items()))
-    if violation is not None and trace.story is not None:
-        end_story(trace.story, violation, case)
-    return RunReport(
-        case=case,
-        digest=trace.digest(),
-        violation=violation,
-        events=trace.events,
-        true_ns=site.run_ns(),
-        committed=committed,
-        sometimes=sometimes,
-        missed=_missed(case, site.begun, sometimes),
-        lessons=tuple(site.lessons.found),
-        unchecked=dict(sorted(site.unchecked.items())),
-    )
-
-
-def _missed(case: Case, begun: Container[int | None], noted: Container[str]) -> tuple[int, ...]:
+def missed_in(case: Case, begun: Container[int | None], noted: Container[str]) -> tuple[int, ...]:
     """Return the positions of the faults that found no target, or whose kind takes effect later and
     never did."""
     plan = enumerate(case.plan)

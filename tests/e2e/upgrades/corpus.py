@@ -16,7 +16,7 @@ from quorker_core.jobs.levels import LEVELS
 from quorker_core.jobs.store import JobStore
 from quorker_sim.campaigns.score.decisions import JOB_STORE, conditions, decided_by, fewest_reaching
 from quorker_sim.campaigns.score.mutations import switchable
-from quorker_sim.cases.expansion import STORE, expand
+from quorker_sim.cases.profiles import STORE, expand
 from quorker_sim.cluster.store_fuzzer.traffic import Raise, applied_log
 
 CORPUS = Path(__file__).with_name("corpus.txt")

@@ -14,10 +14,11 @@ from quorker_core.raft.core import Raft
 from quorker_core.raft.effects import Role
 from quorker_core.raft.messages import ConfState, HardState, SnapshotMeta
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, NetworkKnobs, Op, OpKind, Target
-from quorker_sim.cases.coverage import IN_BURSTS, NOTED, SITUATIONS, never_seen, wanted_of
-from quorker_sim.cases.expansion import PROFILES, expand
+from quorker_sim.cases.coverage import IN_BURSTS, NOTED, SITUATIONS
 from quorker_sim.cases.lease_situations import OF_LEASES
+from quorker_sim.cases.profiles import PROFILES, expand
 from quorker_sim.cases.subjects import BareRaft, JobsOnCore
+from quorker_sim.cases.wanted import never_seen, wanted_of
 from quorker_sim.cluster.disks.crash_states import ForgetfulFileSystem
 from quorker_sim.cluster.disks.file_disk import MachineDied, Trouble
 from quorker_sim.cluster.oracles.elections import Elections

@@ -19,8 +19,8 @@ from quorker_core.errors import InvalidInput
 from quorker_sim.cases.case import Case, FaultKind, JobsKnobs, Op, OpKind
 from quorker_sim.cases.case_keys import CaseKeys
 from quorker_sim.cases.data import RAW, READABLE, FieldSpec, from_table, slots_of, slots_of_op, to_table
-from quorker_sim.cases.expansion import PROFILES, expand
 from quorker_sim.cases.limits import check_case
+from quorker_sim.cases.profiles import PROFILES, expand
 from quorker_sim.cases.replay import CASE_BYTES_MAX, PREFIX, case_of, code_hash, token_of
 from quorker_sim.cases.subjects import (
     BareRaft,

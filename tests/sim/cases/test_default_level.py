@@ -11,7 +11,7 @@ import pytest
 from quorker_core.jobs.levels import LEVELS, NEWEST
 from quorker_sim.cases.case import Case, JobsKnobs, at_level
 from quorker_sim.cases.data import RAW, to_table
-from quorker_sim.cases.expansion import AIMED, JOBS, PROFILES, UPGRADES, expand
+from quorker_sim.cases.profiles import AIMED, JOBS, PROFILES, UPGRADES, expand
 from quorker_sim.cases.replay import PREFIX, case_of, token_of
 from quorker_sim.cases.scenario import Scenario, dump, load, parse, shipped
 from quorker_sim.cases.subjects import JobsOnCore

@@ -9,9 +9,9 @@ from quorker_core.errors import InvalidInput
 from quorker_core.jobs.records import ordered
 from quorker_sim import run
 from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind, RaftKnobs, SizeKnobs
-from quorker_sim.cases.expansion import JOBS, expand
 from quorker_sim.cases.expansion_settings import SMALL
 from quorker_sim.cases.limits import check_case
+from quorker_sim.cases.profiles import JOBS, expand
 from quorker_sim.cases.sizes import CONSTANTS, resized
 from quorker_sim.cases.subjects import BareRaft, JobsOnCore
 from quorker_sim.runs.any_case import build

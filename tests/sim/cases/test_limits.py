@@ -25,9 +25,10 @@ from quorker_sim.cases.case import (
 )
 from quorker_sim.cases.case_keys import CaseKeys
 from quorker_sim.cases.data import slots_of
-from quorker_sim.cases.expansion import PROFILES, Profile, expand
+from quorker_sim.cases.expansion import Profile
 from quorker_sim.cases.limits import ELECTIONS_IN_RECOVERY, check_case
 from quorker_sim.cases.numbered_ops import op_from_number
+from quorker_sim.cases.profiles import PROFILES, expand
 from quorker_sim.cases.stack_limits import OF_REAL_PROCESSES
 from quorker_sim.cases.subjects import BareRaft, JobsOnCore, JobsOnStack
 from quorker_sim.framework.simulation import simulation_at

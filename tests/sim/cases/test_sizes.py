@@ -5,7 +5,7 @@ import pytest
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.log_time import batch_in, founding_in, level_in
 from quorker_sim.cases.case import SizeKnobs
-from quorker_sim.cases.expansion import PROFILES, expand
+from quorker_sim.cases.profiles import PROFILES, expand
 from quorker_sim.cases.sizes import resized
 from quorker_sim.runs.any_case import build
 from quorker_sim.stories.trace import Trace

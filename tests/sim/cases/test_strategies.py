@@ -22,10 +22,10 @@ from quorker_sim.cases.case import (
     OpKind,
 )
 from quorker_sim.cases.case_keys import CaseKeys
-from quorker_sim.cases.expansion import PROFILES, expand
 from quorker_sim.cases.fault_table import On, kinds_on
 from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.numbered_ops import parts_of
+from quorker_sim.cases.profiles import PROFILES, expand
 from quorker_sim.cases.real_stack import AROUND_CLIENTS
 from quorker_sim.cases.stack_limits import OF_REAL_PROCESSES
 from quorker_sim.cases.strategies import bounds_of, faults, kinds_of_faults
@@ -146,15 +146,7 @@ def examples() -> list[Case]:
 
 
 def knobs_of(case: Case, cls: type[Any]) -> list[Any]:
-    sections = (
-        case.subject.raft,
-        case.network,
-        case.disk,
-        case.subject.machine,
-        case.subject.sizes,
-        case.subject.jobs,
-        *case.clocks,
-    )
+    sections = (*map(case.value_of, ("raft", "network", "disk", "machine", "sizes", "jobs")), *case.clocks)
     return [section for section in sections if isinstance(section, cls)]
 
 

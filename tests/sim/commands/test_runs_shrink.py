@@ -13,7 +13,7 @@ from quorker.cli import main
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, EXIT_USAGE
 from quorker_core.raft.state import RaftState
 from quorker_sim.cases.case import Case, RunReport
-from quorker_sim.cases.expansion import expand
+from quorker_sim.cases.profiles import expand
 from quorker_sim.cases.scenario import ExpectedOutcome, load
 from quorker_sim.commands import runs as sim_runs
 from quorker_sim.runs.any_case import run_case

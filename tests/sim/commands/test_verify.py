@@ -105,15 +105,15 @@ WITH_BUG_IN_SEED_2 = """
 import os, sys, time
 from quorker.cli import main
 from quorker_sim.verification.guarantees import fuzz, schedule
-from quorker_sim.runs import cluster, watchdog
+from quorker_sim.runs import any_case, watchdog
 
-def report_of(run, usual=cluster.report_of):
+def report_of(run, usual=any_case.report_of):
     if run.case.seed == 2:
         print("reached the bug", flush=True)
         {}
     return usual(run)
 
-cluster.report_of, watchdog.HANG_SECONDS = report_of, 1
+any_case.report_of, watchdog.HANG_SECONDS = report_of, 1
 schedule.Schedule.chunks = lambda *_, **__: iter([fuzz.Chunk("short", 0, 5)])
 if __name__ == "__main__":
     sys.exit(main())

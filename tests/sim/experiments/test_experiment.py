@@ -18,7 +18,7 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.raft.state import RaftState
 from quorker_sim import run
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind, Target
-from quorker_sim.cases.expansion import LONG_JOBS, expand
+from quorker_sim.cases.profiles import LONG_JOBS, expand
 from quorker_sim.cases.replay import case_of
 from quorker_sim.cases.scenario import Expect, ExpectedOutcome, Scenario, load
 from quorker_sim.cases.subjects import BareRaft, JobsOnStack

@@ -20,8 +20,8 @@ from quorker_sim.cases.case import (
     OpKind,
 )
 from quorker_sim.cases.client_trials import ended_sessions, healthy_fetches, lock_lines, short_outage
-from quorker_sim.cases.expansion import HISTORY, LEASES, PRODUCT, expand, expand_plain
 from quorker_sim.cases.lease_situations import ROUND
+from quorker_sim.cases.profiles import HISTORY, LEASES, PRODUCT, expand, expand_plain
 from quorker_sim.cases.real_stack import with_troubled_clients
 from quorker_sim.cases.replay import case_of, token_of
 from quorker_sim.cases.scenario import Scenario, dump, parse

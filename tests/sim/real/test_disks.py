@@ -11,11 +11,12 @@ from quorker_core.errors import IdentityMismatch
 from quorker_core.jobs import maintenance
 from quorker_sim import Simulation, Workload, run
 from quorker_sim.cases.case import FaultKind, Target
-from quorker_sim.cases.coverage import NOTED, never_seen
+from quorker_sim.cases.coverage import NOTED
 from quorker_sim.cases.disk_trials import TROUBLES, Trial, trial
-from quorker_sim.cases.expansion import DISKS, expand
 from quorker_sim.cases.fault_rules import HARMFUL
 from quorker_sim.cases.limits import check_case
+from quorker_sim.cases.profiles import DISKS, expand
+from quorker_sim.cases.wanted import never_seen
 from quorker_sim.real import deployment
 from quorker_sim.runs.any_case import run_case
 from quorker_sim.verification.guarantees.schedule import Schedule

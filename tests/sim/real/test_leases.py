@@ -27,15 +27,15 @@ from quorker_sim.cases.case import (
     Target,
     with_jobs,
 )
-from quorker_sim.cases.coverage import never_seen
-from quorker_sim.cases.expansion import API, LEASES, PRODUCT, REAL, expand
 from quorker_sim.cases.lease_situations import OF_LEASES, ROUND, Stake, Trouble, name_of, situation_of
 from quorker_sim.cases.lease_trials import TIMINGS as DRAWN_TIMINGS
 from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.oracle_names import LOSSES
+from quorker_sim.cases.profiles import API, LEASES, PRODUCT, REAL, expand
 from quorker_sim.cases.real_stack import AROUND_CLIENTS
 from quorker_sim.cases.scenario import parse
 from quorker_sim.cases.subjects import BuiltInApp, JobsOnStack
+from quorker_sim.cases.wanted import never_seen
 from quorker_sim.real.lease_bounds import LeaderDelays
 from quorker_sim.real.leftovers import OpenCalls
 from quorker_sim.runs.any_case import run_case

@@ -7,7 +7,7 @@ import pytest
 
 from quorker.recurring import TimingOptions
 from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind
-from quorker_sim.cases.expansion import API, HISTORY, expand
+from quorker_sim.cases.profiles import API, HISTORY, expand
 from quorker_sim.cases.subjects import BuiltInApp
 from quorker_sim.real.application.answers import ANSWERS, Having, InAnyOrder, disagreement
 from quorker_sim.real.application.effects import CHECKS

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from quorker_core.jobs.store import JobStore
-from quorker_sim.cases.expansion import LONG_JOBS, expand_plain
+from quorker_sim.cases.profiles import LONG_JOBS, expand_plain
 from quorker_sim.cluster.model.reference_model import ReferenceModel
 from quorker_sim.cluster.oracles.job_checks import JobOracles
 from quorker_sim.cluster.oracles.levels import Levels

@@ -7,9 +7,10 @@ from dataclasses import replace
 import pytest
 
 from quorker_sim.cases.case import FaultKind
-from quorker_sim.cases.expansion import FILES, JOBS, SHORT, Profile, expand
-from quorker_sim.cases.expansion_faults import DAMAGE_OF_LOGS
+from quorker_sim.cases.expansion import Profile
+from quorker_sim.cases.fault_rules import DAMAGE_OF_LOGS
 from quorker_sim.cases.fault_table import KINDS
+from quorker_sim.cases.profiles import FILES, JOBS, SHORT, expand
 from quorker_sim.cases.replay import seed_line
 from quorker_sim.runs.any_case import run_case
 

@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from quorker_sim.cases.expansion import FILES, LONG, PROFILES, expand
+from quorker_sim.cases.profiles import FILES, LONG, PROFILES, expand
 from quorker_sim.runs.any_case import run_case
 
 SEEDS = range(40, 52)

@@ -7,7 +7,7 @@ from typing import Final
 
 import pytest
 
-from quorker_sim.cases.expansion import CHURN, JOBS, LONG, expand
+from quorker_sim.cases.profiles import CHURN, JOBS, LONG, expand
 from quorker_sim.runs.determinism import check, everywhere, interpreters
 from quorker_sim.runs.interpreter import ChildFailed, Interpreter
 from quorker_sim.stories.trace import CHECKPOINT_EVENTS

@@ -9,9 +9,9 @@ from typing import Final
 import pytest
 
 from quorker_sim.cases.case import OF_MEMBERSHIP, FaultKind, OpKind
-from quorker_sim.cases.expansion import EVERYTHING, expand
 from quorker_sim.cases.expansion_clients import OF_LEADERS
 from quorker_sim.cases.limits import OF_BARE_MEMBERS
+from quorker_sim.cases.profiles import EVERYTHING, expand
 from quorker_sim.cluster.oracles.general.steps import WOKEN
 from quorker_sim.runs.any_case import run_case
 from quorker_sim.verification.mutants.catalogue import MUTANTS

@@ -12,7 +12,7 @@ import pytest
 
 from quorker_core.errors import NotApplied, Rejected
 from quorker_core.jobs.store import JobStore
-from quorker_sim.cases.expansion import PROFILES, expand
+from quorker_sim.cases.profiles import PROFILES, expand
 from quorker_sim.runs.any_case import run_case
 from quorker_sim.runs.machine_cluster import MachineCluster
 from quorker_sim.world.violation import Violation

@@ -20,7 +20,7 @@ from quorker_sim.cases.case import (
     RunReport,
     Trap,
 )
-from quorker_sim.cases.expansion import expand
+from quorker_sim.cases.profiles import expand
 from quorker_sim.cases.subjects import BareRaft, JobsOnCore
 from quorker_sim.cluster.disks.disk import DurableLog
 from quorker_sim.runs.any_case import run_case

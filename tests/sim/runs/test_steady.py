@@ -10,8 +10,8 @@ from quorker_core.member.member import Member
 from quorker_core.raft import core, election
 from quorker_core.raft.state import RaftState
 from quorker_sim.cases.case import Case, Fault, FaultKind, RaftKnobs, RunReport
-from quorker_sim.cases.expansion import PROFILES, expand
 from quorker_sim.cases.fault_rules import obstacle
+from quorker_sim.cases.profiles import PROFILES, expand
 from quorker_sim.cases.subjects import BareRaft, JobsOnCore
 from quorker_sim.runs.any_case import run_case
 from quorker_sim.verification.mutants.mutant import always

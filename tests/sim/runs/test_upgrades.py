@@ -10,9 +10,9 @@ from quorker_core.jobs.commands.bounds import FIRST_LEVEL
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.store import JobStore
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind, Point, RaftKnobs, Trap
-from quorker_sim.cases.expansion import UPGRADES, expand
 from quorker_sim.cases.expansion_faults import OF_FIRST_STARTS
 from quorker_sim.cases.limits import check_case
+from quorker_sim.cases.profiles import UPGRADES, expand
 from quorker_sim.cases.subjects import JobsOnCore
 from quorker_sim.cluster.oracles.levels import Levels
 from quorker_sim.runs.any_case import run_case

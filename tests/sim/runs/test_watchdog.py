@@ -14,7 +14,7 @@ import trio
 from quorker_core.errors import ConfigurationError
 from quorker_core.raft.log import RaftLog
 from quorker_sim.cases.case import Case, JobsKnobs, RunReport
-from quorker_sim.cases.expansion import expand
+from quorker_sim.cases.profiles import expand
 from quorker_sim.cases.subjects import BareRaft, JobsOnStack
 from quorker_sim.real.cluster import StackRun
 from quorker_sim.real.threads import run_in_thread

@@ -16,7 +16,7 @@ import pytest
 from quorker_core.raft.state import RaftState
 from quorker_sim import run
 from quorker_sim.cases.case import Case, Fault, FaultKind, Point, Target, Trap, at_level
-from quorker_sim.cases.expansion import LONG_JOBS, expand
+from quorker_sim.cases.profiles import LONG_JOBS, expand
 from quorker_sim.cases.subjects import BareRaft
 from quorker_sim.runs.any_case import run_case
 from quorker_sim.stories.diagram import SCRIPTS, content_of, lanes_of, page_of

@@ -9,7 +9,7 @@ import pytest
 from quorker_core.jobs.commands.catalogue import KeepAlive
 from quorker_core.packing import packb
 from quorker_core.raft.state import RaftState
-from quorker_sim.cases.expansion import expand
+from quorker_sim.cases.profiles import expand
 from quorker_sim.runs.any_case import run_case
 from quorker_sim.runs.reports import end_story
 from quorker_sim.stories.events import LOG, RUN, EventKind, Message

@@ -10,8 +10,9 @@ import pytest
 
 from quorker_core.raft.state import RaftState
 from quorker_sim.cases.case import Case, Fault, FaultKind, RunReport, Target
-from quorker_sim.cases.expansion import CHURN, LONG, LONG_JOBS, SHORT, Profile, expand
+from quorker_sim.cases.expansion import Profile
 from quorker_sim.cases.fault_rules import obstacle
+from quorker_sim.cases.profiles import CHURN, LONG, LONG_JOBS, SHORT, expand
 from quorker_sim.cluster.network.links import Network
 from quorker_sim.cluster.network.recording import inbox_for
 from quorker_sim.runs.any_case import run_case

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 import quorker_sim
-from quorker_sim.cases.expansion import expand
+from quorker_sim.cases.profiles import expand
 from quorker_sim.runs.any_case import build, run_case
 from quorker_sim.stories.events import RUN, EventKind
 from quorker_sim.stories.story import Story

@@ -19,7 +19,7 @@ from typing import Final, TypeVar
 from quorker_core.errors import InvalidInput
 from quorker_sim.campaigns.score.measure import RAFT_RUNS, in_forks
 from quorker_sim.campaigns.score.mutations import Mutation, Switches, generate, switchable
-from quorker_sim.cases.expansion import PROFILES, expand
+from quorker_sim.cases.profiles import PROFILES, expand
 from quorker_sim.cases.replay import seed_line
 from quorker_sim.runs.any_case import run_case
 from quorker_sim.verification.instrument import functions_in, parse

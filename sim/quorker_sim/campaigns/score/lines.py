@@ -17,7 +17,7 @@ from types import CodeType
 from typing import Final, TypeAlias
 
 from quorker_sim.campaigns.score.measure import RAFT_RUNS
-from quorker_sim.cases.expansion import PROFILES, expand
+from quorker_sim.cases.profiles import PROFILES, expand
 from quorker_sim.runs.any_case import run_case
 from quorker_sim.runs.processes import map_names
 from quorker_sim.verification.instrument import PLACEHOLDER, Place, compile_files, installed

@@ -16,7 +16,7 @@ from quorker_core.errors import InvalidInput
 from quorker_sim.campaigns.score.mutations import Mutation, Switches, switchable
 from quorker_sim.campaigns.score.verdicts import MutantVerdict, Result
 from quorker_sim.cases.case import Case
-from quorker_sim.cases.expansion import PROFILES, expand
+from quorker_sim.cases.profiles import PROFILES, expand
 from quorker_sim.cases.replay import replay_line, seed_line
 from quorker_sim.runs.any_case import run_case
 from quorker_sim.runs.processes import Died, Start, answers_to

@@ -33,6 +33,7 @@ from quorker_sim.cluster.clients.scripts import disturbs_fetches
 from quorker_sim.cluster.clients.session_client import Dialer, SessionClient
 from quorker_sim.cluster.clients.storage_api_requests import StorageApiRequests
 from quorker_sim.cluster.members.member_node import MemberNode
+from quorker_sim.cluster.oracles.answers import SimQuery
 from quorker_sim.cluster.oracles.beliefs import Beliefs
 from quorker_sim.cluster.oracles.job_checks import JobOracles, Order
 from quorker_sim.cluster.oracles.replies import Answer
@@ -216,6 +217,12 @@ class SimClient(SessionClient, EnqueuingClient):
         self.declares_tasks = False
         slots = self._knobs.slots if self.takes_jobs else 0
         self.submit(c.Subscribe(QUEUES, slots), OUTCOME_MS)
+
+    def send_query(self, query: SimQuery) -> bool:
+        """Send a query to the member, or return False if there is no connection."""
+        if connection := self.connection:
+            connection.to_member(connection.member.on_query, connection, query)
+        return connection is not None
 
     def _on_lost(self, reason: str) -> None:
         self._narrate(f"loses its session: {reason}")

@@ -19,7 +19,7 @@ from quorker_sim.cases.case import QUEUES, Case, Op, OpKind
 from quorker_sim.cases.numbered_ops import op_from_number
 from quorker_sim.cases.subjects import WithClients
 from quorker_sim.cluster.clients.recorder import CallRecorder, OnRead
-from quorker_sim.cluster.network.connection import SimConnection, SimQuery
+from quorker_sim.cluster.oracles.answers import SimQuery
 from quorker_sim.cluster.oracles.job_checks import JobOracles, Order
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.violation import Violation
@@ -47,7 +47,7 @@ class Requester(Protocol):
     id: int
     oracles: JobOracles
     recorder: CallRecorder
-    connection: SimConnection | None
+
     store_requests: StoreRequests
     known_jobs: list[str]
     seen: int
@@ -60,6 +60,7 @@ class Requester(Protocol):
     def later(self, wait_ms: int, act: Callable[[], object]) -> None: ...
     def submit(self, command: Command, patience_ms: int, resolve: Resolve | None = None) -> None: ...
     def subscribe(self) -> None: ...
+    def send_query(self, query: SimQuery) -> bool: ...
     def new_job(self, op: Op) -> Made: ...
     def on_enqueued(self, orders: Sequence[Order], value: Decoded, error: QuorkerError | None) -> None: ...
     def on_grant(self, grant: c.JobGrant) -> None: ...
@@ -267,16 +268,14 @@ class StoreRequests(Requests):
 
     def query(self, name: str, about: str, *, linearizable: bool) -> None:
         client = self.client
-        connection = self.client.connection
         record = client.recorder.begin_read(name, about)
-        if connection is None:
+        query = SimQuery(self._numbers + 1, name, about, linearizable, client.seen)
+        if not client.send_query(query):
             record(None, NotApplied("the client has no connection"), 0)
             return
         self._numbers += 1
-        query = SimQuery(self._numbers, name, about, linearizable, client.seen)
         floor = client.oracles.real_time.newest if linearizable else client.seen
         self._reads[query.number] = (query, floor, record)
-        connection.to_member(connection.member.on_query, connection, query)
 
     def on_answer(self, number: int, index: int, value: Decoded) -> None:
         """Check that a read is recent enough. Its value was checked at the member."""

@@ -13,9 +13,10 @@ from quorker_core.raft.roles import Leader
 from quorker_sim.cases.case import Fault, FaultKind, Target
 from quorker_sim.cases.fault_rules import length_of
 from quorker_sim.cases.fault_table import OF_NO_MEMBER
+from quorker_sim.cases.fault_targets import peer_of
 from quorker_sim.cases.fault_words import MEMBERS, NO_HOLDER, describe_fault
 from quorker_sim.cluster.faults.damage import FileFaults, LogDamage
-from quorker_sim.cluster.faults.network import End, Faults, NetworkFaults, Strike, missed, peer_of
+from quorker_sim.cluster.faults.network import End, Faults, NetworkFaults, Strike, missed
 from quorker_sim.cluster.faults.overlaps import Overlaps
 from quorker_sim.cluster.members.host import MemberHost, leader_of
 from quorker_sim.cluster.members.world import SimWorld

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from itertools import permutations
+from collections.abc import Callable, Mapping
 from typing import Final, TypeAlias
 
 import simpy
@@ -11,13 +10,12 @@ from simpy.events import ProcessGenerator
 
 from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.case import Fault, FaultKind, Target
+from quorker_sim.cases.fault_targets import Pairs, links_around, links_cut_by, peer_of, swizzled
 from quorker_sim.cluster.members.host import MemberHost, leader_of
 from quorker_sim.cluster.members.world import SimWorld
 from quorker_sim.world.naming import FILTERED
-from quorker_sim.world.randomness import Stream
 from quorker_sim.world.units import MS
 
-Pairs: TypeAlias = list[tuple[NodeId, NodeId]]
 End: TypeAlias = Callable[[], None]
 Strike: TypeAlias = Callable[[MemberHost, Fault], End | None]
 """Begins a fault, and returns the function that ends it."""
@@ -183,64 +181,3 @@ class NetworkFaults(Faults):
 
 
 # ---------------------------------------------------------------------- which links a fault strikes
-
-
-def links_cut_by(fault: Fault, node: NodeId, nodes: Sequence[NodeId], seed: int) -> Pairs:
-    """Return the directed links that a partition cuts if its target is `node`."""
-    match fault.kind:
-        case K.DEAF:
-            return [pair for pair in links_around(node, nodes) if pair[1] == node]
-        case K.MUTE:
-            return [pair for pair in links_around(node, nodes) if pair[0] == node]
-        case K.SPLIT:
-            return links_across(fault.amount, nodes)
-        case K.BRIDGE:
-            return [pair for pair in links_across(fault.amount, nodes) if node not in pair]
-        case K.LINK:
-            peer = peer_of(fault, len(nodes))
-            return [] if peer == node else [(node, peer)]
-        case K.RING:
-            return unseen(draws_of(fault, seed).sample(nodes, len(nodes)))
-        case _:
-            return links_around(node, nodes)
-
-
-def links_around(node: NodeId, nodes: Sequence[NodeId]) -> Pairs:
-    others = [other for other in nodes if other != node]
-    return [(other, node) for other in others] + [(node, other) for other in others]
-
-
-def links_across(sides: int, nodes: Sequence[NodeId]) -> Pairs:
-    """Return all links between two groups. Bit i of `sides` is the group of node i."""
-    return [(one, other) for one, other in permutations(nodes, 2) if (sides >> one ^ sides >> other) & 1]
-
-
-def peer_of(fault: Fault, count: int) -> NodeId:
-    """Return the other end of a fault between two of `count` members."""
-    return fault.peer or fault.amount % count + 1
-
-
-def draws_of(fault: Fault, seed: int) -> Stream:
-    return Stream(seed, "fault", fault.kind, fault.at_ns, fault.amount)
-
-
-def swizzled(fault: Fault, nodes: Sequence[NodeId], seed: int) -> Iterator[tuple[NodeId, int, int]]:
-    """Yield each member whose messages a `swizzle` fault holds back, with the nanoseconds until the
-    hold begins and until it ends."""
-    draw = draws_of(fault, seed)
-    half = max(1, fault.for_ns // 2)
-    for node in draws_of(fault, seed).sample(nodes, (len(nodes) + 1) // 2):
-        yield node, draw.below(min(half, 1 << 32)), half + draw.below(min(half, 1 << 32))
-
-
-def unseen(ring: Sequence[NodeId]) -> Pairs:
-    """Return the links to cut so that each member reaches a majority, but no two members reach the
-    same majority."""
-    count = len(ring)
-    majority = count // 2 + 1
-    received = {
-        (ring[(position + step) % count], ring[position])
-        for position in range(count)
-        for step in range(-((majority - 1) // 2), majority // 2 + 1)
-    }
-    return [(one, other) for one in ring for other in ring if one != other and (one, other) not in received]

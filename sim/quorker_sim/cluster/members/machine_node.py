@@ -24,7 +24,8 @@ from quorker_core.raft.messages import NodeId
 from quorker_sim.cluster.disks.disk import SimDisk
 from quorker_sim.cluster.members.member_node import MemberNode
 from quorker_sim.cluster.members.world import SimWorld
-from quorker_sim.cluster.network.connection import SimConnection, SimQuery
+from quorker_sim.cluster.network.connection import SimConnection
+from quorker_sim.cluster.oracles.answers import SimQuery
 from quorker_sim.cluster.oracles.machine_journal import Journal, MachineCall
 from quorker_sim.cluster.oracles.machines import CheckedMachine, call_words
 from quorker_sim.stories.words import format_machine_reply, format_value

@@ -36,8 +36,9 @@ from quorker_sim.cluster.disks.disk import SimDisk
 from quorker_sim.cluster.members.host import MemberHost, Performers
 from quorker_sim.cluster.members.membership import address_of
 from quorker_sim.cluster.members.world import SimWorld
-from quorker_sim.cluster.network.connection import SimConnection, SimQuery
+from quorker_sim.cluster.network.connection import SimConnection
 from quorker_sim.cluster.network.links import KIND_SHIFT, Delivery
+from quorker_sim.cluster.oracles.answers import SimQuery
 from quorker_sim.cluster.oracles.bounds import LogBounds
 from quorker_sim.cluster.oracles.checks import FIRST
 from quorker_sim.cluster.oracles.memory import LogShare, weigh

@@ -17,7 +17,8 @@ from quorker_core.wire.records import session_of
 from quorker_sim.cluster.disks.disk import SimDisk
 from quorker_sim.cluster.members.member_node import MemberNode
 from quorker_sim.cluster.members.world import SimWorld
-from quorker_sim.cluster.network.connection import SimConnection, SimQuery
+from quorker_sim.cluster.network.connection import SimConnection
+from quorker_sim.cluster.oracles.answers import SimQuery
 from quorker_sim.cluster.oracles.job_checks import JobOracles
 from quorker_sim.cluster.oracles.lease_times import WatchedLeader
 from quorker_sim.cluster.oracles.queries import SURVEY, Survey

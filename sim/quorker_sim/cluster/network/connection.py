@@ -8,7 +8,6 @@ and the two ends notice at different times.
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from functools import partial
 from typing import Protocol, TypeAlias
 
@@ -19,27 +18,12 @@ from quorker_sim.cases.case import Case
 from quorker_sim.cases.subjects import OnCore
 from quorker_sim.cluster.network.links import Network
 from quorker_sim.cluster.network.recording import across
+from quorker_sim.cluster.oracles.answers import SimQuery
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import Callback, SimKernel
 from quorker_sim.world.randomness import LATENCIES, key, latency_ns, mix
 
 Act: TypeAlias = Callable[..., None]
-
-
-@dataclass(frozen=True, slots=True)
-class SimQuery:
-    """Describes a client's query. `name` is its kind, and `about` is the job id or counter key that
-    it asks about. A member answers once it has applied the log up to `min_index`."""
-
-    number: int
-    name: str
-    about: str
-    linearizable: bool
-    min_index: int
-
-    @property
-    def arguments(self) -> dict[str, str]:
-        return {"key" if self.name == "counter" else "job_id": self.about}
 
 
 class ConnectionWorld(Protocol):

@@ -10,11 +10,28 @@
 from __future__ import annotations
 
 from bisect import bisect_right
+from dataclasses import dataclass
 from typing import Final
 
 from quorker_core.member.reads import UNKNOWN
 from quorker_sim.world.units import MS
 from quorker_sim.world.violation import Violation, call_of
+
+
+@dataclass(frozen=True, slots=True)
+class SimQuery:
+    """Describes a client's query. `name` is its kind, and `about` is the job id or counter key that
+    it asks about. A member answers once it has applied the log up to `min_index`."""
+
+    number: int
+    name: str
+    about: str
+    linearizable: bool
+    min_index: int
+
+    @property
+    def arguments(self) -> dict[str, str]:
+        return {"key" if self.name == "counter" else "job_id": self.about}
 
 
 class RealTime:

@@ -24,7 +24,7 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tenants.handlers import SETTINGS
 from quorker_core.replay import UNDO
 from quorker_sim.cases.data import TypeHint
-from quorker_sim.cases.store_moves import partner_of
+from quorker_sim.cases.store_cases import partner_of
 from quorker_sim.cluster.store_fuzzer.declarations import Field, build, fields_of, options_of
 from quorker_sim.cluster.store_fuzzer.fitting import completed, is_well_formed, with_own_key
 from quorker_sim.cluster.store_fuzzer.values import DURABLE, DURATIONS_MS, KEYS, NAMES, QUEUES, StateValues

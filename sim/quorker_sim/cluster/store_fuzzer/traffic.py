@@ -22,7 +22,8 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.member.founding import draw_founding
 from quorker_core.packing import Decoded
 from quorker_sim.cases.case import Case, Move
-from quorker_sim.cases.store_moves import COMMANDS, FEATURE_OF, weight_of
+from quorker_sim.cases.store_cases import weight_of
+from quorker_sim.cases.store_moves import COMMANDS, FEATURE_OF
 from quorker_sim.cases.subjects import StoreAlone
 from quorker_sim.cluster.model.reference_model import ReferenceModel
 from quorker_sim.cluster.store_fuzzer.commands import OF_DURABLE_JOBS, DrawnCommands, needs_lease

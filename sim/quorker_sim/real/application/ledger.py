@@ -17,8 +17,8 @@ from quorker_core.jobs.levels import LEVEL_3
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import ENQUEUED, PROCESSING
 from quorker_core.jobs.store import JobStore
-from quorker_sim.cases.application import DISTURBING
 from quorker_sim.cases.case import OpKind
+from quorker_sim.cases.lease_situations import DISTURBING
 from quorker_sim.real.application.calls import Features
 from quorker_sim.real.application.timeline import (
     AS_DECLARED,

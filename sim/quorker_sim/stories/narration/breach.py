@@ -14,7 +14,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from quorker_sim.cases.expansion_faults import DAMAGE_OF_FILES, DAMAGE_OF_LOGS
+from quorker_sim.cases.fault_rules import DAMAGE_OF_FILES, DAMAGE_OF_LOGS
 from quorker_sim.stories.events import LOG, NEMESIS, EventKind, StoryEvent, Trait, is_process, things_in
 from quorker_sim.stories.explain import is_fault, violation_of
 from quorker_sim.stories.foreign_text import clause_of

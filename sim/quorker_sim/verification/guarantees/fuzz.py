@@ -25,7 +25,7 @@ from quorker_core.errors import InvalidInput, QuorkerError
 from quorker_sim.cases.arguments import ArgumentKind, require_kind
 from quorker_sim.cases.blame import breach_words
 from quorker_sim.cases.case import Case, RunReport
-from quorker_sim.cases.expansion import PROFILES
+from quorker_sim.cases.profiles import PROFILES
 from quorker_sim.cases.replay import REAL_PACKAGES, packages_hash, replay_line, seed_line
 from quorker_sim.cases.scenario import save
 from quorker_sim.runs.any_case import run_case

@@ -18,7 +18,7 @@ from typing import Final
 
 from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.cases.disk_trials import TROUBLES
-from quorker_sim.cases.expansion import PROFILES, expand
+from quorker_sim.cases.profiles import PROFILES, expand
 from quorker_sim.cases.scenario import SHIPPED, SUFFIX, load, shipped
 from quorker_sim.cases.wait_trials import suspended_twice
 from quorker_sim.verification.guarantees.table import GUARANTEES, Guarantee

@@ -31,7 +31,11 @@ from quorker_sim.cases.case import (
     by_time,
     with_ops,
 )
-from quorker_sim.cases.expansion import (
+from quorker_sim.cases.expansion import Profile
+from quorker_sim.cases.fault_rules import mask_of_all, obstacle, why_idle
+from quorker_sim.cases.fault_table import HOUR_MS, YEAR_MS
+from quorker_sim.cases.numbered_ops import op_from_number
+from quorker_sim.cases.profiles import (
     CHURN,
     DAMAGE,
     FILES,
@@ -40,13 +44,9 @@ from quorker_sim.cases.expansion import (
     LONG_JOBS,
     SHORT,
     STORE,
-    Profile,
     expand_plain,
 )
-from quorker_sim.cases.fault_rules import mask_of_all, obstacle, why_idle
-from quorker_sim.cases.fault_table import HOUR_MS, YEAR_MS
-from quorker_sim.cases.numbered_ops import op_from_number
-from quorker_sim.cases.store_moves import partner_of, store_case
+from quorker_sim.cases.store_cases import partner_of, store_case
 from quorker_sim.cases.subjects import BareRaft, JobsOnCore, OnCore
 from quorker_sim.world.randomness import MILLION, Stream
 from quorker_sim.world.units import MS

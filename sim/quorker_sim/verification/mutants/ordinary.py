@@ -49,9 +49,9 @@ from quorker_core.raft.roles import Leader
 from quorker_core.raft.state import RaftState
 from quorker_core.session import ClientSession
 from quorker_sim.cases.case import Case, Fault, FaultKind, MachineKnobs, with_jobs
-from quorker_sim.cases.expansion import CHURN, FEATURES, JOBS, SHORT, TENANTS, expand, expand_plain
 from quorker_sim.cases.expansion_clients import after_warm_up
 from quorker_sim.cases.expansion_settings import compared
+from quorker_sim.cases.profiles import CHURN, FEATURES, JOBS, SHORT, TENANTS, expand, expand_plain
 from quorker_sim.cluster.oracles.bounds import BOUNDED, MEMORY, WORK
 from quorker_sim.cluster.oracles.expiry import EXPIRES
 from quorker_sim.cluster.oracles.general.calls import ACCOUNTED, IN_ORDER

@@ -15,7 +15,7 @@ from quorker_sim.campaigns.score.mutations import (
     simulated_files,
     switchable,
 )
-from quorker_sim.cases.expansion import SHORT, expand
+from quorker_sim.cases.profiles import SHORT, expand
 from quorker_sim.runs.any_case import run_case
 from quorker_sim.verification.instrument import compile_functions, path_of
 

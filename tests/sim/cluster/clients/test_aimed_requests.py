@@ -6,7 +6,7 @@ from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
 from quorker_core.jobs.queries.catalogue import QUERIES
 from quorker_core.jobs.store import JobStore
 from quorker_sim.cases.coverage import AIMED_AT
-from quorker_sim.cases.expansion import AIMED, expand
+from quorker_sim.cases.profiles import AIMED, expand
 from quorker_sim.cluster.clients.client import SimClient
 from quorker_sim.runs.any_case import run_case
 

@@ -9,7 +9,7 @@ from quorker_core.disk.storage_open import Trust
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import HardState
 from quorker_sim.cases.case import DiskKnobs
-from quorker_sim.cases.expansion import FILES, expand
+from quorker_sim.cases.profiles import FILES, expand
 from quorker_sim.cluster.disks.file_disk import FileDisk
 from quorker_sim.cluster.faults import damaged_copies
 from quorker_sim.runs.any_case import run_case

@@ -14,11 +14,11 @@ from quorker_core.disk.storage_open import Trust
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import ConfState, DataLoss, Entry, HardState, SnapshotMeta
 from quorker_sim.cases.case import DiskKnobs, Fault, FaultKind
-from quorker_sim.cases.expansion import FILES, SHORT, expand
+from quorker_sim.cases.profiles import FILES, SHORT, expand
 from quorker_sim.cluster.disks.crash_states import ForgetfulFileSystem
+from quorker_sim.cluster.disks.damage import make_stale, misdirect, proven, rot, spoil_snapshot
 from quorker_sim.cluster.disks.disk import DurableLog
 from quorker_sim.cluster.disks.file_disk import FileDisk
-from quorker_sim.cluster.faults.damage import make_stale, misdirect, proven, rot, spoil_snapshot
 from quorker_sim.runs.any_case import run_case
 from quorker_sim.world.kernel import SimKernel
 from quorker_sim.world.units import MS, SECOND

@@ -18,9 +18,10 @@ from quorker_core.raft.messages import (
     SnapshotMeta,
 )
 from quorker_sim.cases.case import Case, DiskKnobs, Fault, FaultKind, Op, OpKind, RaftKnobs, Target
-from quorker_sim.cases.expansion import DAMAGE, DAMAGED_JOBS, SHORT, Profile, expand
-from quorker_sim.cases.expansion_faults import DAMAGE_OF_LOGS
+from quorker_sim.cases.expansion import Profile
+from quorker_sim.cases.fault_rules import DAMAGE_OF_LOGS
 from quorker_sim.cases.fault_table import UNNOTICED
+from quorker_sim.cases.profiles import DAMAGE, DAMAGED_JOBS, SHORT, expand
 from quorker_sim.cases.replay import seed_line
 from quorker_sim.cases.subjects import BareRaft
 from quorker_sim.cluster.disks.disk import DurableLog

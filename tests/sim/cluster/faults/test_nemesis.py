@@ -12,9 +12,10 @@ import pytest
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import RequestVote, VoteResponse
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind, Point, Target, Trap
-from quorker_sim.cases.expansion import JOBS_CHURN, LONG_JOBS, SHORT, Profile, expand
+from quorker_sim.cases.expansion import Profile
 from quorker_sim.cases.expansion_faults import OF_CLIENTS, OF_HOSTS
 from quorker_sim.cases.fault_table import rule_of
+from quorker_sim.cases.profiles import JOBS_CHURN, LONG_JOBS, SHORT, expand
 from quorker_sim.cases.subjects import BareRaft, JobsOnCore
 from quorker_sim.runs.any_case import run_case
 from quorker_sim.runs.cluster import Cluster

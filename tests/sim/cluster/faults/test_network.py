@@ -7,10 +7,10 @@ from itertools import combinations, pairwise
 import pytest
 
 from quorker_sim.cases.case import Case, Fault, FaultKind, Target
-from quorker_sim.cases.expansion import SHORT, expand
 from quorker_sim.cases.expansion_faults import OF_NETWORKS
+from quorker_sim.cases.fault_targets import unseen
+from quorker_sim.cases.profiles import SHORT, expand
 from quorker_sim.cases.subjects import BareRaft
-from quorker_sim.cluster.faults.network import unseen
 from quorker_sim.cluster.members.host import leader_of
 from quorker_sim.cluster.members.node import SimNode
 from quorker_sim.cluster.network.links import Link

@@ -10,7 +10,7 @@ from quorker_core.jobs.capacity import ADDRESSES_KEY
 from quorker_core.jobs.commands.catalogue import SetRangeInHash
 from quorker_core.member.log_time import batch_in
 from quorker_core.raft.messages import Entry, EntryKind
-from quorker_sim.cases.expansion import JOBS_CHURN, expand
+from quorker_sim.cases.profiles import JOBS_CHURN, expand
 from quorker_sim.cluster.members.membership import check_addresses
 from quorker_sim.runs.jobs_cluster import JobsCluster
 from quorker_sim.stories.trace import Trace

@@ -8,7 +8,7 @@ import pytest
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.outcome import Cancellation, Notice
-from quorker_sim.cases.expansion import LONG_JOBS, expand_plain
+from quorker_sim.cases.profiles import LONG_JOBS, expand_plain
 from quorker_sim.runs.jobs_cluster import JobsCluster
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.violation import Violation

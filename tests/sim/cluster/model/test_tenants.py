@@ -3,7 +3,7 @@
 import pytest
 
 from quorker_core.jobs.commands import catalogue as c
-from quorker_sim.cases.expansion import TENANTS, expand
+from quorker_sim.cases.profiles import TENANTS, expand
 from quorker_sim.runs.any_case import run_case
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.mutant import planted

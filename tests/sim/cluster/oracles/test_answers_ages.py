@@ -7,7 +7,7 @@ import re
 import pytest
 
 from quorker_core.member.reads import UNKNOWN
-from quorker_sim.cases.expansion import LONG_JOBS, expand
+from quorker_sim.cases.profiles import LONG_JOBS, expand
 from quorker_sim.cluster.oracles.answers import Ages
 from quorker_sim.runs.any_case import run_case
 from quorker_sim.verification.mutants.cases import asking

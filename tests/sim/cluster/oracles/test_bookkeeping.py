@@ -9,7 +9,7 @@ from quorker_core.member.reads import Waits
 from quorker_core.raft import membership, replication
 from quorker_core.raft.progress import FollowerProgress
 from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind
-from quorker_sim.cases.expansion import AIMED, CHURN, FILES, SHORT, expand
+from quorker_sim.cases.profiles import AIMED, CHURN, FILES, SHORT, expand
 from quorker_sim.cases.subjects import JobsOnCore
 from quorker_sim.cluster.disks.crash_states import ForgetfulFileSystem
 from quorker_sim.runs.any_case import run_case

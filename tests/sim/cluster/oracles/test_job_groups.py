@@ -4,7 +4,7 @@ import pytest
 
 from quorker_core.jobs.records.job_map import JobMap
 from quorker_sim import run
-from quorker_sim.cases.expansion import PROFILES, expand
+from quorker_sim.cases.profiles import PROFILES, expand
 from quorker_sim.cluster.oracles.general.job_groups import JobGroups
 
 

@@ -6,7 +6,7 @@ from quorker_core import session
 from quorker_core.jobs.commands.batch import decode_group
 from quorker_core.jobs.commands.catalogue import CompleteJob, DeleteJob
 from quorker_core.session import ClientSession, SessionConfig
-from quorker_sim.cases.expansion import DAMAGE, JOBS, SHORT, expand
+from quorker_sim.cases.profiles import DAMAGE, JOBS, SHORT, expand
 from quorker_sim.cluster.oracles.prompt.sessions import WatchedSession
 from quorker_sim.runs.any_case import run_case
 from quorker_sim.verification.mutants.catalogue import MUTANTS

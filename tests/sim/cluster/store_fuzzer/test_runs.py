@@ -15,7 +15,7 @@ from quorker_core.jobs.levels import LEVELS, NEWEST
 from quorker_core.jobs.steps.table import Signal
 from quorker_core.jobs.store import JobStore
 from quorker_sim.cases.case import Case, Move, StoreKnobs
-from quorker_sim.cases.expansion import STORE, expand
+from quorker_sim.cases.profiles import STORE, expand
 from quorker_sim.cases.replay import case_of, token_of
 from quorker_sim.cases.scenario import Scenario, dump, parse
 from quorker_sim.cases.subjects import StoreAlone

@@ -9,7 +9,7 @@ import pytest
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.records import job_map
 from quorker_sim import run
-from quorker_sim.cases.expansion import PROFILES, expand
+from quorker_sim.cases.profiles import PROFILES, expand
 from quorker_sim.commands import runs
 from quorker_sim.real.log import CommittedLog
 from quorker_sim.runs import any_case
@@ -218,7 +218,7 @@ def test_real_crash_is_told_once():
 def test_drawn_run_has_distinct_names_no_breach_and_the_same_course_when_told(profile, seed):
     case, story = expand(seed, PROFILES[profile]), Story()
     report, narration = narrated(case, story)
-    assert (report.violation, report.digest) == (None, cluster.run_case(case).digest)
+    assert (report.violation, report.digest) == (None, any_case.run_case(case).digest)
     assert [each for each in narration.sentences if each.tone == "bad"] == []
     assert len({*story.names.jobs.values()}) == len(story.names.jobs) > 0
     assert story.facts.probe_jobs.isdisjoint(story.names.jobs)

@@ -20,7 +20,7 @@ from itertools import count, cycle, takewhile
 import tomli_w
 
 from quorker_sim.cases.blame import TABLE
-from quorker_sim.cases.expansion import PROFILES
+from quorker_sim.cases.profiles import PROFILES
 from quorker_sim.runs.any_case import run_case
 from quorker_sim.verification.guarantees.schedule import COSTS
 from quorker_sim.verification.guarantees.sources import SourceKind, all_sources, source_named

@@ -15,7 +15,7 @@ from quorker_core.errors import InvalidInput
 from quorker_core.raft.state import RaftState
 from quorker_jepsen_like.commands import COMMAND
 from quorker_sim.cases.case import Case, RunReport
-from quorker_sim.cases.expansion import SHORT, expand
+from quorker_sim.cases.profiles import SHORT, expand
 from quorker_sim.cases.scenario import judge, load
 from quorker_sim.runs.any_case import run_case
 from quorker_sim.runs.processes import Died

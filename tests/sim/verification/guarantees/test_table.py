@@ -16,9 +16,9 @@ from quorker_core.errors import InvalidInput
 from quorker_sim.cases.blame import headline
 from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.cases.coverage import NOTED
-from quorker_sim.cases.expansion import PROFILES
 from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.oracle_names import ORACLES
+from quorker_sim.cases.profiles import PROFILES
 from quorker_sim.cases.subjects import BareRaft
 from quorker_sim.verification.guarantees.fuzz import FailedSeed, Totals
 from quorker_sim.verification.guarantees.schedule import COSTS, Schedule

@@ -16,7 +16,7 @@ import pytest
 
 from quorker_core.raft.messages import RequestVote
 from quorker_core.raft.state import RaftState
-from quorker_sim.cases.expansion import JOBS, SHORT, expand
+from quorker_sim.cases.profiles import JOBS, SHORT, expand
 from quorker_sim.runs.any_case import run_case
 from quorker_sim.runs.determinism import can_run_app, interpreters
 from quorker_sim.runs.interpreter import Interpreter

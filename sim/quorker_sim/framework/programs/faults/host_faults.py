@@ -10,9 +10,9 @@ import trio
 from quorker_sim.cases.case import Fault
 from quorker_sim.cases.deployments.faults import Link
 from quorker_sim.cases.fault_table import OF_CLIENTS, OF_SIDES, On, Strikes, kinds_on, rule_of
+from quorker_sim.cases.fault_targets import links_across
 from quorker_sim.cases.fault_words import FaultStart, NodeWords
 from quorker_sim.cluster.disks.crash_states import UNLIMITED
-from quorker_sim.cluster.faults.network import links_across
 from quorker_sim.framework.programs.network.sockets import UNNAMED
 from quorker_sim.framework.programs.processes.hosts import ProgramCluster
 from quorker_sim.framework.programs.processes.process import ProgramProcess

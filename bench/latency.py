@@ -26,10 +26,10 @@ from quorker import App
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
 from quorker_sim.cases.case import Case, DiskKnobs, NetworkKnobs
 from quorker_sim.cases.subjects import JobsOnStack
-from quorker_sim.real import devices
-from quorker_sim.real.deployment import DATA_DIR, address_of
-from quorker_sim.real.devices import SECRET, Computer, Process, Site
-from quorker_sim.real.loop import JumpingClock, run_loop
+from quorker_sim.stack_engine import devices
+from quorker_sim.stack_engine.devices import SECRET, Computer, Process, Site
+from quorker_sim.stack_engine.loop import JumpingClock, run_loop
+from quorker_sim.stack_engine.stack import DATA_DIR, address_of
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.units import MS
 from quorker_transport.client.client import Client, open_client

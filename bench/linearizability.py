@@ -15,8 +15,8 @@ from itertools import product
 from pathlib import Path
 
 from quorker_jepsen_like.random_histories import ORDERS, THINGS, busy_history, with_old_answer
-from quorker_sim.framework.linearizability.histories import Operation, register_history, text_map_history
-from quorker_sim.framework.linearizability.search import HistoryVerdict, Model, Register, TextMap, judge
+from quorker_sim.oracles.linearizability.histories import Operation, register_history, text_map_history
+from quorker_sim.oracles.linearizability.search import HistoryVerdict, Model, Register, TextMap, judge
 
 SEEDS = 5
 GOAL_MS = 1000

@@ -20,8 +20,8 @@ from pathlib import Path
 from rounds import measure_rounds, parser_of, table
 
 from quorker_sim.cases.case import Case
-from quorker_sim.cases.profiles import PROFILES, expand
-from quorker_sim.runs.any_case import run_case
+from quorker_sim.runner.any_case import run_case
+from quorker_sim.workloads.profiles import PROFILES, expand
 
 Figures = dict[str, float]
 

@@ -9,7 +9,7 @@ import re
 import sys
 from pathlib import Path
 
-from quorker_sim.framework.simulation import simulation_at
+from quorker_sim.simulation.simulation import simulation_at
 
 PAGE = Path(__file__).resolve().parent / "simulate/tutorial-web.md"
 LEFT_OUT = re.compile(

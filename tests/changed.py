@@ -35,8 +35,8 @@ SIMULATED_CLUSTER = [
 ]
 REAL_CLUSTER = ["e2e/cluster/*", "e2e/upgrades/*", "jepsen_like/*", "limits/*"]
 INSTALLATIONS = "project/installations/*"
-FAULT_MATRIX = "sim/cluster/faults/test_matrix.py"
-REMOTE_SEARCHES = ("sim/runs/remote/*",)
+FAULT_MATRIX = "sim/core_engine/faults/test_matrix.py"
+REMOTE_SEARCHES = ("sim/search/remote/*",)
 USERS_OF_DASK = (
     "sim/quorker_sim/commands/*.py",
     f"{SIM}/experiments/sweeps.py",
@@ -59,19 +59,19 @@ ALSO = {
     "bench/*": ["project/test_bench.py"],
     "deploy/*": ["deploy/*"],
     "examples/*": ["e2e/examples/*", "project/installations/test_make_targets.py"],
-    "core/*": [*SIMULATED_CLUSTER, *REAL_CLUSTER, "sim/runs/*"],
-    "core/quorker_core/jobs/*": ["sim/cluster/store_fuzzer/*", "sim/cluster/model/*"],
+    "core/*": [*SIMULATED_CLUSTER, *REAL_CLUSTER, "sim/runner/*"],
+    "core/quorker_core/jobs/*": ["sim/workloads/store_alone/*", "sim/oracles/model/*"],
     "core/quorker_core/raft/*": ["sim/campaigns/exhaustive/*"],
-    "transport/*": [*SIMULATED_CLUSTER, *REAL_CLUSTER, "sim/real/*", "platforms/*"],
+    "transport/*": [*SIMULATED_CLUSTER, *REAL_CLUSTER, "sim/stack_engine/*", "platforms/*"],
     "app/*": ["project/test_guide.py", "project/test_typing.py", "platforms/*"],
     "app/*outbox*": ["e2e/outbox/*", "e2e/examples/test_outbox*"],
     "*/pytest_quorker*.py": ["app/test_pytest*", "project/test_installed.py"],
     "app/quorker/cli/*": ["project/test_command_guide.py", "jepsen_like/test_rehearsal.py"],
     "sim/quorker_sim/commands/*": PRINTED_RUNS,
-    "app/quorker/client/*": ["sim/real/*", "e2e/cluster/*"],
-    "app/quorker/durable/*": ["sim/real/*", "released/sleeping/*", "e2e/*/test_durable*"],
+    "app/quorker/client/*": ["sim/stack_engine/*", "e2e/cluster/*"],
+    "app/quorker/durable/*": ["sim/stack_engine/*", "released/sleeping/*", "e2e/*/test_durable*"],
     "app/quorker/values/*": ["released/sleeping/*"],
-    "app/quorker/worker/*": ["sim/real/*", "e2e/cluster/*"],
+    "app/quorker/worker/*": ["sim/stack_engine/*", "e2e/cluster/*"],
     "jepsen_like/*": ["e2e/cluster/*"],
     **{
         f"{SIM}/{each}/*": [*SIMULATED_CLUSTER, FAULT_MATRIX]

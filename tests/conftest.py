@@ -76,7 +76,7 @@ LONGEST: Final = (
     "project/test_installed.py",
     "app/dashboard/test_browser_pages.py",
     "project/test_notebooks.py",
-    "sim/runs/test_campaign.py",
+    "sim/runner/test_campaign.py",
 )
 """These start first. If a process started a long file last, the others would wait for it."""
 

@@ -7,7 +7,7 @@ the PATH or pyenv, or installed with micromamba if that is present. The environm
 To support a new version of Python:
 
 1. Add it to `SUPPORTED` in `tests/other_versions.py`, `CANDIDATES` in the `Makefile`, and
-   `VERSIONS` in `sim/quorker_sim/runs/determinism.py`.
+   `VERSIONS` in `sim/quorker_sim/runner/determinism.py`.
 2. Run `make clean` and `make test PY=...`. If a pinned package has no wheel for the new version,
    give it a second line with a `python_version` marker in `constraints.txt`.
 3. Run `make test-newest`, which also checks the uses in `tests/project/private-apis.md`.
@@ -46,12 +46,12 @@ QUICK_TESTS: Final = (
     "tests/app/testing/test_draining.py",
     "tests/app/values",  # annotations and tracebacks
     "tests/app/worker/test_other_libraries.py",  # worker processes
-    "tests/sim/framework/programs/test_databases.py",
-    "tests/sim/framework/programs/test_memory.py",  # the import system
-    "tests/sim/framework/programs/test_threads.py",  # locks, threads and pools
-    "tests/sim/framework/programs/test_machine.py",  # the standard library in a simulated program
-    "tests/sim/framework/programs/test_network.py",
-    "tests/sim/framework/programs/test_tls.py",
+    "tests/sim/programs/test_databases.py",
+    "tests/sim/programs/test_memory.py",  # the import system
+    "tests/sim/programs/test_threads.py",  # locks, threads and pools
+    "tests/sim/programs/test_machine.py",  # the standard library in a simulated program
+    "tests/sim/programs/test_network.py",
+    "tests/sim/programs/test_tls.py",
 )
 ASSUMPTIONS: Final = (
     "tests/project/test_private_apis.py::test_every_assumption_holds_on_this_python_and_these_libraries"

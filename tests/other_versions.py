@@ -47,7 +47,7 @@ def lowest_versions(*, only_with_marker: bool) -> list[str]:
 
 def find_python(version: str) -> str | None:
     """Return the interpreter of this version, from the PATH or from pyenv."""
-    candidates = runpy.run_path(str(ROOT / "sim/quorker_sim/runs/pythons.py"))["python_candidates"]
+    candidates = runpy.run_path(str(ROOT / "sim/quorker_sim/runner/pythons.py"))["python_candidates"]
     for python in [version] if "/" in version else candidates(version):
         try:
             subprocess.run([python, "-c", ""], check=True, capture_output=True)

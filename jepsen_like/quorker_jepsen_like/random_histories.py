@@ -8,8 +8,8 @@ from dataclasses import replace
 from random import Random
 from typing import Final, Protocol
 
-from quorker_sim.framework.linearizability.histories import LineKind, Operation
-from quorker_sim.framework.linearizability.search import FencedLock, Model, Register, TextMap
+from quorker_sim.oracles.linearizability.histories import LineKind, Operation
+from quorker_sim.oracles.linearizability.search import FencedLock, Model, Register, TextMap
 
 ORDERS: Final[dict[str, Callable[[Random], float]]] = {
     "at the call": lambda random: random.random() / 100,

@@ -20,7 +20,7 @@ from typing import Any, Final, NamedTuple
 import trio
 
 from quorker_core.errors import InvalidInput
-from quorker_sim.framework.linearizability.histories import HistoryLine, LineKind, write_history
+from quorker_sim.oracles.linearizability.histories import HistoryLine, LineKind, write_history
 
 SAMPLE_SECONDS: Final = 0.3
 LEASES_DRAWN: Final = 12  # Of more jobs and locks, those with the most leases are drawn.

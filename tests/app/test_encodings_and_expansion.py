@@ -8,7 +8,7 @@ from quorker import App, BadPayload, InvalidInput
 from quorker.dashboard.guard import read_token
 from quorker.values.payload import encode_result
 from quorker_core.errors import ConfigurationError
-from quorker_sim.cases import scenario
+from quorker_sim.scenario_files import scenario
 from quorker_transport.network.credential_files import open_secrets
 
 SECRET = "a-secret-that-is-long-enough-for-a-token"

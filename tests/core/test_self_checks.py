@@ -10,7 +10,7 @@ from quorker_core import self_checks
 from quorker_core.jobs.commands import catalogue as c
 from quorker_sim.cases.case import Case, Move, StoreKnobs
 from quorker_sim.cases.subjects import StoreAlone
-from quorker_sim.runs.any_case import run_case
+from quorker_sim.runner.any_case import run_case
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.mutant import around, bug, planted
 from tests.support.lone_store import LoneStore
@@ -28,9 +28,7 @@ def test_a_check_fails_in_tests_but_not_in_a_real_member(monkeypatch):
 
 @pytest.mark.slow
 def test_importing_the_product_and_the_simulator_turns_no_check_on():
-    code = (
-        "import quorker.cli, quorker_sim.runs.cluster, quorker_core.self_checks as checks; print(checks.ON)"
-    )
+    code = "import quorker.cli, quorker_sim.workloads.bare_raft.run, quorker_core.self_checks as checks; print(checks.ON)"
     assert subprocess.check_output([sys.executable, "-c", code], text=True) == "None\n"
 
 

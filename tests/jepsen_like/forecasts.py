@@ -24,9 +24,10 @@ from quorker_jepsen_like.real.deployments.conclusions import compare
 from quorker_jepsen_like.real.deployments.run import run_deployment
 from quorker_sim import SimulationWarning, deployments, run
 from quorker_sim.cases.case import with_jobs
-from quorker_sim.cases.scenario import load
-from quorker_sim.real import deployment, troubles
-from quorker_sim.real.forecast.unplanned import UnplannedEvents
+from quorker_sim.deployment.unplanned import UnplannedEvents
+from quorker_sim.scenario_files.scenario import load
+from quorker_sim.stack_engine import stack as deployment
+from quorker_sim.stack_engine import troubles
 
 
 def generated(count, first=0):

@@ -9,7 +9,7 @@ from quorker_jepsen_like.chaos import run
 from quorker_jepsen_like.chaos.nemesis import ChaosFault, ChaosKind, draw_faults
 from quorker_jepsen_like.real.machine import VolatileFiles
 from quorker_jepsen_like.report import Observations, TimedCall, calls_of
-from quorker_sim.framework.linearizability.histories import HistoryLine, LineKind
+from quorker_sim.oracles.linearizability.histories import HistoryLine, LineKind
 from quorker_transport.directory.disk import lock_directory
 
 

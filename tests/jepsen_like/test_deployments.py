@@ -24,14 +24,14 @@ from quorker_jepsen_like.real.run import main
 from quorker_jepsen_like.real.story import story_of
 from quorker_jepsen_like.report import HeldLease, Injected, Observations
 from quorker_sim import run
-from quorker_sim.cases.scenario import load, parse
+from quorker_sim.scenario_files.scenario import load, parse
 from quorker_sim.stories.calls import CallRecord
 from tests.jepsen_like.forecasts import FORMER_FAULTS, generated, is_noticed
-from tests.sim.cases.test_deployments import file
-from tests.sim.real.test_apps_in_scenarios import crashing, enqueue, failing
-from tests.sim.real.test_forecasts import at
+from tests.sim.deployment.test_apps_in_scenarios import crashing, enqueue, failing
+from tests.sim.deployment.test_runs import at
+from tests.sim.scenario_files.test_deployments import file
 
-DRAWN_APP = "tests.sim.real.drawn_app:app"
+DRAWN_APP = "tests.sim.deployment.drawn_app:app"
 LEASES = [HeldLease("job A", 1, 1, 2), HeldLease("job A", 2, 10, 18)]
 FORECAST = Conclusions(acknowledged=5, starts=1, outage=1, leases=LEASES, end=20, states={"Succeeded": 1})
 SHOWN_BY = dict(
@@ -227,7 +227,7 @@ def test_lock_shares_the_fate_of_its_process(kind, order):
 @pytest.mark.slow
 @pytest.mark.parametrize("embedded", [False, True])
 def test_real_processes_take_the_declarations_of_an_app_and_nothing_else(embedded, tmp_path, monkeypatch):
-    shop = Path(__file__).parents[1] / "sim/real/scenario_shop.py"
+    shop = Path(__file__).parents[1] / "sim/deployment/scenario_shop.py"
     settings = "\nos.environ['QUORKER_SECRET_FILE'] = 'missing'\napp.outboxes.append(object())\n"
     (tmp_path / "real_shop.py").write_text(shop.read_text() + settings)
     (tmp_path / "quorker.toml").write_text(

@@ -15,8 +15,8 @@ from typing import Any, Final, TypeAlias
 import pytest
 
 from quorker_jepsen_like.random_histories import ORDERS, THINGS, LiveRegister, busy_history, with_old_answer
-from quorker_sim.framework.linearizability import search as linearizability
-from quorker_sim.framework.linearizability.histories import (
+from quorker_sim.oracles.linearizability import search as linearizability
+from quorker_sim.oracles.linearizability.histories import (
     HistoryLine,
     LineKind,
     MalformedHistory,
@@ -25,7 +25,7 @@ from quorker_sim.framework.linearizability.histories import (
     register_history,
     text_map_history,
 )
-from quorker_sim.framework.linearizability.search import (
+from quorker_sim.oracles.linearizability.search import (
     FencedLock,
     HistoryVerdict,
     Model,

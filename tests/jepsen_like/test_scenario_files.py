@@ -22,8 +22,8 @@ from quorker_jepsen_like.real import run as real_run
 from quorker_jepsen_like.real.pace import LEASE_SECONDS, pace_of
 from quorker_jepsen_like.real.workers import job_holder
 from quorker_sim import run
-from quorker_sim.cases.real_processes import NEEDS_CLUSTER, NOT_BUILT, left_out, obstacles
-from quorker_sim.cases.scenario import find, load, parse
+from quorker_sim.scenario_files.real_processes import NEEDS_CLUSTER, NOT_BUILT, left_out, obstacles
+from quorker_sim.scenario_files.scenario import find, load, parse
 from tests.support.manual import DOCS
 from tests.support.taught_scenarios import taught_scenarios
 
@@ -118,7 +118,8 @@ def test_only_written_keys_are_named(keys, named):
 def test_reliable_jobs_of_the_real_stack_take_exactly_their_work(monkeypatch):
     worked = []
     monkeypatch.setattr(
-        "quorker_sim.real.leases.Holder.work_seconds", lambda _, each: worked.append(each) or each
+        "quorker_sim.stack_engine.oracles.leases.Holder.work_seconds",
+        lambda _, each: worked.append(each) or each,
     )
     jobs = {"clients": 1, "work": "30ms", "reliable": True}
     ops = [{"kind": "enqueue", "node": 1, "at": "1s", "every": "10ms", "times": 30, "jitter": True}]

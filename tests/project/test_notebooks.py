@@ -18,7 +18,7 @@ import pytest
 from nbclient import NotebookClient
 from PIL import Image, ImageChops, ImageDraw
 
-from quorker_sim.cases.scenario import parse
+from quorker_sim.scenario_files.scenario import parse
 from tests.support.installations import environment_with, requirements_of
 from tests.support.postgres import needs_postgres
 from tests.support.taught_scenarios import taught_scenarios

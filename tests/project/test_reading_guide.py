@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from quorker_core.raft import replication
-from quorker_sim.cases.scenario import load, shipped
-from quorker_sim.cluster.oracles.checks import Oracles
-from quorker_sim.runs.any_case import run_case
+from quorker_sim.oracles.checks import Oracles
+from quorker_sim.runner.any_case import run_case
+from quorker_sim.scenario_files.scenario import load, shipped
 
 ROOT = Path(__file__).parents[2]
 GUIDE = (ROOT / "docs/internals/reading-guide.md").read_text()
@@ -53,8 +53,8 @@ def test_functions_of_the_three_drivers_exist():
         "Driver": "transport/quorker_transport/member/driver.py",
         "LogWriter": "transport/quorker_transport/member/log_writer.py",
         "Replica": "core/quorker_core/member/replica.py",
-        "MemberHost": "sim/quorker_sim/cluster/members/host.py",
-        "SimNode": "sim/quorker_sim/cluster/members/node.py",
+        "MemberHost": "sim/quorker_sim/core_engine/members/host.py",
+        "SimNode": "sim/quorker_sim/workloads/bare_raft/node.py",
     }
     table = re.search(r"^\| What a driver does.*?\n\n", GUIDE, re.MULTILINE | re.DOTALL)[0]
     for name in re.findall(r"`([\w.]+)`", table):

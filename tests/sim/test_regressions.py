@@ -27,23 +27,20 @@ from quorker_core.raft.messages import NOBODY
 from quorker_core.session import ClientSession
 from quorker_core.wire.roster import Roster
 from quorker_sim.cases.case import Case, DiskKnobs, Fault, FaultKind, Op, OpKind, Target, at_level
-from quorker_sim.cases.profiles import JOBS, LONG_JOBS, expand_plain
-from quorker_sim.cases.scenario import judge, load
 from quorker_sim.cases.subjects import BareRaft
-from quorker_sim.cluster.disks.file_disk import FileDisk
-from quorker_sim.cluster.members.host import MemberHost
-from quorker_sim.cluster.members.member_node import MemberNode
-from quorker_sim.cluster.model import limits, storage_api, tenants
-from quorker_sim.cluster.oracles.checks import Oracles
-from quorker_sim.cluster.oracles.job_checks import JobOracles
-from quorker_sim.cluster.oracles.lease_times import LateEnds
-from quorker_sim.cluster.oracles.owed_jobs import OwedJobs
-from quorker_sim.real.application.api_user import ApiUser
-from quorker_sim.real.application.timeline import JobTimeline
-from quorker_sim.real.deployment import StackCluster
-from quorker_sim.runs.any_case import run_case
-from quorker_sim.runs.client_cluster import ClientCluster
-from quorker_sim.runs.steady import Steadiness
+from quorker_sim.core_engine.members.host import MemberHost
+from quorker_sim.core_engine.members.member_node import MemberNode
+from quorker_sim.core_engine.steady import Steadiness
+from quorker_sim.core_engine.with_clients import ClientCluster
+from quorker_sim.disks.file_disk import FileDisk
+from quorker_sim.oracles.checks import Oracles
+from quorker_sim.oracles.job_checks import JobOracles
+from quorker_sim.oracles.lease_times import LateEnds
+from quorker_sim.oracles.model import limits, storage_api, tenants
+from quorker_sim.oracles.owed_jobs import OwedJobs
+from quorker_sim.runner.any_case import run_case
+from quorker_sim.scenario_files.scenario import judge, load
+from quorker_sim.stack_engine.stack import Stack
 from quorker_sim.verification.mutants.cases import forwarded_reads
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.hunt import lost_mutant
@@ -56,6 +53,9 @@ from quorker_sim.verification.mutants.mutant import (
     instead,
     planted,
 )
+from quorker_sim.workloads.an_app.api_user import ApiUser
+from quorker_sim.workloads.an_app.timeline import JobTimeline
+from quorker_sim.workloads.profiles import JOBS, LONG_JOBS, expand_plain
 from quorker_sim.world.randomness import MILLION
 from quorker_sim.world.units import MS
 from quorker_sim.world.violation import plain_name
@@ -114,7 +114,7 @@ MISTAKES = {
     "key-with-two-holders": [edited(ApiUser, "_judge", " or may_be_ambiguous", "")],
     "late-job-queued-again": [around(storage_api, "_lend", refuse_a_job_that_was_late)],
     "paused-worker-fetches-nothing": [
-        before("quorker_sim.real.application.storage_answers", "_job", wait_only_in_the_first_fetch)
+        before("quorker_sim.workloads.an_app.storage_answers", "_job", wait_only_in_the_first_fetch)
     ],
     "calm-waits-for-a-wrong-clock": [instead(Oracles, "uncommitted", always([]))],
     "cancel-while-the-worker-reconnects": [instead(deliveries, "missed_cancellations", always([]))],
@@ -147,18 +147,16 @@ MISTAKES = {
         instead("quorker.client.lending._Wait", "watching_lease", always(nullcontext()))
     ],
     "lender-loses-its-lease-before-a-jump": [
-        instead("quorker_sim.real.loop", "_has_pending_callbacks", always(False))
+        instead("quorker_sim.stack_engine.loop", "_has_pending_callbacks", always(False))
     ],
     "lender-outlives-its-worker": [instead("quorker.worker.backlog.GrantedJob", "lose_lease", always(None))],
     "disk-lost-before-the-first-election": [instead(Roster, "met", ())],
-    "slow-disk-is-not-stuck": [instead("quorker_sim.cluster.disks.disk", "WRITE_MAX_NS", 3_600_000 * MS)],
+    "slow-disk-is-not-stuck": [instead("quorker_sim.disks.disk", "WRITE_MAX_NS", 3_600_000 * MS)],
     "leader-dies-between-sending-and-writing": [
         instead(JobOracles, "on_made", always(None)),
         before(MemberHost, "_persist", lambda node, record: made(node.jobs, record, node.world.kernel.now)),
     ],
-    "fault-of-a-member-that-has-not-started": [
-        edited(StackCluster, "kill", "name in self.processes", "True")
-    ],
+    "fault-of-a-member-that-has-not-started": [edited(Stack, "kill", "name in self.processes", "True")],
     "late-opening": [
         edited(ClientSession, "on_opened", "self.config.replaces", "False"),
         around(COMMAND_HANDLERS, OpenSession.OP, end_older_sessions_at_once),

@@ -1,4 +1,4 @@
-"""The docstring of `quorker_sim.cluster` lists the stand-ins, and their files exist."""
+"""The docstring of `quorker_sim.core_engine` lists the stand-ins, and their files exist."""
 
 from __future__ import annotations
 

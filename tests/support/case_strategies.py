@@ -33,13 +33,20 @@ from quorker_sim.cases.case import (
     Trap,
     by_time,
 )
-from quorker_sim.cases.expansion_settings import SMALL
 from quorker_sim.cases.fault_rules import VOTERS_MIN, without_idle_faults
 from quorker_sim.cases.fault_table import rule_of
-from quorker_sim.cases.limits import OF_BARE_MEMBERS
 from quorker_sim.cases.numbered_ops import parts_of
-from quorker_sim.cases.strategies import DURATIONS, FAULTS_MAX, SEED_MAX, faults, instants, kinds_of_faults
 from quorker_sim.cases.subjects import JobsOnCore
+from quorker_sim.generators.settings import SMALL
+from quorker_sim.generators.strategies import (
+    DURATIONS,
+    FAULTS_MAX,
+    SEED_MAX,
+    faults,
+    instants,
+    kinds_of_faults,
+)
+from quorker_sim.scenario_files.limits import OF_BARE_MEMBERS
 from quorker_sim.world.units import MS, SECOND, US
 
 TRAPS_MAX: Final = 3

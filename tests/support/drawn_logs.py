@@ -6,9 +6,9 @@ from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.records.limits import DEFAULT_LIMITS
 from quorker_core.jobs.store import JobStore
-from quorker_sim.cases.profiles import STORE
-from quorker_sim.cases.store_cases import store_case
-from quorker_sim.cluster.store_fuzzer.traffic import applied_log
+from quorker_sim.workloads.profiles import STORE
+from quorker_sim.workloads.store_alone.cases import store_case
+from quorker_sim.workloads.store_alone.traffic import applied_log
 from tests.support.lone_store import LoneStore
 
 

@@ -27,7 +27,7 @@ from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.jobs.schedules.commands import SetRecurring
 from quorker_core.jobs.store import JobStore
-from quorker_sim.cluster.oracles.store_invariants import check_store, check_successors
+from quorker_sim.oracles.store_invariants import check_store, check_successors
 
 FIRST_WT: Final = 1_767_225_600_000  # 2026-01-01 UTC, ms
 MAINTENANCE_ROUNDS_MAX: Final = 10_000

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from quorker import InvalidInput
-from quorker_sim.framework.programs.services.postgres import installation
+from quorker_sim.programs.databases.postgres import installation
 
 INSTALLED = Path(sys.prefix) / "postgresql"
 

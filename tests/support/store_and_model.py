@@ -13,8 +13,8 @@ from quorker_core.jobs.commands.bounds import FIRST_LEVEL
 from quorker_core.jobs.commands.outcome import Notice
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.store import JobStore
-from quorker_sim.cluster.model.reference_model import ReferenceModel
-from quorker_sim.cluster.oracles.store_invariants import check_store
+from quorker_sim.oracles.model.reference_model import ReferenceModel
+from quorker_sim.oracles.store_invariants import check_store
 from quorker_sim.world.violation import Violation, plain_name
 
 RETRY = c.RetryPolicy(attempts=1, delays_ms=(20,))

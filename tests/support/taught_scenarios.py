@@ -6,7 +6,7 @@ import re
 from contextlib import suppress
 from itertools import chain
 
-from quorker_sim.cases.scenario import shipped
+from quorker_sim.scenario_files.scenario import shipped
 from tests.support.manual import PAGES, ROOT
 
 BLOCK = re.compile(r"^ *```(\w*)\n(.*?)^ *```$", re.MULTILINE | re.DOTALL)

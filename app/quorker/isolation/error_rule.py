@@ -1,6 +1,6 @@
 """Holds the classes of errors by which all simulations, and `@survives`, judge users' code.
 
-`quorker_sim.framework.programs.verdict.errors` explains the rule.
+`quorker_sim.programs.verdict.errors` explains the rule.
 """
 
 from __future__ import annotations

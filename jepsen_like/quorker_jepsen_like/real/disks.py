@@ -16,7 +16,7 @@ from quorker_jepsen_like.real.pace import TimeScale
 from quorker_jepsen_like.waiting import poll, wait_until
 from quorker_sim.cases.case import Case, Fault, FaultKind
 from quorker_sim.cases.fault_table import UNNOTICED
-from quorker_sim.cluster.disks.damage import DAMAGE
+from quorker_sim.disks.damage import DAMAGE
 from quorker_sim.world.randomness import mix
 
 K = FaultKind

@@ -22,8 +22,8 @@ from quorker_jepsen_like.real.clients import (
 )
 from quorker_jepsen_like.real.pace import Stopwatch, TimeScale
 from quorker_sim.cases.case import HOUR_MS, Case, Op, OpKind
-from quorker_sim.cluster.clients.job_requests import BRIEF_MS, KEPT, STRANGE
-from quorker_sim.cluster.model.strange import MALFORMED
+from quorker_sim.oracles.model.strange import MALFORMED
+from quorker_sim.workloads.job_requests import BRIEF_MS, KEPT, STRANGE
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.units import MS
 from quorker_transport.clock import wall_ms
@@ -35,7 +35,7 @@ FAR_MS: Final = 20_000  # A run does not wait for jobs that are due later than t
 
 
 class FullWorkload(ScenarioWorkload):
-    """Performs all operations that `quorker_sim.cases.real_processes` lists."""
+    """Performs all operations that `quorker_sim.scenario_files.real_processes` lists."""
 
     def __init__(
         self, case: Case, links: Proxies, pace: TimeScale, stopwatch: Stopwatch | None = None

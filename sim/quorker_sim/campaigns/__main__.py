@@ -10,7 +10,7 @@ from cyclopts import App as Program
 from quorker.cli.program import exit_code_of
 from quorker_sim.campaigns.checks import check, check_determinism
 from quorker_sim.campaigns.measurements import decisions, lines, pairs, score
-from quorker_sim.runs.real_process import OWN_PROCESS
+from quorker_sim.search.real_process import OWN_PROCESS
 from quorker_sim.world.warning import printed_warnings
 
 program = Program(name="python -m quorker_sim.campaigns", result_action="return_value")

@@ -12,10 +12,9 @@ from quorker.isolation.not_tested import require_assertions
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_sim.campaigns.exhaustive.search import STATES_MAX, Scope, search
 from quorker_sim.cases.case import Case
-from quorker_sim.cases.profiles import PROFILES
-from quorker_sim.commands.runs import Bug, Output, Source, WhichRun, warn_unused
-from quorker_sim.runs import determinism
-from quorker_sim.verification.mutants.catalogue import with_bug
+from quorker_sim.commands.runs import Bug, Output, Source, WhichRun, warn_unused, with_bug
+from quorker_sim.runner import determinism
+from quorker_sim.workloads.profiles import PROFILES
 
 SEEDS: Final = 3  # `check-determinism` runs this many seeds of each profile.
 COUNT_MAX: Final = 7

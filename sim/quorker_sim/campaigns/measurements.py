@@ -29,10 +29,10 @@ from quorker_sim.campaigns.score.measure import RAFT_RUNS, measure, measure_on
 from quorker_sim.campaigns.score.mutations import Mutation
 from quorker_sim.campaigns.score.runs_of_verify import runs_of_verify
 from quorker_sim.campaigns.score.verdicts import MutantVerdict, Result, shares
-from quorker_sim.cases.profiles import FEATURES, PROFILES, expand
-from quorker_sim.cases.replay import seed_line
 from quorker_sim.commands.fuzz import FuzzOptions
 from quorker_sim.commands.runs import Output
+from quorker_sim.scenario_files.replay import seed_line
+from quorker_sim.workloads.profiles import FEATURES, PROFILES, expand
 
 PROFILES_OF_SCORE: Final = (
     "short,churn,damage,files,jobs,aimed,everything,features,tenants,steps,upgrades,real,store"

@@ -14,13 +14,13 @@ from typing import Final, NamedTuple
 from quorker_core.jobs.commands.new_job import NewJob
 from quorker_core.jobs.levels import NEWEST
 from quorker_sim.cases.case import Case, RunReport
-from quorker_sim.cluster.oracles.job_checks import JobOracles
-from quorker_sim.cluster.store_fuzzer.declarations import job_options, options_in
-from quorker_sim.cluster.store_fuzzer.values import DURABLE
-from quorker_sim.runs.any_case import build, run_case
-from quorker_sim.runs.jobs_cluster import JobsCluster
-from quorker_sim.runs.phases import AnyPhases
+from quorker_sim.core_engine.phases import AnyPhases
+from quorker_sim.oracles.job_checks import JobOracles
+from quorker_sim.runner.any_case import build, run_case
 from quorker_sim.stories.trace import Trace
+from quorker_sim.workloads.jobs_on_core.run import JobsCluster
+from quorker_sim.workloads.store_alone.declarations import job_options, options_in
+from quorker_sim.workloads.store_alone.values import DURABLE
 
 IN_ONE_JOB: Final = "in one job"
 SNAPSHOT: Final = "across a snapshot"  # A member has loaded a snapshot that holds the job.

@@ -1,7 +1,7 @@
 """Describes each kind of fault in one row: its effect, its words, its unit and what it can strike.
 
 Scenario files, `inject`, all engines, the stories and `quorker sim keys` read this table, and it
-generates the table of docs/reference/faults.md. `tests/sim/cluster/faults/test_matrix.py` tries
+generates the table of docs/reference/faults.md. `tests/sim/core_engine/faults/test_matrix.py` tries
 each row on each kind of code that the row names.
 """
 

@@ -1,6 +1,7 @@
 """Names the situations that put a lease at risk, and the guarantees that they exercise.
 
-`lease_trials.py` plans these situations, and `real/situations.py` notes those that really happen.
+`lease_trials.py` plans these situations, and `stack_engine/oracles/situations.py` notes those that
+really happen.
 """
 
 from __future__ import annotations

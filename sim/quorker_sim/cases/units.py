@@ -9,7 +9,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from decimal import Decimal
-from typing import Final, TypeGuard
+from typing import (
+    Final,
+    TypeAlias,
+    TypeGuard,
+)
 
 from quorker_core.durations import UNIT_NS, exact_nanoseconds
 from quorker_core.errors import InvalidInput
@@ -19,6 +23,7 @@ from quorker_sim.world.randomness import MILLION
 
 _SHOWN: Final = ("s", "ms", "us", "ns")
 MESSAGES: Final = tuple(FILTERED.values())
+Table: TypeAlias = dict[str, Decoded]
 
 
 class BadValue(Exception):

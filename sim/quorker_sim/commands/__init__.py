@@ -38,7 +38,7 @@ def load_program() -> Program:
 
 def take_process() -> None:
     """Tell the simulator that this process was started for one of its commands."""
-    from quorker_sim.runs.real_process import OWN_PROCESS
+    from quorker_sim.search.real_process import OWN_PROCESS
 
     OWN_PROCESS.set()
 

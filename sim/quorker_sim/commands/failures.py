@@ -7,8 +7,8 @@ from typing import Final
 
 from quorker.cli.output import print_line
 from quorker_sim.cases.case import RunReport
-from quorker_sim.runs.failure_story import failure_story
-from quorker_sim.runs.reports import consequences_in, traceback_of
+from quorker_sim.runner.failure_story import failure_story
+from quorker_sim.stories.ending import consequences_in, traceback_of
 from quorker_sim.stories.narration.summary import Told
 from quorker_sim.world.violation import plain_name
 

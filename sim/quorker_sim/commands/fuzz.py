@@ -18,19 +18,26 @@ from quorker_core.errors import EXIT_INTERRUPTED, EXIT_OK, EXIT_REFUSED, Invalid
 from quorker_sim.cases.blame import breach_label
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.lease_situations import OF_LEASES
-from quorker_sim.cases.limits import checked_seed
-from quorker_sim.cases.profiles import PROFILES
-from quorker_sim.cases.replay import file_line, replay_line, seed_line
 from quorker_sim.cases.units import duration_text
-from quorker_sim.cases.wanted import never_seen
 from quorker_sim.commands.failures import print_failure
 from quorker_sim.commands.progress import campaign_progress
-from quorker_sim.commands.runs import Jobs, Output, Scheduler, Time, check_budget, process_count, writing
-from quorker_sim.framework.seed_runs import stop_after
-from quorker_sim.runs.failure_story import retold
-from quorker_sim.runs.failures import shrink_and_save
-from quorker_sim.runs.remote import remote_of
-from quorker_sim.runs.shrink import RUNS_MAX, describe
+from quorker_sim.commands.runs import (
+    Jobs,
+    Output,
+    Scheduler,
+    Time,
+    check_budget,
+    process_count,
+    with_bug,
+    writing,
+)
+from quorker_sim.runner.failure_story import retold
+from quorker_sim.scenario_files.limits import checked_seed
+from quorker_sim.scenario_files.replay import file_line, replay_line, seed_line
+from quorker_sim.search.failures import shrink_and_save
+from quorker_sim.search.remote import remote_of
+from quorker_sim.search.shrink import RUNS_MAX, describe
+from quorker_sim.simulation.seed_runs import stop_after
 from quorker_sim.verification.functions import FLOOR_PERCENT, function_probe
 from quorker_sim.verification.guarantees.fuzz import (
     DEFAULT_PERCENT,
@@ -47,8 +54,10 @@ from quorker_sim.verification.guarantees.fuzz import (
     write_failure,
 )
 from quorker_sim.verification.guarantees.table import GUARANTEES
-from quorker_sim.verification.mutants.catalogue import with_bug
+from quorker_sim.workloads.profiles import PROFILES
+from quorker_sim.workloads.wanted_situations import never_seen
 from quorker_sim.world.phrases import counted
+from quorker_sim.world.warning import printed_warnings
 
 SEEDS: Final = 1000  # Each profile runs this many seeds unless --seeds or --time is given.
 SHRINK_SECONDS: Final = 30
@@ -122,6 +131,7 @@ class FuzzOptions:
         return totals
 
 
+@printed_warnings()
 def fuzz(
     *, options: FuzzOptions = FuzzOptions(), shrink_time: ShrinkTime = None, output: Output = "table"
 ) -> int:

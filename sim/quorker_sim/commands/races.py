@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING, TypeAlias
 from quorker.cli.output import Format, print_result
 from quorker.isolation.not_tested import NotTested
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
-from quorker_sim.cases.replay import file_line
-from quorker_sim.framework.named_searches import searches_at
-from quorker_sim.framework.races.saved import read_saved
-from quorker_sim.framework.seed_runs import Budget
-from quorker_sim.framework.tracebacks import traceback_lines
-from quorker_sim.runs.processes import interrupts_wait
+from quorker_sim.harness.tracebacks import traceback_lines
+from quorker_sim.runner.named_searches import searches_at
+from quorker_sim.scenario_files.replay import file_line
+from quorker_sim.search.processes import interrupts_wait
+from quorker_sim.simulation.saved_races import read_saved
+from quorker_sim.simulation.seed_runs import Budget
 from quorker_sim.world.violation import Violation, hints_of, plain_name
 
 if TYPE_CHECKING:

@@ -2,6 +2,7 @@
 `replay-recording`.
 
 The other `sim` commands also use this module to select a run, plant a mutant and print reports.
+It imports mutants, profiles and simulations late, because a scenario needs none of them.
 """
 
 from __future__ import annotations
@@ -9,8 +10,8 @@ from __future__ import annotations
 import shlex
 import sys
 from collections import Counter
-from collections.abc import Generator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Generator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -24,29 +25,32 @@ from quorker.isolation.not_tested import SKIPS_ASSERTIONS
 from quorker.runtime.cpus import usable_cpus
 from quorker_core.errors import EXIT_INTERRUPTED, EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_core.wire.recording import Recording, read_recording
-from quorker_sim.cases.arguments import ArgumentKind, kind_of, require_kind
 from quorker_sim.cases.blame import breach_words
 from quorker_sim.cases.case import Case, RunReport
-from quorker_sim.cases.course import change_of_course
-from quorker_sim.cases.limits import checked_seed
-from quorker_sim.cases.profiles import PROFILES, SHORT, expand
-from quorker_sim.cases.replay import PREFIX, case_of, file_line, replay_line, seed_line
-from quorker_sim.cases.scenario import Expect, ExpectedOutcome, Scenario, is_handwritten, load
 from quorker_sim.cases.units import duration_text
-from quorker_sim.cases.untested import misses, mistakes_in
 from quorker_sim.commands.failures import failure_lines, print_failure
 from quorker_sim.commands.progress import progress_line
-from quorker_sim.commands.races import refuse_options, replay_races
-from quorker_sim.experiments.experiment import warn_of_twins
-from quorker_sim.framework.simulation import simulation_at
-from quorker_sim.framework.tracebacks import users_traceback
-from quorker_sim.runs.any_case import run_case
-from quorker_sim.runs.case_failure import CaseFailure, failure_to_shrink
-from quorker_sim.runs.failure_story import retold, without_story
-from quorker_sim.runs.failures import shrink_and_save
-from quorker_sim.runs.narrated import narrated, told
-from quorker_sim.runs.processes import JOBS_MAX
-from quorker_sim.runs.shrink import (
+from quorker_sim.harness.tracebacks import users_traceback
+from quorker_sim.runner.any_case import run_case
+from quorker_sim.runner.case_failure import CaseFailure, failure_to_shrink
+from quorker_sim.runner.failure_story import retold, without_story
+from quorker_sim.runner.narrated import narrated, told
+from quorker_sim.scenario_files.arguments import ArgumentKind, kind_of, require_kind
+from quorker_sim.scenario_files.course import change_of_course
+from quorker_sim.scenario_files.doubts import warn_of_twins
+from quorker_sim.scenario_files.limits import checked_seed
+from quorker_sim.scenario_files.replay import PREFIX, case_of, file_line, replay_line, seed_line
+from quorker_sim.scenario_files.scenario import (
+    Expect,
+    ExpectedOutcome,
+    Scenario,
+    is_handwritten,
+    load,
+)
+from quorker_sim.scenario_files.untested import misses, mistakes_in
+from quorker_sim.search.failures import shrink_and_save
+from quorker_sim.search.processes import JOBS_MAX
+from quorker_sim.search.shrink import (
     RESEEDS,
     RUNS_MAX,
     ShrinkStep,
@@ -57,10 +61,10 @@ from quorker_sim.stories.explain import EVENTS_MAX, NothingToExplain
 from quorker_sim.stories.explain import explain as explanation
 from quorker_sim.stories.recordings.story import MemberStory, ending_of, merged, tell
 from quorker_sim.stories.story import Story
-from quorker_sim.verification.mutants.catalogue import with_bug
 from quorker_sim.world.phrases import counted
-from quorker_sim.world.warning import warn
+from quorker_sim.world.warning import printed_warnings, warn
 
+USUAL_PROFILE: Final = "short"
 COLUMNS: Final = ("recording", "member", "inputs", "ends_because", "outcome")
 Output: TypeAlias = Annotated[
     Format, option("A table, one JSON document, or one JSON document a line.", "--output", "-o")
@@ -86,7 +90,7 @@ class WhichRun:
     """The options that select a run by its seed."""
 
     seed: Annotated[int | None, option("Seed of a campaign, or of the scenario.")] = None
-    profile: Annotated[str | None, option(f"Profile of the campaign. Default: {SHORT.name}.")] = None
+    profile: Annotated[str | None, option(f"Profile of the campaign. Default: {USUAL_PROFILE}.")] = None
     simulation: Annotated[str, option("Your own simulation, as FILE.py or FILE.py:NAME.")] = ""
 
     def case(self, source: str | None) -> Case:
@@ -96,8 +100,8 @@ class WhichRun:
         """Return the case to run, and its scenario if it has one. `source` is a replay token or a
         scenario, or None to generate the case from --seed. `mutant` names the bug that will be
         planted. Raises `InvalidInput`."""
-        if self.profile is not None and self.profile not in PROFILES:
-            raise InvalidInput(f"--profile {self.profile!r} does not exist. Known: {', '.join(PROFILES)}")
+        if self.profile is not None:
+            _drawing(self.profile)
         seed = None if self.seed is None else checked_seed(self.seed, "--seed")
         if source is None:
             if seed is None:
@@ -105,8 +109,10 @@ class WhichRun:
             if self.simulation:
                 require_kind(self.simulation, ArgumentKind.PYTHON)
                 warn_unused("a simulation draws its own cases", profile=self.profile)
+                from quorker_sim.simulation.simulation import simulation_at
+
                 return simulation_at(self.simulation).case(seed).changed(simulation=self.simulation), None
-            return expand(seed, PROFILES[self.profile or SHORT.name]), None
+            return _drawing(self.profile or USUAL_PROFILE)(seed), None
         if require_kind(source, ArgumentKind.TOKEN, ArgumentKind.SCENARIO) is ArgumentKind.TOKEN:
             warn_unused("a replay token describes the whole run", seed=seed, profile=self.profile)
             return read_token(source, self.simulation), None
@@ -127,13 +133,22 @@ class WhichRun:
         if case.subject.has_users_code or (source or "").startswith(PREFIX):
             return replay_line(case, mutant)
         if source is None:
-            return seed_line(case.seed, self.profile or SHORT.name, mutant)
+            return seed_line(case.seed, self.profile or USUAL_PROFILE, mutant)
         return file_line(source, mutant, self.seed)
 
     def name(self, source: str | None) -> str:
         if source is None:
-            return f"seed {self.seed} of {self.simulation or self.profile or SHORT.name}"
+            return f"seed {self.seed} of {self.simulation or self.profile or USUAL_PROFILE}"
         return "a replayed run" if source.startswith(PREFIX) else source
+
+
+def _drawing(profile: str) -> Callable[[int], Case]:
+    """Return the function that draws the cases of a profile. Raises `InvalidInput`."""
+    from quorker_sim.workloads.profiles import PROFILES, expand
+
+    if profile not in PROFILES:
+        raise InvalidInput(f"--profile {profile!r} does not exist. Known: {', '.join(PROFILES)}")
+    return partial(expand, profile=PROFILES[profile])
 
 
 def check_budget(seeds: int | None, time: float | None, jobs: int) -> None:
@@ -350,6 +365,7 @@ def exit_code_of(runs: Sequence[Judged]) -> int:
 # Verbs ------------------------------------------------------------------------------------------
 
 
+@printed_warnings()
 def replay(
     source: Source = None,
     /,
@@ -369,6 +385,8 @@ def replay(
     """
     if source is not None and kind_of(source) is ArgumentKind.RACES:
         given = {"--mutant": bool(mutant), "--trace": trace, "--counts": counts}
+        from quorker_sim.commands.races import refuse_options, replay_races
+
         refuse_options({**given, "an option that chooses a run": which != WhichRun()})
         return replay_races(Path(source), output)
     case, saved = which.read(source, mutant)
@@ -401,6 +419,7 @@ def replay(
     return exit_code_of([judged])
 
 
+@printed_warnings()
 def explain(
     source: Source = None,
     /,
@@ -425,6 +444,7 @@ def explain(
     return EXIT_REFUSED if report.violation else EXIT_OK
 
 
+@printed_warnings()
 def html(
     source: Source = None,
     /,
@@ -466,6 +486,7 @@ def _subtitle(report: RunReport, command: str) -> str:
     return " · ".join(parts)
 
 
+@printed_warnings()
 def shrink(
     source: Source = None,
     /,
@@ -534,6 +555,7 @@ def _print_found(found: CaseFailure, to: Path, output: Format, *, is_saved: bool
     print_failure(retold(found.report), f"seed {case.seed}", *token)
 
 
+@printed_warnings()
 def replay_recording(
     *files: Annotated[Path, option("Recordings of the members of one cluster.")],
     to: Annotated[Path | None, option("Also draw them all as one space-time diagram.")] = None,
@@ -577,3 +599,16 @@ def _content(path: Path) -> bytes:
         return path.read_bytes()
     except OSError as error:
         raise InvalidInput(f"cannot read recording {path}: {error.strerror}") from None
+
+
+def with_bug(name: str) -> AbstractContextManager[None]:
+    """Return a context in which this mutant is planted, or none for "". Raises `InvalidInput`."""
+    if not name:
+        return nullcontext()
+    from quorker_sim.verification.mutants import catalogue
+
+    return catalogue.with_bug(name)
+
+
+def replay_hint(scenario: Scenario, seed: int, mutant: str = "") -> str:
+    return f"Replay it: {file_line(scenario.source, mutant, seed)}"

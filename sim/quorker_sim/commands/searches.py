@@ -17,8 +17,6 @@ from quorker.isolation.not_tested import NotTested, require_assertions
 from quorker.values.printable import printable
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_sim.cases.case import RunReport
-from quorker_sim.cases.limits import checked_seed
-from quorker_sim.cases.replay import file_line
 from quorker_sim.commands.failures import failure_lines
 from quorker_sim.commands.races import Show, refuse_options, search_races
 from quorker_sim.commands.runs import (
@@ -31,23 +29,25 @@ from quorker_sim.commands.runs import (
     process_count,
     require_written,
 )
-from quorker_sim.framework.named_searches import left_out, searches_at
-from quorker_sim.framework.search import CHEAP_SEEDS, SEEDS, Search
-from quorker_sim.framework.seed_runs import Budget, SeedDied, seed_range, stop_after
-from quorker_sim.framework.simulation import Simulation, search_within
-from quorker_sim.framework.simulation_run import (
+from quorker_sim.harness.tracebacks import traceback_lines
+from quorker_sim.runner.case_failure import CaseFailure
+from quorker_sim.runner.named_searches import left_out, searches_at
+from quorker_sim.scenario_files.limits import checked_seed
+from quorker_sim.scenario_files.replay import file_line
+from quorker_sim.search.failures import shrink_and_save
+from quorker_sim.search.processes import interrupts_wait
+from quorker_sim.search.remote import remote_of
+from quorker_sim.search.shrink import describe
+from quorker_sim.simulation.run import (
     BEFORE_REQUESTS,
     SHRINK_RUNS,
     SHRINK_SECONDS,
     SimulationRun,
 )
-from quorker_sim.framework.stalls import watching_runs
-from quorker_sim.framework.tracebacks import traceback_lines
-from quorker_sim.runs.case_failure import CaseFailure
-from quorker_sim.runs.failures import shrink_and_save
-from quorker_sim.runs.processes import interrupts_wait
-from quorker_sim.runs.remote import remote_of
-from quorker_sim.runs.shrink import describe
+from quorker_sim.simulation.search import CHEAP_SEEDS, SEEDS, Search
+from quorker_sim.simulation.seed_runs import Budget, SeedDied, seed_range, stop_after
+from quorker_sim.simulation.simulation import Simulation, search_within
+from quorker_sim.simulation.stalls import watching_runs
 from quorker_sim.world.violation import Violation
 from quorker_sim.world.warning import printed_warnings, warn
 
@@ -56,6 +56,7 @@ RACES_FILE = Path("races.toml")
 EARLY_LINES_MAX: Final = 300  # of the story that a terminal shows before shrinking
 
 
+@printed_warnings()
 def run_tests(
     simulation: Annotated[str, option("Your simulation, as FILE.py or FILE.py:NAME.")],
     /,

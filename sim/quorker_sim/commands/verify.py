@@ -13,10 +13,10 @@ from quorker.cli.output import print_json, print_table
 from quorker.cli.values import DurationOption, check_range, option
 from quorker.isolation.not_tested import require_assertions
 from quorker_core.errors import EXIT_INTERRUPTED, EXIT_OK, EXIT_REFUSED, InvalidInput
-from quorker_sim.cases.arguments import require_kind
 from quorker_sim.commands.fuzz import FuzzOptions, ShrinkTime, failure_document, run_campaign, shrink_and_tell
 from quorker_sim.commands.runs import Bug, Jobs, Output, Scheduler, check_budget, process_count
-from quorker_sim.runs.remote import remote_of
+from quorker_sim.scenario_files.arguments import require_kind
+from quorker_sim.search.remote import remote_of
 from quorker_sim.verification.guarantees.fuzz import FuzzPlan, Totals
 from quorker_sim.verification.guarantees.schedule import Schedule
 from quorker_sim.verification.guarantees.sources import SourceKind
@@ -24,11 +24,13 @@ from quorker_sim.verification.guarantees.table import GROUPS, GUARANTEES, Guaran
 from quorker_sim.verification.guarantees.verdicts import Row, Verdict, rows_of
 from quorker_sim.verification.mutants.catalogue import mutant_named
 from quorker_sim.world.phrases import counted
+from quorker_sim.world.warning import printed_warnings
 
 FIRST_MAX: Final = 10**15  # Some aimed cases multiply their seed.
 SENTENCE_WIDTH: Final = 72
 
 
+@printed_warnings()
 def verify(
     *guarantees: Annotated[str, option(f"{', '.join(GROUPS)}, or names such as T3. Default: all.")],
     time: Annotated[

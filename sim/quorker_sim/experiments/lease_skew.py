@@ -33,14 +33,14 @@ from quorker_sim.cases.case import (
     Target,
 )
 from quorker_sim.cases.subjects import JobsOnCore
-from quorker_sim.cluster.members.member_node import MemberNode
-from quorker_sim.cluster.members.world import SimWorld
-from quorker_sim.cluster.network.connection import SimConnection
-from quorker_sim.cluster.oracles.beliefs import Beliefs, Believer
-from quorker_sim.runs.jobs_cluster import JobsCluster
-from quorker_sim.runs.reports import collection_paused
+from quorker_sim.core_engine.members.member_node import MemberNode
+from quorker_sim.core_engine.members.world import SimWorld
+from quorker_sim.core_engine.network.connection import SimConnection
+from quorker_sim.oracles.beliefs import Beliefs, Believer
+from quorker_sim.stories.ending import collection_paused
 from quorker_sim.stories.trace import Trace
 from quorker_sim.verification.mutants.mutant import Original, around
+from quorker_sim.workloads.jobs_on_core.run import JobsCluster
 from quorker_sim.world.clock import EPOCH_MS
 from quorker_sim.world.units import MS
 

@@ -11,16 +11,16 @@ from unittest.mock import patch
 
 from quorker_core.jobs.store import JobStore
 from quorker_core.raft.messages import HardState, SnapshotMeta
-from quorker_sim.cluster.disks.crash_states import Image
-from quorker_sim.cluster.disks.disk import DurableLog
+from quorker_sim.deployment.run import DeploymentRun
+from quorker_sim.disks.crash_states import Image
+from quorker_sim.disks.disk import DurableLog
 from quorker_sim.experiments.views import ClusterAtInstant, NodeView, view_of_core, view_of_disk
-from quorker_sim.real.cluster import StackRun
-from quorker_sim.real.disk_contents import read_disk
-from quorker_sim.real.forecast.run import DeploymentRun
+from quorker_sim.stack_engine.disk_contents import read_disk
+from quorker_sim.stack_engine.phases import PhasedRun
 from quorker_sim.world.units import SECOND
 
 
-def real_view(cluster: StackRun, at_ns: int) -> ClusterAtInstant:
+def real_view(cluster: PhasedRun, at_ns: int) -> ClusterAtInstant:
     """Run the case until all events of `at_ns` have happened, or to its end."""
 
     views = list[ClusterAtInstant]()
@@ -30,8 +30,8 @@ def real_view(cluster: StackRun, at_ns: int) -> ClusterAtInstant:
 
     def look(now_ns: int, *, is_over: bool) -> None:
         if not views:
-            nodes = [_member(cluster, name) for name in cluster.deployment.members]
-            views.append(ClusterAtInstant(now_ns, nodes, cluster.deployment.log.commit_index, is_over))
+            nodes = [_member(cluster, name) for name in cluster.stack.members]
+            views.append(ClusterAtInstant(now_ns, nodes, cluster.stack.log.commit_index, is_over))
 
     def jump_or_stop(deadline: float) -> float:
         if views or deadline * SECOND - site.hidden_ns < at_ns + 0.5:  # times are rounded to nanoseconds
@@ -54,12 +54,12 @@ def real_view(cluster: StackRun, at_ns: int) -> ClusterAtInstant:
     return views[0]
 
 
-def _member(cluster: StackRun, name: str) -> NodeView:
-    deployment = cluster.deployment
-    process = deployment.processes.get(name)
-    node = deployment.nodes.get(name)
+def _member(cluster: PhasedRun, name: str) -> NodeView:
+    stack = cluster.stack
+    process = stack.processes.get(name)
+    node = stack.nodes.get(name)
     if process is None or node is None:
-        return view_of_disk(int(name[1:]), _disk(deployment.computers[name].image))
+        return view_of_disk(int(name[1:]), _disk(stack.computers[name].image))
     raft = node.replica.raft
     disk = _disk(process.files.image())
     store = JobStore.restore(node.replica.store.snapshot().chunks())

@@ -21,13 +21,13 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from quorker.runtime.cpus import usable_cpus
 from quorker_core.errors import InvalidInput, QuorkerError
-from quorker_sim.cases.limits import checked_seed
-from quorker_sim.cases.scenario import Scenario, judge
-from quorker_sim.cases.simulation_files import import_file, moved
-from quorker_sim.cases.untested import untested
 from quorker_sim.experiments.experiment import Run, has_used_its_story, recorded_run, run, scenario_of
-from quorker_sim.runs.processes import JOBS_MAX, Died, Pool
-from quorker_sim.runs.remote import Work, remote_of
+from quorker_sim.scenario_files.limits import checked_seed
+from quorker_sim.scenario_files.scenario import Scenario, judge
+from quorker_sim.scenario_files.simulation_files import import_file, moved
+from quorker_sim.scenario_files.untested import untested
+from quorker_sim.search.processes import JOBS_MAX, Died, Pool
+from quorker_sim.search.remote import Work, remote_of
 from quorker_sim.world.warning import SimulationWarning, warn
 
 _cloudpickle, _tqdm = map(import_module, ("cloudpickle", "tqdm.auto"))  # They have no type annotations.

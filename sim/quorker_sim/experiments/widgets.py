@@ -11,9 +11,9 @@ from typing import Any, Final, TypeAlias
 from quorker_core.errors import InvalidInput
 from quorker_core.optional import installed_by
 from quorker_core.timing import TIMINGS, election_range_ms
-from quorker_sim.cases.case_keys import CaseKeys
-from quorker_sim.cases.limits import check_keys
 from quorker_sim.cases.subjects import OnStack
+from quorker_sim.scenario_files.case_keys import CaseKeys
+from quorker_sim.scenario_files.limits import check_keys
 
 with installed_by("quorker[notebooks]"):
     from quorker_sim.cases.blame import breach_words
@@ -31,9 +31,9 @@ with installed_by("quorker[notebooks]"):
     from quorker_sim.cases.deployments.vocabulary import FAULTS as WORDS_OF_DEPLOYMENTS
     from quorker_sim.cases.deployments.vocabulary import WORDS
     from quorker_sim.cases.fault_table import OF_CLIENTS
-    from quorker_sim.cases.scenario import Found, Scenario, is_saved_failure
-    from quorker_sim.cases.untested import misses
     from quorker_sim.experiments.experiment import Run, recorded_run
+    from quorker_sim.scenario_files.scenario import Found, Scenario, is_saved_failure
+    from quorker_sim.scenario_files.untested import misses
     from quorker_sim.stories.diagram import page_of
     from quorker_sim.stories.pictures.canvas import Picture
     from quorker_sim.world.units import MS

@@ -1,4 +1,4 @@
-"""Describes a run that is stuck inside one step. `runs/watchdog.py` detects that."""
+"""Describes a run that is stuck inside one step. `runner/watchdog.py` detects that."""
 
 from __future__ import annotations
 

@@ -18,8 +18,8 @@ from quorker_core.disk.storage import LogStorage
 from quorker_core.errors import CorruptionError, StorageFailed
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import ConfState, Entry, HardState, SnapshotMeta
-from quorker_sim.cluster.disks.crash_states import ForgetfulFileSystem, Image
-from quorker_sim.cluster.disks.storage_ledger import StoredData, held_by
+from quorker_sim.disks.crash_states import ForgetfulFileSystem, Image
+from quorker_sim.disks.storage_ledger import StoredData, held_by
 from tests.core.disk.witness import Witness
 
 STATES_PER_POINT: Final = 1024

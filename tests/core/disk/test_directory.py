@@ -24,7 +24,7 @@ from quorker_core.disk.storage import StorageSettings
 from quorker_core.errors import ConfigurationError, CorruptionError, IdentityMismatch, StorageFailed
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import ConfState, Entry, HardState, SnapshotMeta
-from quorker_sim.cluster.disks.storage_ledger import held_by
+from quorker_sim.disks.storage_ledger import held_by
 from quorker_transport.directory.disk import LARGE_BYTES, SYNCED_BYTES, Disk, lock_directory
 from tests.core.disk.witness import Witness
 

@@ -19,8 +19,8 @@ from quorker_core.errors import (
 from quorker_core.raft.config import DurableState
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import ConfState, Entry, EntryKind, HardState, SnapshotMeta
-from quorker_sim.cluster.disks.crash_states import ForgetfulFileSystem
-from quorker_sim.cluster.disks.storage_ledger import held_by
+from quorker_sim.disks.crash_states import ForgetfulFileSystem
+from quorker_sim.disks.storage_ledger import held_by
 from tests.core.disk.witness import Witness
 
 Opener = Callable[[ForgetfulFileSystem], LogStorage]

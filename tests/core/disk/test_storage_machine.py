@@ -11,8 +11,8 @@ from quorker_core.disk.identity import Identity
 from quorker_core.disk.storage import LogStorage, StorageSettings
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import ConfState, Entry, EntryKind, HardState, SnapshotMeta
-from quorker_sim.cluster.disks.crash_states import ForgetfulFileSystem, Image
-from quorker_sim.cluster.disks.storage_ledger import held_by
+from quorker_sim.disks.crash_states import ForgetfulFileSystem, Image
+from quorker_sim.disks.storage_ledger import held_by
 from tests.core.disk.witness import Witness
 
 MEMBERS = ConfState((1, 2, 3))

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from quorker_core.disk.storage import LogStorage
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import Entry, HardState, SnapshotMeta
-from quorker_sim.cluster.disks.storage_ledger import StorageLedger, StoredData
+from quorker_sim.disks.storage_ledger import StorageLedger, StoredData
 
 
 class Witness:

@@ -11,7 +11,7 @@ from quorker_core.jobs.kernel import job_table
 from quorker_core.jobs.records.job_map import as_outline
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.store import JobStore
-from quorker_sim.cluster.oracles.store_invariants import check_store
+from quorker_sim.oracles.store_invariants import check_store
 from tests.support.lone_store import LoneStore
 
 AT_ONCE = 50

@@ -6,10 +6,10 @@ import pytest
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.storage_api.keyed import COUNTER_MAX
-from quorker_sim.cases.store_cases import store_case
-from quorker_sim.cluster.store_fuzzer.commands import STORAGE_CALLS
-from quorker_sim.cluster.store_fuzzer.traffic import Traffic
-from quorker_sim.runs.any_case import run_case
+from quorker_sim.runner.any_case import run_case
+from quorker_sim.workloads.store_alone.cases import store_case
+from quorker_sim.workloads.store_alone.commands import STORAGE_CALLS
+from quorker_sim.workloads.store_alone.traffic import Traffic
 from tests.support.store_and_model import RestartingPair
 
 

@@ -13,8 +13,8 @@ from hypothesis import strategies as st
 
 from quorker_core.jobs.levels import LEVELS
 from quorker_core.jobs.store import JobStore
-from quorker_sim.cluster.oracles.store_invariants import check_store, check_successors
-from quorker_sim.cluster.store_fuzzer.traffic import apply_item
+from quorker_sim.oracles.store_invariants import check_store, check_successors
+from quorker_sim.workloads.store_alone.traffic import apply_item
 from tests.support.drawn_logs import drawn_log, drawn_store
 
 pytestmark = pytest.mark.slow

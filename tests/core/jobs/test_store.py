@@ -34,7 +34,7 @@ from quorker_core.jobs.levels import LEVELS, NEWEST
 from quorker_core.jobs.records.jobs import job_id_of
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tables import Tables
-from quorker_sim.cluster.oracles.store_invariants import check_store
+from quorker_sim.oracles.store_invariants import check_store
 from tests.support.drawn_logs import busy_store, drawn_log
 from tests.support.lone_store import LoneStore
 

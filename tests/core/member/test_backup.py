@@ -26,7 +26,7 @@ from quorker_core.member.backup import (
 )
 from quorker_core.member.restore import Position, begin_anew, first_position
 from quorker_core.raft.messages import LEVEL, Entry
-from quorker_sim.cluster.oracles.store_invariants import check_store
+from quorker_sim.oracles.store_invariants import check_store
 from tests.support.drawn_logs import busy_store
 from tests.support.lone_store import LoneStore
 

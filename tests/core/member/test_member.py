@@ -32,7 +32,7 @@ from quorker_core.member.state_machine import CHANGE_MARK
 from quorker_core.raft.effects import Persist
 from quorker_core.session import ClientSession, SessionConfig
 from quorker_core.wire.requests import ProposeRefused
-from quorker_sim.cluster.oracles.lease_times import is_maintenance
+from quorker_sim.oracles.lease_times import is_maintenance
 from tests.core.member.conftest import ELECTION_MS
 from tests.support.lone_store import LoneStore
 

@@ -27,7 +27,7 @@ from quorker_core.member import store_health
 from quorker_core.member.last_backup import BACKUP_KEY
 from quorker_core.member.restore import PAUSED_BY
 from quorker_core.member.store_health import QUEUES_CHECKED_MAX, SUBJECTS_MAX, QueueRotation, store_findings
-from quorker_sim.cluster.store_fuzzer.traffic import apply_item
+from quorker_sim.workloads.store_alone.traffic import apply_item
 from tests.support.drawn_logs import drawn_log
 from tests.support.lone_store import LoneStore
 from tests.support.manual import blocks_of

@@ -36,12 +36,19 @@ from quorker_jepsen_like.real.run import run_real
 from quorker_jepsen_like.real.verdict import judge
 from quorker_jepsen_like.real.workers import separate_workers
 from quorker_sim.cases.case import OF_MEMBERSHIP, Case, Fault, FaultKind, JobsKnobs, Op, OpKind, RaftKnobs
-from quorker_sim.cases.data import slots_of_op
 from quorker_sim.cases.fault_targets import links_across, links_cut_by
-from quorker_sim.cases.real_processes import FAULTS, NOT_BUILT, OPS, left_out, obstacles, require_possible
-from quorker_sim.cases.scenario import Scenario, load, shipped
 from quorker_sim.cases.subjects import BareRaft, JobsOnCore
-from quorker_sim.framework.linearizability.histories import HistoryLine, LineKind
+from quorker_sim.oracles.linearizability.histories import HistoryLine, LineKind
+from quorker_sim.scenario_files.data import slots_of_op
+from quorker_sim.scenario_files.real_processes import (
+    FAULTS,
+    NOT_BUILT,
+    OPS,
+    left_out,
+    obstacles,
+    require_possible,
+)
+from quorker_sim.scenario_files.scenario import Scenario, load, shipped
 from quorker_sim.stories.calls import CallRecord
 from quorker_sim.world.units import SECOND
 from quorker_transport.directory.disk import lock_directory

@@ -8,7 +8,7 @@ from contextlib import chdir
 from pathlib import Path
 from typing import NamedTuple
 
-from quorker_sim.framework.simulation import simulation_at
+from quorker_sim.simulation.simulation import simulation_at
 
 EXAMPLES = Path(__file__).resolve().parents[3] / "examples"
 

@@ -11,9 +11,9 @@ import pytest
 from quorker import App
 from quorker_sim import Simulation, Workload
 from quorker_sim.cases.case import CustomStep
-from quorker_sim.framework.simulation import simulation_at
+from quorker_sim.simulation.simulation import simulation_at
 from quorker_sim.world.units import MS
-from tests.sim.framework.programs.planted import count, tally
+from tests.sim.programs.planted import count, tally
 from tests.support.function_hosts import with_functions
 
 pytestmark = pytest.mark.slow

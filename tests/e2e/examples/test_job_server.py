@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from quorker_sim.framework.simulation import simulation_at
+from quorker_sim.simulation.simulation import simulation_at
 from tests.project.test_simulation_guides import run_guide
 from tests.support.manual import ROOT, blocks_of
 

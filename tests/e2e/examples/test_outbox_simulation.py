@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from quorker.worker.relay import Relay
-from quorker_sim.framework.simulation import simulation_at
+from quorker_sim.simulation.simulation import simulation_at
 from tests.support.postgres import needs_postgres
 
 pytestmark = [

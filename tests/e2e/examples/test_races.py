@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from quorker_sim.cases.simulation_files import import_variable
+from quorker_sim.scenario_files.simulation_files import import_variable
 from tests.support.postgres import needs_postgres
 
 pytestmark = [pytest.mark.slow, needs_postgres]

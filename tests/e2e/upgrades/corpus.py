@@ -16,8 +16,8 @@ from quorker_core.jobs.levels import LEVELS
 from quorker_core.jobs.store import JobStore
 from quorker_sim.campaigns.score.decisions import JOB_STORE, conditions, decided_by, fewest_reaching
 from quorker_sim.campaigns.score.mutations import switchable
-from quorker_sim.cases.profiles import STORE, expand
-from quorker_sim.cluster.store_fuzzer.traffic import Raise, applied_log
+from quorker_sim.workloads.profiles import STORE, expand
+from quorker_sim.workloads.store_alone.traffic import Raise, applied_log
 
 CORPUS = Path(__file__).with_name("corpus.txt")
 WHEELS = {path.name.split("-")[1]: path for path in (Path(__file__).parents[2] / "released").rglob("*.whl")}

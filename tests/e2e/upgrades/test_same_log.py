@@ -53,7 +53,7 @@ from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.jobs.schedules import commands as recurring
 from quorker_core.jobs.store import JobStore
 from quorker_jepsen_like.released import python_with
-from quorker_sim.cluster.store_fuzzer.traffic import Raise
+from quorker_sim.workloads.store_alone.traffic import Raise
 from tests.e2e.upgrades.corpus import RELEASED, WHEELS, listed_seeds, released_log, up_to
 
 pytestmark = pytest.mark.slow

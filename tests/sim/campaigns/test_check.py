@@ -25,8 +25,8 @@ def test_sim_check_prints_its_outcome_and_sets_the_exit_code(capsys, options, co
 
 def test_determinism_is_checked_for_the_given_profile(monkeypatch: pytest.MonkeyPatch) -> None:
     checked = []
-    monkeypatch.setattr("quorker_sim.runs.determinism.everywhere", list)
-    monkeypatch.setattr("quorker_sim.runs.determinism.check", lambda cases, _: checked.extend(cases) or [])
+    monkeypatch.setattr("quorker_sim.runner.determinism.everywhere", list)
+    monkeypatch.setattr("quorker_sim.runner.determinism.check", lambda cases, _: checked.extend(cases) or [])
     assert main(["check-determinism", "--profile", "churn", "--seeds", "2"]) == EXIT_OK
     assert checked == ["seed 0 of churn", "seed 1 of churn"]
 

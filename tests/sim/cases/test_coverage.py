@@ -16,14 +16,14 @@ from quorker_core.raft.messages import ConfState, HardState, SnapshotMeta
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, NetworkKnobs, Op, OpKind, Target
 from quorker_sim.cases.coverage import IN_BURSTS, NOTED, SITUATIONS
 from quorker_sim.cases.lease_situations import OF_LEASES
-from quorker_sim.cases.profiles import PROFILES, expand
 from quorker_sim.cases.subjects import BareRaft, JobsOnCore
-from quorker_sim.cases.wanted import never_seen, wanted_of
-from quorker_sim.cluster.disks.crash_states import ForgetfulFileSystem
-from quorker_sim.cluster.disks.file_disk import MachineDied, Trouble
-from quorker_sim.cluster.oracles.elections import Elections
-from quorker_sim.cluster.oracles.lease_times import LeaseGaps
-from quorker_sim.runs.any_case import run_case
+from quorker_sim.disks.crash_states import ForgetfulFileSystem
+from quorker_sim.disks.file_disk import MachineDied, Trouble
+from quorker_sim.oracles.elections import Elections
+from quorker_sim.oracles.lease_times import LeaseGaps
+from quorker_sim.runner.any_case import run_case
+from quorker_sim.workloads.profiles import PROFILES, expand
+from quorker_sim.workloads.wanted_situations import never_seen, wanted_of
 from quorker_sim.world.randomness import MILLION
 from quorker_sim.world.units import MS
 

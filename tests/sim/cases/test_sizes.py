@@ -5,10 +5,10 @@ import pytest
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.log_time import batch_in, founding_in, level_in
 from quorker_sim.cases.case import SizeKnobs
-from quorker_sim.cases.profiles import PROFILES, expand
 from quorker_sim.cases.sizes import resized
-from quorker_sim.runs.any_case import build
+from quorker_sim.runner.any_case import build
 from quorker_sim.stories.trace import Trace
+from quorker_sim.workloads.profiles import PROFILES, expand
 
 TINY = SizeKnobs(
     unpacked_jobs=1, option_sets=1, bucket_rows=2, chunk_items=2, reseal_every=1, joined_bytes=200

@@ -15,9 +15,9 @@ from quorker_core.errors import EXIT_OK, EXIT_REFUSED, EXIT_USAGE
 from quorker_core.raft.state import RaftState
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.oracle_names import ORACLES
-from quorker_sim.cases.replay import replay_line
 from quorker_sim.cases.subjects import BareRaft
 from quorker_sim.commands.program import GROUPS
+from quorker_sim.scenario_files.replay import replay_line
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.world.violation import plain_name
 from tests.support.failure_output import command_of_failure
@@ -102,11 +102,11 @@ DOCUMENTS = {
     "keys": "keys",
 }
 """A command of each verb. `replay-recording` is tried in another file."""
-VERBS = [verb for verbs in GROUPS.values() for verb in verbs if verb.__name__ != "run_tests"]
+VERBS = {verb for verbs in GROUPS.values() for verb in verbs} - {"test"}
 
 
 def test_json_output_tests_cover_every_sim_subcommand() -> None:
-    assert {*DOCUMENTS, "replay-recording"} == {verb.__name__.replace("_", "-") for verb in VERBS}
+    assert {*DOCUMENTS, "replay-recording"} == VERBS
 
 
 @pytest.mark.parametrize("verb", DOCUMENTS)

@@ -11,8 +11,8 @@ import pytest
 from quorker.cli import main
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, EXIT_USAGE
 from quorker_core.raft.state import RaftState
-from quorker_sim.cases.profiles import expand
-from quorker_sim.cases.replay import token_of
+from quorker_sim.scenario_files.replay import token_of
+from quorker_sim.workloads.profiles import expand
 
 pytestmark = pytest.mark.slow
 

@@ -15,8 +15,8 @@ import pytest
 import quorker_sim
 from quorker.cli import main
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED
-from quorker_sim.cases.scenario import Found, load, parse, save
-from quorker_sim.framework.simulation import simulation_at
+from quorker_sim.scenario_files.scenario import Found, load, parse, save
+from quorker_sim.simulation.simulation import simulation_at
 from quorker_sim.verification.guarantees.fuzz import FailedSeed, write_failure
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.mutant import planted
@@ -145,7 +145,7 @@ def shrink(*arguments):
 @contextmanager
 def before_the_fix(name="acknowledge-before-fsync"):
     """A bug in quorker itself also gives its sources another hash."""
-    with planted(MUTANTS[name]), patch("quorker_sim.cases.course.code_hash", return_value="unfixed"):
+    with planted(MUTANTS[name]), patch("quorker_sim.scenario_files.course.code_hash", return_value="unfixed"):
         yield
 
 
@@ -199,7 +199,7 @@ def test_remedy_ends_the_warning_if_a_workload_has_found_a_bug_in_quorker(saved,
     fix()
     warning = replayed(capsys, EXIT_OK)["course"]
     fix(False)
-    with patch("quorker_sim.cases.course.code_hash", return_value="unfixed"):
+    with patch("quorker_sim.scenario_files.course.code_hash", return_value="unfixed"):
         shrink(str(FILE))
     capsys.readouterr()
     (key,) = re.findall(r"delete the line `(\w+)`", warning)

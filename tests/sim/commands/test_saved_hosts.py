@@ -12,8 +12,8 @@ import pytest
 from quorker.cli import main
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED
 from quorker_sim import CourseChanged
-from quorker_sim.cases.scenario import load, save
-from quorker_sim.framework.simulation import simulation_at
+from quorker_sim.scenario_files.scenario import load, save
+from quorker_sim.simulation.simulation import simulation_at
 
 pytestmark = pytest.mark.slow
 

@@ -12,9 +12,9 @@ from quorker.cli import main
 from quorker_core.errors import EXIT_INTERRUPTED, EXIT_OK, EXIT_REFUSED, EXIT_USAGE
 from quorker_core.raft.state import RaftState
 from quorker_sim.cases.case import Case, Fault, FaultKind
-from quorker_sim.cases.scenario import load
 from quorker_sim.cases.subjects import BareRaft
 from quorker_sim.commands.fuzz import _size_of
+from quorker_sim.scenario_files.scenario import load
 from quorker_sim.verification.guarantees.fuzz import Chunk
 from quorker_sim.verification.guarantees.schedule import Schedule
 from tests.support.failure_output import command_of_failure
@@ -104,8 +104,10 @@ def test_nothing_has_held_after_a_failure_of_a_general_oracle(verify, monkeypatc
 WITH_BUG_IN_SEED_2 = """
 import os, sys, time
 from quorker.cli import main
-from quorker_sim.verification.guarantees import fuzz, schedule
-from quorker_sim.runs import any_case, watchdog
+from quorker_sim.verification.guarantees import fuzz
+from quorker_sim.verification.guarantees import schedule
+from quorker_sim.runner import any_case
+from quorker_sim.runner import watchdog
 
 def report_of(run, usual=any_case.report_of):
     if run.case.seed == 2:

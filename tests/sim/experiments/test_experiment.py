@@ -18,15 +18,15 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.raft.state import RaftState
 from quorker_sim import run
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind, Target
-from quorker_sim.cases.profiles import LONG_JOBS, expand
-from quorker_sim.cases.replay import case_of
-from quorker_sim.cases.scenario import Expect, ExpectedOutcome, Scenario, load
 from quorker_sim.cases.subjects import BareRaft, JobsOnStack
 from quorker_sim.experiments.views import DOWN
-from quorker_sim.runs.cluster import Cluster
+from quorker_sim.scenario_files.replay import case_of
+from quorker_sim.scenario_files.scenario import Expect, ExpectedOutcome, Scenario, load
 from quorker_sim.stories.events import EventKind
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.mutant import planted
+from quorker_sim.workloads.bare_raft.run import Cluster
+from quorker_sim.workloads.profiles import LONG_JOBS, expand
 from quorker_sim.world.units import MS
 from quorker_sim.world.violation import Violation
 

@@ -16,12 +16,12 @@ import pytest
 from quorker_sim import run
 from quorker_sim.cases.blame import guarantee_of
 from quorker_sim.cases.oracle_names import LOSSES
-from quorker_sim.cases.scenario import parse
-from quorker_sim.cases.untested import misses
 from quorker_sim.experiments.playground import Playground
 from quorker_sim.experiments.playground.controls import SENTENCES
 from quorker_sim.experiments.playground.lessons import LESSONS
 from quorker_sim.experiments.playground.page import WORK_MAX, PlaygroundPage
+from quorker_sim.scenario_files.scenario import parse
+from quorker_sim.scenario_files.untested import misses
 from quorker_sim.stories.events import EventKind
 from quorker_sim.stories.story import line_of
 from quorker_sim.verification.mutants.catalogue import MUTANTS

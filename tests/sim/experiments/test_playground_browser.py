@@ -12,8 +12,8 @@ from urllib.parse import unquote
 import pytest
 
 from quorker_sim import run
-from quorker_sim.cases.scenario import parse
 from quorker_sim.experiments.playground.lessons import LESSONS
+from quorker_sim.scenario_files.scenario import parse
 
 DOCS = Path(__file__).parents[3] / "docs"
 BUILDER = runpy.run_path(str(DOCS / "make_playground.py"))

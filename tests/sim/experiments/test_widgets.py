@@ -8,7 +8,7 @@ import pytest
 
 from quorker_core.errors import InvalidInput
 from quorker_sim import Run, run
-from quorker_sim.cases.scenario import Found, parse
+from quorker_sim.scenario_files.scenario import Found, parse
 from quorker_sim.stories.diagram import read_story
 
 pytestmark = pytest.mark.slow

@@ -10,10 +10,19 @@ import pytest
 
 from quorker_core.errors import InvalidInput
 from quorker_sim import run
-from quorker_sim.cases.doubts import unstruck
-from quorker_sim.cases.scenario import Expect, ExpectedOutcome, dump, judge, load, parse, shipped, unreached
-from quorker_sim.runs.any_case import run_case
-from quorker_sim.runs.narrated import told
+from quorker_sim.runner.any_case import run_case
+from quorker_sim.runner.narrated import told
+from quorker_sim.scenario_files.doubts import unstruck
+from quorker_sim.scenario_files.scenario import (
+    Expect,
+    ExpectedOutcome,
+    dump,
+    judge,
+    load,
+    parse,
+    shipped,
+    unreached,
+)
 from quorker_sim.verification.mutants.catalogue import MUTANTS, mutant_named
 from quorker_sim.verification.mutants.hunt import overlooked, run_with
 from quorker_sim.verification.mutants.mutant import planted

@@ -12,8 +12,8 @@ import pytest
 
 import quorker_sim
 from quorker_sim import run
-from quorker_sim.cases.scenario import load
-from quorker_sim.runs.any_case import run_case
+from quorker_sim.runner.any_case import run_case
+from quorker_sim.scenario_files.scenario import load
 from quorker_sim.stories.diagram import content_of
 from quorker_sim.stories.events import EventKind
 from quorker_sim.stories.explain import EVENTS_MAX, chosen
@@ -41,7 +41,7 @@ STRING_METHODS = {
 }
 PATTERN_METHODS = {"match", "fullmatch", "search", "findall", "finditer", "sub"}
 READERS = {
-    "framework/races/runs.py": "finds the tracebacks that users' programs print",
+    "races/runs.py": "finds the tracebacks that users' programs print",
     "stories/outline.py": "finds the times and values in users' statements",
     "stories/pictures/explanation.py": "draws arrows",
     "stories/polls.py": "finds the times and transactions in users' statements",

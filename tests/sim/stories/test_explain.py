@@ -9,9 +9,8 @@ import pytest
 from quorker_core.jobs.commands.catalogue import KeepAlive
 from quorker_core.packing import packb
 from quorker_core.raft.state import RaftState
-from quorker_sim.cases.profiles import expand
-from quorker_sim.runs.any_case import run_case
-from quorker_sim.runs.reports import end_story
+from quorker_sim.runner.any_case import run_case
+from quorker_sim.stories.ending import end_story
 from quorker_sim.stories.events import LOG, RUN, EventKind, Message
 from quorker_sim.stories.explain import (
     NothingToExplain,
@@ -28,6 +27,7 @@ from quorker_sim.stories.words import format_group, line_message
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.hunt import hunt
 from quorker_sim.verification.mutants.mutant import planted
+from quorker_sim.workloads.profiles import expand
 from quorker_sim.world.text import job_id, lock
 from quorker_sim.world.violation import Violation
 from tests.support.plain_words import assert_plain

@@ -5,8 +5,8 @@ import re
 import pytest
 
 from quorker_sim import run
-from tests.sim.cases.test_deployments import file
-from tests.sim.real.test_forecasts import at
+from tests.sim.deployment.test_runs import at
+from tests.sim.scenario_files.test_deployments import file
 
 pytestmark = pytest.mark.slow
 

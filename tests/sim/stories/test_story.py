@@ -10,16 +10,16 @@ import pytest
 
 from quorker_core.raft.state import RaftState
 from quorker_sim.cases.case import Case, Fault, FaultKind, RunReport, Target
-from quorker_sim.cases.expansion import Profile
 from quorker_sim.cases.fault_rules import obstacle
-from quorker_sim.cases.profiles import CHURN, LONG, LONG_JOBS, SHORT, expand
-from quorker_sim.cluster.network.links import Network
-from quorker_sim.cluster.network.recording import inbox_for
-from quorker_sim.runs.any_case import run_case
-from quorker_sim.runs.cluster import Cluster
+from quorker_sim.core_engine.network.links import Network
+from quorker_sim.core_engine.network.recording import inbox_for
+from quorker_sim.generators.cases import Profile
+from quorker_sim.runner.any_case import run_case
 from quorker_sim.stories.events import NEMESIS, EventKind, StoryEvent
 from quorker_sim.stories.story import Story, line_of
 from quorker_sim.stories.trace import Trace
+from quorker_sim.workloads.bare_raft.run import Cluster
+from quorker_sim.workloads.profiles import CHURN, LONG, LONG_JOBS, SHORT, expand
 from quorker_sim.world.kernel import SimKernel
 from quorker_sim.world.units import MS
 

@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 import quorker_sim
-from quorker_sim.cases.profiles import expand
-from quorker_sim.runs.any_case import build, run_case
+from quorker_sim.runner.any_case import build, run_case
 from quorker_sim.stories.events import RUN, EventKind
 from quorker_sim.stories.story import Story
+from quorker_sim.workloads.profiles import expand
 from quorker_sim.world.kernel import SimKernel
 from quorker_sim.world.units import MS
 

@@ -11,13 +11,13 @@ SOURCE = Path(quorker_sim.__file__).parent
 OF_USERS_CODE = (
     "commands/",
     "framework/",
-    "cluster/oracles/machines.py",
-    "runs/machine_cluster.py",
+    "oracles/machines.py",
+    "state_machines/cluster.py",
 )
 WITHOUT_SUBJECTS = {
     "world/violation.py: budget_spent",  # The first three concern the whole run.
     "world/stuck.py: hang_in",
-    "real/hangs.py: _cancel_run",
+    "stack_engine/hangs.py: _cancel_run",
     "world/violation.py: violation_of",  # `end_story` takes the subjects from the traceback.
 }
 MAKES_VIOLATION = re.compile(r"\b(Violation|Hang|require|must_raise)\(")

@@ -14,9 +14,9 @@ import trio
 from quorker_core.jobs.commands.catalogue import DeleteJob, EnqueueJobs, NewJob
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.subjects import JobsOnStack
-from quorker_sim.real.deployment import DATA_DIR, address_of
-from quorker_sim.real.devices import SECRET, Computer, Directory, Process, Site
-from quorker_sim.real.loop import JumpingClock, run_loop
+from quorker_sim.stack_engine.devices import SECRET, Computer, Directory, Process, Site
+from quorker_sim.stack_engine.loop import JumpingClock, run_loop
+from quorker_sim.stack_engine.stack import DATA_DIR, address_of
 from quorker_sim.stories.trace import Trace
 from quorker_transport.client.client import open_client
 from quorker_transport.machine import running_on, this_machine

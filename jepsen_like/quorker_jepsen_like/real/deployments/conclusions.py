@@ -16,10 +16,10 @@ from quorker_jepsen_like.report import HeldLease
 from quorker_sim.cases.case import Case, JobsKnobs
 from quorker_sim.cases.deployments.faults import RENEWALS
 from quorker_sim.cases.deployments.vocabulary import OPS
-from quorker_sim.cases.scenario import Scenario
 from quorker_sim.cases.subjects import Deployment
 from quorker_sim.experiments.experiment import Run
 from quorker_sim.experiments.experiment import run as simulate
+from quorker_sim.scenario_files.scenario import Scenario
 from quorker_sim.stories.calls import OK, CallRecord, longest_outage
 from quorker_sim.stories.events import EventKind
 from quorker_sim.world.phrases import listed

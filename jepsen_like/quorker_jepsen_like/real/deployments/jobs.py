@@ -35,12 +35,12 @@ from quorker.worker.executor import Executor
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_jepsen_like import recorded_tasks
 from quorker_sim.cases.case import Case
-from quorker_sim.cases.case_keys import CaseKeys
-from quorker_sim.cases.data import RAW, from_table, to_table
 from quorker_sim.cases.deployments.vocabulary import OF_TASKS
 from quorker_sim.cases.subjects import Deployment
-from quorker_sim.real.forecast.declarations import Declarations, WorkerCrash, built_in_app, without_sentry
-from quorker_sim.real.forecast.users_app import import_app
+from quorker_sim.deployment.declarations import Declarations, WorkerCrash, built_in_app, without_sentry
+from quorker_sim.deployment.users_app import import_app
+from quorker_sim.scenario_files.case_keys import CaseKeys
+from quorker_sim.scenario_files.data import RAW, from_table, to_table
 from quorker_transport.connection import Connection
 
 CLOCKS_ARE_SET: Final = "clocks-are-set"

@@ -19,10 +19,10 @@ from typing import Final, TypeVar
 from quorker_core.errors import InvalidInput
 from quorker_sim.campaigns.score.measure import RAFT_RUNS, in_forks
 from quorker_sim.campaigns.score.mutations import Mutation, Switches, generate, switchable
-from quorker_sim.cases.profiles import PROFILES, expand
-from quorker_sim.cases.replay import seed_line
-from quorker_sim.runs.any_case import run_case
+from quorker_sim.runner.any_case import run_case
+from quorker_sim.scenario_files.replay import seed_line
 from quorker_sim.verification.instrument import functions_in, parse
+from quorker_sim.workloads.profiles import PROFILES, expand
 
 T = TypeVar("T")
 
@@ -75,7 +75,7 @@ def undecided(watched: Sequence[Mutation], profiles: Sequence[str], seeds: int, 
     """Return the conditions that decide nothing in the first seeds of these profiles. Raises
     `InvalidInput` if a run fails, because it then ends early."""
     if any(PROFILES[name].real for name in profiles):
-        import_module("quorker_sim.real.cluster")  # Otherwise each fork would import it.
+        import_module("quorker_sim.workloads.jobs_on_stack.run")  # Otherwise each fork would import it.
     decided: set[str] = set()
     with switchable(watched) as switches:
         for profile, found in in_forks(partial(_run_seeds, switches, seeds), profiles, jobs):

@@ -17,10 +17,10 @@ from types import CodeType
 from typing import Final, TypeAlias
 
 from quorker_sim.campaigns.score.measure import RAFT_RUNS
-from quorker_sim.cases.profiles import PROFILES, expand
-from quorker_sim.runs.any_case import run_case
-from quorker_sim.runs.processes import map_names
+from quorker_sim.runner.any_case import run_case
+from quorker_sim.search.processes import map_names
 from quorker_sim.verification.instrument import PLACEHOLDER, Place, compile_files, installed
+from quorker_sim.workloads.profiles import PROFILES, expand
 
 Lines: TypeAlias = set[tuple[Path, int]]
 """Holds statements by their file and their first line."""

@@ -16,10 +16,10 @@ from quorker_core.errors import InvalidInput
 from quorker_sim.campaigns.score.mutations import Mutation, Switches, switchable
 from quorker_sim.campaigns.score.verdicts import MutantVerdict, Result
 from quorker_sim.cases.case import Case
-from quorker_sim.cases.profiles import PROFILES, expand
-from quorker_sim.cases.replay import replay_line, seed_line
-from quorker_sim.runs.any_case import run_case
-from quorker_sim.runs.processes import Died, Start, answers_to
+from quorker_sim.runner.any_case import run_case
+from quorker_sim.scenario_files.replay import replay_line, seed_line
+from quorker_sim.search.processes import Died, Start, answers_to
+from quorker_sim.workloads.profiles import PROFILES, expand
 from quorker_transport.systems import refuse_windows
 
 RAFT_RUNS: Final = 10
@@ -74,7 +74,7 @@ def measure_on(
 
     Raise `InvalidInput` if a run fails without a mutant, because it would detect every mutant.
     """
-    import_module("quorker_sim.real.cluster")  # Otherwise each fork would import it.
+    import_module("quorker_sim.workloads.jobs_on_stack.run")  # Otherwise each fork would import it.
     with switchable(mutations) as switches:
         baselines: list[Baseline] = []
         for source, recorded in in_forks(partial(_record, switches), sources, jobs):

@@ -12,8 +12,8 @@ from dataclasses import replace
 from typing import Final, NamedTuple
 
 from quorker_sim.cases.case import HOUR_MS, HOUR_NS, Fault, FaultKind, Op, OpKind
-from quorker_sim.runs.jobs_cluster import JobsCluster
-from quorker_sim.runs.phases import AnyPhases
+from quorker_sim.core_engine.phases import AnyPhases
+from quorker_sim.workloads.jobs_on_core.run import JobsCluster
 from quorker_sim.world.units import MS
 
 K = FaultKind

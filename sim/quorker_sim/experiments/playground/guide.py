@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from quorker_sim.cluster.members.host import leader_of
+from quorker_sim.core_engine.members.host import leader_of
 from quorker_sim.experiments.playground.controls import Effect
 from quorker_sim.experiments.playground.session import Playground, VisitorAction
 from quorker_sim.experiments.views import NodeView, view_of

@@ -13,13 +13,13 @@ from typing import Final, NamedTuple
 
 from quorker_core.errors import InvalidInput
 from quorker_sim.cases.case import Case, DiskKnobs, JobsKnobs, NetworkKnobs, RaftKnobs, by_time
-from quorker_sim.cases.limits import check_case
-from quorker_sim.cases.scenario import Scenario, dump
 from quorker_sim.cases.sizes import resized
 from quorker_sim.cases.subjects import JobsOnCore
 from quorker_sim.experiments.playground.controls import SENTENCES, Controls
 from quorker_sim.experiments.playground.picture import ends_of, picture_of
-from quorker_sim.runs.any_case import build
+from quorker_sim.runner.any_case import build
+from quorker_sim.scenario_files.limits import check_case
+from quorker_sim.scenario_files.scenario import Scenario, dump
 from quorker_sim.stories.narration.sentences import Narration
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.trace import Trace

@@ -22,15 +22,14 @@ from tempfile import TemporaryFile
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from quorker_core.errors import InvalidInput, QuorkerError
-from quorker_sim.cases.arguments import ArgumentKind, require_kind
 from quorker_sim.cases.blame import breach_words
 from quorker_sim.cases.case import Case, RunReport
-from quorker_sim.cases.profiles import PROFILES
-from quorker_sim.cases.replay import REAL_PACKAGES, packages_hash, replay_line, seed_line
-from quorker_sim.cases.scenario import save
-from quorker_sim.runs.any_case import run_case
-from quorker_sim.runs.case_failure import CaseFailure
-from quorker_sim.runs.processes import (
+from quorker_sim.runner.any_case import run_case
+from quorker_sim.runner.case_failure import CaseFailure
+from quorker_sim.scenario_files.arguments import ArgumentKind, require_kind
+from quorker_sim.scenario_files.replay import REAL_PACKAGES, packages_hash, replay_line, seed_line
+from quorker_sim.scenario_files.scenario import save
+from quorker_sim.search.processes import (
     ANSWERS_AHEAD,
     SPAWN,
     Died,
@@ -39,11 +38,12 @@ from quorker_sim.runs.processes import (
     interrupts_wait,
     start_for,
 )
-from quorker_sim.runs.remote import Remote, Work
-from quorker_sim.runs.reports import traceback_of
+from quorker_sim.search.remote import Remote, Work
+from quorker_sim.stories.ending import traceback_of
 from quorker_sim.verification.functions import function_probe
 from quorker_sim.verification.guarantees.sources import source_named
 from quorker_sim.verification.mutants.catalogue import with_bug
+from quorker_sim.workloads.profiles import PROFILES
 from quorker_sim.world.stuck import Hang
 from quorker_sim.world.violation import Violation
 

@@ -17,14 +17,14 @@ from functools import cache, partial
 from typing import Final
 
 from quorker_sim.cases.case import Case, RunReport
-from quorker_sim.cases.disk_trials import TROUBLES
-from quorker_sim.cases.profiles import PROFILES, expand
-from quorker_sim.cases.scenario import SHIPPED, SUFFIX, load, shipped
-from quorker_sim.cases.wait_trials import suspended_twice
+from quorker_sim.scenario_files.scenario import SHIPPED, SUFFIX, load, shipped
 from quorker_sim.verification.guarantees.table import GUARANTEES, Guarantee
-from quorker_sim.verification.mutants import forecasts
+from quorker_sim.verification.mutants import deployments as forecasts
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.mutant import Mutant
+from quorker_sim.workloads.profiles import PROFILES, expand
+from quorker_sim.workloads.trials.disks import TROUBLES
+from quorker_sim.workloads.trials.waits import suspended_twice
 
 WAIT_TRIALS_MIN: Final = 8  # Their share of the time would be one run.
 

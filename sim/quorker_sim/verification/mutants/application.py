@@ -24,11 +24,11 @@ from quorker_core.jobs.steps.table import Steps
 from quorker_core.jobs.tables import Tables
 from quorker_core.member import changes
 from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind
-from quorker_sim.cases.profiles import API, HISTORY, PRODUCT, STEPS, WORKFLOWS, expand_plain
 from quorker_sim.cases.subjects import BuiltInApp, JobsOnCore
-from quorker_sim.cluster.oracles.general.steps import CANCELLED, RECEIVED, RECORDED, UNDONE, WOKEN
+from quorker_sim.oracles.general.steps import CANCELLED, RECEIVED, RECORDED, UNDONE, WOKEN
 from quorker_sim.verification.mutants.cases import store_alone
 from quorker_sim.verification.mutants.mutant import Original, always, around, before, bug, instead
+from quorker_sim.workloads.profiles import API, HISTORY, PRODUCT, STEPS, WORKFLOWS, expand_plain
 from quorker_sim.world.units import MS
 
 # pyright: reportPrivateUsage=false

@@ -31,11 +31,12 @@ from quorker_sim.cases.case import (
     by_time,
     with_ops,
 )
-from quorker_sim.cases.expansion import Profile
 from quorker_sim.cases.fault_rules import mask_of_all, obstacle, why_idle
 from quorker_sim.cases.fault_table import HOUR_MS, YEAR_MS
 from quorker_sim.cases.numbered_ops import op_from_number
-from quorker_sim.cases.profiles import (
+from quorker_sim.cases.subjects import BareRaft, JobsOnCore, OnCore
+from quorker_sim.generators.cases import Profile
+from quorker_sim.workloads.profiles import (
     CHURN,
     DAMAGE,
     FILES,
@@ -46,8 +47,7 @@ from quorker_sim.cases.profiles import (
     STORE,
     expand_plain,
 )
-from quorker_sim.cases.store_cases import partner_of, store_case
-from quorker_sim.cases.subjects import BareRaft, JobsOnCore, OnCore
+from quorker_sim.workloads.store_alone.cases import partner_of, store_case
 from quorker_sim.world.randomness import MILLION, Stream
 from quorker_sim.world.units import MS
 

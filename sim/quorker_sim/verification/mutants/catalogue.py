@@ -14,7 +14,6 @@ from quorker_sim.verification.mutants import (
     application,
     disks,
     drivers,
-    forecasts,
     jobs,
     lessons,
     narrow_links,
@@ -26,6 +25,7 @@ from quorker_sim.verification.mutants import (
     upgrades,
     waits,
 )
+from quorker_sim.verification.mutants import deployments as forecasts
 from quorker_sim.verification.mutants.mutant import Mutant, planted
 
 AREAS: Final[Mapping[str, Sequence[Mutant]]] = {

@@ -25,10 +25,9 @@ from quorker_core.raft import persistence
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import NOBODY, DataLoss, HardState
 from quorker_core.raft.persistence import PersistenceLane
-from quorker_sim.cluster.disks.disk import DurableLog, SimDisk
-from quorker_sim.cluster.members.host import MemberHost
-from quorker_sim.cluster.members.node import SimNode
-from quorker_sim.cluster.oracles import checks
+from quorker_sim.core_engine.members.host import MemberHost
+from quorker_sim.disks.disk import DurableLog, SimDisk
+from quorker_sim.oracles import checks
 from quorker_sim.verification.mutants import cases, staged
 from quorker_sim.verification.mutants.mutant import (
     Argument,
@@ -41,6 +40,7 @@ from quorker_sim.verification.mutants.mutant import (
     instead,
     keeping,
 )
+from quorker_sim.workloads.bare_raft.node import SimNode
 from quorker_sim.world.kernel import Callback
 
 # ---------------------------------------------------------------------- the disk as Raft sees it

@@ -30,13 +30,12 @@ from quorker_core.wire import raft_codec
 from quorker_core.wire.frames import HEADER_BYTES, FrameReader
 from quorker_core.wire.raft_codec import RaftEncoder
 from quorker_core.wire.requests import ProposeRefused
-from quorker_sim.cluster.clients.client import SimClient
-from quorker_sim.cluster.clients.session_client import SessionClient
-from quorker_sim.cluster.faults.safeguards import send_as_new, stamp_with_wall_time
-from quorker_sim.cluster.members.member_node import MemberNode
-from quorker_sim.cluster.network.connection import SimConnection
-from quorker_sim.cluster.network.links import LinkConnection, Network
-from quorker_sim.cluster.oracles.prompt.members import ANSWERS as AT_ONCE
+from quorker_sim.core_engine.members.member_node import MemberNode
+from quorker_sim.core_engine.network.connection import SimConnection
+from quorker_sim.core_engine.network.links import LinkConnection, Network
+from quorker_sim.core_engine.oracles.prompt_members import ANSWERS as AT_ONCE
+from quorker_sim.core_engine.session_client import SessionClient
+from quorker_sim.oracles.safeguards import send_as_new, stamp_with_wall_time
 from quorker_sim.verification.mutants import cases
 from quorker_sim.verification.mutants.mutant import (
     DIFFERENT,
@@ -52,6 +51,7 @@ from quorker_sim.verification.mutants.mutant import (
     keeping,
 )
 from quorker_sim.verification.mutants.raft import OFFERED_BEHIND_A_SNAPSHOT
+from quorker_sim.workloads.jobs_on_core.client import SimClient
 from quorker_sim.world.kernel import Callback
 
 OVERLAP: Final = ("no overlap [T3]",)

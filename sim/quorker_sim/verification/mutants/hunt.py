@@ -14,9 +14,9 @@ from enum import StrEnum
 
 from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.cases.oracle_names import ORACLES
-from quorker_sim.cases.scenario import Scenario
-from quorker_sim.runs.any_case import run_case
-from quorker_sim.runs.interpreter import Interpreter, ask
+from quorker_sim.runner.any_case import run_case
+from quorker_sim.scenario_files.scenario import Scenario
+from quorker_sim.search.interpreter import Interpreter, ask
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.mutant import Mutant, planted
 from quorker_sim.world.violation import Violation, plain_name

@@ -10,11 +10,11 @@ from dataclasses import dataclass
 from statistics import median
 from typing import Final
 
-from quorker_sim.runs.any_case import run_case
-from quorker_sim.runs.determinism import can_run_app
-from quorker_sim.runs.interpreter import Interpreter
-from quorker_sim.runs.processes import map_names
-from quorker_sim.runs.shrink import shrink
+from quorker_sim.runner.any_case import run_case
+from quorker_sim.runner.determinism import can_run_app
+from quorker_sim.search.interpreter import Interpreter
+from quorker_sim.search.processes import map_names
+from quorker_sim.search.shrink import shrink
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.hunt import HuntResult, digests_in, hunt, run_fingerprint
 from quorker_sim.verification.mutants.mutant import Mutant, planted

@@ -49,16 +49,14 @@ from quorker_core.raft.roles import Leader
 from quorker_core.raft.state import RaftState
 from quorker_core.session import ClientSession
 from quorker_sim.cases.case import Case, Fault, FaultKind, MachineKnobs, with_jobs
-from quorker_sim.cases.expansion_clients import after_warm_up
-from quorker_sim.cases.expansion_settings import compared
-from quorker_sim.cases.profiles import CHURN, FEATURES, JOBS, SHORT, TENANTS, expand, expand_plain
-from quorker_sim.cluster.oracles.bounds import BOUNDED, MEMORY, WORK
-from quorker_sim.cluster.oracles.expiry import EXPIRES
-from quorker_sim.cluster.oracles.general.calls import ACCOUNTED, IN_ORDER
-from quorker_sim.cluster.oracles.general.copies import CONTINUES, DRAINED, SAME_ANSWERS
-from quorker_sim.cluster.oracles.prompt.members import ANSWERS
-from quorker_sim.cluster.oracles.prompt.raft import ELECTIONS, REPLICATION, REQUESTS
-from quorker_sim.cluster.oracles.prompt.sessions import RETRIES
+from quorker_sim.core_engine.oracles.prompt_members import ANSWERS
+from quorker_sim.core_engine.oracles.prompt_sessions import RETRIES
+from quorker_sim.generators.clients import after_warm_up
+from quorker_sim.generators.settings import compared
+from quorker_sim.oracles.bounds import BOUNDED, MEMORY, WORK
+from quorker_sim.oracles.expiry import EXPIRES
+from quorker_sim.oracles.general.calls import ACCOUNTED, IN_ORDER
+from quorker_sim.oracles.general.copies import CONTINUES, DRAINED, SAME_ANSWERS
 from quorker_sim.verification.mutants.cases import FILES_TRIO, bursting, steps_with_tenants, store_alone
 from quorker_sim.verification.mutants.jobs import FENCED
 from quorker_sim.verification.mutants.mutant import (
@@ -74,6 +72,8 @@ from quorker_sim.verification.mutants.mutant import (
     keeping,
     when_restored,
 )
+from quorker_sim.workloads.bare_raft.promptness import ELECTIONS, REPLICATION, REQUESTS
+from quorker_sim.workloads.profiles import CHURN, FEATURES, JOBS, SHORT, TENANTS, expand, expand_plain
 from quorker_sim.world.units import MS
 
 # ------------------------------------------------------------ real settings, small sizes and bounds

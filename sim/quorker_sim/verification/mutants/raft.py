@@ -38,9 +38,9 @@ from quorker_core.raft.progress import REPLICATE, FollowerProgress
 from quorker_core.raft.quorum import UNBOUNDED, JointVoters, VoteResult
 from quorker_core.raft.roles import Candidate, Follower, Leader, PreCandidate
 from quorker_core.raft.state import RaftState
-from quorker_sim.cluster.members import membership as simulated
-from quorker_sim.cluster.members.host import MemberHost
-from quorker_sim.cluster.oracles import checks
+from quorker_sim.core_engine.members import membership as simulated
+from quorker_sim.core_engine.members.host import MemberHost
+from quorker_sim.oracles import checks
 from quorker_sim.verification.mutants import cases, staged
 from quorker_sim.verification.mutants.mutant import (
     Original,

@@ -10,7 +10,6 @@ from quorker_core.errors import NotApplied, Unknown
 from quorker_core.jobs.locks import handlers
 from quorker_core.member.deliveries import Deliveries
 from quorker_core.wire.records import session_of
-from quorker_sim.cases import client_trials as trials
 from quorker_sim.verification.mutants.mutant import (
     Argument,
     Original,
@@ -31,6 +30,7 @@ from quorker_sim.verification.mutants.real_stack import (
     STALE,
     TRANSACTION,
 )
+from quorker_sim.workloads.trials import clients as trials
 
 KEPT_FETCH: Final = ("renewals keep a fetch",)
 SPARED: Final = ("one failure costs no lease",)

@@ -20,11 +20,9 @@ from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import InstallSnapshot
 from quorker_core.session import ClientSession, SessionState
 from quorker_sim.cases.case import Case, Fault, FaultKind, MachineKnobs
-from quorker_sim.cases.client_trials import roaming_readers
 from quorker_sim.cases.lease_situations import ROUND, Held, Trouble, situation_of
-from quorker_sim.cases.profiles import LEASES, REAL, expand, expand_plain
-from quorker_sim.cluster.disks.crash_states import ForgetfulFileSystem
-from quorker_sim.cluster.faults.safeguards import write_without_sync
+from quorker_sim.disks.crash_states import ForgetfulFileSystem
+from quorker_sim.oracles.safeguards import write_without_sync
 from quorker_sim.verification.mutants.drivers import WRONG_ANSWER, repeat_former_answer
 from quorker_sim.verification.mutants.mutant import (
     COMMAND_HANDLERS,
@@ -38,6 +36,8 @@ from quorker_sim.verification.mutants.mutant import (
     bug,
     instead,
 )
+from quorker_sim.workloads.profiles import LEASES, REAL, expand, expand_plain
+from quorker_sim.workloads.trials.clients import roaming_readers
 from quorker_sim.world.units import MS
 
 if TYPE_CHECKING:

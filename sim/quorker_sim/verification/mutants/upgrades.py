@@ -27,8 +27,8 @@ from quorker_sim.cases.case import (
     by_time,
     with_jobs,
 )
-from quorker_sim.cases.expansion_faults import with_crashes_at_first_start
 from quorker_sim.cases.subjects import JobsOnCore, OnCore
+from quorker_sim.generators.faults import with_crashes_at_first_start
 from quorker_sim.verification.mutants.mutant import (
     Original,
     after,

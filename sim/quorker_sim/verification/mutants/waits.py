@@ -10,9 +10,9 @@ from quorker_core.member.deliveries import Deliveries
 from quorker_core.member.member import Member
 from quorker_core.member.reads import NEVER
 from quorker_core.wire.records import session_of
-from quorker_sim.cases import wait_trials as trials
 from quorker_sim.verification.mutants.mutant import Argument, after, always, before, bug, instead
 from quorker_sim.verification.mutants.real_clients import take_the_session
+from quorker_sim.workloads.trials import waits as trials
 
 LEFT_WAITING: Final = ("nobody is left waiting [A4]",)
 RECEIVER: Final = "quorker_transport.client.session_driver.JobReceiver"

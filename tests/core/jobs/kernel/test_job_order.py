@@ -11,7 +11,7 @@ from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.history.moving import load_record, move_surplus
 from quorker_core.jobs.records.job_map import JobMap
 from quorker_core.jobs.store import JobStore
-from quorker_sim.cluster.oracles.store_invariants import check_store
+from quorker_sim.oracles.store_invariants import check_store
 from tests.support.lone_store import LoneStore
 
 

@@ -22,8 +22,8 @@ from quorker_core.jobs.records import job_map, retention
 from quorker_core.jobs.records.jobs import job_id_of, job_ids_of, number_of
 from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.jobs.store import JobStore
-from quorker_sim.cluster.oracles.store_invariants import check_store
-from quorker_sim.cluster.store_fuzzer.traffic import apply_item
+from quorker_sim.oracles.store_invariants import check_store
+from quorker_sim.workloads.store_alone.traffic import apply_item
 from tests.support.drawn_logs import drawn_log
 from tests.support.lone_store import LoneStore
 

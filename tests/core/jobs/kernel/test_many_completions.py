@@ -10,7 +10,7 @@ from quorker_core.errors import Rejected
 from quorker_core.jobs.commands.catalogue import CompleteJob, CompleteJobs, NewJob, Subscribe
 from quorker_core.jobs.kernel.job_table import RECENT_MAX
 from quorker_core.jobs.levels import NEWEST
-from quorker_sim.cluster.oracles.store_invariants import check_store
+from quorker_sim.oracles.store_invariants import check_store
 from tests.support.lone_store import LoneStore
 
 SIMPLE = NewJob("a", b"x")

@@ -32,7 +32,7 @@ from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.jobs.schedules import table as recurring
 from quorker_core.jobs.storage_api import table as collections
 from quorker_core.jobs.store import JobStore
-from quorker_sim.cluster.store_fuzzer.traffic import apply_item
+from quorker_sim.workloads.store_alone.traffic import apply_item
 from tests.support.drawn_logs import busy_store, drawn_log, drawn_store
 from tests.support.lone_store import LoneStore
 

@@ -8,7 +8,7 @@ from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.queries.rows import BlockerRow
 from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.jobs.store import JobStore
-from quorker_sim.cluster.store_fuzzer.values import DURABLE, QUEUES
+from quorker_sim.workloads.store_alone.values import DURABLE, QUEUES
 from tests.support.drawn_logs import continued, drawn_store
 from tests.support.lone_store import FIRST_WT, LoneStore
 

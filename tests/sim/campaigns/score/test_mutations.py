@@ -15,9 +15,9 @@ from quorker_sim.campaigns.score.mutations import (
     simulated_files,
     switchable,
 )
-from quorker_sim.cases.profiles import SHORT, expand
-from quorker_sim.runs.any_case import run_case
+from quorker_sim.runner.any_case import run_case
 from quorker_sim.verification.instrument import compile_functions, path_of
+from quorker_sim.workloads.profiles import SHORT, expand
 
 FILE = "prng.py"
 SOURCE = """

@@ -15,13 +15,11 @@ from quorker_core.raft.core import Raft
 from quorker_sim import run
 from quorker_sim.cases.blame import breach_label
 from quorker_sim.cases.case import Case, JobsKnobs
-from quorker_sim.cases.disk_trials import Trial, trial
 from quorker_sim.cases.subjects import BareRaft, JobsOnCore, JobsOnStack
-from quorker_sim.cluster.clients.client import SimClient
-from quorker_sim.real.operator import Operator
-from quorker_sim.runs.any_case import run_case
-from quorker_sim.runs.narrated import narrated
-from quorker_sim.runs.shrink import shrink
+from quorker_sim.runner.any_case import run_case
+from quorker_sim.runner.narrated import narrated
+from quorker_sim.search.shrink import shrink
+from quorker_sim.stack_engine.operator import Operator
 from quorker_sim.stories.diagram import content_of
 from quorker_sim.stories.events import Trait
 from quorker_sim.stories.foreign_text import JOB, recognized
@@ -34,6 +32,8 @@ from quorker_sim.verification.mutants.cases import diverging, store_alone
 from quorker_sim.verification.mutants.catalogue import MUTANTS, _cost
 from quorker_sim.verification.mutants.hunt import hunt
 from quorker_sim.verification.mutants.mutant import planted
+from quorker_sim.workloads.jobs_on_core.client import SimClient
+from quorker_sim.workloads.trials.disks import Trial, trial
 from quorker_sim.world.violation import Violation
 from quorker_transport.directory.snapshot_receiver import SnapshotReceiver
 from tests.support.application_cases import using

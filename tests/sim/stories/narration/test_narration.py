@@ -9,16 +9,16 @@ import pytest
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.records import job_map
 from quorker_sim import run
-from quorker_sim.cases.profiles import PROFILES, expand
 from quorker_sim.commands import runs
-from quorker_sim.real.log import CommittedLog
-from quorker_sim.runs import any_case
-from quorker_sim.runs.narrated import narrated
+from quorker_sim.runner import any_case
+from quorker_sim.runner.narrated import narrated
+from quorker_sim.stack_engine.oracles.log import CommittedLog
 from quorker_sim.stories.diagram import content_of
 from quorker_sim.stories.narration.sentences import Narration
 from quorker_sim.stories.story import Story
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.mutant import planted
+from quorker_sim.workloads.profiles import PROFILES, expand
 
 pytestmark = pytest.mark.slow
 both_engines = pytest.mark.parametrize("real", [False, True], ids=["twins", "real"])

@@ -20,13 +20,13 @@ from itertools import count, cycle, takewhile
 import tomli_w
 
 from quorker_sim.cases.blame import TABLE
-from quorker_sim.cases.profiles import PROFILES
-from quorker_sim.runs.any_case import run_case
+from quorker_sim.runner.any_case import run_case
 from quorker_sim.verification.guarantees.schedule import COSTS
 from quorker_sim.verification.guarantees.sources import SourceKind, all_sources, source_named
 from quorker_sim.verification.guarantees.table import GUARANTEES, selected
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.mutant import planted
+from quorker_sim.workloads.profiles import PROFILES
 
 SECONDS, MAIN_SECONDS = 3, 60
 SAMPLE_SECONDS = {SourceKind.SCENARIO: 0.1, SourceKind.CASE: 1, SourceKind.PROFILE: 8}

@@ -15,10 +15,9 @@ from quorker_core.errors import InvalidInput
 from quorker_core.raft.state import RaftState
 from quorker_jepsen_like.commands import COMMAND
 from quorker_sim.cases.case import Case, RunReport
-from quorker_sim.cases.profiles import SHORT, expand
-from quorker_sim.cases.scenario import judge, load
-from quorker_sim.runs.any_case import run_case
-from quorker_sim.runs.processes import Died
+from quorker_sim.runner.any_case import run_case
+from quorker_sim.scenario_files.scenario import judge, load
+from quorker_sim.search.processes import Died
 from quorker_sim.verification.guarantees import fuzz
 from quorker_sim.verification.guarantees.fuzz import (
     Chunk,
@@ -32,6 +31,7 @@ from quorker_sim.verification.guarantees.fuzz import (
     save_state,
     write_failure,
 )
+from quorker_sim.workloads.profiles import SHORT, expand
 
 
 def untold(_: Totals, __: Totals) -> None:

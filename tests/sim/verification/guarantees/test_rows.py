@@ -8,7 +8,7 @@ import pytest
 
 from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.cases.subjects import BareRaft
-from quorker_sim.runs.any_case import run_case
+from quorker_sim.runner.any_case import run_case
 from quorker_sim.verification.guarantees.fuzz import Chunk, Totals, run_chunk
 from quorker_sim.verification.guarantees.schedule import Schedule
 from quorker_sim.verification.guarantees.sources import first_source

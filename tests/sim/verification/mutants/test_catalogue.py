@@ -16,15 +16,15 @@ import pytest
 
 from quorker_core.raft.messages import RequestVote
 from quorker_core.raft.state import RaftState
-from quorker_sim.cases.profiles import JOBS, SHORT, expand
-from quorker_sim.runs.any_case import run_case
-from quorker_sim.runs.determinism import can_run_app, interpreters
-from quorker_sim.runs.interpreter import Interpreter
+from quorker_sim.runner.any_case import run_case
+from quorker_sim.runner.determinism import can_run_app, interpreters
+from quorker_sim.search.interpreter import Interpreter
 from quorker_sim.verification.mutants import catalogue
 from quorker_sim.verification.mutants.catalogue import AREAS, MUTANTS, fast
 from quorker_sim.verification.mutants.hunt import HuntResult, digests, digests_in, hunt, run_fingerprint
 from quorker_sim.verification.mutants.matrix import Row, is_accepted, measure, replayed
 from quorker_sim.verification.mutants.mutant import PlantError, around, bug, instead, planted
+from quorker_sim.workloads.profiles import JOBS, SHORT, expand
 from tests.support.plain_words import assert_plain
 
 pytestmark = pytest.mark.slow

@@ -1,0 +1,1 @@
+"""Turns the operations of a case into commands and queries, for the clients of both engines."""

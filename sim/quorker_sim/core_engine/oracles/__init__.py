@@ -1,0 +1,1 @@
+"""Has the checks that look into the stand-ins of members and clients."""

@@ -1,0 +1,75 @@
+"""Varies the timing of a saved failure, so that it still finds its bug after the code has changed.
+
+Shrinking makes the times of a failure as tight as it can: a crash comes just after a reply. If the
+code then takes a millisecond more, the crash comes too early. A nearby case has the same requests
+and faults in the same order, but other gaps between them, other random delays, or a fault that
+waits for a neighboring step.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from itertools import pairwise
+from typing import Final, TypeVar
+
+from quorker_sim.cases.case import DRAW_MAX, Case, Fault, TimedT, Trap
+from quorker_sim.cases.fault_table import rule_of
+from quorker_sim.scenario_files.limits import is_meaningful
+from quorker_sim.world.randomness import Stream
+from quorker_sim.world.units import MS
+
+SCHEDULES: Final = 20
+DELAYS_MS: Final = (0, 2, 8, 32, 128)  # In turn, each is the most by which a gap grows.
+CountedT = TypeVar("CountedT", Fault, Trap)
+
+
+def nearby(case: Case, number: int) -> Case:
+    """Return the nearby case with this number, which is the same at every call."""
+    draw = Stream(case.seed, "nearby", number)
+    turn, place = divmod(number, len(DELAYS_MS))
+    reseeded = replace(case, seed=draw.below(DRAW_MAX))
+    # A failure may need the luck of its seed, such as the winner of an election.
+    varied = _with_other_gaps(case if number % 2 else reseeded, draw, DELAYS_MS[place] * MS)
+    if turn % 2:
+        plan = tuple(_at_another_step(fault, draw) if fault.waits else fault for fault in varied.plan)
+        varied = varied.changed(
+            plan=plan, traps=tuple(_at_another_step(trap, draw) for trap in case.subject.traps)
+        )
+    # Without a delay, a case with few faults has few variants.
+    known = [case, nearby(case, len(DELAYS_MS))] if turn > 1 and not place else [case]
+    return varied if varied not in known and is_meaningful(varied) else reseeded
+
+
+def _at_another_step(item: CountedT, draw: Stream) -> CountedT:
+    return replace(item, nth=max(1, item.nth + draw.between(-1, 2)))
+
+
+def _with_other_gaps(case: Case, draw: Stream, most_ns: int) -> Case:
+    """Return the case with most gaps between its instants longer, and a few shorter."""
+    starts = (item.at_ns for items in (case.plan, case.subject.ops, case.subject.custom) for item in items)
+    instants = sorted({case.chaos_ns, *starts, *map(_end_of, case.plan)})
+    moved = {instants[0]: instants[0]}
+    for before, instant in pairwise(instants):
+        gap_ns = instant - before
+        change_ns = draw.between(0, most_ns)
+        moved[instant] = (
+            moved[before] + gap_ns + (change_ns if draw.below(5) else -min(change_ns, gap_ns // 2))
+        )
+
+    def shifted(item: TimedT) -> TimedT:
+        return replace(item, at_ns=moved[item.at_ns])
+
+    plan = (
+        replace(each, for_ns=moved[_end_of(each)] - moved[each.at_ns] or each.for_ns) for each in case.plan
+    )
+    return case.changed(
+        chaos_ns=moved[case.chaos_ns] + most_ns,
+        plan=tuple(map(shifted, plan)),
+        ops=tuple(map(shifted, case.subject.ops)),
+        custom=tuple(map(shifted, case.subject.custom)),
+    )
+
+
+def _end_of(fault: Fault) -> int:
+    """Return when a fault ends, or when it begins if the case does not fix its end."""
+    return fault.at_ns + (fault.for_ns if rule_of(fault.kind).lasts and not fault.waits else 0)

@@ -1,0 +1,7 @@
+"""Runs a user's workloads, oracles and faults, whatever code they test.
+
+Users subclass the classes of `parts`, and act through the objects of `handles`. `checkers` has two
+ready oracles. In each run, the `timeline` leads through the phases, the `director` runs the parts
+as simpy processes, and the run leaves its `evidence`. `state_machines`, `hosts` and `programs` each
+implement `SimulatedCode`, and put the timeline on an engine.
+"""

@@ -1,0 +1,34 @@
+"""Draws the settings and faults of a run that has quorker's real members."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Final
+
+from quorker_sim.cases.case import Case, FaultKind, JobsKnobs, by_time
+from quorker_sim.cases.fault_rules import without_idle_faults
+from quorker_sim.cases.subjects import SimulationOnStack
+from quorker_sim.generators.cases import Profile, stack_case
+from quorker_sim.generators.on_stack import APP_FAULTS, AROUND_CLIENTS, disturbs_clients, draw_fault
+from quorker_sim.world.randomness import Stream
+
+FAULTS_MAX: Final = 7
+
+
+def app_case(seed: int, members: int) -> Case[SimulationOnStack]:
+    """Return the settings and built-in faults that a seed draws for an App."""
+    draw = Stream(seed, "own app")
+    profile = Profile("real", (members,), (1_800, 3_000), FAULTS_MAX, 20, 0, jobs=True)
+    case = stack_case(seed, profile).turned_into(SimulationOnStack)
+    jobs = JobsKnobs(clients=2, colocated=draw.below(2), slots=draw.choice((2, 4)))
+    plan = by_time(draw_fault(draw, case, APP_FAULTS) for _ in range(draw.between(2, FAULTS_MAX)))
+    return without_idle_faults(case.changed(jobs=jobs, plan=plan, ops=()))
+
+
+def with_faults_around_clients(case: Case, kinds: Sequence[FaultKind] | None) -> Case:
+    """Add up to two faults of clients, unless the user has chosen the kinds."""
+    draw = Stream(case.seed, "around clients")
+    count = draw.below(3) if kinds is None and disturbs_clients(case) else 0
+    more = [draw_fault(draw, case, AROUND_CLIENTS) for _ in range(count)]
+    return replace(case, plan=by_time((*case.plan, *more)))

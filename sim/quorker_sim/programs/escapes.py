@@ -1,0 +1,59 @@
+"""Lists the calls by which a program would leave the simulation. Each of them ends the run."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final, NoReturn
+
+from quorker_sim.programs.network.sockets import USE_A_FAKE, refuse_real_socket
+from quorker_sim.programs.processes.process import refuse
+
+WITHOUT_FORK: Final = 'For a job queue, see "Run a worker of RQ or Celery" in docs/simulate/programs.md'
+REFUSED: Final = {
+    ("starts a real thread", "use threading.Thread, a thread pool or to_thread, which are simulated"): (
+        "_thread:start_new_thread trio.lowlevel:start_thread_soon"
+    ),
+    (
+        "starts or signals a real process",
+        f"turn off reloaders and worker processes, or {USE_A_FAKE}. {WITHOUT_FORK}",
+    ): (
+        "subprocess:Popen.__init__ multiprocessing.process:BaseProcess.start trio:run_process "
+        "concurrent.futures.process:ProcessPoolExecutor.submit trio.lowlevel:open_process os:system os:fork "
+        "os:forkpty os:posix_spawn os:posix_spawnp os:execv os:execve os:kill os:killpg os:_exit"
+    ),
+    ("calls its event loop from a thread", "return to the event loop first"): (
+        "trio.from_thread:run trio.from_thread:run_sync anyio.from_thread:run anyio.from_thread:run_sync"
+    ),
+    (
+        "waits for a real file descriptor",
+        USE_A_FAKE,
+    ): "trio.lowlevel:wait_readable trio.lowlevel:wait_writable",
+    ("opens a socket that is not for TCP", USE_A_FAKE): "socket:fromfd",
+    ("connects with a driver that is written in C", USE_A_FAKE): (
+        "MySQLdb:connect grpc:insecure_channel grpc:secure_channel grpc.aio:insecure_channel "
+        "grpc.aio:secure_channel"
+    ),
+}
+SOCKET_METHODS: Final = (
+    "accept connect connect_ex recv recv_into recvfrom recvfrom_into recvmsg send sendall sendmsg sendto"
+)
+
+
+def _refuse(act: str, remedy: str, /, *_: object, **__: object) -> NoReturn:
+    refuse(act, remedy)
+
+
+def _use_real_socket(real: Any, /, *args: Any) -> Any:
+    """Refuse a socket that was opened before the run. trio wakes itself through one."""
+    if not sys._getframe(2).f_globals["__name__"].startswith("trio._core."):  # pyright: ignore[reportPrivateUsage]
+        refuse_real_socket()
+    return real(*args)
+
+
+ESCAPES: Final[dict[str, Callable[..., Any]]] = {
+    **{name: partial(_refuse, *words) for words, names in REFUSED.items() for name in names.split()},
+    **{f"socket:socket.{name}": _use_real_socket for name in SOCKET_METHODS.split()},
+}
+"""Holds the replacements by MODULE:NAME. Each gets the real function first."""

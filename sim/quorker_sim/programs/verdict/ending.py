@@ -1,0 +1,34 @@
+"""Gives the verdicts that come after the user's checks."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import trio
+
+from quorker_sim.harness.evidence import Evidence
+from quorker_sim.harness.handles import SimulatedCluster
+from quorker_sim.programs.processes.caller import Caller
+from quorker_sim.programs.processes.hosts import ProgramStack
+from quorker_sim.programs.verdict.before_faults import START_SECONDS, WORKING
+from quorker_sim.programs.verdict.recovery import Recovery
+from quorker_sim.world.violation import Violation
+
+
+async def judge_ending(stack: ProgramStack, cluster: SimulatedCluster, callers: Mapping[int, Caller]) -> None:
+    """Fail the run for a forgotten error, an incident, or a server that never answers again."""
+    errors = stack.errors
+    site = stack.site
+    errors.judge_tasks()
+    errors.expect_all()
+    errors.evidence = Evidence()  # What follows does not belong in the summary.
+    incident = errors.incidents.first()
+    if incident is not None and errors.incidents.may_be_starting(incident.name):
+        await trio.sleep_until(START_SECONDS)  # A short run can end before a server listens.
+        incident = errors.incidents.first()
+    if incident is not None:
+        site.fail(Violation(WORKING, incident.text, blames=incident.name))
+    elif stack.hosts and not (site.is_over or errors.expects_timeouts):
+        violation = await Recovery(stack, cluster, callers).violation()
+        if violation is not None:
+            site.fail(violation)

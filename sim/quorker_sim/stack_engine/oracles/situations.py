@@ -1,0 +1,132 @@
+"""Notes which holders really meet which trouble, whatever the case has planned."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Final
+
+from quorker_core.jobs.commands.new_job import JobGrant
+from quorker_core.jobs.commands.outcome import ApplyResult, Cancellation
+from quorker_core.jobs.store import JobStore
+from quorker_sim.cases.case import FaultKind
+from quorker_sim.cases.lease_situations import Held, Stake, Trouble, name_of
+from quorker_sim.oracles.beliefs import TIMED_OUT
+
+if TYPE_CHECKING:
+    from quorker_sim.stack_engine.devices import Process, Site
+    from quorker_sim.stack_engine.oracles.leases import Holder
+
+TROUBLES: Final = {
+    FaultKind.CLIENT_ISOLATE: Trouble.CUT_OFF,
+    FaultKind.CLIENT_PAUSE: Trouble.FROZEN,
+    FaultKind.CLIENT_CRASH: Trouble.KILLED,
+}
+AFTER_FAULTS: Final = (
+    Trouble.RECONNECTED,
+    Trouble.NEW_LEADER,
+    Trouble.NO_LEADER,
+    Trouble.SNAPSHOT,
+    Trouble.LONG_OUTAGE,
+)
+"""These troubles count for what was held when an earlier fault began, because a worker keeps a
+prefetched job for less time than an election takes."""
+
+
+class Situations:
+    """Follows what each holder has, by its own reports and by the committed log."""
+
+    def __init__(self, site: Site, holders: dict[int, Holder]) -> None:
+        self.unstarted: dict[int, Held] = {}  # the granted jobs that have not started, by token
+        self._has_leader = False
+        self._is_fault_new = False
+        self._site = site
+        self._holders = holders
+        self._store = JobStore()
+        self._at_fault: dict[Holder, set[Held]] = {}
+        self._at_entry: dict[int, Held] = {}
+        self._answered_at: dict[int, float] = {}  # when each session last had a command committed
+
+    def on_trouble(self, trouble: Trouble, process: Process | None = None) -> None:
+        """Note a trouble of this process, or of all processes."""
+        for holder in self._living(process):
+            held = self._at_fault.get(holder, set()) if trouble in AFTER_FAULTS else self._held_by(holder)
+            self._note(held, trouble)
+
+    def on_leader(self, *, exists: bool) -> None:
+        if self._has_leader and not exists and not self._site.is_over:
+            self.on_trouble(Trouble.NO_LEADER)
+        self._has_leader = exists
+
+    def on_fault(self, kind: FaultKind, process: Process) -> None:
+        if kind in TROUBLES:
+            self.on_trouble(TROUBLES[kind], process)
+        for holder in self._living():
+            if held := self._held_by(holder):
+                self._at_fault.setdefault(holder, set()).update(held)
+                self._site.note(Stake.T2.value)
+        self._is_fault_new = True
+
+    def on_observed(self) -> None:
+        """Note whether the newest fault has made one member fail beside a healthy holder."""
+        if not self._is_fault_new:
+            return
+        for holder in filter(self._at_fault.get, self._living()):
+            if holder.has_met_a_failure:
+                self._is_fault_new = False
+                if holder.is_spared:
+                    self._site.note(Stake.A1.value)
+
+    def on_applied(self, store: JobStore, outcome: ApplyResult) -> None:
+        self._store = store
+        for _, _, news in outcome.notices:
+            if isinstance(news, JobGrant) and self._holders:
+                self.unstarted[news.token] = Held.PREFETCHED if news.is_prefetched else Held.ARRIVING
+            elif isinstance(news, Cancellation) and news.reason != TIMED_OUT and news.token in self._at_entry:
+                held = self._at_entry[news.token]
+                has_started = held is Held.ARRIVING and news.token not in self.unstarted
+                self._note({Held.RUNNING if has_started else held}, Trouble.CANCELLED)
+        self._at_entry = {token: held for each in self._living() for token, held in self._jobs_of(each)}
+        answered = {session for session, _, _ in outcome.replies if session in store.sessions}
+        for holder in self._living():
+            if holder.session_id in answered:
+                self._on_answered(holder)
+
+    def _on_answered(self, holder: Holder) -> None:
+        """Note the end of a long outage. Even an idle session is renewed within half its lease."""
+        now = self._site.seconds()
+        session = self._store.sessions[holder.session_id]
+        if now - self._answered_at.get(session.id, now) > max(holder.call_seconds, session.ttl_ms / 2 / 1000):
+            self.on_trouble(Trouble.LONG_OUTAGE, holder.process)
+        self._answered_at[session.id] = now
+
+    def on_expired(self, token: int) -> None:
+        if self._holders:
+            self._site.note(Stake.T5.value)
+        if any(holder.paused and token in holder.tokens for holder in self._living()):
+            self._site.note(Stake.T4.value)
+
+    def _living(self, process: Process | None = None) -> list[Holder]:
+        holders = self._holders.values()
+        return [each for each in holders if not each.process.is_dead and process in (None, each.process)]
+
+    def _held_by(self, holder: Holder) -> set[Held]:
+        held = {held for _, held in self._jobs_of(holder)}
+        return held | {Held.LOCK} if holder.wants_lock else held
+
+    def _jobs_of(self, holder: Holder) -> Iterator[tuple[int, Held]]:
+        leases = self._store.leases
+        for token, lease in leases.items():
+            if token in leases.fetched and (token in holder.tokens or lease.session == holder.session_id):
+                yield token, Held.FETCH
+                if token in holder.tokens:
+                    yield token, Held.RENEWED
+            elif token in holder.tokens:
+                yield token, Held.LENDING if lease.lent_to in leases else Held.RUNNING
+            elif lease.session == holder.session_id and token in self.unstarted:
+                yield token, self.unstarted[token]
+
+    def _note(self, held: set[Held], trouble: Trouble) -> None:
+        for each in sorted(held):
+            self._site.note(name_of(each, trouble))
+        if Held.LENDING in held:
+            self._site.note(Stake.T7.value)

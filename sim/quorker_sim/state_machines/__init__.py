@@ -1,0 +1,1 @@
+"""Simulates a user's `StateMachine` on members of the core engine."""

@@ -1,0 +1,1 @@
+"""Runs Raft members without a job store on the core engine."""

@@ -1,0 +1,1 @@
+"""Runs real members, and real clients that send plain commands, on the stack engine."""

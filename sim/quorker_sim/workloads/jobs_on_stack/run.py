@@ -1,0 +1,34 @@
+"""Runs real clients that send every kind of plain command."""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from contextlib import contextmanager
+
+from quorker_sim.client_requests.storage_api import StorageApiRequests
+from quorker_sim.stack_engine.commands import CommandWorkload, RealClient
+from quorker_sim.stack_engine.oracles.callers import checked_sessions
+from quorker_sim.stack_engine.phases import PhasedRun
+from quorker_sim.workloads.drawn_requests import DrawnRequests
+from quorker_sim.workloads.job_requests import JobRequests
+from quorker_sim.workloads.jobs_on_stack.disk_checks import DiskChecks
+from quorker_sim.workloads.jobs_on_stack.small_limits import small_limits
+
+
+class EveryCommandClient(RealClient):
+    more_requests = (JobRequests, StorageApiRequests, DrawnRequests)
+
+
+class JobsRun(PhasedRun):
+    def run(self) -> None:
+        if not self.site.subject.disk_trial:
+            return super().run()
+        self.stack.member_checks = DiskChecks(self.stack)
+        with small_limits():
+            return super().run()
+
+    @contextmanager
+    def _workload(self) -> Generator[None]:
+        self.stack.workload = CommandWorkload(self.stack, EveryCommandClient)
+        with checked_sessions(self.stack):
+            yield

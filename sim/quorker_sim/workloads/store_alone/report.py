@@ -1,0 +1,25 @@
+"""Runs a job store alone, and reports on it."""
+
+from __future__ import annotations
+
+from quorker_sim.cases.case import Case, RunReport
+from quorker_sim.cases.subjects import StoreAlone
+from quorker_sim.stories.ending import violation_in
+from quorker_sim.stories.trace import Trace
+from quorker_sim.workloads.store_alone.run import StoreRun
+from quorker_sim.world.units import MS
+
+
+def report_of_store(case: Case[StoreAlone], trace: Trace) -> RunReport:
+    """Run a job store alone through all its moves."""
+    run = StoreRun(case, trace)
+    violation = violation_in(run.run, run.case, run.trace.story)
+    return RunReport(
+        case=run.case,
+        digest=run.trace.digest(),
+        violation=violation,
+        events=run.trace.events,
+        true_ns=run.traffic.lt * MS,
+        committed=run.store.applied_index,
+        sometimes=dict(sorted(run.sometimes.items())),
+    )

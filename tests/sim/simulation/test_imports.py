@@ -1,0 +1,21 @@
+"""The framework stands apart from the code that tests quorker."""
+
+import subprocess
+import sys
+
+import pytest
+
+PROGRAM = """
+import sys
+from quorker_sim.simulation.simulation import Search, Simulation, SimulationRun
+import quorker_sim
+from quorker_sim import Hosts, Linearizable, Programs
+assert Simulation is quorker_sim.Simulation
+parts = ("verification", "cluster.model", "cluster.store_fuzzer", "real.application")
+print([name for name in sys.modules for part in parts if name.startswith(f"quorker_sim.{part}")])
+"""
+
+
+@pytest.mark.slow
+def test_framework_can_be_the_first_import_and_loads_no_self_test():
+    assert subprocess.check_output([sys.executable, "-c", PROGRAM], text=True) == "[]\n"

@@ -1,0 +1,58 @@
+"""After a `silent-crash`, a peer hears nothing until it sends to the restarted computer."""
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from quorker_sim.cases.case import Case
+from quorker_sim.cases.subjects import JobsOnStack
+from quorker_sim.stack_engine.devices import Computer, Process, Site
+from quorker_sim.stories.trace import Trace
+
+
+async def hears(socket):
+    with trio.move_on_after(60):
+        return await socket.receive()
+    return "nothing"
+
+
+@pytest.mark.parametrize("sends_during_outage", [False, True])
+def test_peer_gets_a_reset_only_for_what_it_sends(sends_during_outage):
+    site, server = Site(Case(JobsOnStack()), Trace(), MockClock(autojump_threshold=0)), Computer("n1")
+
+    async def main():
+        first, client = Process(site, server), Process(site, Computer("c1"))
+        first.listen(1)
+        socket = await client.dial(1)
+        await socket.send_all(b"before")
+        await trio.sleep(1)
+        server.is_silent = True
+        first.kill()
+        with trio.move_on_after(60) as dialling:
+            await client.dial(1)
+        assert dialling.cancelled_caught
+        if sends_during_outage:
+            await socket.send_all(b"during")
+        assert await hears(socket) == "nothing"
+        Process(site, server)
+        assert await hears(socket) == (b"" if sends_during_outage else "nothing")
+        await socket.send_all(b"after")
+        assert await hears(socket) == b""
+
+    with site.scratch_directory():
+        trio.run(main, clock=site.clock)
+
+
+def test_closed_port_resets_waiting_connections_and_refuses_new_ones():
+    site = Site(Case(JobsOnStack()), Trace(), MockClock(autojump_threshold=0))
+
+    async def main():
+        (port,), client = Process(site, Computer("n1")).listen(1), Process(site, Computer("c1"))
+        waiting = await client.dial(1)
+        await port.aclose()
+        assert await hears(waiting) == b""
+        with pytest.raises(ConnectionRefusedError):
+            await client.dial(1)
+
+    with site.scratch_directory():
+        trio.run(main, clock=site.clock)

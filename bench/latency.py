@@ -31,6 +31,7 @@ from quorker_sim.stack_engine.devices import SECRET, Computer, Process, Site
 from quorker_sim.stack_engine.loop import JumpingClock, run_loop
 from quorker_sim.stack_engine.stack import DATA_DIR, address_of
 from quorker_sim.stories.trace import Trace
+from quorker_sim.world.process_ids import client_id, member_id
 from quorker_sim.world.units import MS
 from quorker_transport.client.client import Client, open_client
 from quorker_transport.machine import running_on, this_machine
@@ -97,9 +98,9 @@ def run(
 
     async def main() -> None:
         async with trio.open_nursery() as site.nursery:
-            with ExitStack() as stack, running_on(Process(site, Computer("c1")).machine):
+            with ExitStack() as stack, running_on(Process(site, Computer(client_id(1))).machine):
                 for node in MEMBERS:
-                    process = TimedProcess(site, Computer(f"n{node}"))
+                    process = TimedProcess(site, Computer(member_id(node)))
                     process.spawn(partial(_member, node, process))
                     stack.callback(process.kill)
                 await trio.sleep(ELECTION_SECONDS)

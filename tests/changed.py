@@ -34,16 +34,22 @@ SIMULATED_CLUSTER = [
     "sim/stories/narration/*",
 ]
 REAL_CLUSTER = ["e2e/cluster/*", "e2e/upgrades/*", "jepsen_like/*", "limits/*"]
+ON_STACK = ["sim/stack_engine/*", "sim/deployment/*", "sim/workloads/an_app/*", "sim/workloads/trials/*"]
 INSTALLATIONS = "project/installations/*"
 FAULT_MATRIX = "sim/core_engine/faults/test_matrix.py"
 REMOTE_SEARCHES = ("sim/search/remote/*",)
 USERS_OF_DASK = (
     "sim/quorker_sim/commands/*.py",
     f"{SIM}/experiments/sweeps.py",
-    f"{SIM}/framework/seed_runs.py",
-    f"{SIM}/runs/processes.py",
+    f"{SIM}/simulation/seed_runs.py",
+    f"{SIM}/search/processes.py",
     f"{SIM}/verification/guarantees/fuzz.py",
 )
+OF_ENGINES = (
+    "world", "cases", "scenario_files", "generators", "disks", "oracles", "client_requests", "core_engine",
+    "stack_engine", "search", "deployment", "workloads", "runner",
+)  # fmt: skip
+OF_SIMULATIONS = ("harness", "hosts", "programs", "state_machines", "simulation", "races")
 ALSO = {
     "*.py": ["project/test_tidy.py", "project/test_names.py", "project/test_private_apis.py"],
     "*.md": ["project/test_names.py", "project/test_docs.py", "project/test_code_in_docs.py"],
@@ -59,27 +65,25 @@ ALSO = {
     "bench/*": ["project/test_bench.py"],
     "deploy/*": ["deploy/*"],
     "examples/*": ["e2e/examples/*", "project/installations/test_make_targets.py"],
-    "core/*": [*SIMULATED_CLUSTER, *REAL_CLUSTER, "sim/runner/*"],
+    "core/*": [*SIMULATED_CLUSTER, *REAL_CLUSTER, "sim/runner/*", "sim/workloads/jobs_on_core/*"],
     "core/quorker_core/jobs/*": ["sim/workloads/store_alone/*", "sim/oracles/model/*"],
     "core/quorker_core/raft/*": ["sim/campaigns/exhaustive/*"],
-    "transport/*": [*SIMULATED_CLUSTER, *REAL_CLUSTER, "sim/stack_engine/*", "platforms/*"],
+    "transport/*": [*SIMULATED_CLUSTER, *REAL_CLUSTER, *ON_STACK, "platforms/*"],
     "app/*": ["project/test_guide.py", "project/test_typing.py", "platforms/*"],
     "app/*outbox*": ["e2e/outbox/*", "e2e/examples/test_outbox*"],
     "*/pytest_quorker*.py": ["app/test_pytest*", "project/test_installed.py"],
     "app/quorker/cli/*": ["project/test_command_guide.py", "jepsen_like/test_rehearsal.py"],
     "sim/quorker_sim/commands/*": PRINTED_RUNS,
-    "app/quorker/client/*": ["sim/stack_engine/*", "e2e/cluster/*"],
-    "app/quorker/durable/*": ["sim/stack_engine/*", "released/sleeping/*", "e2e/*/test_durable*"],
+    "app/quorker/client/*": [*ON_STACK, "e2e/cluster/*"],
+    "app/quorker/durable/*": [*ON_STACK, "released/sleeping/*", "e2e/*/test_durable*"],
     "app/quorker/values/*": ["released/sleeping/*"],
-    "app/quorker/worker/*": ["sim/stack_engine/*", "e2e/cluster/*"],
+    "app/quorker/worker/*": [*ON_STACK, "e2e/cluster/*"],
     "jepsen_like/*": ["e2e/cluster/*"],
-    **{
-        f"{SIM}/{each}/*": [*SIMULATED_CLUSTER, FAULT_MATRIX]
-        for each in ("world", "cases", "cluster", "real", "runs")
-    },
+    **{f"{SIM}/{each}/*": [*SIMULATED_CLUSTER, FAULT_MATRIX] for each in OF_ENGINES},
     f"{SIM}/experiments/*": PRINTED_RUNS,
     **dict.fromkeys(USERS_OF_DASK, REMOTE_SEARCHES),
-    f"{SIM}/framework/*": [*PRINTED_RUNS, FAULT_MATRIX, "e2e/examples/*"],
+    **{f"{SIM}/{each}/*": [*PRINTED_RUNS, FAULT_MATRIX, "e2e/examples/*"] for each in OF_SIMULATIONS},
+    "app/quorker/isolation/*": ["app/testing/*", "sim/simulation/*", "sim/programs/*"],
     f"{SIM}/stories/*": [*PRINTED_RUNS, "sim/stories/*", "sim/scenarios/*"],
     f"{SIM}/verification/*": ["sim/commands/*", "sim/campaigns/*"],
     "tests/released/*": ["released/*"],

@@ -26,7 +26,8 @@ from quorker_jepsen_like.report import HeldLease, Injected, Observations
 from quorker_sim import run
 from quorker_sim.scenario_files.scenario import load, parse
 from quorker_sim.stories.calls import CallRecord
-from tests.jepsen_like.forecasts import FORMER_FAULTS, generated, is_noticed
+from quorker_sim.world.process_ids import client_id
+from tests.jepsen_like.drawn_deployments import FORMER_FAULTS, generated, is_noticed
 from tests.sim.deployment.test_apps_in_scenarios import crashing, enqueue, failing
 from tests.sim.deployment.test_runs import at
 from tests.sim.scenario_files.test_deployments import file
@@ -77,7 +78,7 @@ async def test_real_story_names_the_client_in_a_fault_as_in_its_other_lines():
 
 
 def test_read_ends_no_outage_of_writes():
-    calls = [CallRecord("c1", "write", "", 0), CallRecord("c1", "read", "", 1, 2, "ok")]
+    calls = [CallRecord(client_id(1), "write", "", 0), CallRecord(client_id(1), "read", "", 1, 2, "ok")]
     assert Conclusions.of(calls, 0, [], 1).outage == math.inf
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-from quorker_sim import cluster
+from quorker_sim import core_engine
 
 ROOT = Path(__file__).resolve().parents[2]
 FILE = re.compile(r"`([\w/]+\.py)`")
@@ -13,7 +13,7 @@ FILE = re.compile(r"`([\w/]+\.py)`")
 
 def rows() -> list[list[list[str]]]:
     """Return the simulated and the real files of each item of the list."""
-    items = cluster.__doc__.split("\n* ")[1:]
+    items = core_engine.__doc__.split("\n* ")[1:]
     return [[FILE.findall(side) for side in item.split(" for ", 1)] for item in items]
 
 

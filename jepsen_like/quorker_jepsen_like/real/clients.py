@@ -38,6 +38,7 @@ from quorker_sim.cases.case import OF_MEMBERSHIP, Case, Op, OpKind
 from quorker_sim.client_requests.ordering import RETRIES
 from quorker_sim.oracles.linearizability.histories import HistoryLine, LineKind
 from quorker_sim.stories.calls import FAILED, OK, SKIPPED, UNKNOWN, CallRecord
+from quorker_sim.world.process_ids import ProcessId
 from quorker_sim.world.units import MS, SECOND
 from quorker_transport.client.client import open_client
 from quorker_transport.connection import Connection
@@ -148,11 +149,11 @@ class CallLog:
         for moment, line in self.timed:
             at_ns = round((moment - began) * SECOND)
             if line.kind is LineKind.INVOKE:
-                calls[line.process] = CallRecord("", line.function, str(line.value), at_ns)
+                calls[line.process] = CallRecord(ProcessId(""), line.function, str(line.value), at_ns)
             else:
                 calls[line.process].end(at_ns, OUTCOMES[line.kind], str(line.value))
         skipped = (
-            CallRecord("", kind, "", round((moment - began) * SECOND), outcome=SKIPPED, result=why)
+            CallRecord(ProcessId(""), kind, "", round((moment - began) * SECOND), outcome=SKIPPED, result=why)
             for moment, kind, why in self.skipped
         )
         return [*calls.values(), *skipped]

@@ -18,6 +18,7 @@ from quorker_jepsen_like.runner import Say
 from quorker_sim.stories.names import Names, job_letter
 from quorker_sim.stories.narration.naming import capitalized, with_process_names
 from quorker_sim.world.phrases import counted, listed
+from quorker_sim.world.process_ids import ProcessId
 from quorker_sim.world.text import client, fill, job, rewritten, token
 
 LINES_TOLD: Final = 60
@@ -26,7 +27,7 @@ ENDINGS: Final = {"finished": "is done with", "stopped": "gives up", "failed": "
 
 
 def _client_name(lane: str) -> str:
-    return f"client {lane[1:]}"
+    return f"client {ProcessId(lane).number}"
 
 
 def story_of(

@@ -1,10 +1,7 @@
-"""Drives quorker's core on simpy, and judges what it does. `runs` assembles these parts.
+"""Runs quorker's sans-IO core on simpy, with stand-ins for all that does I/O.
 
-`network`, `disks`, `members` and `clients` replace the parts of `quorker_transport`, and `faults`
-breaks them. `oracles` checks the guarantees at each step, also for the runs of `real`.
-
-`model` is a second, simple implementation of the job store, against which every reply is compared.
-`store_fuzzer` sends random commands to one job store, without Raft or a network.
+`network`, `members` and `session_client` replace the parts of `quorker_transport`, `faults` breaks
+them, and `phases` leads through a run.
 
 A *stand-in* is a simplified module that replaces I/O code. Each item names modules of
 `quorker_sim`, and then the modules of `quorker_transport` that they replace:

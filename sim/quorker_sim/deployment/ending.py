@@ -24,6 +24,7 @@ from quorker_sim.stack_engine.commands import RealClient
 from quorker_sim.stack_engine.operator import Operator
 from quorker_sim.stack_engine.stack import Stack
 from quorker_sim.world.phrases import format_duration, listed
+from quorker_sim.world.process_ids import ProcessId, member_id
 from quorker_sim.world.text import Tag, fill, lane, tagged, values_in
 from quorker_sim.world.units import MS, SECOND
 from quorker_sim.world.violation import Violation
@@ -42,7 +43,7 @@ class Left(NamedTuple):
 
     what: str
     obstacle: str = ""
-    doers: Sequence[str] = ()
+    doers: Sequence[ProcessId] = ()
 
 
 class Ending:
@@ -181,7 +182,7 @@ class Ending:
         shifts_ms = sum(
             abs(fault.amount) for fault in self._case.plan if fault.kind is K.CLOCK_WRONG_FOR_GOOD
         )
-        now_wt = self._stack.computers["n1"].clock.epoch_ms + self._site.now_ns() // MS
+        now_wt = self._stack.computers[member_id(1)].clock.epoch_ms + self._site.now_ns() // MS
         is_delayed = self._workload.has_delayed_job(store, now_wt - 2 * shifts_ms)
         return bool(self._workers()) and (is_delayed or any(self._workload.waits_for_rate(store)))
 
@@ -221,7 +222,7 @@ class Ending:
         no_job = "" if self._is_offered() else "no offered job is left"
         return Left(fill("{} waits for a job to fetch", who), cut_off or no_job, [host])
 
-    def _lags(self, member: str) -> bool:
+    def _lags(self, member: ProcessId) -> bool:
         """Return whether a member that reaches the leader lacks entries or its vote."""
         leader = self._stack.leader
         assert leader is not None
@@ -239,11 +240,11 @@ class Ending:
 
     # ------------------------------------------------------------------ who can still act
 
-    def _leader(self) -> str:
+    def _leader(self) -> ProcessId:
         """Return the leader if it can act, or ""."""
         leader = self._stack.leader
-        if leader is None or not self._conditions.can_act(name := f"n{leader.node_id}"):
-            return ""
+        if leader is None or not self._conditions.can_act(name := member_id(leader.node_id)):
+            return ProcessId("")
         return name
 
     def _leader_commits(self) -> bool:
@@ -260,6 +261,6 @@ class Ending:
             if self._conditions.can_act(hosts[number - 1])
         ]
 
-    def _workers(self) -> list[str]:
+    def _workers(self) -> list[ProcessId]:
         """Return the processes of the workers that are up and connected."""
         return [*filter(self._conditions.is_served, self._stack.hosts_of_clients[:-1])]

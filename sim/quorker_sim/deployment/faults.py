@@ -32,6 +32,7 @@ from quorker_sim.stack_engine.member_process import MemberProcess
 from quorker_sim.stack_engine.repairs import damage_files
 from quorker_sim.stack_engine.stack import Stack
 from quorker_sim.stories.events import NEMESIS, EventKind, Note, Trait
+from quorker_sim.world.process_ids import ProcessId
 from quorker_sim.world.randomness import MILLION, mix
 from quorker_sim.world.text import fill, lane
 from quorker_sim.world.units import SECOND
@@ -45,12 +46,12 @@ class PlannedFault(Strike):
     `later` the members for which it will hold when they join. `on_new_cluster` gets the name of
     a member that is about to begin a new cluster."""
 
-    def __init__(self, stack: Stack, fault: Fault, on_new_cluster: Callable[[str], None]) -> None:
+    def __init__(self, stack: Stack, fault: Fault, on_new_cluster: Callable[[ProcessId], None]) -> None:
         super().__init__(stack, fault)
         self._on_new_cluster = on_new_cluster
         self.fault = fault
-        self.struck: list[str] = []
-        self.later: list[str] = []
+        self.struck: list[ProcessId] = []
+        self.later: list[ProcessId] = []
 
     async def perform(self, length_ns: int, position: int | None = None) -> None:
         site = self._site
@@ -73,7 +74,7 @@ class PlannedFault(Strike):
         if self.struck and fault.kind is not K.ADD_WORKER:
             await self._last()
 
-    def _begin(self, targets: list[str], position: int | None) -> None:
+    def _begin(self, targets: list[ProcessId], position: int | None) -> None:
         """Tell that the fault strikes these processes, or that it has missed."""
         site = self._site
         fault = self.fault
@@ -142,7 +143,7 @@ class PlannedFault(Strike):
         finally:
             self._site.before_sync.remove(on_sync)
 
-    def _future_members(self) -> list[str]:
+    def _future_members(self) -> list[ProcessId]:
         joined = self._stack.joined
         return [name for name in later_members(self.fault, self._site.case) if not joined[name].is_set()]
 
@@ -158,7 +159,7 @@ class PlannedFault(Strike):
             return fault
         return replace(fault, for_ns=fault.for_ns - max(0, self._site.run_ns() - fault.at_ns))
 
-    def _targets(self) -> list[str]:
+    def _targets(self) -> list[ProcessId]:
         """Return the processes that the fault strikes now. A member that has not been added yet, or
         was removed, has none."""
         stack = self._stack
@@ -178,7 +179,7 @@ class PlannedFault(Strike):
         must_run = self.fault.kind in OF_RUNNING_PROCESSES
         return [name for name in known if not (must_run and stack.processes[name].is_dead)]
 
-    def _is_frozen(self, name: str) -> bool:
+    def _is_frozen(self, name: ProcessId) -> bool:
         process = self._stack.processes[name]
         return process in self._site.frozen and not process.is_syncing
 
@@ -186,7 +187,7 @@ class PlannedFault(Strike):
         """Keep the processes from starting until this fault and each overlapping one have ended."""
         stack = self._stack
 
-        def release(name: str) -> None:
+        def release(name: ProcessId) -> None:
             stack.computers[name].held_down -= 1
             if name in stack.processes:
                 stack.processes[name].restart_seconds = 0  # It may still be shutting down.

@@ -34,6 +34,7 @@ from quorker_sim.stack_engine.devices import Process
 from quorker_sim.stack_engine.stack import Stack
 from quorker_sim.stack_engine.worker import RESULT, TaskRunner
 from quorker_sim.stories.events import Note, Trait
+from quorker_sim.world.process_ids import ProcessId, member_id
 from quorker_sim.world.text import fill, job_id
 from quorker_sim.world.units import MS
 from quorker_transport.client.client import Client
@@ -123,7 +124,7 @@ class ScenarioWorkload(CommandWorkload):
         self.declarations = declarations
         self.clocks_are_set = trio.Event()
         self.story_has_ended = trio.Event()
-        self.task_faults: list[tuple[Fault, list[str]]] = []
+        self.task_faults: list[tuple[Fault, list[ProcessId]]] = []
         self.felt: set[Fault] = set()  # the faults of tasks that have struck an attempt
         self.crashed: set[Process] = set()  # by a job
         self.refusal: AppRefused | None = None
@@ -143,7 +144,7 @@ class ScenarioWorkload(CommandWorkload):
             self.refusal = refusal
             self._site.end()
 
-    def faults_of(self, name: str) -> list[Fault]:
+    def faults_of(self, name: ProcessId) -> list[Fault]:
         return [fault for fault, names in self.task_faults if name in names]
 
     async def crash(self, process: Process, job: str) -> None:
@@ -164,7 +165,9 @@ class ScenarioWorkload(CommandWorkload):
         first = store.jobs.get(store.ordered_keys.first_ahead_of(job)) if job.state == ENQUEUED else None
         if first is not None and self.is_beyond_story(first):
             return True
-        last_wt = self._stack.computers["n1"].clock.epoch_ms + self._site.origin_ns // MS + self._planned_ms
+        last_wt = (
+            self._stack.computers[member_id(1)].clock.epoch_ms + self._site.origin_ns // MS + self._planned_ms
+        )
         slot = dict(job.spec.headers).get(SLOT_HEADER)
         if slot is not None and int(slot) > last_wt:
             return True

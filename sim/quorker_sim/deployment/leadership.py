@@ -11,6 +11,7 @@ from quorker_core.raft.messages import NOBODY
 from quorker_core.raft.roles import Leader
 from quorker_sim.cases.deployments.safeguards import STABLE_LEADER, SUCCESSION
 from quorker_sim.stack_engine.stack import Stack
+from quorker_sim.world.process_ids import member_id
 from quorker_sim.world.violation import Violation
 from quorker_transport.member.node import Node
 
@@ -43,7 +44,7 @@ class Leadership:
     def _state_of(self, leader: Node) -> str:
         """Return "healthy", "deaf" or "". A deaf leader reaches a majority of the others."""
         conditions = self._stack.conditions
-        name = f"n{leader.node_id}"
+        name = member_id(leader.node_id)
         role = leader.replica.raft.acting_as
         if not conditions.can_act(name) or not isinstance(role, Leader) or role.transfer_to != NOBODY:
             return ""
@@ -54,7 +55,7 @@ class Leadership:
         return "deaf" if is_heard and name not in others else ""
 
     def _judge(self, leader: Node, term: int, timeouts: float) -> None:
-        name = f"n{leader.node_id}"
+        name = member_id(leader.node_id)
         raft = leader.replica.raft
         if self._state == "healthy" and raft.term > term and timeouts > 1:
             problem = f"{name} hears of term {raft.term} and stops leading, although it is healthy and has a majority"

@@ -11,6 +11,7 @@ from typing import Final
 from quorker_sim.cases.promised_times import FAST_SECONDS
 from quorker_sim.deployment.ending import STEPS_PER_ELECTION
 from quorker_sim.stack_engine.stack import Stack
+from quorker_sim.world.process_ids import member_id
 from quorker_sim.world.text import fill, lane
 
 LOOK_SECONDS: Final = 0.05
@@ -65,5 +66,5 @@ class Premises:
     def _check_clock(self) -> None:
         """A clock that is behind jumps ahead when it is corrected, or when another member leads."""
         leader = self._stack.leader
-        if leader and self._stack.computers[name := f"n{leader.node_id}"].clock.wall_offset_ms:
+        if leader and self._stack.computers[name := member_id(leader.node_id)].clock.wall_offset_ms:
             self._site.leave_unchecked(DELAYS, fill("{} has led with a wrong clock", lane(name)))

@@ -43,6 +43,7 @@ from quorker_sim.stories.calls import CallRecord
 from quorker_sim.stories.events import RUN, EventKind
 from quorker_sim.stories.narration.tasks import wall_words
 from quorker_sim.stories.trace import Trace
+from quorker_sim.world.process_ids import ProcessId, member_id
 from quorker_sim.world.randomness import MILLION
 from quorker_sim.world.text import fill, lane
 from quorker_sim.world.units import MS, SECOND
@@ -89,7 +90,7 @@ class DeploymentRun(PhasedRun):
         if story := self.site.trace.story:
             story.facts.is_deployment = True
             story.facts.about_app = [*self._about_app()] if self._knobs.app else []
-        with without_sentry(), removed(self._knobs.without, self.stack.computers["n1"].clock):
+        with without_sentry(), removed(self._knobs.without, self.stack.computers[member_id(1)].clock):
             super().run()
         if self._clients.refusal:
             raise self._clients.refusal
@@ -143,7 +144,7 @@ class DeploymentRun(PhasedRun):
             problem = f"no member's disk has the committed entry {surviving + 1}"
             raise Violation(LOST, problem, entry=surviving + 1)
 
-    def _on_new_cluster(self, member: str) -> None:
+    def _on_new_cluster(self, member: ProcessId) -> None:
         """End the story, because the oracles cannot follow a second cluster."""
         self._answer(fill("{} begins a new, empty cluster, so the simulation stops", lane(member)))
 
@@ -180,7 +181,7 @@ class DeploymentRun(PhasedRun):
         site = self.site
         stack = self.stack
         case = self._case
-        leader = f"n{self._knobs.leader}"
+        leader = member_id(self._knobs.leader)
         stack.start(*stack.members)
         await self._until(self._are_connected)
         if not stack.nodes[leader].is_leader:
@@ -217,7 +218,7 @@ class DeploymentRun(PhasedRun):
     def _are_connected(self) -> bool:
         nodes = self.stack.nodes
         members = self.stack.members
-        others = {name: {int(each[1:]) for each in members if each != name} for name in members}
+        others = {name: {each.number for each in members if each != name} for name in members}
         return all(name in nodes and others[name] <= {*nodes[name].driver.connected} for name in members)
 
     def _is_ready(self, number: int, leader: str) -> bool:
@@ -228,7 +229,7 @@ class DeploymentRun(PhasedRun):
             return False
         session = self.stack.log.store.sessions.get(holder.session_id)
         process = holder.process
-        is_placed = process.name[0] == "n" or [each.other.process.name for each in process.sockets] == [
+        is_placed = process.name.is_member or [each.other.process.name for each in process.sockets] == [
             leader
         ]
         return is_placed and (not client.takes_jobs or (session is not None and session.slots > 0))

@@ -14,6 +14,7 @@ from quorker_sim.cases.deployments.faults import OF_FREEZES, OF_LIFE, OF_LINKS, 
 from quorker_sim.deployment.faults import PlannedFault
 from quorker_sim.stack_engine.devices import Process
 from quorker_sim.stack_engine.stack import Stack
+from quorker_sim.world.process_ids import ProcessId
 from quorker_sim.world.violation import Violation
 
 K = FaultKind
@@ -67,14 +68,14 @@ class UnplannedEvents:
             if all(map(self._stack.exists, (one, other))) and not self._is_cut(one, other):
                 yield one, f"is cut off from {other}"
 
-    def _is_cut(self, one: str, other: str) -> bool:
+    def _is_cut(self, one: ProcessId, other: ProcessId) -> bool:
         return self._is_struck(one, *OF_LINKS) or self._is_struck(other, *OF_LINKS)
 
-    def _life_of(self, name: str) -> Life:
+    def _life_of(self, name: ProcessId) -> Life:
         process = self._stack.processes.get(name)
         return Life(process, bool(process and process.is_running), not process or process.is_dead)
 
-    def _may_change(self, name: str, before: Life) -> bool:
+    def _may_change(self, name: ProcessId, before: Life) -> bool:
         """Return whether this process may start or stop now. After SIGTERM, it decides by itself
         when it ends."""
         now_ns = self._site.run_ns()
@@ -94,7 +95,7 @@ class UnplannedEvents:
             or self._is_struck(name, *OF_LIFE, K.FILE_FULL, K.ADD_WORKER)
         )
 
-    def _is_struck(self, name: str, *kinds: FaultKind) -> bool:
+    def _is_struck(self, name: ProcessId, *kinds: FaultKind) -> bool:
         now_ns = self._site.run_ns()
         return any(
             name in (*each.struck, *each.later)

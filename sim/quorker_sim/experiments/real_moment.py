@@ -17,6 +17,7 @@ from quorker_sim.disks.disk import DurableLog
 from quorker_sim.experiments.views import ClusterAtInstant, NodeView, view_of_core, view_of_disk
 from quorker_sim.stack_engine.disk_contents import read_disk
 from quorker_sim.stack_engine.phases import PhasedRun
+from quorker_sim.world.process_ids import ProcessId
 from quorker_sim.world.units import SECOND
 
 
@@ -54,12 +55,12 @@ def real_view(cluster: PhasedRun, at_ns: int) -> ClusterAtInstant:
     return views[0]
 
 
-def _member(cluster: PhasedRun, name: str) -> NodeView:
+def _member(cluster: PhasedRun, name: ProcessId) -> NodeView:
     stack = cluster.stack
     process = stack.processes.get(name)
     node = stack.nodes.get(name)
     if process is None or node is None:
-        return view_of_disk(int(name[1:]), _disk(stack.computers[name].image))
+        return view_of_disk(name.number, _disk(stack.computers[name].image))
     raft = node.replica.raft
     disk = _disk(process.files.image())
     store = JobStore.restore(node.replica.store.snapshot().chunks())

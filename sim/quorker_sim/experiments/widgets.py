@@ -219,7 +219,7 @@ def _changed_line(keys: CaseKeys, values: FieldValues) -> Fault:
     first = keys.plan[0]
     word = values["fault"]
     is_named = values["target"] not in tuple(Target)
-    suits = _strikes_workers(keys, word) or all(name[0] == "n" for name in first.group)
+    suits = _strikes_workers(keys, word) or all(name.is_member for name in first.group)
     group = first.group[: 1 if WORDS_OF_DEPLOYMENTS[word].of_each else None] if is_named and suits else ()
     if group:
         target = Target.ANY

@@ -13,7 +13,7 @@ flow control and TLS run unchanged above it. Whatever would leave the simulation
     time       clocks and dates
     threading  threads, locks, and the order of their turns
     processes  hosts and clients, their memory, and the App beside them
-    services   hosts that run PostgreSQL or Redis
+    databases  hosts that run PostgreSQL or Redis
     faults     which faults a seed draws, and how they strike a host
-    verdict    which errors fail a run, and the lines that its messages name
+    verdict    which errors fail a run
 """

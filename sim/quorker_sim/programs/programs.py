@@ -124,6 +124,7 @@ from quorker_sim.stack_engine.report import report_of_real
 from quorker_sim.stories.events import ENDS, LOG, NEMESIS, RUN, EventKind
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.trace import Trace
+from quorker_sim.world.process_ids import ProcessId
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.units import MS, SECOND
 from quorker_sim.world.violation import Violation, add_hints, hints_of
@@ -497,7 +498,7 @@ class ProgramRun(RealRun):
     def report_with_services(self) -> RunReport:
         with ExitStack() as undo:
             for name, service in self.stack.installation.services.items():
-                self.stack.engines[name] = service.open(undo)
+                self.stack.engines[ProcessId(name)] = service.open(undo)
             report = report_of_real(self)
         self._refuse_jobs_without_workers()
         return report
@@ -522,7 +523,7 @@ class ProgramRun(RealRun):
     def _query(self, host: str, sql: str, parameters: Sequence[object]) -> list[tuple[Any, ...]]:
         if host not in (engines := self.stack.engines):
             raise InvalidInput(f"the host of a query is {host!r:.80}: name one that is a Postgres")
-        return engines[host].query(sql, parameters)
+        return engines[ProcessId(host)].query(sql, parameters)
 
     @contextmanager
     def _simulating(self) -> Generator[None]:

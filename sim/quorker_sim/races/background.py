@@ -13,6 +13,7 @@ from quorker_core.jobs.records.lifecycle import ENQUEUED, PROCESSING, SCHEDULED
 from quorker_sim.cases.units import duration_text
 from quorker_sim.programs.programs import ProgramRun
 from quorker_sim.races.state import bridges_of
+from quorker_sim.world.process_ids import ProcessId
 from quorker_sim.world.units import MS, SECOND
 
 T = TypeVar("T")
@@ -31,7 +32,7 @@ class Background:
         self._stack = run.stack
         self._env = run.kernel
         self._settle_ns = settle_ns
-        self._programs: list[str] = []
+        self._programs: list[ProcessId] = []
 
     def supervise(self) -> None:
         """From now on, start each program again that runs now and ends later."""
@@ -43,7 +44,7 @@ class Background:
 
     def restart(self, hosts: Iterable[str]) -> Script[None]:
         for name in hosts:
-            self._stack.processes[name].kill("is restarted")
+            self._stack.processes[ProcessId(name)].kill("is restarted")
         yield from self.wait(self._settle_ns, "a restart")
 
     def wait(self, quiet_ns: int, after: str) -> Script[None]:

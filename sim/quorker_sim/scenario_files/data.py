@@ -41,6 +41,7 @@ from quorker_sim.cases.units import (
     Unit,
     is_list,
 )
+from quorker_sim.world.process_ids import ProcessId
 
 T = TypeVar("T")
 TypeHint: TypeAlias = Any
@@ -131,7 +132,9 @@ def _write(value: Any, unit: Unit, form: bool) -> object:
         return to_table(value, form)
     if isinstance(value, Enum):
         return value.value
-    return value if isinstance(value, bool | str) else unit.write(value)
+    if isinstance(value, str):
+        return str(value)
+    return value if isinstance(value, bool) else unit.write(value)
 
 
 # ---------------------------------------------------------------------- from tables
@@ -214,6 +217,8 @@ def _with_names(given: Table, kind: OpKind, where: str, form: bool) -> Table:
 def _read(slot: FieldSpec, kind: Any, value: object, where: str, unit: Unit, form: bool) -> object:
     if kind is int:
         return _read_number(unit, value, where)
+    if kind is ProcessId:
+        return ProcessId(str(_read(slot, str, value, where, unit, form)))
     if get_origin(kind) is tuple:
         if not is_list(value):
             raise InvalidInput(f"{where}: {value!r} is not a list")

@@ -27,6 +27,7 @@ from quorker_sim.cases.units import WHOLE, Unit
 from quorker_sim.scenario_files.case_keys import CaseKeys
 from quorker_sim.scenario_files.data import FieldSpec, slots_of, slots_of_op
 from quorker_sim.scenario_files.scenario import Heading
+from quorker_sim.world.process_ids import ProcessId
 
 NOTES: Final = (
     'Durations have a unit: "1.2s", "400ms", "250us", "10m". Finer values than a key allows are refused.',
@@ -146,8 +147,8 @@ def _value(slot: FieldSpec) -> str:
     words = tuple(map(str, slot.kind)) if isinstance(slot.kind, EnumType) else slot.words
     if words:
         return " or ".join(f'"{word}"' for word in words) if len(words) < 7 else "a word, below"
-    if slot.kind in (bool, str):
-        return "text" if slot.kind is str else "true or false"
+    if slot.kind in (bool, str, ProcessId):
+        return "true or false" if slot.kind is bool else "text"
     if slot.kind is not int:
         return "list of texts"
     if slot.range is None:

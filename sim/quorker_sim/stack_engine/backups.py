@@ -28,6 +28,7 @@ from quorker_sim.stack_engine.stack import DATA_DIR, Stack, address_of
 from quorker_sim.stack_engine.workload import BackupContents, TakenBackup
 from quorker_sim.stories.words import format_record
 from quorker_sim.world.phrases import listed
+from quorker_sim.world.process_ids import member_id
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.violation import Violation
 from quorker_transport.client.client import Client
@@ -146,14 +147,14 @@ def restore_cluster(
     """Destroy all members and their disks, and restore them. Remote clients keep running."""
     site = stack.site
     members = [*stack.members]
-    addresses = {int(name[1:]): address_of(int(name[1:])) for name in members}
+    addresses = {name.number: address_of(name.number) for name in members}
     for node in site.case.nodes:
-        stack.retire(f"n{node}")
+        stack.retire(member_id(node))
     for node in addresses:
         source = open_bytes(backup.content)
         origin = source.origin
         store = source.store
-        computer = stack.computers[f"n{node}"]
+        computer = stack.computers[member_id(node)]
         stack.wipe(computer, max(computer.supports, store.level))
         if node == min(addresses):
             if is_paused := site.subject.runs_built_in_app and site.case.seed % 3 == 0:

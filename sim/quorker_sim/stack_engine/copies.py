@@ -25,6 +25,7 @@ from quorker_sim.stack_engine.devices import Directory
 from quorker_sim.stack_engine.stack import Stack
 from quorker_sim.stack_engine.workload import BackupContents
 from quorker_sim.world.phrases import listed
+from quorker_sim.world.process_ids import ProcessId, member_id
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.violation import Violation
 from quorker_transport.client.client import Client
@@ -52,7 +53,7 @@ def _last_batch(entries: Iterable[Entry]) -> int:
     return max((each.index for each in entries if batch_in(each)), default=0)
 
 
-def _committed_at(stack: Stack, name: str) -> int:
+def _committed_at(stack: Stack, name: ProcessId) -> int:
     """Return the index of the last committed batch in the member's log, even if the member does not
     know that it is committed."""
     node = stack.nodes.get(name)
@@ -60,27 +61,27 @@ def _committed_at(stack: Stack, name: str) -> int:
     return _last_batch(each for each in stack.log.entries if log and log.term_at(each.index) == each.term)
 
 
-async def check_stale_backup(stack: Stack, name: str, client: Client) -> None:
+async def check_stale_backup(stack: Stack, name: ProcessId, client: Client) -> None:
     """Check that a stale backup, which needs no majority, has every committed entry in its member's
     log."""
     content = bytearray()
     before = await client.status()
     process = stack.processes[name]
     least = _last_batch(each for each in stack.log.entries if each.index <= before.applied_index)
-    least = max(least, _committed_at(stack, name) if before.node_id == int(name[1:]) else 0)
+    least = max(least, _committed_at(stack, name) if before.node_id == name.number else 0)
 
     async def receive(data: bytes) -> None:
         content.extend(data)
 
     await back_up(client, receive, lambda _: None, stale=True)
-    own_after = stack.processes[f"n{before.node_id}"].history.made_after
+    own_after = stack.processes[member_id(before.node_id)].history.made_after
     index = _check_contents(stack, open_bytes(bytes(content)), own_after).store.applied_index
     if index < least and not process.is_dead:
         problem = f"a stale backup ends at entry {index}, although {name} had committed entry {least}"
         raise Violation(LOST, problem, blames=name, entry=least)
 
 
-def check_copied_files(stack: Stack, name: str) -> None:
+def check_copied_files(stack: Stack, name: ProcessId) -> None:
     """Copy a member's files as a crash would leave them, back the copy up, and restore it. All of
     that uses the real file system, and none of it affects the run. Windows cannot open a data
     directory, so the check is left out there."""
@@ -115,7 +116,7 @@ def check_copied_files(stack: Stack, name: str) -> None:
                 raise Violation(LOST, problem, file=name, job=missing)
 
 
-def _back_up_and_restore(name: str, stopped: Path, restored: Path, applied_index: int) -> set[str]:
+def _back_up_and_restore(name: ProcessId, stopped: Path, restored: Path, applied_index: int) -> set[str]:
     """Return the jobs that the stopped member has in memory."""
     with open_stopped_member(stopped, "default") as source:
         if (last := source.store.applied_index) < applied_index:

@@ -36,6 +36,7 @@ from quorker_sim.stack_engine.wiretap import Description, Wiretap
 from quorker_sim.stories.events import ENDS, NOTHING, EventData, EventKind, Note
 from quorker_sim.stories.trace import Trace, What
 from quorker_sim.world.clock import NodeClock
+from quorker_sim.world.process_ids import ProcessId, member_id
 from quorker_sim.world.randomness import LATENCIES, MILLION, key, latency_ns
 from quorker_sim.world.units import MS, SECOND, US
 from quorker_sim.world.violation import About, Violation, budget_spent, violation_of
@@ -79,7 +80,7 @@ class Site:
         self.before_sync: list[Callable[[Any], None]] = []  # Each gets the member's process.
         self.slow_readers = Counter[str]()  # the computers whose threads deliver their results late
         self.frozen: set[Process] = set()
-        self.struck: set[str] = set()  # the computers that faults have harmed
+        self.struck: set[ProcessId] = set()  # the computers that faults have harmed
         self.begun: set[int | None] = set()  # the positions of the faults that found a target
         self.overlaps = Overlaps(case.subject.overlapping)
         self.events_max = case.events_max  # a `Simulation` renews this budget as time passes
@@ -174,7 +175,7 @@ class Computer:
     """Holds the state of a machine that outlives its processes. `name`, such as n1 or c2, labels
     its row in the diagram of the run."""
 
-    name: str
+    name: ProcessId
     clock: NodeClock = field(default_factory=NodeClock)
     image: Image | None = None  # the data directory, as the last process left it
     small_files: dict[Path, bytes] = field(default_factory=dict[Path, bytes])
@@ -250,7 +251,7 @@ class Process:
         self.computer = computer
         self.name = computer.name
         self.start_number = computer.starts
-        self.session_name = computer.name
+        self.session_name = str(computer.name)
         self.draw = Random(key(site.case.seed, "devices", self.name, computer.starts))
         self.is_dead = self.has_disk_error = self.has_opened = False
         self.stopping = trio.Event()
@@ -504,7 +505,7 @@ class Process:
         answers before its member listens."""
         site = self.site
         was_down = False
-        for link in ((self.name, f"n{port}"), (f"n{port}", self.name)):
+        for link in ((self.name, member_id(port)), (member_id(port), self.name)):
             while site.cuts[link]:
                 was_down = port not in site.listeners or site.listeners[port].process.is_dead
                 await trio.sleep(RETRANSMIT_SECONDS)

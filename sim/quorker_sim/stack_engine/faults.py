@@ -25,6 +25,7 @@ from quorker_sim.stack_engine.repairs import RESTART_SECONDS, DirectoryCopy, dam
 from quorker_sim.stack_engine.stack import Stack, address_of
 from quorker_sim.stories.events import NEMESIS, NOTHING, EventKind
 from quorker_sim.world.clock import STOPPED_PPM
+from quorker_sim.world.process_ids import ProcessId, member_id
 from quorker_sim.world.randomness import MILLION, mix
 from quorker_sim.world.units import MS, SECOND
 from quorker_transport.member.identity import announced
@@ -117,7 +118,7 @@ class Strike:
             K.CONNECTION_RESET: self.connection_reset, K.LINE_RESET: self.connection_reset,
         }  # fmt: skip
 
-    def _count(self, name: str, position: int | None) -> None:
+    def _count(self, name: ProcessId, position: int | None) -> None:
         self._site.begun.add(position)
         if self._fault.kind is not K.CLIENT_CANCEL:  # That fault counts when it cancels a call.
             self._site.note(f"fault {self._fault.kind}")
@@ -143,7 +144,7 @@ class Strike:
         so strikes after a command has arrived, and before it is answered."""
         if leader := self._stack.leader:
             written = trio.Event()
-            self._stack.processes[f"n{leader.node_id}"].before_call.setdefault("fdatasync", written.set)
+            self._stack.processes[member_id(leader.node_id)].before_call.setdefault("fdatasync", written.set)
             with trio.move_on_after(SYNC_WAIT_SECONDS):
                 await written.wait()
 
@@ -155,31 +156,31 @@ class Strike:
                 await trio.sleep(TRANSFER_POLL_SECONDS)
             self._site.note("snapshot interrupted")
 
-    def _words(self, name: str) -> tuple[FaultStart, dict[str, Any]]:
+    def _words(self, name: ProcessId) -> tuple[FaultStart, dict[str, Any]]:
         """Return the data and the details of the event with which the fault begins."""
         fault = replace(self._fault, for_ns=self._length_ns)
         nodes = self._site.case.nodes
         start = describe_fault(fault, name, peer_of(fault, len(nodes)), nodes, self._node_words)
         is_member = fault.kind not in OF_NO_MEMBER and name in self._stack.members
-        return start, {"node": int(name[1:]) if is_member else 0, **start.details(fault.for_ns)}
+        return start, {"node": name.number if is_member else 0, **start.details(fault.for_ns)}
 
-    def _target(self) -> str:
+    def _target(self) -> ProcessId:
         fault = self._fault
         leader = self._stack.leader
         hosts = self._stack.hosts_of_clients
         if fault.target is Target.HOLDER:
             holder = self._stack.leases.beliefs.job_holder()
-            return hosts[holder - 1] if holder else NO_HOLDER
+            return hosts[holder - 1] if holder else ProcessId(NO_HOLDER)
         if fault.kind in OF_CLIENTS:
             return hosts[struck_client(fault, self._stack.knobs) - 1]
         other = self._members[fault.node % len(self._members)]
         if leader is not None and fault.target is Target.LEADER:
-            return f"n{leader.node_id}"
+            return member_id(leader.node_id)
         if fault.target is Target.LEADER and fault.kind not in OF_NO_MEMBER:
             self._site.note("no leader to strike")
         if leader is not None and fault.target is Target.FOLLOWER and leader.node_id == fault.node:
             return other
-        return f"n{fault.node}" if f"n{fault.node}" in self._members else other
+        return member_id(fault.node) if member_id(fault.node) in self._members else other
 
     # ------------------------------------------------------------------ processes
 
@@ -195,7 +196,7 @@ class Strike:
     async def power_cut(self) -> None:
         await self._cut_power([*self._members])
 
-    async def _cut_power(self, names: Sequence[str]) -> None:
+    async def _cut_power(self, names: Sequence[ProcessId]) -> None:
         """Kill the processes `names` between the target's next write and its fsync, or after a
         short wait if the target writes nothing."""
         kill = self._process.before_call["fdatasync"] = partial(self._stack.kill, *names)
@@ -216,7 +217,7 @@ class Strike:
         members = dict.fromkeys((*self._members, computer.name))
         stack.retire(computer.name)
         stack.wipe(computer, computer.supports)
-        computer.first_members = {int(name[1:]): address_of(int(name[1:])) for name in members}
+        computer.first_members = {name.number: address_of(name.number) for name in members}
         computer.rejoins_if_empty = self._fault.amount != UNNOTICED
         computer.rejoins = computer.name not in voters  # Only a voter finds that out by itself.
         computer.harm = Harm(is_replaced=True, must_rejoin=self._known_start() > 0)
@@ -226,7 +227,7 @@ class Strike:
 
     def _known_start(self) -> int:
         """Return the target's newest incarnation that the log has recorded, or 0."""
-        party = announced(bytes(16), self._stack.log.store).get(int(self._process.name[1:]))
+        party = announced(bytes(16), self._stack.log.store).get(self._process.name.number)
         return party.incarnation if party else 0
 
     async def roll_back(self) -> None:
@@ -283,9 +284,9 @@ class Strike:
         self._undo.callback(end)
 
     async def transfer(self) -> None:
-        addressed = self._stack.nodes.get(f"n{self._fault.amount % (len(self._members) + 1)}")
+        addressed = self._stack.nodes.get(member_id(self._fault.amount % (len(self._members) + 1)))
         if node := addressed or self._stack.leader:
-            node.replica.transfer(int(self._process.name[1:]))
+            node.replica.transfer(self._process.name.number)
             node.wake()
 
     async def campaign(self) -> None:
@@ -361,7 +362,7 @@ class Strike:
             await trio.sleep(self._draw.between(1, 40) / 1000)
 
     @contextmanager
-    def _wall_ahead(self, name: str) -> Generator[None]:
+    def _wall_ahead(self, name: ProcessId) -> Generator[None]:
         clock = self._stack.computers[name].clock
         clock.jump_wall(self._fault.amount)
         try:
@@ -401,8 +402,8 @@ class Strike:
         await self._cut([link for link in self._across() if self._process.name not in link])
 
     async def ring(self) -> None:
-        order = self._draw.sample([int(name[1:]) for name in self._members], len(self._members))
-        await self._cut([(f"n{one}", f"n{other}") for one, other in unseen(order)])
+        order = self._draw.sample([name.number for name in self._members], len(self._members))
+        await self._cut([(member_id(one), member_id(other)) for one, other in unseen(order)])
 
     async def line_stall(self) -> None:
         name = self._process.name
@@ -415,7 +416,7 @@ class Strike:
     async def connection_drop(self) -> None:
         self._drop_connections(self._members)
 
-    def _drop_connections(self, others: Sequence[str]) -> None:
+    def _drop_connections(self, others: Sequence[ProcessId]) -> None:
         self._process.broken_connections += 1
         for socket in self._process.sockets:
             if socket.other.process.name in others:
@@ -430,7 +431,7 @@ class Strike:
             await trio.sleep(seconds)
 
     async def swizzle(self) -> None:
-        async def clog_for_a_while(name: str) -> None:
+        async def clog_for_a_while(name: ProcessId) -> None:
             half_ms = max(1, self._fault.for_ns // MS // 2)
             with trio.move_on_after((half_ms + self._draw.below(half_ms)) / 1000):
                 await trio.sleep(self._draw.below(half_ms) / 1000)
@@ -473,22 +474,22 @@ class Strike:
         self._site.delays[link] = seconds, seconds_per_byte
         self._undo.callback(self._site.delays.pop, link, None)
 
-    def _clients(self) -> list[str]:
+    def _clients(self) -> list[ProcessId]:
         nodes = [f"n{node}" for node in self._site.case.nodes]
         return [name for name in self._stack.computers if name not in (*nodes, *self._members)]
 
     def _pair(self) -> Link:
-        return self._process.name, f"n{peer_of(self._fault, len(self._members))}"
+        return self._process.name, member_id(peer_of(self._fault, len(self._members)))
 
     def _all_links(self) -> list[Link]:
         return [link for link in permutations(self._stack.computers, 2) if self._process.name in link]
 
-    def _around(self, name: str) -> list[Link]:
+    def _around(self, name: ProcessId) -> list[Link]:
         return [link for link in permutations(self._members, 2) if name in link]
 
     def _across(self) -> list[Link]:
         pairs = links_across(self._fault.amount, self._site.case.nodes)
-        return [(f"n{one}", f"n{other}") for one, other in pairs]
+        return [(member_id(one), member_id(other)) for one, other in pairs]
 
 
 def is_receiving(node: Node) -> bool:

@@ -73,7 +73,7 @@ class MemberProcess(Process):
         if story is not None and all(sectors_of_log(unsynced, image)):
             with suppress(CorruptionError):
                 identity = decode_identity(image.get(IDENT) or b"", IDENT)
-                story.facts.on_disk_crashed(int(self.name[1:]), identity.dir_uuid, unsynced, image)
+                story.facts.on_disk_crashed(self.name.number, identity.dir_uuid, unsynced, image)
         return image
 
     def perf_counter(self) -> float:

@@ -35,6 +35,7 @@ from quorker_sim.stories.events import NO_TRAIT, NOTHING, EventKind, Note, Trait
 from quorker_sim.stories.foreign_text import recognized
 from quorker_sim.stories.words import format_record
 from quorker_sim.world.phrases import format_members, listed
+from quorker_sim.world.process_ids import ProcessId, client_id, member_id
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.text import entry, fill, lane
 from quorker_sim.world.units import MS
@@ -65,7 +66,7 @@ class Operator:
         self._owes_backup = self._site.subject.restores
 
     def start(self) -> None:
-        self.process = Process(self._site, Computer(f"c{self._stack.knobs.clients + 1}"))
+        self.process = Process(self._site, Computer(client_id(self._stack.knobs.clients + 1)))
         self.process.start(self._work)
         self._has_started = True
         if self._owes_backup:
@@ -93,10 +94,10 @@ class Operator:
         self._plan.send_nowait(work)
 
     def connect(
-        self, *names: str, writes: bool = False, timeout: float = PATIENCE_SECONDS
+        self, *names: ProcessId, writes: bool = False, timeout: float = PATIENCE_SECONDS
     ) -> AbstractAsyncContextManager[Client]:
         """Connect to these members, or to any member."""
-        addresses = [address_of(int(name[1:])) for name in names or self._stack.members]
+        addresses = [address_of(name.number) for name in names or self._stack.members]
         return open_client(
             addresses,
             secret=SECRET,
@@ -126,7 +127,7 @@ class Operator:
         leader = self._stack.leader
         if not self._undone:
             for node in table_in(stack.log.store).removed:
-                stack.retire(f"n{node}")
+                stack.retire(member_id(node))
         for name in stack.members:
             if stack.computers[name].harm.diverged_at:  # Too few entries have followed the fault.
                 replace_diverged(stack.processes[name])
@@ -176,7 +177,7 @@ class Operator:
     async def _remove(self, node: int) -> None:
         await self._change(change := MemberChange(Action.REMOVE, node))
         if is_made(self._stack, change):
-            self._stack.retire(f"n{node}")
+            self._stack.retire(member_id(node))
 
     async def _wait_for_votes(self) -> None:
         while (leader := self._stack.leader) is None or leader.membership.awaiting_vote:  # noqa: ASYNC110
@@ -228,7 +229,9 @@ class Operator:
         with trio.CancelScope() as asking:
             self.process.spawn(watch)
             try:
-                async with self.connect(f"n{leader.node_id}", writes=True, timeout=CALL_SECONDS) as client:
+                async with self.connect(
+                    member_id(leader.node_id), writes=True, timeout=CALL_SECONDS
+                ) as client:
                     await client.change_member(change)
             finally:
                 is_asking = False

@@ -12,6 +12,7 @@ from quorker_sim.stack_engine.loop import JumpingClock
 from quorker_sim.stack_engine.oracles.narrow_links import NarrowLinks
 from quorker_sim.stack_engine.oracles.promptness import Promptness
 from quorker_sim.stack_engine.run import StackRun
+from quorker_sim.world.process_ids import member_id
 from quorker_sim.world.units import SECOND
 from quorker_sim.world.violation import Violation
 
@@ -49,7 +50,7 @@ class PhasedRun(StackRun):
     def _tell_commits(self, _: float) -> None:
         """Date the commits after which the leader has sent and written nothing."""
         leader = self.stack.leader
-        if leader and not self.stack.processes[f"n{leader.node_id}"].is_ahead:
+        if leader and not self.stack.processes[member_id(leader.node_id)].is_ahead:
             self.stack.log.tell(leader.replica.raft)
 
     def _check_bounds(self, until: float) -> None:

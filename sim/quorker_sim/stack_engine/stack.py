@@ -39,6 +39,7 @@ from quorker_sim.stack_engine.workload import RealWorkload
 from quorker_sim.stories.events import EventKind, Note, Trait
 from quorker_sim.stories.names import later_name
 from quorker_sim.world.clock import NodeClock
+from quorker_sim.world.process_ids import ProcessId, client_id, member_id
 from quorker_sim.world.violation import Violation
 from quorker_transport.client.client import Client, open_client
 from quorker_transport.member.config import NodeConfig
@@ -84,19 +85,19 @@ class Stack:
         case = site.case
         self.site = site
         self.knobs = knobs
-        self.processes: dict[str, Process] = {}
+        self.processes: dict[ProcessId, Process] = {}
         self.conditions = Conditions(self)
         self.leases = LeaseChecks(site, self.processes, self.conditions)
-        self.members: list[str] = []
+        self.members: list[ProcessId] = []
         self.recordings: list[Path] = []
         self.committed = 0  # committed entries, including those before a restore
         self.troubles = troubles_of(case)
         self._colocated = min(knobs.colocated, knobs.clients, case.subject.voters)
-        nodes = [f"n{node}" for node in case.nodes]
-        clients = [f"c{number}" for number in range(1, knobs.clients + 1)]
+        nodes = [*map(member_id, case.nodes)]
+        clients = [*map(client_id, range(1, knobs.clients + 1))]
         self.hosts_of_clients = nodes[: self._colocated] + clients[self._colocated :]
         clocks = dict(zip(nodes + clients, case.clocks, strict=False))
-        self.computers: dict[str, Computer] = {}
+        self.computers: dict[ProcessId, Computer] = {}
         for name in nodes + clients[self._colocated :]:
             clock = clocks.get(name, ClockKnobs())
             self.computers[name] = Computer(
@@ -114,12 +115,12 @@ class Stack:
         self._stores: dict[str, JobStore] = {}
         self._in_repair: set[Process] = set()
         self._nodes: dict[Process, Node] = {}
-        self._newest: dict[str, Node] = {}  # unlike `_nodes`, also those that are still opening
+        self._newest: dict[ProcessId, Node] = {}  # unlike `_nodes`, also those that are still opening
         self.member_checks: MemberChecks | None = None
         self.logs: list[CommittedLog] = []  # Each restore begins another one.
         self.begin_log(JobStore(), nodes[: case.subject.voters])
 
-    def begin_log(self, store: JobStore, members: list[str]) -> None:
+    def begin_log(self, store: JobStore, members: list[ProcessId]) -> None:
         """Follow the log of a new or restored cluster."""
         self.log = CommittedLog(self.site, store, self._on_entry)
         self.logs.append(self.log)
@@ -132,10 +133,10 @@ class Stack:
             self.site.note("new leader committed")
         if entry.kind in CONFIG_KINDS:
             table = table_in(self.log.store)
-            ids = {int(name[1:]) for name in self.members}.union(table.places) - table.removed
+            ids = {name.number for name in self.members}.union(table.places) - table.removed
             if len(ids) != len(self.members):
                 self.site.note("member added" if len(ids) > len(self.members) else "member removed")
-            self.members[:] = [f"n{each}" for each in sorted(ids)]
+            self.members[:] = [member_id(each) for each in sorted(ids)]
         if self.site.violation or self.site.lessons.have_lost_the_model:
             return  # The run goes on, but the oracles cannot follow it.
         self.leases.on_term(entry.term)
@@ -157,7 +158,7 @@ class Stack:
         return max([self.log.store.level, *(node.disk.level for node in self._nodes.values())])
 
     @property
-    def nodes(self) -> dict[str, Node]:
+    def nodes(self) -> dict[ProcessId, Node]:
         """Return the members that are running."""
         return {process.name: node for process, node in self._nodes.items() if not process.is_dead}
 
@@ -166,30 +167,28 @@ class Stack:
         leaders = (node for node in self.nodes.values() if node.is_leader)
         return max(leaders, key=lambda node: node.replica.raft.term, default=None)
 
-    def voters(self) -> set[str]:
+    def voters(self) -> set[ProcessId]:
         """Return the voters of the newest configuration that any member has applied."""
         rafts = (node.replica.raft for name, node in self._newest.items() if name in self.members)
         known = (raft for raft in rafts if raft.conf_state.voters)  # A new member knows none.
         newest = max(known, key=lambda raft: raft.applied_index, default=None)
-        return {f"n{node}" for node in newest.conf_state.voters} if newest else {*self.members}
+        return {*map(member_id, newest.conf_state.voters)} if newest else {*self.members}
 
-    def exists(self, name: str) -> bool:
+    def exists(self, name: ProcessId) -> bool:
         """Return whether this process has joined, and is not turned off."""
         return not self.computers[name].is_retired
 
     def start_all(self) -> None:
         self.start(*self.computers)
 
-    def start(self, *names: str) -> None:
+    def start(self, *names: ProcessId) -> None:
         """Start a process on each of these computers that has none."""
         for name in names:
             is_off = self.site.is_over or self.computers[name].is_retired or self.computers[name].held_down
             if not is_off and (name not in self.processes or self.processes[name].is_dead):
-                kind, main = (
-                    (MemberProcess, self._member) if name.startswith("n") else (Process, self._client)
-                )
+                kind, main = (MemberProcess, self._member) if name.is_member else (Process, self._client)
                 process = self.processes[name] = kind(self.site, self.computers[name])
-                process.start(partial(main, int(name[1:])))
+                process.start(partial(main, name.number))
                 process.at_end.append(partial(self._on_ended, process))
 
     def _on_ended(self, process: Process) -> None:
@@ -200,12 +199,12 @@ class Stack:
             await trio.sleep(process.restart_seconds)
             self.start(process.name)
 
-    def kill(self, *names: str) -> None:
+    def kill(self, *names: ProcessId) -> None:
         for name in names:
             if name in self.processes:
                 self.processes[name].kill()
 
-    def retire(self, name: str) -> None:
+    def retire(self, name: ProcessId) -> None:
         """Turn the computer of a member off, so that no fault starts it again."""
         self.computers[name].is_retired = True
         if name in self.processes:
@@ -223,15 +222,15 @@ class Stack:
 
     def join(self, node: int) -> None:
         """Start a member that waits to be added, unless it is running or was removed."""
-        computer = self.computers[f"n{node}"]
+        computer = self.computers[member_id(node)]
         if computer.is_retired and node not in table_in(self.log.store).removed:
             self.wipe(computer, max(self.computers[name].supports for name in self.members))
-            computer.join = tuple(address_of(int(name[1:])) for name in self.members)
+            computer.join = tuple(address_of(name.number) for name in self.members)
             self.start(computer.name)
             if computer.name in self.joined:
                 self.joined[computer.name].set()
 
-    def install(self, name: str, level: int, *, crashes: bool = False) -> None:
+    def install(self, name: ProcessId, level: int, *, crashes: bool = False) -> None:
         """Restart a member with the version that supports the format level `level`."""
         self.computers[name].supports = level
         self.processes[name].stop(RESTART_SECONDS)

@@ -26,6 +26,7 @@ from quorker_sim.stack_engine.oracles.member_changes import (
 )
 from quorker_sim.stack_engine.stack import address_of
 from quorker_sim.world.phrases import format_members
+from quorker_sim.world.process_ids import ProcessId, member_id
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.text import fill
 from quorker_sim.world.violation import Violation
@@ -48,7 +49,7 @@ class TrialOperator(Operator):
         await self._ask_the_impossible(draw)
         await super()._change_members(op)
         if not draw.below(3):
-            await self._move(int(draw.choice(self._stack.members)[1:]))
+            await self._move(draw.choice(self._stack.members).number)
         await self._ask_the_impossible(draw)
         if self._site.subject.runs_built_in_app:
             await self.back_up()
@@ -104,16 +105,16 @@ class TrialOperator(Operator):
             followers = [name for name in self._stack.members if not leader or name != f"n{leader.node_id}"]
             await self._remove_while_one_is_down(*draw.sample(followers, 2))
 
-    async def _remove_while_one_is_down(self, down: str, healthy: str) -> None:
+    async def _remove_while_one_is_down(self, down: ProcessId, healthy: ProcessId) -> None:
         """Turn a follower of three voters off. No leader may then remove another member."""
         stack = self._stack
-        node = int(healthy[1:])
+        node = healthy.number
         stack.retire(down)
         await trio.sleep(POLL_SECONDS)
         process = stack.processes[down]
         running = stack.nodes.values()
         if all(
-            int(down[1:]) not in each.driver.connected
+            down.number not in each.driver.connected
             and len(each.membership.members) == len(each.replica.raft.conf_state.voters) == 3
             for each in running
         ):
@@ -129,7 +130,7 @@ class TrialOperator(Operator):
     async def hand_over(self, choice: int) -> None:
         """Make one of the members the leader, and perhaps give it another address."""
         members = self._stack.members
-        change = MemberChange(Action.LEAD, int(members[choice % len(members)][1:]))
+        change = MemberChange(Action.LEAD, members[choice % len(members)].number)
         with suppress(OperationError):
             await self._ask_once(change)
             self._check_made(change)
@@ -139,9 +140,9 @@ class TrialOperator(Operator):
 
     async def _before_change(self, change: MemberChange) -> None:
         if (leader := self._stack.leader) is not None and is_cut_off(self._site):
-            await self._ask_a_leader_that_is_cut_off(f"n{leader.node_id}", change)
+            await self._ask_a_leader_that_is_cut_off(member_id(leader.node_id), change)
 
-    async def _ask_a_leader_that_is_cut_off(self, name: str, change: MemberChange) -> None:
+    async def _ask_a_leader_that_is_cut_off(self, name: ProcessId, change: MemberChange) -> None:
         """Isolate the leader as it writes the change, so that the entry is overwritten."""
         process = self._stack.processes[name]
         replica = self._stack.nodes[name].replica

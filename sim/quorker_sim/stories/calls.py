@@ -14,6 +14,7 @@ from typing import Final
 
 from quorker_sim.cases.case import Case
 from quorker_sim.world.phrases import LONG_RUN_NS, counted, format_duration, listed
+from quorker_sim.world.process_ids import ProcessId
 
 OK = "ok"
 FAILED = "failed"
@@ -30,7 +31,7 @@ class CallRecord:
     `lane` is the client, or the member that was asked in a run without clients. `jobs` has the keys
     in `Facts.orders` of the jobs that the call asks for, or the id of an offered job."""
 
-    lane: str
+    lane: ProcessId
     kind: str
     request: str
     called_ns: int

@@ -19,6 +19,7 @@ from quorker_sim.stories.polls import repeats
 from quorker_sim.stories.spans import spans_of
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.subjects import events_about
+from quorker_sim.world.process_ids import ProcessId
 
 ASSETS: Final = "space_time"
 SCRIPTS: Final = ("story.js", "view.js", "looks.js", "draw.js", "panel.js", "page.js")
@@ -92,7 +93,7 @@ def content_of(story: Story) -> dict[str, Any]:
 
 def _is_of_simulator(story: Story, lane: str) -> bool:
     """Return whether a lane is a probe, or the real stack's operator with nothing to do."""
-    is_operator = bool(story.facts.hosts) and lane[0] == "c" and lane not in story.facts.hosts
+    is_operator = bool(story.facts.hosts) and ProcessId(lane).is_client and lane not in story.facts.hosts
     return bool(PROBE.fullmatch(lane)) or (
         is_operator and sum(each.lane == lane for each in story.events) == 1
     )
@@ -199,7 +200,13 @@ def _story(content: Mapping[str, Decoded], columns: Mapping[str, Sequence[Decode
         last_ns = at_ns
         about = {str(name): _detail(value) for name, value in details.items()}
         event = StoryEvent(
-            number, at_ns, str(lanes[lane]), EventKind(kinds[kind]), str(text), tuple(causes), about
+            number,
+            at_ns,
+            str(lanes[lane]),
+            EventKind(kinds[kind]),
+            str(text),
+            tuple(causes),
+            about,
         )
         story.events.append(event)
     return story

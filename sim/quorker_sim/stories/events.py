@@ -13,6 +13,7 @@ from functools import cached_property
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from quorker_sim.cases.fault_words import FaultStart
+from quorker_sim.world.process_ids import ProcessId
 from quorker_sim.world.text import Tag, Text, Value, lane, tagged_parts, values_in
 from quorker_sim.world.violation import About, Reference
 
@@ -26,7 +27,7 @@ LOG: Final = "log"  # the diagram's row for the decisions of the replicated stat
 
 def is_process(name: str) -> bool:
     """Return whether a lane is that of a member, a host of a protocol or a client."""
-    return name[:1] in ("n", "c") and name[1:].isdigit()
+    return (lane := ProcessId(name)).is_member or lane.is_client
 
 
 class EventKind(StrEnum):
@@ -161,11 +162,17 @@ class StoryEvent:
     causes: tuple[int, ...] = ()
     details: dict[str, Detail] = field(default_factory=dict[str, Detail])
 
+    @property
+    def process(self) -> ProcessId:
+        """Return the lane as an id. The field is a plain string, which any library can encode."""
+        return ProcessId(self.lane)
+
     def __post_init__(self) -> None:
+        self.lane = str(self.lane)
         self.data: EventData | None = None
         self.tagged_text, self.text = self.text, str(self.text)
         self.tagged_details = {name: each for name, each in self.details.items() if isinstance(each, Text)}
-        self.details.update((name, str(each)) for name, each in self.tagged_details.items())
+        self.details.update((name, str(each)) for name, each in self.details.items() if isinstance(each, str))
 
     def changed(self, **fields: Any) -> StoryEvent:
         """Like `dataclasses.replace`, but keep the data and the tags."""

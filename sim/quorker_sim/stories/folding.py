@@ -12,7 +12,6 @@ from itertools import groupby
 from typing import Final, TypeAlias
 
 from quorker_sim.stories.events import EventKind, FileChange, StoryEvent
-from quorker_sim.stories.subjects import HOST
 from quorker_sim.world.text import joined
 
 K = EventKind
@@ -25,7 +24,7 @@ Step: TypeAlias = list[StoryEvent]
 
 def is_of_protocol(events: Sequence[StoryEvent]) -> bool:
     """Return whether these are the events of `Hosts`. Unlike members, hosts report no terms."""
-    has_hosts = any(event.kind is K.START and HOST.fullmatch(event.lane) for event in events)
+    has_hosts = any(event.kind is K.START and event.process.is_member for event in events)
     return has_hosts and not any("term" in event.details for event in events)
 
 

@@ -14,7 +14,6 @@ from math import ceil
 from quorker_sim.stories.arrivals import sending_of
 from quorker_sim.stories.events import EventKind, StoryEvent
 from quorker_sim.stories.folding import Step
-from quorker_sim.stories.subjects import HOST
 
 K = EventKind
 
@@ -34,7 +33,7 @@ def telling_steps(
         return [step for step in among if any(map(test, step))]
 
     held = {event.number for step in steps for event in step if "held" in event.details}
-    of_hosts = [step for step in steps if HOST.fullmatch(step[0].lane) and step[0].kind is not K.START]
+    of_hosts = [step for step in steps if step[0].process.is_member and step[0].kind is not K.START]
     writing = having(lambda event: event.kind is K.PERSIST, of_hosts)
     calls = having(lambda event: "call" in event.details)
     news = [*_news(of_hosts)]

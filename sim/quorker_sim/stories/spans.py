@@ -9,6 +9,7 @@ from typing import Final, TypeAlias
 from quorker_sim.cases.fault_words import FaultStart
 from quorker_sim.stories.events import EventKind, StoryEvent
 from quorker_sim.stories.story import Story
+from quorker_sim.world.process_ids import ProcessId
 
 FOLLOWER: Final = "follower"
 Key: TypeAlias = tuple[str, str, str]
@@ -22,7 +23,7 @@ class StorySpan:
     end of the process."""
 
     kind: str
-    lane: str
+    lane: ProcessId
     from_ns: int
     to_ns: int
     number: int
@@ -64,7 +65,7 @@ class _Spans:
                     term = int(str(details["term"]))
                     self._begin("life", event, text=role, term=term)
             case EventKind.CRASH:
-                writes = [key for key in self._lasting if key[:2] == ("write", f"d{lane[1:]}")]
+                writes = [key for key in self._lasting if key[:2] == ("write", f"d{event.process.number}")]
                 for key in (("life", lane, ""), ("frozen", lane, ""), ("stopping", lane, ""), *writes):
                     self._end(key, event.at_ns)
                 self._begin("down", event)
@@ -103,7 +104,7 @@ class _Spans:
         """Begin a span, after ending an open span with the same key."""
         key = (kind, event.lane, str(name))
         self._end(key, event.at_ns)
-        span = StorySpan(kind, event.lane, event.at_ns, event.at_ns, event.number, text, term)
+        span = StorySpan(kind, event.process, event.at_ns, event.at_ns, event.number, text, term)
         self._lasting[key] = span
         return span
 

@@ -28,6 +28,7 @@ from quorker_sim.stories.events import (
 from quorker_sim.stories.facts import Facts
 from quorker_sim.stories.ledger import Ledger
 from quorker_sim.stories.names import Names
+from quorker_sim.world.process_ids import ProcessId
 from quorker_sim.world.text import Tag, fill, tagged
 from quorker_sim.world.violation import Reference, plain_name
 
@@ -145,7 +146,7 @@ class Story:
 
     def call(self, lane: str, kind: str, request: str) -> CallRecord:
         """Record that a call begins, and return its record."""
-        self.calls.append(CallRecord(lane, str(kind), request, self.now()))
+        self.calls.append(CallRecord(ProcessId(lane), str(kind), request, self.now()))
         return self.calls[-1]
 
     def _follow_call(self, event: StoryEvent) -> None:
@@ -350,9 +351,8 @@ class Story:
         """Record a violation of the lane `blames`, by default of the process that is acting. Its
         causes are the current event and the last event of each of `lanes`."""
         last = [number for lane in lanes if (number := self.last_of(lane))]
-        lane = blames or (self[self.cause].lane if self.cause else RUN)
-        if lane[0] == "d" and lane[1:].isdigit():
-            lane = f"n{lane[1:]}"  # the member acts on the finished write
+        acting = ProcessId(blames or (self[self.cause].lane if self.cause else RUN))
+        lane = acting.owner  # A member acts on the finished write of its disk.
         text = fill("{}: {}", label or fill("breaks {}", tagged(Tag.ORACLE, plain_name(oracle))), detail)
         return self.begin(lane, EventKind.VIOLATION, text, last, oracle=plain_name(oracle), **details)
 
@@ -365,7 +365,7 @@ class Story:
         acting = self[self.cause] if self.cause else None
         return (
             acting is not None
-            and acting.lane[0] == "n"
+            and acting.process.is_member
             and acting.kind in (EventKind.DELIVER, EventKind.TIMER)
         )
 

@@ -7,7 +7,6 @@ names nothing, the last steps of its hosts stand in.
 
 from __future__ import annotations
 
-import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import pairwise
@@ -17,10 +16,10 @@ from quorker_sim.stories.events import LOG, EventKind, StoryEvent, Trait
 from quorker_sim.stories.foreign_text import pattern_for
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.words import Replied
+from quorker_sim.world.process_ids import ProcessId
 from quorker_sim.world.text import Tag, tagged_parts
 from quorker_sim.world.violation import Reference
 
-HOST: Final = re.compile(r"n\d+")  # matches lanes
 OF_STORE: Final = frozenset({"job", "token", "lock", "session", "call", "key"})  # kinds of subjects
 READING: Final = ("query", "answer", "ForwardRead", "ReadResponse")  # messages
 REPEATS_MAX: Final = 3  # a message that a process sends or receives more often is like a heartbeat
@@ -78,7 +77,7 @@ def _reads(event: StoryEvent) -> bool:
 
 def _life_of_files(events: Sequence[StoryEvent], member: str) -> list[int]:
     """Return a member's last writes, and what has happened to its files and its process."""
-    own = [each for each in events if each.lane in (member, f"d{member[1:]}")]
+    own = [each for each in events if each.lane in (member, f"d{ProcessId(member).number}")]
     writes = [each for each in own if each.kind in (EventKind.PERSIST, EventKind.DURABLE)]
     kinds = (EventKind.NOTE, EventKind.DISK_FAILED, EventKind.SNAPSHOT, EventKind.CRASH, EventKind.START)
     rare = [each for each in own if each.kind in kinds and Trait.ENTRY not in each.traits]
@@ -140,8 +139,10 @@ def _last_steps(story: Story, number: int) -> list[int]:
     earlier = story.events[: number - 1]
     if violation.kind is not EventKind.VIOLATION or any("term" in event.details for event in earlier):
         return []
-    lanes = {violation.lane} if HOST.fullmatch(violation.lane) else {event.lane for event in earlier}
-    by_host = ([event for event in earlier if event.lane == lane] for lane in lanes if HOST.fullmatch(lane))
+    lanes = {violation.lane} if violation.process.is_member else {event.lane for event in earlier}
+    by_host = (
+        [event for event in earlier if event.lane == lane] for lane in lanes if ProcessId(lane).is_member
+    )
     return sorted({each for events in by_host for each in _last_steps_of(events)})
 
 
@@ -176,10 +177,10 @@ def _life_of_entry(events: Sequence[StoryEvent], index: int) -> Iterator[int]:
             or (0 < cut <= index and (event.lane in writers or "seq" not in event.details))
         ):
             writers.add(event.lane)
-            unconfirmed.add(event.lane[1:])
+            unconfirmed.add(str(event.process.number))
             yield event.number
-        elif event.kind is EventKind.SEND and holds >= index and event.lane[1:] in unconfirmed:
-            unconfirmed.remove(event.lane[1:])
+        elif event.kind is EventKind.SEND and holds >= index and str(event.process.number) in unconfirmed:
+            unconfirmed.remove(str(event.process.number))
             yield event.number
         elif event.kind is EventKind.COMMIT and last >= index and not is_committed:
             is_committed = True

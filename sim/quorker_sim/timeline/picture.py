@@ -13,11 +13,12 @@ from typing import Final
 
 from quorker.admin.text import duration_text
 from quorker.values.checks import shortened
-from quorker_sim.stories.events import NEMESIS, RUN, EventKind, StoryEvent
+from quorker_sim.stories.events import NEMESIS, RUN, EventKind, StoryEvent, is_process
 from quorker_sim.stories.explain import RARE, chosen
 from quorker_sim.stories.foreign_text import recognized
 from quorker_sim.stories.spans import StorySpan, spans_of
 from quorker_sim.stories.story import Story
+from quorker_sim.world.process_ids import ProcessId
 from quorker_sim.world.text import Tag, Text, rewritten
 
 CHARS_PER_PERCENT: Final = 1.6  # This many characters fit into one percent of a wide screen.
@@ -95,9 +96,9 @@ def picture_of(story: Story, from_ns: int, to_ns: int) -> Picture:
     lanes: dict[str, Lane] = {}
     if any(event.kind is EventKind.FAULT for event in story.events):
         lanes[NEMESIS] = Lane("Faults")
-    for name in sorted({event.lane for event in story.events if event.lane[0] in "nc"}, key=_order):
-        if found := _MEMBER.fullmatch(name):
-            lanes[name] = Lane(named(name), int(found[2]) if found[1] == "n" else 0)
+    for name in sorted({event.process for event in story.events}, key=_order):
+        if is_process(name):
+            lanes[name] = Lane(named(name), name.number if name.is_member else 0)
     busy: dict[str, list[int]] = {}
     for span in _joined(spans_of(story)):
         if span.lane in lanes and span.to_ns > from_ns and span.from_ns < to_ns and span.kind != "write":
@@ -115,7 +116,13 @@ def picture_of(story: Story, from_ns: int, to_ns: int) -> Picture:
     ][:LANES_MAX]
     events = [
         StoryEvent(
-            each.number, each.at_ns, each.lane[:20], each.kind, shortened(each.text, TEXT_CHARS_MAX), (), {}
+            each.number,
+            each.at_ns,
+            each.lane[:20],
+            each.kind,
+            shortened(each.text, TEXT_CHARS_MAX),
+            (),
+            {},
         )
         for each in _events(story, violation, from_ns, to_ns)
     ]
@@ -150,9 +157,8 @@ def named(text: str) -> str:
     return str(rewritten(recognized(text), name))
 
 
-def _order(lane: str) -> tuple[bool, int, str]:
-    number = lane[1:]
-    return lane[0] == "c", int(number) if number.isdecimal() else 0, lane
+def _order(lane: ProcessId) -> tuple[bool, int, str]:
+    return lane.is_client, lane.number, lane
 
 
 def _joined(spans: Iterable[StorySpan]) -> list[StorySpan]:
@@ -173,7 +179,7 @@ def _joined(spans: Iterable[StorySpan]) -> list[StorySpan]:
 
 def _row(span: StorySpan, busy: list[int]) -> int:
     """Return the row for a span, so that bars do not overlap. A member's role has the top row."""
-    is_member = span.lane != NEMESIS and span.lane[0] == "n"
+    is_member = span.lane != NEMESIS and span.lane.is_member
     if is_member and span.kind != "hold":
         return 0
     first = int(is_member)

@@ -50,6 +50,7 @@ from quorker_sim.scenario_files.real_processes import (
 )
 from quorker_sim.scenario_files.scenario import Scenario, load, shipped
 from quorker_sim.stories.calls import CallRecord
+from quorker_sim.world.process_ids import client_id
 from quorker_sim.world.units import SECOND
 from quorker_transport.directory.disk import lock_directory
 from quorker_transport.machine import REAL
@@ -564,7 +565,7 @@ def test_run_in_which_a_kind_of_fault_had_no_effect_does_not_count(monkeypatch, 
     async def ended(*_: object) -> real_run.RealRun:
         await trio.lowlevel.checkpoint()
         verdict = judge(record_of(), {JOB: GOOD_RECORD}, [GOOD_RUN])
-        call = CallRecord("", "put", "", 0, 2 * SECOND, "failed")
+        call = CallRecord(client_id(1), "put", "", 0, 2 * SECOND, "failed")
         return real_run.RealRun({"power-cut": 1}, 1, verdict, missed={"file-rot": 1}, calls=[call])
 
     monkeypatch.setattr(real_run, "run_real", ended)

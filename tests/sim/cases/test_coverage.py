@@ -14,7 +14,7 @@ from quorker_core.raft.core import Raft
 from quorker_core.raft.effects import Role
 from quorker_core.raft.messages import ConfState, HardState, SnapshotMeta
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, NetworkKnobs, Op, OpKind, Target
-from quorker_sim.cases.coverage import IN_BURSTS, NOTED, SITUATIONS
+from quorker_sim.cases.coverage import IN_BURSTS, NOTED, OF_WAITS, SITUATIONS
 from quorker_sim.cases.lease_situations import OF_LEASES
 from quorker_sim.cases.subjects import BareRaft, JobsOnCore
 from quorker_sim.disks.crash_states import ForgetfulFileSystem
@@ -47,10 +47,13 @@ def test_every_coverage_situation_is_recorded_somewhere_in_the_simulator_source(
     )
     missing = [
         name
-        for name in SITUATIONS.keys() - OF_LEASES  # `test_leases.py` reaches each of those.
+        for name in SITUATIONS.keys()
+        - OF_LEASES
+        - OF_WAITS.keys()  # `test_leases.py` reaches each of the first.
         if f'"{name}"' not in texts and not name.startswith("duplicate of ")
     ]
     assert missing == []
+    assert "note(LATE_WORK)" in texts
     assert 'note(f"duplicate of {kind_of(name)}")' in texts
 
 

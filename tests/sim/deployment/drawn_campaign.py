@@ -15,7 +15,7 @@ import tomli_w
 from quorker_sim import SimulationWarning
 from quorker_sim.scenario_files.real_processes import obstacles
 from quorker_sim.scenario_files.scenario import parse
-from tests.jepsen_like.forecasts import try_file
+from tests.jepsen_like.drawn_deployments import try_file
 from tests.sim.deployment.conclusion_checks import checked
 from tests.sim.deployment.drawn_files import drawn_file
 

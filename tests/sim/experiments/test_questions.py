@@ -21,6 +21,7 @@ from quorker_sim import (
     run,
 )
 from quorker_sim.stories.calls import CallRecord, experience, longest_outage
+from quorker_sim.world.process_ids import client_id
 
 pytestmark = pytest.mark.slow
 
@@ -196,7 +197,7 @@ def test_story_does_not_praise_a_guarantee_that_cannot_apply():
 
 def test_outage_runs_from_the_first_unserved_call_to_the_next_success():
     times = [(0, 1, "ok"), (10, 10, "failed"), (20, None, "unknown"), (30, 32, "ok")]
-    calls = [CallRecord("c1", "put", "", at * 10**6, to and to * 10**6, how) for at, to, how in times]
+    calls = [CallRecord(client_id(1), "put", "", at * 10**6, to and to * 10**6, how) for at, to, how in times]
     assert longest_outage(calls) == (10 * 10**6, 22 * 10**6)
     assert [*experience(calls)] == [
         "Clients made 4 `put` calls: 2 acknowledged, 1 failed and 1 with an unknown outcome.",

@@ -28,6 +28,7 @@ from quorker_sim.stack_engine.devices import SECRET, Computer, Process, Site
 from quorker_sim.stack_engine.loop import JumpingClock, run_loop
 from quorker_sim.stack_engine.stack import DATA_DIR, address_of
 from quorker_sim.stories.trace import Trace
+from quorker_sim.world.process_ids import client_id, member_id
 from quorker_transport.client.client import open_client
 from quorker_transport.machine import running_on
 from quorker_transport.member.backup import write_first_state
@@ -97,7 +98,7 @@ class Deploys:
         self.site = Site(Case(JobsOnStack(), seed, events_max=10**7), Trace(), JumpingClock())
         self.draw = Random(seed)
         self.version = 2 + seed % 2
-        self.computers = {node: Computer(f"n{node}") for node in MEMBERS}
+        self.computers = {node: Computer(member_id(node)) for node in MEMBERS}
         self.installed = dict.fromkeys(MEMBERS, till(self.version))
         self.processes, self.nodes, self.answers, self.failures = {}, {}, [], []
         self.sales = itertools.count()
@@ -107,7 +108,7 @@ class Deploys:
         async def main():
             async with trio.open_nursery() as self.site.nursery:
                 with self.site.course:
-                    Process(self.site, Computer("c1")).start(partial(self._operate, story))
+                    Process(self.site, Computer(client_id(1))).start(partial(self._operate, story))
                     await trio.sleep_forever()
                 self.site.nursery.cancel_scope.cancel()
 
@@ -244,7 +245,7 @@ class Deploys:
                 store = source.store if node == 1 else restore.placeholder_for(source.store)
                 if node == 1:
                     source.begin_anew(restore.first_position(store, 0, 0, 40 + next(self.sales)))
-                self.computers[node] = Computer(f"n{node}", starts=self.computers[node].starts)
+                self.computers[node] = Computer(member_id(node), starts=self.computers[node].starts)
                 identity = Identity(cluster_id_of(CLUSTER), node, restore_epoch=store.epoch)
                 settings = StorageSettings(
                     SEGMENT_BYTES, reserve_bytes=0, level=store.level, supports=store.level

@@ -8,6 +8,7 @@ from quorker_sim.cases.case import Case
 from quorker_sim.cases.subjects import JobsOnStack
 from quorker_sim.stack_engine.devices import Computer, Process, Site
 from quorker_sim.stories.trace import Trace
+from quorker_sim.world.process_ids import client_id, member_id
 
 
 async def hears(socket):
@@ -18,10 +19,10 @@ async def hears(socket):
 
 @pytest.mark.parametrize("sends_during_outage", [False, True])
 def test_peer_gets_a_reset_only_for_what_it_sends(sends_during_outage):
-    site, server = Site(Case(JobsOnStack()), Trace(), MockClock(autojump_threshold=0)), Computer("n1")
+    site, server = Site(Case(JobsOnStack()), Trace(), MockClock(autojump_threshold=0)), Computer(member_id(1))
 
     async def main():
-        first, client = Process(site, server), Process(site, Computer("c1"))
+        first, client = Process(site, server), Process(site, Computer(client_id(1)))
         first.listen(1)
         socket = await client.dial(1)
         await socket.send_all(b"before")
@@ -47,7 +48,10 @@ def test_closed_port_resets_waiting_connections_and_refuses_new_ones():
     site = Site(Case(JobsOnStack()), Trace(), MockClock(autojump_threshold=0))
 
     async def main():
-        (port,), client = Process(site, Computer("n1")).listen(1), Process(site, Computer("c1"))
+        (port,), client = (
+            Process(site, Computer(member_id(1))).listen(1),
+            Process(site, Computer(client_id(1))),
+        )
         waiting = await client.dial(1)
         await port.aclose()
         assert await hears(waiting) == b""

@@ -135,8 +135,12 @@ def test_tables_have_only_the_released_fields_and_plain_types():
     assert {*map(type, values)} <= {int, float, str, tuple, dict}
 
 
-def test_events_can_be_serialized():
-    events = run({"chaos": "300ms", "plan": [{"at": "100ms", "kind": "pause", "for": "50ms"}]}).events
+@pytest.mark.parametrize(
+    "scenario",
+    [{"chaos": "300ms", "plan": [{"at": "100ms", "kind": "pause", "for": "50ms"}]}, "frozen-worker"],
+)
+def test_events_can_be_serialized(scenario):
+    events = run(scenario).events
     assert json.loads(msgspec.json.encode(events)) == json.loads(json.dumps([*map(asdict, events)]))
 
 

@@ -9,11 +9,8 @@ from quorker_sim.world.violation import About
 
 SOURCE = Path(quorker_sim.__file__).parent
 OF_USERS_CODE = (
-    "commands/",
-    "framework/",
-    "oracles/machines.py",
-    "state_machines/cluster.py",
-)
+    "commands/", "harness/", "hosts/", "programs/", "races/", "simulation/", "state_machines/", "oracles/machines.py",
+)  # fmt: skip
 WITHOUT_SUBJECTS = {
     "world/violation.py: budget_spent",  # The first three concern the whole run.
     "world/stuck.py: hang_in",

@@ -18,6 +18,7 @@ from quorker_sim.stack_engine.devices import SECRET, Computer, Directory, Proces
 from quorker_sim.stack_engine.loop import JumpingClock, run_loop
 from quorker_sim.stack_engine.stack import DATA_DIR, address_of
 from quorker_sim.stories.trace import Trace
+from quorker_sim.world.process_ids import client_id, member_id
 from quorker_transport.client.client import open_client
 from quorker_transport.machine import running_on, this_machine
 from quorker_transport.member.config import NodeConfig
@@ -63,7 +64,7 @@ def run(monkeypatch):
         members = {node: address_of(node) for node in range(1, count + 1)}
 
         async def member(node):
-            process = Process(site, Computer(f"n{node}"))
+            process = Process(site, Computer(member_id(node)))
             config = NodeConfig(
                 data_dir=DATA_DIR, node_id=node, listen=members[node], members=members, secret=SECRET,
                 unix_socket=False, segment_bytes=1 << 18, reserve_bytes=0, history_database=process.history,
@@ -75,7 +76,7 @@ def run(monkeypatch):
 
         @asynccontextmanager
         async def connect(node):
-            with running_on(Process(site, Computer(f"c{node.node_id}")).machine):
+            with running_on(Process(site, Computer(client_id(node.node_id))).machine):
                 async with open_client([node.address], secret=SECRET, name=f"c{node.node_id}") as client:
                     yield client
 

@@ -22,6 +22,7 @@ from quorker_sim.stories.narration.sentences import Narration
 from quorker_sim.stories.words import shortened
 from quorker_sim.workloads.jobs_on_core.node import ReplicaNode
 from quorker_sim.world.clock import EPOCH_MS
+from quorker_sim.world.process_ids import ProcessId
 from quorker_sim.world.text import Tag, without
 from quorker_sim.world.units import MS
 
@@ -192,7 +193,7 @@ def _contents(entry: Entry, narration: Narration) -> tuple[str, str]:
 
 def ends_of(message: StoryEvent) -> tuple[int, int]:
     """Return the members that send and receive a message."""
-    return int(message.lane[1:]), int(str(message.details["to"])[1:])
+    return message.process.number, ProcessId(message.text_in("to")).number
 
 
 def _message(event: StoryEvent, now_ns: int, latency_ns: int, names: Names) -> Data:

@@ -1,6 +1,6 @@
 """Models recurring jobs, and decides whether a step that the leader proposes is still valid.
 
-`cluster/oracles/schedules` judges which slots exist.
+`oracles.schedules` judges which slots exist.
 """
 
 from __future__ import annotations

@@ -18,6 +18,7 @@ from quorker_sim.programs.processes.hosts import ProgramStack
 from quorker_sim.programs.processes.process import ProgramProcess
 from quorker_sim.stack_engine.devices import Socket
 from quorker_sim.stack_engine.faults import Strike
+from quorker_sim.world.process_ids import ProcessId
 from quorker_sim.world.units import SECOND
 
 OF_ONE_HOST: Final = tuple(
@@ -34,33 +35,35 @@ class HostStrike(Strike):
         self._members = stack.hosts
         self._node_words = NodeWords("host", "all others", stack.hosts)
 
-    def _target(self) -> str:
+    def _target(self) -> ProcessId:
         names = self._clients() if self._fault.kind in OF_CLIENTS else self._members
-        return self._fault.host or names[((self._fault.client or self._fault.node) - 1) % len(names)]
+        return (
+            ProcessId(self._fault.host) or names[((self._fault.client or self._fault.node) - 1) % len(names)]
+        )
 
-    def _words(self, name: str) -> tuple[FaultStart, dict[str, Any]]:
+    def _words(self, name: ProcessId) -> tuple[FaultStart, dict[str, Any]]:
         start, details = super()._words(name)
         host = {} if rule_of(self._fault.kind).strikes is Strikes.SEVERAL else {"host": name}
         return start, details | host
 
-    def _others(self) -> list[str]:
+    def _others(self) -> list[ProcessId]:
         return [name for name in self._stack.computers if name != self._process.name]
 
-    def _clients(self) -> list[str]:
+    def _clients(self) -> list[ProcessId]:
         return self._stack.hosts_of_clients
 
-    def _around(self, name: str) -> list[Link]:
+    def _around(self, name: ProcessId) -> list[Link]:
         others = (other for other in self._stack.computers if other != name)
         return [link for other in others for link in ((name, other), (other, name))]
 
     def _pair(self) -> Link:
-        return self._process.name, self._members[int(super()._pair()[1][1:]) - 1]
+        return self._process.name, self._members[super()._pair()[1].number - 1]
 
     def _across(self) -> list[Link]:
         pairs = links_across(self._fault.amount, range(1, len(self._members) + 1))
         return [(self._members[one - 1], self._members[other - 1]) for one, other in pairs]
 
-    async def _cut_power(self, names: Sequence[str]) -> None:
+    async def _cut_power(self, names: Sequence[ProcessId]) -> None:
         """Crash at once, or wait for an fsync during up to half of the fault."""
         with trio.move_on_after(self._draw.below(2) * self._fault.for_ns / SECOND / 2):
             await super()._cut_power(names)

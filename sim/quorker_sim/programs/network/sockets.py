@@ -314,8 +314,9 @@ class ProgramSocket(socket.socket):
 
     def _cannot_reach(self, name: str) -> bool:
         own = self.process.name
+        peer = self.process.peers[name]
         cuts = self.process.site.cuts
-        return bool(cuts[own, name] or cuts[name, own]) or self.process.peers[name].computer.is_silent
+        return bool(cuts[own, peer.name] or cuts[peer.name, own]) or peer.computer.is_silent
 
     async def _dial(self, host: str, port: int, seconds: float) -> None:
         process = self.process

@@ -34,6 +34,7 @@ from quorker_sim.stack_engine.devices import Computer, Process, Site
 from quorker_sim.stack_engine.member_process import MemberProcess
 from quorker_sim.stack_engine.stack import Stack
 from quorker_sim.stories.events import ENDS
+from quorker_sim.world.process_ids import ProcessId
 from quorker_transport.client.client import Client
 from quorker_transport.member.node import Node
 
@@ -81,11 +82,11 @@ class ProgramStack(Stack):
     def __init__(self, installation: Installation, serve: Serve, site: Site, knobs: JobsKnobs) -> None:
         super().__init__(site, replace(knobs, colocated=0) if installation.mains else knobs)
         self.installation = installation
-        self.hosts = [*installation.mains]
+        self.hosts = [*map(ProcessId, installation.mains)]
         self.errors = ErrorJudge(installation.expected_errors, self.hosts)
         self.errors.remark_on = self._remark_on
         self.memories = MemorySwitch(installation.stateful_libraries)
-        self.engines: dict[str, Engine[Any]] = {}  # of the hosts that are services
+        self.engines: dict[ProcessId, Engine[Any]] = {}  # of the hosts that are services
         self._backoffs = defaultdict[str, Backoff](Backoff)
         self._serve_alone = serve
         self._peers: dict[str, ProgramProcess] = {}
@@ -100,14 +101,14 @@ class ProgramStack(Stack):
             self.members.clear()
         self.computers = {**hosts, **self.computers}
 
-    def start(self, *names: str) -> None:
+    def start(self, *names: ProcessId) -> None:
         for name in names:
-            if name not in self.hosts and name.startswith("n"):
+            if name not in self.hosts and name.is_member:
                 super().start(name)
             elif not self.site.is_over and (name not in self.processes or self.processes[name].is_dead):
                 process = self._new_process(ProgramProcess, self.computers[name])
                 self.processes[name] = process
-                process.start(partial(self._main, 0 if name in self.hosts else int(name[1:])))
+                process.start(partial(self._main, 0 if name in self.hosts else name.number))
                 process.at_end.append(partial(self._on_ended, process))
 
     def _new_process(self, kind: type[P], computer: Computer) -> P:

@@ -27,6 +27,7 @@ from quorker_sim.cases.deployments.values import Values, table_at
 from quorker_sim.cases.deployments.vocabulary import CLUSTER, Key
 from quorker_sim.cases.subjects import Deployment
 from quorker_sim.cases.units import is_list
+from quorker_sim.world.process_ids import ProcessId, member_id
 from quorker_sim.world.units import SECOND, US
 
 WORKERS_MAX: Final = 15
@@ -60,7 +61,7 @@ class ClusterTable:
             network=LOCAL_NETWORK,
             disk=FAST_DISK,
         )
-        self.members = [f"n{node}" for node in self.case.nodes]
+        self.members = [*map(member_id, self.case.nodes)]
         *self.workers, self.client = self.case.hosts_of_clients
         self.zones = self._zones()
 
@@ -96,7 +97,7 @@ class ClusterTable:
             f'must be a time with a zone in the years {YEARS[0]} to {YEARS[-1]}, such as "2030-01-01T08:59:50Z"',
         )
 
-    def add_worker(self, line: Values, zone: str | None) -> str:
+    def add_worker(self, line: Values, zone: str | None) -> ProcessId:
         """Return the name of one more worker. The client keeps the last number."""
         if self._values.flag("embedded"):
             line.refuse("kind", "needs workers with processes of their own; leave `embedded` out")
@@ -153,7 +154,7 @@ class ClusterTable:
         zones = [*of_members, *of_workers, of_members[0]]
         return dict(zip(names, zones, strict=True))
 
-    def _zones_at(self, key: str, count: int, what: str) -> list[str]:
+    def _zones_at(self, key: str, count: int, what: str) -> list[ProcessId]:
         zones = self._values[key]
         if (
             not is_list(zones)
@@ -165,7 +166,7 @@ class ClusterTable:
             self._values.refuse(key, f"has the name {min(reserved)!r}, which `from` needs; choose another")
         return zones
 
-    def round_trips(self, names: list[str]) -> Iterator[RoundTrip]:
+    def round_trips(self, names: list[ProcessId]) -> Iterator[RoundTrip]:
         """Yield the latency of each pair of these processes that has one."""
         zones = self.zones or dict(zip(names, names, strict=True))
         times = self._between_zones({*zones.values()})

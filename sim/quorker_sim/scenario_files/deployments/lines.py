@@ -49,6 +49,7 @@ from quorker_sim.cases.fault_table import KINDS, YEAR_MS
 from quorker_sim.cases.subjects import Deployment
 from quorker_sim.cases.units import Table, duration_text
 from quorker_sim.scenario_files.deployments.cluster_table import FAST_DISK, ROUND_TRIP_MAX_NS, ClusterTable
+from quorker_sim.world.process_ids import ProcessId, member_id
 from quorker_sim.world.randomness import MILLION
 from quorker_sim.world.units import MS, SECOND, US
 
@@ -163,13 +164,13 @@ def _changes(line: FileLine, cluster: ClusterTable) -> Iterator[Op]:
     zone = _zone(values, cluster) if "zone" in values else cluster.zones.get(cluster.client)
     if word != "add-member":
         old = values.number("member", 1, len(cluster.members))
-        zone = cluster.zones.get(f"n{old}")
+        zone = cluster.zones.get(member_id(old))
         yield Op(at_ns, K.REMOVE, old)
     if word != "remove-member":
         if (new := len(cluster.members) + 1) > NODES_MAX:
             values.refuse("kind", f"would add member {new}, and a file may have {NODES_MAX} members")
-        cluster.members.append(f"n{new}")
-        cluster.zones |= {f"n{new}": zone} if zone else {}
+        cluster.members.append(member_id(new))
+        cluster.zones |= {member_id(new): zone} if zone else {}
         yield Op(at_ns, K.ADD_MEMBER, new)
 
 
@@ -189,7 +190,7 @@ def _faults(line: FileLine, cluster: ClusterTable) -> Iterator[Fault]:
     amount = _amount(line)
     if others and not {*others} - {*names}:
         values.refuse("kind", "has nobody on its other side; name fewer targets, or change `from`")
-    has_no_log = target is Target.HOLDER or (names and all(name[0] == "c" for name in names))
+    has_no_log = target is Target.HOLDER or (names and all(name.is_client for name in names))
     if "torn" in values and amount and has_no_log:
         values.refuse("torn", "needs a member as its target, because only members have a log")
     groups = [(name,) for name in names] if word.of_each and names else [tuple(names)]
@@ -209,7 +210,7 @@ def _with_task(fault: Fault, line: FileLine, cluster: ClusterTable) -> Fault:
     return replace(fault, group=workers, call=_task_call(line, cluster), error=error, amount=delay_ms)
 
 
-def _targets(line: FileLine, cluster: ClusterTable) -> tuple[Target, list[str]]:
+def _targets(line: FileLine, cluster: ClusterTable) -> tuple[Target, list[ProcessId]]:
     """Return a target that is chosen when the fault begins, or else the struck processes."""
     word = FAULTS[line.word]
     values = line.values
@@ -250,11 +251,11 @@ def _require_workers(values: Values, key: str, word: FaultWord, cluster: Cluster
         values.refuse(key, "names a worker, and [cluster] has workers = 0")
 
 
-def _named(values: Values, key: str, names: Sequence[str], what: str) -> list[str]:
+def _named(values: Values, key: str, names: Sequence[ProcessId], what: str) -> list[ProcessId]:
     return [names[number - 1] for number in values.numbers(key, range(1, len(names) + 1), what)]
 
 
-def _in_zone(zone: str, word: FaultWord, cluster: ClusterTable) -> list[str]:
+def _in_zone(zone: str, word: FaultWord, cluster: ClusterTable) -> list[ProcessId]:
     """Return the processes of a zone that this fault can strike. Only the network's faults
     concern the client."""
     names = [*cluster.members, *(cluster.workers if word.of_workers else ())]
@@ -262,7 +263,7 @@ def _in_zone(zone: str, word: FaultWord, cluster: ClusterTable) -> list[str]:
     return [name for name in names if cluster.zones[name] == zone]
 
 
-def _other_side(line: FileLine, cluster: ClusterTable) -> tuple[str, ...]:
+def _other_side(line: FileLine, cluster: ClusterTable) -> tuple[ProcessId, ...]:
     word = FAULTS[line.word]
     values = line.values
     everybody = [*dict.fromkeys([*cluster.members, *cluster.workers, cluster.client])]

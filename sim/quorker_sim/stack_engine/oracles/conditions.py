@@ -18,6 +18,7 @@ from quorker_core.raft.roles import Candidate
 from quorker_sim.cases.case import DiskKnobs, FaultKind, NetworkKnobs
 from quorker_sim.cases.deployments.faults import Link
 from quorker_sim.stack_engine.devices import Process
+from quorker_sim.world.process_ids import ProcessId, member_id
 from quorker_sim.world.randomness import LATENCIES
 from quorker_sim.world.units import SECOND
 
@@ -59,14 +60,16 @@ class Conditions:
         self._site = stack.site
         self._network_seconds = _longest_seconds(self._site.case.network)
         self._disk_seconds = _longest_seconds(self._site.case.disk)
-        self._health: dict[str, Health] = {}
+        self._health: dict[ProcessId, Health] = {}
         self._links: set[tuple[Link, object]] = set()  # the links that are cut or slow, and how
-        self._changed_at: dict[str, float] = {}
-        self._silenced_at: dict[str, float] = {}  # the last of these changes that could lose or delay bytes
+        self._changed_at: dict[ProcessId, float] = {}
+        self._silenced_at: dict[
+            ProcessId, float
+        ] = {}  # the last of these changes that could lose or delay bytes
         self._members: list[str] = []
         self._failures: list[Failure] = []
-        self._strikes: list[tuple[str, FaultKind]] = []
-        self._cut_since: dict[str, float] = {}  # for each process that has a cut link now
+        self._strikes: list[tuple[ProcessId, FaultKind]] = []
+        self._cut_since: dict[ProcessId, float] = {}  # for each process that has a cut link now
         self._outages: list[tuple[str, float]] = []  # the seconds of each outage that has ended
         self._longest_delays: dict[Link, float] = {}  # of the whole run
         self._disk_slowness = 1  # the highest of the run
@@ -74,21 +77,21 @@ class Conditions:
 
     # ------------------------------------------------------------------ who is up
 
-    def is_up(self, name: str) -> bool:
+    def is_up(self, name: ProcessId) -> bool:
         """Return whether a process lives and is not frozen. One that waits for a sync is up."""
         process = self._stack.processes.get(name)
         if process is None or process.is_dead:
             return False
         return process not in self._site.frozen or (process.is_syncing and not process.is_paused)
 
-    def can_act(self, name: str) -> bool:
+    def can_act(self, name: ProcessId) -> bool:
         """Return whether a process is up, and no stalled disk can hold it for ever."""
         return self.is_up(name) and not self._stack.computers[name].is_disk_stalled
 
-    def has_full_disk(self, name: str) -> bool:
+    def has_full_disk(self, name: ProcessId) -> bool:
         return self._stack.processes[name].history.is_full
 
-    def disk_seconds(self, name: str) -> float:
+    def disk_seconds(self, name: ProcessId) -> float:
         """Return the longest time of a sync, which is infinite on a stalled or full disk."""
         computer = self._stack.computers[name]
         if computer.is_disk_stalled or self.has_full_disk(name):
@@ -97,20 +100,20 @@ class Conditions:
 
     # ------------------------------------------------------------------ who reaches whom
 
-    def are_linked(self, one: str, other: str, seconds_max: float = math.inf) -> bool:
+    def are_linked(self, one: ProcessId, other: ProcessId, seconds_max: float = math.inf) -> bool:
         """Return whether packets pass in both directions, in a round trip of at most this time."""
         if self._site.cuts[one, other] or self._site.cuts[other, one]:
             return False
         return self.link_seconds(one, other) + self.link_seconds(other, one) <= seconds_max
 
-    def link_seconds(self, sender: str, receiver: str) -> float:
+    def link_seconds(self, sender: ProcessId, receiver: ProcessId) -> float:
         """Return the longest time of a packet on a link that is not cut. A narrow or lossy link has
         no such bound, because a packet waits for those before it."""
         delay, per_byte = self._site.delays.get((sender, receiver), (0, 0))
         is_lossy = (sender, receiver) in self._site.losses
         return math.inf if per_byte or is_lossy else delay + self._network_seconds
 
-    def slowest_seconds(self, name: str) -> float:
+    def slowest_seconds(self, name: ProcessId) -> float:
         """Return the longest time of any sync or packet on which this process may have to wait. A
         slow minority counts, because a client may be connected to it."""
         members = [*filter(self.is_up, self._stack.members)]
@@ -120,7 +123,7 @@ class Conditions:
                 seconds += [self.link_seconds(one, other), self.link_seconds(other, one)]
         return max(seconds, default=0)
 
-    def hindrance(self, names: Collection[str], seconds_max: float) -> str:
+    def hindrance(self, names: Collection[ProcessId], seconds_max: float) -> str:
         """Name what makes a step of these processes take longer than `seconds_max`."""
         if any(map(self.has_full_disk, names)):
             return "a full disk"
@@ -130,17 +133,17 @@ class Conditions:
 
     # ------------------------------------------------------------------ who votes
 
-    def is_majority(self, names: Collection[str]) -> bool:
+    def is_majority(self, names: Collection[ProcessId]) -> bool:
         """Return whether these members may decide, by the living members' newest configuration."""
         living = [node.replica.raft for node in self._stack.nodes.values()]
         rafts = [raft for raft in living if raft.configuration.members()]  # A new member knows none.
         if not rafts:
             return False
         newest = max(rafts, key=lambda raft: raft.applied_index)
-        voting = {raft.node_id for raft in rafts if f"n{raft.node_id}" in names and not raft.rejoining}
+        voting = {raft.node_id for raft in rafts if member_id(raft.node_id) in names and not raft.rejoining}
         return is_quorum(newest.configuration.voters, voting)
 
-    def lacks_vote(self, name: str) -> bool:
+    def lacks_vote(self, name: ProcessId) -> bool:
         """Return whether a living member is a learner, or rejoins after the loss of its disk."""
         node = self._stack.nodes.get(name)
         if node is None:  # It waits for the cluster, in order to join.
@@ -148,14 +151,14 @@ class Conditions:
         raft = node.replica.raft
         return bool(raft.rejoining) or node.node_id not in raft.conf_state.voters
 
-    def majority(self, seconds_max: float = math.inf) -> list[str]:
+    def majority(self, seconds_max: float = math.inf) -> list[ProcessId]:
         """Return the members that can work together, or [] if they would be no majority. They are
         the leader and all that it reaches, or else the largest group that is fully connected. None
         of their syncs and round trips takes longer than `seconds_max`."""
         able = filter(self.can_act, self._stack.nodes)
         members = [name for name in able if self.disk_seconds(name) <= seconds_max]
         leader = self._stack.leader
-        if leader is not None and (center := f"n{leader.node_id}") in members:
+        if leader is not None and (center := member_id(leader.node_id)) in members:
             group = [name for name in members if self.are_linked(center, name, seconds_max)]
             if self.is_majority(group):
                 return group
@@ -165,18 +168,18 @@ class Conditions:
                     return [*each]
         return []
 
-    def is_served(self, name: str, seconds_max: float = math.inf) -> bool:
+    def is_served(self, name: ProcessId, seconds_max: float = math.inf) -> bool:
         """Return whether a process can act, and is in the majority or reaches a member of it."""
         members = self.majority(seconds_max)
-        if name.startswith("n"):
+        if name.is_member:
             return name in members
         return self.can_act(name) and any(self.are_linked(name, each, seconds_max) for each in members)
 
-    def reaches_majority(self, name: str) -> bool:
+    def reaches_majority(self, name: ProcessId) -> bool:
         """Return whether a process is up and connected to a majority. A client inside a member uses
         only that member."""
         members = self.majority()
-        if name.startswith("n"):
+        if name.is_member:
             return name in members
         return self.is_up(name) and self.is_majority(
             [each for each in members if self.are_linked(name, each)]
@@ -205,7 +208,7 @@ class Conditions:
         links.update(site.delays.items())
         links.update((link, LOSSY) for link in site.losses)
         for link, _ in links ^ self._links:
-            if max(link).startswith("n"):  # Clients do not talk to each other.
+            if max(link).is_member:  # Clients do not talk to each other.
                 self._changed_at[min(link)] = site.seconds()  # the client, unless both ends are members
                 self._silenced_at[min(link)] = site.seconds()
         if new := links - self._links:
@@ -221,13 +224,13 @@ class Conditions:
                 self._failures.append(Failure(site.seconds(), ""))
             self._members = [*self._stack.members]
 
-    def steady_seconds(self, name: str) -> float:
+    def steady_seconds(self, name: ProcessId) -> float:
         """Return for how long nothing has failed or recovered at this process, at a member, or on
         the links between them."""
         times = (at for each, at in self._changed_at.items() if _concerns(each, name))
         return self._site.seconds() - max(times, default=0)
 
-    def seconds_since_silence(self, name: str) -> float:
+    def seconds_since_silence(self, name: ProcessId) -> float:
         """Like `steady_seconds`, but count only the changes after which a connection may be silent
         without having ended. While a silence lasts, each change counts. A freeze leaves nothing
         behind, because the kernel keeps the connections of a frozen process."""
@@ -236,28 +239,28 @@ class Conditions:
         times = (at for each, at in self._silenced_at.items() if _concerns(each, name))
         return self._site.seconds() - max(times, default=-math.inf)
 
-    def _silent_now(self) -> Iterator[str]:
+    def _silent_now(self) -> Iterator[ProcessId]:
         """Yield the processes that are frozen or have vanished, or that have a cut or slow link."""
         for name, health in self._health.items():
             if health.is_silent or not (health.is_up or health.process.is_dead):
                 yield name
-        yield from (min(link) for link, _ in self._links if max(link).startswith("n"))
+        yield from (min(link) for link, _ in self._links if max(link).is_member)
 
     # ------------------------------------------------------------------ what has failed so far
 
-    def failures(self, name: str) -> list[str]:
+    def failures(self, name: ProcessId) -> list[str]:
         """Return the culprit of each failure of the run that could concern this process. What
         begins at one instant, such as all effects of a power cut, is one failure of its culprit."""
         found = {(each.at, each.culprit) for each in self._failures if each.client in ("", name)}
         return [culprit for _, culprit in sorted(found)]
 
-    def on_strike(self, name: str, kind: FaultKind) -> None:
+    def on_strike(self, name: ProcessId, kind: FaultKind) -> None:
         self._strikes.append((name, kind))
 
-    def strikes(self, name: str) -> list[FaultKind]:
+    def strikes(self, name: ProcessId) -> list[FaultKind]:
         """Return the faults that have struck this process or a member. Some of them, such as a
         wrong clock, are no failure."""
-        return [kind for each, kind in self._strikes if each == name or each.startswith("n")]
+        return [kind for each, kind in self._strikes if each == name or each.is_member]
 
     def has_split_vote(self) -> bool:
         """Return whether two members have stood for election in one term, since the first fault."""
@@ -265,36 +268,36 @@ class Conditions:
 
     def has_one_member(self) -> bool:
         """Return whether clients have the address of only one member."""
-        return sum(name.startswith("n") for name in self._stack.computers) == 1
+        return sum(name.is_member for name in self._stack.computers) == 1
 
     def are_members_unharmed(self) -> bool:
         """Return whether no member has failed or met a fault, and no member has come or gone."""
-        is_struck = any(name.startswith("n") for name, _ in self._strikes)
+        is_struck = any(name.is_member for name, _ in self._strikes)
         return not is_struck and all(each.client for each in self._failures)
 
-    def outages(self, name: str) -> list[float]:
+    def outages(self, name: ProcessId) -> list[float]:
         """Return the seconds of each period in which a link of this process to a member was cut."""
         seconds = [length for each, length in self._outages if each == name]
         if name in self._cut_since:
             seconds.append(self._site.seconds() - self._cut_since[name])
         return seconds
 
-    def typical_seconds(self, name: str) -> float:
+    def typical_seconds(self, name: ProcessId) -> float:
         """Return the highest median time, in the whole run, of a sync or a packet on which this
         process may have had to wait."""
         case = self._site.case
-        ends = {name, *(each for each in self._stack.computers if each.startswith("n"))}
+        ends = {name, *(each for each in self._stack.computers if each.is_member)}
         delays = (seconds for link, seconds in self._longest_delays.items() if ends.issuperset(link))
         network_seconds = case.network.median_ns / SECOND + max(delays, default=0)
         return max(network_seconds, case.disk.median_ns * self._disk_slowness / SECOND)
 
-    def _note_health(self, name: str, before: Health | None, health: Health) -> None:
+    def _note_health(self, name: ProcessId, before: Health | None, health: Health) -> None:
         computer = health.process.computer
         self._disk_slowness = max(self._disk_slowness, computer.disk_slowness)
         if before is None:
             return
         now = self._site.seconds()
-        client = "" if name.startswith("n") else name
+        client = "" if name.is_member else name
         is_same_process = health.process is before.process
         has_dropped = is_same_process and health.dropped_connections > before.dropped_connections
         if has_dropped or health.is_silent != before.is_silent:
@@ -314,7 +317,7 @@ class Conditions:
         now = self._site.seconds()
         members = {*self._stack.members}
         for link in links:
-            if min(link).startswith("c") and max(link) in members:
+            if min(link).is_client and max(link) in members:
                 self._failures.append(Failure(now, max(link), client=min(link)))
         if between := [{*link} for link in links if members.issuperset(link)]:
             in_each = members.intersection(*between)
@@ -329,7 +332,7 @@ class Conditions:
 
     def _note_outages(self) -> None:
         now = self._site.seconds()
-        cut = {name for link in +self._site.cuts if max(link).startswith("n") for name in link}
+        cut = {name for link in +self._site.cuts if max(link).is_member for name in link}
         for name in sorted(self._cut_since.keys() - cut):
             self._outages.append((name, now - self._cut_since.pop(name)))
         for name in cut:
@@ -342,9 +345,9 @@ class Conditions:
         self._longest_delays |= dict.fromkeys(self._site.losses, math.inf)
 
 
-def _concerns(changed: str, name: str) -> bool:
+def _concerns(changed: ProcessId, name: ProcessId) -> bool:
     """Return whether the process `name` may have to get over a change at the process `changed`."""
-    return changed == name or changed.startswith("n")
+    return changed == name or changed.is_member
 
 
 def _longest_seconds(knobs: NetworkKnobs | DiskKnobs) -> float:

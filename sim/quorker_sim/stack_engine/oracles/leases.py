@@ -29,6 +29,7 @@ from quorker_sim.stack_engine.oracles.leftovers import Leftovers, OpenCalls
 from quorker_sim.stack_engine.oracles.situations import Situations
 from quorker_sim.stack_engine.phrase import Phrase
 from quorker_sim.stories.events import LOG
+from quorker_sim.world.process_ids import ProcessId, member_id
 from quorker_sim.world.randomness import MILLION
 from quorker_sim.world.units import MS, SECOND
 from quorker_sim.world.violation import About, Violation
@@ -49,7 +50,7 @@ REPLACE_MS: Final = 250  # In a healthy cluster, a restarted process ends its fo
 class LeaseChecks:
     """Follows the leases and locks of the committed log, and the processes that hold them."""
 
-    def __init__(self, site: Site, processes: Mapping[str, Process], conditions: Conditions) -> None:
+    def __init__(self, site: Site, processes: Mapping[ProcessId, Process], conditions: Conditions) -> None:
         self.beliefs = Beliefs(site)
         self.conditions = conditions
         self.spares_leases = _spares_leases(site.case)
@@ -155,7 +156,7 @@ class LeaseChecks:
             if violation := self._local_deadlines.late_holder(until):
                 raise violation
         if leader is not None:
-            process = self._processes[f"n{leader.node_id}"]
+            process = self._processes[member_id(leader.node_id)]
             if process.is_running and process not in self._site.frozen:
                 self._leader_delays.check(leader, until)
 
@@ -263,7 +264,7 @@ class Holder:
     def _has_one_member_failed(self) -> bool:
         name = self.process.name
         culprits = self._leases.conditions.failures(name)
-        struck_members = {each for each in self._site.struck if each.startswith("n")}
+        struck_members = {each for each in self._site.struck if each.is_member}
         is_single = len(culprits) <= 1 and {name, ""}.isdisjoint(culprits) and struck_members <= {*culprits}
         return is_single and name not in self._site.struck
 

@@ -19,6 +19,7 @@ from quorker_sim.stack_engine.devices import Site
 from quorker_sim.stories.events import EventKind, Note, Trait
 from quorker_sim.stories.facts import IN_SNAPSHOT
 from quorker_sim.stories.words import format_configuration, format_entry
+from quorker_sim.world.process_ids import ProcessId
 from quorker_sim.world.text import fill
 from quorker_sim.world.violation import Violation
 
@@ -60,9 +61,9 @@ class CommittedLog:
     def commit_index(self) -> int:
         return self._first + len(self.entries)
 
-    def is_at_all(self, members: Iterable[str]) -> bool:
+    def is_at_all(self, members: Iterable[ProcessId]) -> bool:
         """Return whether each of these members has committed an entry of this log."""
-        return all(self._seen.get(int(name[1:]), 0) > self._first for name in members)
+        return all(self._seen.get(name.number, 0) > self._first for name in members)
 
     def has_led(self, node: int) -> bool:
         return node in self._leaders.values()

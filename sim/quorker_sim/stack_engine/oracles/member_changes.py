@@ -19,7 +19,7 @@ DEPEND_ON_FAULTS: Final = (
 
 
 def _ids(stack: Stack) -> list[int]:
-    return [int(name[1:]) for name in stack.members]
+    return [name.number for name in stack.members]
 
 
 def voters_asked_for(stack: Stack) -> list[int]:

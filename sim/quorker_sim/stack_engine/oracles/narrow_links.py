@@ -26,6 +26,7 @@ from quorker_sim.stack_engine.devices import Socket
 from quorker_sim.stack_engine.phrase import Phrase
 from quorker_sim.stack_engine.stack import Stack
 from quorker_sim.stack_engine.worker import TaskRunner
+from quorker_sim.world.process_ids import ProcessId, member_id
 from quorker_sim.world.units import MS
 from quorker_sim.world.violation import Violation
 from quorker_transport.member.node import Node
@@ -113,7 +114,7 @@ class NarrowLinks:
         is_undisturbed = not case.subject.spares and not case.subject.machine.snapshot_failure_ppm
         return is_fast and has_lease and is_undisturbed
 
-    def _seconds_per_byte(self, sender: str, receiver: str) -> float:
+    def _seconds_per_byte(self, sender: ProcessId, receiver: ProcessId) -> float:
         return self._site.delays.get((sender, receiver), (0, 0))[1]
 
     def _narrow_workers(self) -> Iterator[tuple[TaskRunner, float]]:
@@ -139,7 +140,7 @@ class NarrowLinks:
                     f"the connection from {sender} to {receiver} is closed", who=(sender, receiver)
                 )
                 self._fail(closed, "its narrow link was still carrying bytes")
-        near = self._stack.processes[f"n{leader.node_id}"].sockets
+        near = self._stack.processes[member_id(leader.node_id)].sockets
         self._carrying = [
             end
             for each in near
@@ -184,7 +185,7 @@ class NarrowLinks:
         may be as large as the whole log, which therefore is the measure."""
         log = self._stack.log
         for name, node in self._stack.nodes.items():
-            per_byte = self._seconds_per_byte(f"n{leader.node_id}", name)
+            per_byte = self._seconds_per_byte(member_id(leader.node_id), name)
             reached = node.replica.raft.last_index
             if not per_byte or reached >= log.commit_index:
                 continue

@@ -25,6 +25,7 @@ from quorker_sim.stories.narration.sentences import Sentence
 from quorker_sim.stories.narration.store_steps import FailureNarration
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.subjects import OF_STORE, events_of_members, only
+from quorker_sim.world.process_ids import ProcessId
 from quorker_sim.world.text import Tag, Text, values_in, without
 from quorker_sim.world.violation import Reference, Violation, subjects_of
 
@@ -174,13 +175,20 @@ class Breach:
         story = self._story
         end = self._end
         named = {str(lane) for _, lane in only(self._subjects, "who")}
-        lanes = {*(lane for lane in named if lane[0] == "c"), *filter(is_process, [end.lane])} or named
+        lanes = {
+            *(lane for lane in named if ProcessId(lane).is_client),
+            *filter(is_process, [end.lane]),
+        } or named
         if not lanes:
             return [each for each in self._steps if not each.is_minor and not since_ns]
         lanes |= {story.facts.hosts.get(lane, lane.replace("n", "d")) for lane in lanes}  # process or disk
         events = [each for each in story.events if each.lane in lanes and each.kind not in _NO_STEPS]
-        operations = [] if end.lane[0] == "n" else [each for each in events if _is_of_program(each, since_ns)]
-        if end.lane[0] != "n" and only(self._subjects, *OF_STORE):  # Other jobs and locks would distract.
+        operations = (
+            [] if end.process.is_member else [each for each in events if _is_of_program(each, since_ns)]
+        )
+        if not end.process.is_member and only(
+            self._subjects, *OF_STORE
+        ):  # Other jobs and locks would distract.
             of_things = {each.event for each in self._steps}
             events = [
                 each

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 from quorker_sim.cases.case import Case
+from quorker_sim.world.process_ids import ProcessId
 from quorker_sim.world.text import Tag, Text, entry, fill, rewritten, values_in
 
 _SEPARATORS: Final = (", ", " and ")
@@ -21,7 +22,11 @@ def client_name(case: Case, lane: str) -> str:
     subject = case.subject
     if subject.has_production_code and lane == f"c{subject.clients + 1}":
         return "the operator"
-    return "the client" if subject.callers and lane == f"c{subject.clients}" else f"worker {lane[1:]}"
+    return (
+        "the client"
+        if subject.callers and lane == f"c{subject.clients}"
+        else f"worker {ProcessId(lane).number}"
+    )
 
 
 def format_entry_range(first: int, last: int = 0) -> str:
@@ -48,10 +53,10 @@ def with_process_names(text: str, name_of: Callable[[str], str]) -> str:
         if not _is_member(piece):
             names.append(name_of(piece) if isinstance(piece, Text) else piece)
         elif _are_listed(pieces[max(position - 2, 0) : position + 1]):
-            names.append(piece[1:])
+            names.append(str(ProcessId(piece).number))
         else:
             names.append(
-                f"{'members' if _are_listed(pieces[position : position + 3]) else 'member'} {piece[1:]}"
+                f"{'members' if _are_listed(pieces[position : position + 3]) else 'member'} {ProcessId(piece).number}"
             )
     return "".join(names)
 
@@ -66,7 +71,7 @@ def _pieces(text: str) -> Iterator[str]:
 
 
 def _is_member(piece: str) -> bool:
-    return isinstance(piece, Text) and piece[0] == "n"
+    return isinstance(piece, Text) and ProcessId(piece).is_member
 
 
 def _are_listed(pieces: Sequence[str]) -> bool:

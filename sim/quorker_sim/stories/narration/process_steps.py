@@ -59,7 +59,7 @@ def _words(story: Story, event: StoryEvent) -> str:
 
 def _actor(story: Story, event: StoryEvent) -> str:
     """Return who acts in an event. A member acts for its disk, and a client for its process."""
-    process = f"n{event.lane[1:]}" if event.lane[0] == "d" else event.lane
+    process = event.process.owner
     if not is_process(process):
         return "the store" if event.lane == LOG else event.lane
     is_of_program = _is_notice(event) or (event.kind is K.OPERATION and Trait.PLANNED not in event.traits)

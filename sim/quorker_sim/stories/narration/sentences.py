@@ -27,7 +27,8 @@ from quorker_sim.stories.narration.naming import (
 )
 from quorker_sim.stories.story import Story
 from quorker_sim.world.phrases import counted, listed
-from quorker_sim.world.text import Tag, Text, entry, fill, lane, rewritten, without
+from quorker_sim.world.process_ids import ProcessId
+from quorker_sim.world.text import Tag, Text, entry, fill, lane, member, rewritten, without
 from quorker_sim.world.units import MS
 from quorker_sim.world.violation import Reference, Violation
 
@@ -201,7 +202,7 @@ class Narration:
             if self.in_flight.pop(sent, None) is not None:
                 self._deliveries += 1
             self.clients.on_delivered(self._story[sent], event.lane)
-        elif event.lane[0] == "n" == event.peer[0]:
+        elif event.process.is_member and ProcessId(event.peer).is_member:
             self.in_flight[event.number] = event
             vote = event.body
             if isinstance(vote, VoteResponse) and (words := VOTES.get((vote.granted, vote.pre_vote))):
@@ -227,7 +228,7 @@ class Narration:
 
     def _words_of_member(self, event: StoryEvent) -> str:
         """Return what a member does about its log, its disk or the configuration, or ""."""
-        who = lane(f"n{event.lane[1:]}")
+        who = member(event.process.number)
         text = event.tagged_text
         match event.kind:
             case EventKind.PERSIST if event.details.get("cut") and Trait.SNAPSHOT not in event.traits:
@@ -244,7 +245,7 @@ class Narration:
                 return event.text_in("news")
             case EventKind.OPERATION if Trait.MEMBERSHIP in event.traits:
                 return fill("{} {}", who, text)
-            case EventKind.NOTE if event.lane == who and not event.traits & UNTOLD:
+            case EventKind.NOTE if event.process.is_member and not event.traits & UNTOLD:
                 return fill("{} {}", who, text)
             case _:
                 return ""
@@ -313,7 +314,7 @@ class Narration:
             self._say(fill("{} starts.", lane(event.lane)))
             return
         together = self._restarted if self.sentences and self.sentences[-1].at_ns == event.at_ns else []
-        if event.lane[0] != "n":
+        if not event.process.is_member:
             if not together:  # A member's own worker starts with it.
                 self._say(fill("{} starts again.", lane(event.lane)))
             return

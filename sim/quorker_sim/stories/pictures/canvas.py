@@ -16,6 +16,7 @@ from quorker_sim.stories.events import EventKind, StoryEvent, is_process
 from quorker_sim.stories.spans import StorySpan, struck_by
 from quorker_sim.stories.story import Story
 from quorker_sim.world.phrases import LONG_RUN_NS
+from quorker_sim.world.process_ids import ProcessId
 from quorker_sim.world.units import MS, SECOND
 
 Drawing: TypeAlias = Any
@@ -203,7 +204,7 @@ def process_name(story: Story, lane: str) -> str:
     """Return what a scenario's story calls a lane. Other runs keep the names of their lanes."""
     if not story.ledger or not is_process(lane):
         return lane
-    return "the client" if lane == story.client_lane else f"{LANES[lane[0]]} {lane[1:]}"
+    return "the client" if lane == story.client_lane else f"{LANES[lane[0]]} {ProcessId(lane).number}"
 
 
 def faults_among(story: Story, spans: Sequence[StorySpan]) -> Iterator[StorySpan]:
@@ -225,8 +226,8 @@ def faults_among(story: Story, spans: Sequence[StorySpan]) -> Iterator[StorySpan
 def members_in(story: Story) -> list[str]:
     """Return the lanes of the members, or else of a user's programs. Raises `InvalidInput` if there
     are none."""
-    lanes = {event.lane for event in story.events if event.kind is EventKind.START}
-    found = sorted(int(lane[1:]) for lane in lanes if lane[0] == "n" and lane[1:].isdigit())
+    lanes = {event.process for event in story.events if event.kind is EventKind.START}
+    found = sorted(lane.number for lane in lanes if lane.is_member)
     if not lanes:
         raise InvalidInput("this run has no members to draw: a run with [store] tests one job store alone")
     return [f"n{number}" for number in found] or sorted(lanes)

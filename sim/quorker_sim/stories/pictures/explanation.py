@@ -18,6 +18,7 @@ from quorker_sim.stories.folding import Step, folded, is_of_protocol
 from quorker_sim.stories.pictures import canvas as c
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.subjects import events_about
+from quorker_sim.world.process_ids import ProcessId
 
 LIMIT_MAX: Final = 200
 COLUMN_INCHES: Final = 0.62
@@ -104,7 +105,7 @@ def _lane(event: StoryEvent) -> str:
 
 def _process(lane: str) -> str:
     """Return the member for the lane of a disk, and any other lane as it is."""
-    return f"n{lane[1:]}" if lane[0] == "d" and lane[1:].isdigit() else lane
+    return ProcessId(lane).owner
 
 
 def _words(event: StoryEvent) -> str:

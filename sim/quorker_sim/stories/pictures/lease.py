@@ -17,6 +17,7 @@ from quorker_sim.stories.spans import StorySpan, spans_of, struck_by
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.words import shortened
 from quorker_sim.world.phrases import counted
+from quorker_sim.world.process_ids import ProcessId
 from quorker_sim.world.text import Tag, Text, rewritten
 from quorker_sim.world.units import MS
 
@@ -97,7 +98,7 @@ def draw_lease(figure: c.Drawing, story: Story, title: str, wanted: str | None) 
     for number, (lease, token) in enumerate(zip(leases, tokens, strict=True)):
         row = top + number
         lane = f"c{ledger.worker(lease.session)}" if story.ledger else ledger.holder(lease.session)
-        worker = lane[1:] if story.ledger else lane
+        worker = str(ProcessId(lane).number) if story.ledger else lane
         c.write_left(axes, row + 0.4, f"worker {c.printable(worker, 24)}", weight="bold")
         c.write_left(axes, row + 0.6, f"token {token}", color=c.GREY)
         _draw_bar(axes, lease, row + 0.38, last_ns, char_ms, is_last=lease is leases[-1])

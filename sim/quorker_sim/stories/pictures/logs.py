@@ -12,6 +12,7 @@ from quorker_sim.stories.facts import IN_SNAPSHOT
 from quorker_sim.stories.pictures import canvas as c
 from quorker_sim.stories.spans import StorySpan, spans_of
 from quorker_sim.stories.story import Story
+from quorker_sim.world.process_ids import ProcessId
 
 COLUMNS: Final = 28
 COLUMNS_MIN: Final = 14  # Fewer boxes are not stretched over the whole width.
@@ -92,7 +93,7 @@ def _log_at(story: Story, spans: Sequence[StorySpan], lane: str, at_ns: int) -> 
         if span.kind == "life" or span.to_ns > span.from_ns
     ]
     state = f"{begun[-1].text}, term {begun[-1].term}" if begun and begun[-1].kind == "life" else "down"
-    return _Log(c.process_name(story, lane), state, *story.facts.log_at(int(lane[1:]), at_ns))
+    return _Log(c.process_name(story, lane), state, *story.facts.log_at(ProcessId(lane).number, at_ns))
 
 
 def _first_shown(logs: Sequence[_Log], longest: int) -> int:

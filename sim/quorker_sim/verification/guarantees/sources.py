@@ -19,7 +19,7 @@ from typing import Final
 from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.scenario_files.scenario import SHIPPED, SUFFIX, load, shipped
 from quorker_sim.verification.guarantees.table import GUARANTEES, Guarantee
-from quorker_sim.verification.mutants import deployments as forecasts
+from quorker_sim.verification.mutants import deployments
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.mutant import Mutant
 from quorker_sim.workloads.profiles import PROFILES, expand
@@ -85,7 +85,7 @@ def first_source(guarantee: Guarantee) -> Source:
 
 def all_sources() -> list[Source]:
     scenarios = [f"{SourceKind.SCENARIO} {path.stem}" for path in shipped()]
-    bugs = (bug for bug in MUTANTS.values() if not bug.equivalent and bug.area != forecasts.AREA)
+    bugs = (bug for bug in MUTANTS.values() if not bug.equivalent and bug.area != deployments.AREA)
     cases = {f"{SourceKind.CASE} {bug.case.__name__}" for bug in bugs}
     return [source_named(name) for name in (*scenarios, *sorted(cases), *PROFILES)]
 

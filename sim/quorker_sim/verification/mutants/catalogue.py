@@ -12,6 +12,7 @@ from quorker_core.errors import InvalidInput
 from quorker_sim.cases.case import Case
 from quorker_sim.verification.mutants import (
     application,
+    deployments,
     disks,
     drivers,
     jobs,
@@ -25,7 +26,6 @@ from quorker_sim.verification.mutants import (
     upgrades,
     waits,
 )
-from quorker_sim.verification.mutants import deployments as forecasts
 from quorker_sim.verification.mutants.mutant import Mutant, planted
 
 AREAS: Final[Mapping[str, Sequence[Mutant]]] = {
@@ -65,7 +65,7 @@ AREAS: Final[Mapping[str, Sequence[Mutant]]] = {
     "settings": ordinary.SETTINGS,
     "lessons": lessons.SAFEGUARDS,
     "promptness": ordinary.DELAYS,
-    forecasts.AREA: forecasts.FORECASTS,
+    deployments.AREA: deployments.DEPLOYMENTS,
 }
 MUTANTS: Final = {bug.name: replace(bug, area=area) for area, bugs in AREAS.items() for bug in bugs}
 """Has all mutants by their names, which `quorker sim ls --all` lists."""

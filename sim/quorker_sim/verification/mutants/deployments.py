@@ -10,14 +10,14 @@ from quorker_sim.cases.case import Case
 from quorker_sim.scenario_files.scenario import SHIPPED, SUFFIX, load
 from quorker_sim.verification.mutants.mutant import around, bug
 
-AREA: Final = "forecasts"
+AREA: Final = "deployments"
 
 
 def replaced_member(seed: int) -> Case:
     return replace(load(SHIPPED / f"dead-member-is-replaced{SUFFIX}").case, seed=seed)
 
 
-FORECASTS: Final = (
+DEPLOYMENTS: Final = (
     bug("operator-does-more-than-planned", "The operator of a deployment also turns healthy members off.",
         around("quorker_sim.stack_engine.stack", "troubles_of", lambda of, case: replace(of(case), tests_changes=True)),
         oracles=("only what the file says",), budget=5, case=replaced_member, known="quorker 0.9.0"),

@@ -23,4 +23,6 @@ for with what tasks experienced and with what readers are told:
   process of another cluster, restore or format level, and gives the reason.
 * In a run without faults, each job runs once, and a worker holds no job or result for long, and
   stops a task only for a reason.
+
+Its jobs store the module names of their values and errors, so moving this package changes its runs.
 """

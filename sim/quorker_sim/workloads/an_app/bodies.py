@@ -99,7 +99,7 @@ async def _cancel_and_die(attempt: Attempt, step_id: str) -> None:
     be undone."""
     program = attempt.program
     ledger = attempt.program.ledger
-    is_allowed = ledger.site.case.plan and not ledger.site.is_calm and program.process.name.startswith("c")
+    is_allowed = ledger.site.case.plan and not ledger.site.is_calm and program.process.name.is_client
     if is_allowed and not ledger.executions[f"death {step_id}"]:
         ledger.executions[f"death {step_id}"] += 1
         ledger.intents.cancelled.add(attempt.job_id)

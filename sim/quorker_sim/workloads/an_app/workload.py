@@ -56,6 +56,7 @@ from quorker_sim.workloads.an_app.storage_api import FETCH_QUEUE, hold_eventful_
 from quorker_sim.workloads.an_app.tasks import FOLDER, open_program, run_worker
 from quorker_sim.workloads.an_app.timeline import ENDED, KEPT, LOST, JobTimeline, name_of, require
 from quorker_sim.world.phrases import listed
+from quorker_sim.world.process_ids import ProcessId
 from quorker_sim.world.randomness import Stream
 from quorker_transport.client.client import Client
 from quorker_transport.member.node import Node
@@ -232,7 +233,7 @@ class AppWorkload(RealWorkload):
                 disk.damage_file()
         self._operator.plan(partial(self._read_at_damaged, name, seconds, draw))
 
-    async def _read_at_damaged(self, name: str, seconds: float, draw: Stream) -> None:
+    async def _read_at_damaged(self, name: ProcessId, seconds: float, draw: Stream) -> None:
         """Read jobs that were moved to the history through the member `name`, whose history is
         damaged for some `seconds`: any jobs at first, and later the newest ones."""
         with suppress(QuorkerError):
@@ -468,7 +469,9 @@ class AppWorkload(RealWorkload):
         self._operator.plan(audit_all)
         await done.wait()
 
-    def _connect_for_audit(self, name: str, *, writes: bool = False) -> AbstractAsyncContextManager[Client]:
+    def _connect_for_audit(
+        self, name: ProcessId, *, writes: bool = False
+    ) -> AbstractAsyncContextManager[Client]:
         """Connect to the member `name` with a long timeout. The audit checks answers, not their
         delay, and on a slow network they can take longer than the operator usually waits."""
         return self._operator.connect(name, writes=writes, timeout=self._site.case.calm_ns / 1e9)
@@ -495,7 +498,7 @@ class AppWorkload(RealWorkload):
         check_copied_files(self._stack, reader)
         await self._audit_histories(reader)
 
-    async def _audit_histories(self, reader: str) -> None:
+    async def _audit_histories(self, reader: ProcessId) -> None:
         """Check the history database of each up-to-date member. The last audit of a run also brings
         many jobs back into memory, and then sets a size limit and checks its effect."""
         ledger = self._ledger
@@ -536,7 +539,7 @@ class AppWorkload(RealWorkload):
                 await trio.sleep(0.1)
         require(not self._missing_copies(), "liveness", self._missing_copies(), file=self._stack.members)
 
-    async def _read_history(self, name: str) -> None:
+    async def _read_history(self, name: ProcessId) -> None:
         async with self._connect_for_audit(name) as client:
             with suppress(QuorkerError):
                 covered = [(0, 1)]

@@ -64,7 +64,7 @@ class Members(Subject):
 
 @dataclass(frozen=True, kw_only=True)
 class WithClients(Members):
-    jobs: JobsKnobs = field(default_factory=JobsKnobs)
+    jobs: JobsKnobs = field(default_factory=JobsKnobs)  # pyright: ignore[reportIncompatibleVariableOverride]
 
     def waiting_ns(self, calm_ns: int) -> int:
         """When all faults end, a worker may have just begun a job, and a dead worker may still

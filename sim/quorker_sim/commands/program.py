@@ -32,10 +32,8 @@ imported."""
 
 def _print_groups(console: Console, options: ConsoleOptions, panel: HelpPanel) -> None:
     """Print all groups in the one box "Commands", where scripts look for them."""
-    if not any(
-        "test" in entry.names for entry in panel.entries
-    ):  # Each command inherits this formatter, and has no commands itself.
-        return
+    if not any("test" in entry.names for entry in panel.entries):
+        return  # Each command inherits this formatter, and has no commands itself.
     table = Table.grid(padding=(0, 2))
     for title, verbs in GROUPS.items():
         table.add_row(f"{title}:", style="bold")

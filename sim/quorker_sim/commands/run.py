@@ -125,15 +125,7 @@ def run(
 def _run_on_processes(file: str, **options: object) -> int:
     """Start the runner as a program, because its package imports this one."""
     given = [f"--{name}={value}" for name, value in options.items() if value is not None]
-    command = [
-        sys.executable,
-        "-P",
-        "-m",
-        "quorker_jepsen_like.real.run",
-        *given,
-        "--",
-        file,
-    ]
+    command = [sys.executable, "-P", "-m", "quorker_jepsen_like.real.run", *given, "--", file]
     runner = subprocess.Popen(command)
     before = signal.signal(signal.SIGTERM, lambda _number, _frame: runner.terminate())
     try:

@@ -123,12 +123,8 @@ def run_tests(
             given = {"--seeds": seeds, "--first": first or None, "--runs": runs, "--shrink-time": shrink_time}
             refuse_options({name: value is not None for name, value in given.items()})
         else:
-            wanted = seed_range(
-                first,
-                seeds,
-                seconds,
-                SEEDS if tested.case(first).subject.has_production_code else CHEAP_SEEDS,
-            )
+            usual = SEEDS if tested.case(first).subject.has_production_code else CHEAP_SEEDS
+            wanted = seed_range(first, seeds, seconds, usual)
             shrinking = _Shrinking(to or SHRUNK_FILE, runs, shrink_time)
             budget = Budget(wanted, seconds, jobs, is_of_command=True, remote=remote)
             code = _search(tested, budget, shrinking, warnings, results.show)

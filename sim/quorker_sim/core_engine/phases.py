@@ -77,9 +77,8 @@ class Phases(ABC, Generic[HostT]):
             network = RecordingNetwork(trace.story, kernel, case.seed, case.network, self._deliver)
         if any(fault.kind in OF_CONNECTIONS for fault in case.plan):
             network.connect()
-        self.world = SimWorld(
-            case, kernel, trace, network, Oracles(durables), Traps(case.subject.traps, trace.story)
-        )
+        traps = Traps(case.subject.traps, trace.story)
+        self.world = SimWorld(case, kernel, trace, network, Oracles(durables), traps)
         self.prepare()
         self.nodes: dict[NodeId, HostT] = {
             node_id: self._build(node_id, durables[node_id]) for node_id in case.nodes

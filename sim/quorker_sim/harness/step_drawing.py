@@ -99,9 +99,8 @@ def at_steps(kinds: Sequence[FaultKind] | None) -> list[FaultKind]:
 
 def request_times(case: Case, draw: Stream) -> list[int]:
     """Return the times of some requests in a random order, or any time if there are none."""
-    return [each.at_ns for each in draw.sample(case.subject.custom, STRUCK_MAX)] or [
-        draw.between(0, case.chaos_ns)
-    ]
+    times = [each.at_ns for each in draw.sample(case.subject.custom, STRUCK_MAX)]
+    return times or [draw.between(0, case.chaos_ns)]
 
 
 def with_added(case: Case, faults: Iterable[Fault]) -> Case:

@@ -227,11 +227,7 @@ class Timeline:
         if self._origin_ns is None:
             return not case.subject.cold_start
         has_acted = self.director.has_begun or self.cluster.faults_end_ns is not None
-        return (
-            case.subject.has_production_code
-            and self._takes_faults
-            and not (has_acted or case.subject.traps or case.subject.ops)
-        )
+        return case.subject.has_production_code and self._takes_faults and not (has_acted or case.subject.ops)
 
     def _with_step_faults(self, report: RunReport) -> RunReport:
         """Add the faults that have struck at steps, which the engine has not counted."""

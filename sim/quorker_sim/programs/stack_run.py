@@ -61,14 +61,14 @@ class RealRun(StackRun, ABC):
         trace: Trace,
         parts: Mapping[str, Part],
         resolve: Resolve,
-        deploy: BuildStack,
+        build: BuildStack,
     ) -> None:
         if not case.subject.has_production_code:
             raise InvalidInput("real: an App needs real members, and so do Programs; add real = true")
         # Unlike the simulator's own clock, `MockClock` lets asyncio and threads wake trio before
         # time jumps ahead.
         self.case = case.of(SimulationOnStack)
-        super().__init__(self.case, trace, MockClock(autojump_threshold=0), deploy)
+        super().__init__(self.case, trace, MockClock(autojump_threshold=0), build)
         self.kernel = SimKernel()
         self.processes: dict[int, Caller] = {}
         self.ended_jobs: dict[str, tuple[str, str]] = {}  # task and state by id, as jobs leave the store

@@ -201,7 +201,7 @@ def _random_bytes(size: int) -> bytes:
 
 
 def _full_name(name: str = "") -> str:
-    return name or here().name
+    return name or str(here().name)
 
 
 def _name_info(address: sockets.Address, _: int) -> tuple[str, str]:
@@ -219,7 +219,7 @@ _SIMULATED: Final[dict[str, Callable[..., Any]]] = {
     "socket:getaddrinfo": sockets.getaddrinfo,
     "socket:socketpair": sockets.socket_pair,
     "socket:gethostbyname": sockets.resolve,
-    "socket:gethostname": lambda: here().name,
+    "socket:gethostname": lambda: str(here().name),
     "werkzeug.serving:get_interface_ip": _own_address,  # It asks through a UDP socket.
     **dict.fromkeys(("socket:gethostbyaddr", "socket:gethostbyname_ex"), sockets.describe_host),
     "socket:getfqdn": _full_name,

@@ -134,10 +134,7 @@ def lost_faults(scenario: Scenario, reports: Sequence[RunReport], *, has_trapped
 
 
 def _search(scenario: Scenario) -> str:
-    if scenario.case.subject.simulation:
-        is_named = ".py" in scenario.case.subject.simulation
-        return (
-            f"`quorker sim test {scenario.case.subject.simulation}`" if is_named else "`simulation.search()`"
-        )
+    if simulation := scenario.case.subject.simulation:
+        return f"`quorker sim test {simulation}`" if ".py" in simulation else "`simulation.search()`"
     profile = scenario.found.profile
     return f"`quorker sim fuzz --profile {profile}`" if profile else "`quorker sim verify`"

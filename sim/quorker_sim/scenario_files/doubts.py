@@ -45,12 +45,8 @@ def doubts_of(case: Case) -> Iterator[str]:
                 seen.add(problem)
                 yield f"plan[{number}].{doubt}"
     kinds = [op.kind for op in case.subject.ops]
-    if (
-        case.subject.jobs
-        and case.subject.jobs.reliable
-        and OpKind.FETCH in kinds
-        and OpKind.OFFER not in kinds
-    ):
+    jobs = case.subject.jobs
+    if jobs and jobs.reliable and OpKind.FETCH in kinds and OpKind.OFFER not in kinds:
         yield f"ops[{kinds.index(OpKind.FETCH)}].kind: a fetch takes only the jobs of `offer`; add that operation"
     if case.subject.prompt and case.subject.has_production_code:
         yield "prompt: the checks of promptness cannot watch the real stack; leave `prompt` or `real` out"
@@ -74,16 +70,13 @@ def doubts_of_amount(fault: Fault) -> Iterator[str]:
 def _of_idle_keys(fault: Fault, case: Case) -> Iterator[str]:
     kind = fault.kind
     rule = rule_of(fault.kind)
+    is_real = case.subject.has_production_code
     reasons: dict[str, str] = {}
     if fault.for_ns and not rule.lasts:
         reasons["for"] = "happens at one instant, and is not undone"
     if fault.amount and rule.bounds == (0, 0) and "`amount`" not in rule.effect:
         reasons["amount"] = "has no amount"
-    elif (
-        fault.amount
-        and kind is K.WIPE
-        and not (case.subject.has_production_code and fault.amount == UNNOTICED)
-    ):
+    elif fault.amount and kind is K.WIPE and not (is_real and fault.amount == UNNOTICED):
         reasons["amount"] = f"takes only the amount {UNNOTICED}, and only on the real stack"
     named = {"target": fault.target is not Target.ANY, "node": fault.node != 1, "host": bool(fault.host)}
     if rule.strikes is Strikes.SEVERAL:
@@ -99,11 +92,8 @@ def _of_idle_keys(fault: Fault, case: Case) -> Iterator[str]:
 
 
 def _of_slow_disk(fault: Fault, case: Case) -> Iterator[str]:
-    if (
-        fault.kind is not K.DISK_SLOW
-        or case.subject.has_users_code
-        or not (case.subject.has_production_code and case.subject.timing)
-    ):
+    is_timed = case.subject.has_production_code and case.subject.timing and not case.subject.has_users_code
+    if fault.kind is not K.DISK_SLOW or not is_timed:
         return
     if 0 < fault.amount * case.disk.median_ns < blocking_sync_ns(case):
         yield (
@@ -118,11 +108,8 @@ def _of_client(fault: Fault, case: Case) -> Iterator[str]:
         struck = struck_client(fault, case.subject.jobs)
         if struck == fault.node and not case.subject.has_users_code:
             return
-        whom = (
-            "may strike another client"
-            if case.subject.has_users_code
-            else f"strikes client {struck} in the simulator"
-        )
+        certain = f"strikes client {struck} in the simulator"
+        whom = "may strike another client" if case.subject.has_users_code else certain
         yield f"node: {fault.kind} with node = {fault.node} {whom}; write `client = N` instead"
 
 

@@ -162,11 +162,8 @@ def require_possible(scenario: Scenario) -> None:
 
 def left_out(scenario: Scenario) -> list[str]:
     """Return the keys of the scenario that real processes accept, but do not act on."""
-    return (
-        []
-        if isinstance(scenario.case.subject, Deployment)
-        else [key for key in keys_of(scenario) if key in LEFT_OUT]
-    )
+    is_deployment = isinstance(scenario.case.subject, Deployment)
+    return [] if is_deployment else [key for key in keys_of(scenario) if key in LEFT_OUT]
 
 
 def keys_of(scenario: Scenario) -> list[str]:

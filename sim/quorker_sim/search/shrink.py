@@ -315,7 +315,7 @@ def size_of(case: Case) -> tuple[int, ...]:
     `calm_ns`, the length of the recovery phase, is not among them, because every run breaks a
     guarantee if it has no time to recover.
     """
-    jobs = case.subject.jobs
+    subject = case.subject
     knobs = _unusual_knobs(case)
     measured = [
         abs(getattr(case.value_of(section), name) - plain).bit_length()
@@ -326,23 +326,18 @@ def size_of(case: Case) -> tuple[int, ...]:
         abs(clock.rate_ppm).bit_length() + abs(clock.wall_offset_ms).bit_length() for clock in case.clocks
     ]
     return (
-        len(case.plan) + len(case.subject.traps),
-        len(case.subject.ops) + len(case.subject.custom) + len(case.subject.moves),
-        case.subject.voters + case.subject.spares,
-        jobs.clients + jobs.colocated if jobs is not None else 0,
+        len(case.plan) + len(subject.traps),
+        len(subject.ops) + len(subject.custom) + len(subject.moves),
+        subject.voters + subject.spares,
+        subject.clients + subject.colocated,
         len(knobs) + sum(clock != ClockKnobs() for clock in case.clocks),
-        sum(
-            map(
-                _weight,
-                [*(fault.for_ns for fault in case.plan), *(trap.for_ns for trap in case.subject.traps)],
-            )
-        ),
-        sum(trap.nth for trap in case.subject.traps) + sum(fault.nth - 1 for fault in case.plan),
+        sum(_weight(each.for_ns) for each in case.plan) + sum(_weight(each.for_ns) for each in subject.traps),
+        sum(trap.nth for trap in subject.traps) + sum(fault.nth - 1 for fault in case.plan),
         sum(abs(fault.amount).bit_length() for fault in case.plan)
-        + sum(op != _with_defaults(op) for op in case.subject.ops),
+        + sum(op != _with_defaults(op) for op in subject.ops),
         sum(measured) + sum(wrong),
         case.chaos_ns,
-        sum(op.at_ns % MS > 0 for op in case.subject.ops),
+        sum(op.at_ns % MS > 0 for op in subject.ops),
     )
 
 
@@ -570,9 +565,8 @@ def describe(case: Case) -> str:
     if store := case.value_of("store"):
         moves = "move" if len(case.subject.moves) == 1 else "moves"
         return f"{len(case.subject.moves)} {moves} of a store at level {store.level}"
-    steps = [
-        f"{count} of {name}" for name, count in Counter(step.name for step in case.subject.custom).items()
-    ]
+    counts = Counter(step.name for step in case.subject.custom)
+    steps = [f"{count} of {name}" for name, count in counts.items()]
     network = network_troubles(case.network) if case.subject.has_users_code else []
     noun = "operation" if len(case.subject.ops) == 1 else "operations"
     operations = [f"{len(case.subject.ops)} {noun}"] if case.subject.ops or not steps else []

@@ -199,7 +199,7 @@ class SimulationRun(Pictures):
         """Return the smallest run that breaks the same guarantee, after at most `runs` tries, or
         as soon as `is_stopped` returns true."""
         case = self.case
-        heartbeat_ms = CaseKeys.of(case).raft.heartbeat_ms
+        heartbeat_ms = CaseKeys.of(case).raft.heartbeat_ms  # Faster ones would clutter the story.
         has_stopped = False
         if self.needs_two_runs:
             return self
@@ -214,8 +214,7 @@ class SimulationRun(Pictures):
                 reseeds=1,
                 report=self.report if self.is_repeated and not self.difference else None,
                 is_allowed=lambda each: (
-                    CaseKeys.of(each).raft.heartbeat_ms
-                    == heartbeat_ms  # Faster ones would clutter the story.
+                    CaseKeys.of(each).raft.heartbeat_ms == heartbeat_ms
                     and self._simulation.code.sparing(each) == each
                 ),
                 is_stopped=is_stopped,

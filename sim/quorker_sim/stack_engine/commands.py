@@ -70,10 +70,8 @@ class RealClient(EnqueuingClient):
         self.takes_jobs = is_in_final_checks or self._knobs.clients - number >= self._knobs.visitors
         self.declares_tasks = self._is_open = False
         self.store_requests: StoreRequests = _RealReads(self, case)
-        others = (kind(self, case) for kind in self.more_requests)
-        self._ways = {
-            kind: way for each in (self.store_requests, *others) for kind, way in each.ways().items()
-        }
+        groups = [self.store_requests, *(kind(self, case) for kind in self.more_requests)]
+        self._ways = {kind: way for group in groups for kind, way in group.ways().items()}
         self._ways[OpKind.ENQUEUE] = self.enqueue
         self._process = process
         self._cluster = cluster

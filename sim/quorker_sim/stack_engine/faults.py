@@ -494,4 +494,4 @@ class Strike:
 
 def is_receiving(node: Node) -> bool:
     """Return whether a snapshot is being sent to this member."""
-    return node.snapshots.receiver._incoming is not None
+    return node.snapshots.receiver._incoming is not None  # pyright: ignore[reportPrivateUsage]

@@ -101,7 +101,7 @@ class Operator:
         return open_client(
             addresses,
             secret=SECRET,
-            name=self.process.name,
+            name=self.process.session_name,
             observer=not writes,
             default_timeout=timeout,
         )

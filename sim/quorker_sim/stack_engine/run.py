@@ -45,11 +45,11 @@ class StackRun(ABC):
         case: Case[OnStack],
         trace: Trace,
         clock: trio.abc.Clock | None = None,
-        deploy: BuildStack = Stack,
+        build: BuildStack = Stack,
     ) -> None:
 
         self.site = Site(case, trace, clock or JumpingClock())
-        self.stack = deploy(self.site, case.subject.jobs)
+        self.stack = build(self.site, case.subject.jobs)
         self._operator = (TrialOperator if self.stack.troubles.tests_changes else Operator)(self.stack)
         if trace.story is not None:
             trace.story.now = self.site.run_ns

@@ -51,8 +51,8 @@ def machine_case(seed: int, members: int) -> Case[SimulationOnCore]:
     case = jobs_case(seed, replace(PROFILE, sizes=(members,))).turned_into(SimulationOnCore)
     changes = tuple(op for op in case.subject.ops if op.kind in OF_MEMBERSHIP)
 
-    jobs = replace(
-        case.subject.jobs, colocated=0 if changes else case.subject.jobs.colocated
+    jobs = (
+        replace(case.subject.jobs, colocated=0) if changes else case.subject.jobs
     )  # A removed member stops.
     return case.changed(
         raft=replace(case.subject.raft, pre_vote=True, check_quorum=True),

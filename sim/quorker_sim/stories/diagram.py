@@ -200,13 +200,7 @@ def _story(content: Mapping[str, Decoded], columns: Mapping[str, Sequence[Decode
         last_ns = at_ns
         about = {str(name): _detail(value) for name, value in details.items()}
         event = StoryEvent(
-            number,
-            at_ns,
-            str(lanes[lane]),
-            EventKind(kinds[kind]),
-            str(text),
-            tuple(causes),
-            about,
+            number, at_ns, str(lanes[lane]), EventKind(kinds[kind]), str(text), tuple(causes), about
         )
         story.events.append(event)
     return story

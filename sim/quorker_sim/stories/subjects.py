@@ -139,10 +139,8 @@ def _last_steps(story: Story, number: int) -> list[int]:
     earlier = story.events[: number - 1]
     if violation.kind is not EventKind.VIOLATION or any("term" in event.details for event in earlier):
         return []
-    lanes = {violation.lane} if violation.process.is_member else {event.lane for event in earlier}
-    by_host = (
-        [event for event in earlier if event.lane == lane] for lane in lanes if ProcessId(lane).is_member
-    )
+    lanes = {violation.process} if violation.process.is_member else {event.process for event in earlier}
+    by_host = ([event for event in earlier if event.lane == lane] for lane in lanes if lane.is_member)
     return sorted({each for events in by_host for each in _last_steps_of(events)})
 
 

@@ -6,7 +6,6 @@ Positions and widths are percentages, so the picture needs no inline styles.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
@@ -32,7 +31,6 @@ TICKS: Final = 6
 SPAN_TEXTS: Final = {"down": "down", "frozen": "does not run"}
 NOTABLE: Final = RARE - {EventKind.RESUME, EventKind.PHASE}
 MARKED: Final = (EventKind.SNAPSHOT, EventKind.DISK_FAILED, EventKind.NOTE)
-_MEMBER: Final = re.compile(r"\b([nc])(\d+)\b")
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,13 +114,7 @@ def picture_of(story: Story, from_ns: int, to_ns: int) -> Picture:
     ][:LANES_MAX]
     events = [
         StoryEvent(
-            each.number,
-            each.at_ns,
-            each.lane[:20],
-            each.kind,
-            shortened(each.text, TEXT_CHARS_MAX),
-            (),
-            {},
+            each.number, each.at_ns, each.lane[:20], each.kind, shortened(each.text, TEXT_CHARS_MAX), (), {}
         )
         for each in _events(story, violation, from_ns, to_ns)
     ]

@@ -74,9 +74,8 @@ class FaultDrawing:
         draw = Stream(case.seed, "faults of hosts")
         faults = [draw_fault(draw, case, kinds) for _ in range(draw.between(1, FAULTS_MAX))]
         likely = [kind for kind in LIKELY if kind in kinds] or kinds
-        for step in draw.sample(
-            case.subject.custom, min(len(case.subject.custom), draw.between(1, AIMED_MAX))
-        ):
+        count = min(len(case.subject.custom), draw.between(1, AIMED_MAX))
+        for step in draw.sample(case.subject.custom, count):
             at_ns = min(
                 case.chaos_ns, step.at_ns + draw.below(draw.choice(HOPS) * case.network.median_ns + 1)
             )

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final
 
 import trio
 
-from quorker_sim.cases.case import Fault
+from quorker_sim.cases.case import Fault, FaultKind
 from quorker_sim.cases.deployments.faults import Link
 from quorker_sim.cases.fault_table import OF_CLIENTS, OF_SIDES, On, Strikes, kinds_on, rule_of
 from quorker_sim.cases.fault_targets import links_across
@@ -35,11 +35,13 @@ class HostStrike(Strike):
         self._members = stack.hosts
         self._node_words = NodeWords("host", "all others", stack.hosts)
 
+    def _ways(self) -> dict[FaultKind, Callable[[], Awaitable[None]]]:
+        return {**super()._ways(), FaultKind.LINE_RESET: self.line_reset}
+
     def _target(self) -> ProcessId:
         names = self._clients() if self._fault.kind in OF_CLIENTS else self._members
-        return (
-            ProcessId(self._fault.host) or names[((self._fault.client or self._fault.node) - 1) % len(names)]
-        )
+        number = self._fault.client or self._fault.node
+        return ProcessId(self._fault.host) or names[(number - 1) % len(names)]
 
     def _words(self, name: ProcessId) -> tuple[FaultStart, dict[str, Any]]:
         start, details = super()._words(name)
@@ -91,8 +93,6 @@ class HostStrike(Strike):
         await super().clock_rate()
         assert isinstance(self._process, ProgramProcess)
         self._process.wake()  # Its timers are due at other true times.
-
-    client_clock_rate = clock_rate
 
     async def file_full(self) -> None:
         files = self._process.files

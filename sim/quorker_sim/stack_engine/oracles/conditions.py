@@ -63,9 +63,7 @@ class Conditions:
         self._health: dict[ProcessId, Health] = {}
         self._links: set[tuple[Link, object]] = set()  # the links that are cut or slow, and how
         self._changed_at: dict[ProcessId, float] = {}
-        self._silenced_at: dict[
-            ProcessId, float
-        ] = {}  # the last of these changes that could lose or delay bytes
+        self._silenced_at: dict[ProcessId, float] = {}  # the last such change that could lose or delay bytes
         self._members: list[str] = []
         self._failures: list[Failure] = []
         self._strikes: list[tuple[ProcessId, FaultKind]] = []

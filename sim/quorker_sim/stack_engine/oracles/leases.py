@@ -198,10 +198,12 @@ def _spares_leases(case: Case[OnStack]) -> bool:
     is_usual = all(
         jobs.ttl_ms >= each.session_ttl_ms for name, each in TIMINGS.items() if name == jobs.timing
     )
-    is_disturbed = (
-        any(op.action in DISTURBING for op in case.subject.ops) or case.subject.machine.snapshot_failure_ppm
+    is_disturbed = any(op.action in DISTURBING for op in case.subject.ops)
+    return (
+        is_usual
+        and case.subject.voters >= 3
+        and not (is_disturbed or case.subject.machine.snapshot_failure_ppm)
     )
-    return is_usual and case.subject.voters >= 3 and not is_disturbed
 
 
 class Holder:

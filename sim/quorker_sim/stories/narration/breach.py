@@ -175,20 +175,15 @@ class Breach:
         story = self._story
         end = self._end
         named = {str(lane) for _, lane in only(self._subjects, "who")}
-        lanes = {
-            *(lane for lane in named if ProcessId(lane).is_client),
-            *filter(is_process, [end.lane]),
-        } or named
+        clients = (lane for lane in named if ProcessId(lane).is_client)
+        lanes = {*clients, *filter(is_process, [end.lane])} or named
         if not lanes:
             return [each for each in self._steps if not each.is_minor and not since_ns]
         lanes |= {story.facts.hosts.get(lane, lane.replace("n", "d")) for lane in lanes}  # process or disk
         events = [each for each in story.events if each.lane in lanes and each.kind not in _NO_STEPS]
-        operations = (
-            [] if end.process.is_member else [each for each in events if _is_of_program(each, since_ns)]
-        )
-        if not end.process.is_member and only(
-            self._subjects, *OF_STORE
-        ):  # Other jobs and locks would distract.
+        is_of_member = end.process.is_member or end.lane == NEMESIS
+        operations = [] if is_of_member else [each for each in events if _is_of_program(each, since_ns)]
+        if not is_of_member and only(self._subjects, *OF_STORE):  # Other jobs and locks would distract.
             of_things = {each.event for each in self._steps}
             events = [
                 each

@@ -19,14 +19,10 @@ def capitalized(words: str) -> str:
 def client_name(case: Case, lane: str) -> str:
     """Return the name for the lane of a client. The last client of a deployment is no worker, and
     neither is the operator of a real cluster, who comes after the clients."""
-    subject = case.subject
-    if subject.has_production_code and lane == f"c{subject.clients + 1}":
+    subject, number = case.subject, ProcessId(lane).number
+    if subject.has_production_code and number == subject.clients + 1:
         return "the operator"
-    return (
-        "the client"
-        if subject.callers and lane == f"c{subject.clients}"
-        else f"worker {ProcessId(lane).number}"
-    )
+    return "the client" if subject.callers and number == subject.clients else f"worker {number}"
 
 
 def format_entry_range(first: int, last: int = 0) -> str:

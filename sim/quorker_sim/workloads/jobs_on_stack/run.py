@@ -22,10 +22,11 @@ class EveryCommandClient(RealClient):
 class JobsRun(PhasedRun):
     def run(self) -> None:
         if not self.site.subject.disk_trial:
-            return super().run()
+            super().run()
+            return
         self.stack.member_checks = DiskChecks(self.stack)
         with small_limits():
-            return super().run()
+            super().run()
 
     @contextmanager
     def _workload(self) -> Generator[None]:

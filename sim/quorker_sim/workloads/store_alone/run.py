@@ -71,21 +71,18 @@ class StoreRun:
 
     def _begin(self) -> None:
         case = self.case
-        self.store = WatchedStore(level=case.subject.store.level)
+        knobs = case.subject.store
+        self.store = WatchedStore(level=knobs.level)
         self.traffic = Traffic(case, self.store)
-        self._general = GeneralChecks(
-            self.store, case.seed, self._note, keeps_history=not case.subject.store.model
-        )
-        self._model = ReferenceModel(self._note) if case.subject.store.model else None
+        self._general = GeneralChecks(self.store, case.seed, self._note, keeps_history=not knobs.model)
+        self._model = ReferenceModel(self._note) if knobs.model else None
         self._schedules = ScheduleChecks(self._note)
         self._glances = Stream(case.seed, "glances")
         self._counts = JobCounts()  # An exception in this code would stop a leader.
         self._answered: set[tuple[int, int]] = set()
         if self.trace.story is not None:
             self.trace.story.now = lambda: self.traffic.lt * MS
-            self.trace.story.facts.begin_alone(
-                case.subject.store.level, keeps_history=not case.subject.store.model
-            )
+            self.trace.story.facts.begin_alone(knobs.level, keeps_history=not knobs.model)
         self._on_level()
 
     def _note(self, situation: str) -> None:

@@ -75,14 +75,13 @@ class Traffic:
 
     def __init__(self, case: Case[StoreAlone], store: JobStore) -> None:
         self.lt = 0
-        self.drawn = DrawnCommands(
-            store, case.seed, has_model=case.subject.store.model, focus=case.subject.store.focus
-        )
+        knobs = case.subject.store
+        self.drawn = DrawnCommands(store, case.seed, has_model=knobs.model, focus=knobs.focus)
         self.drawn.wt = self.drawn.draw.choice(BEGINNINGS_WT)
         self._store = store
         self._seed = case.seed
-        self._is_known = ReferenceModel().replays if case.subject.store.model else None
-        if case.subject.store.model:  # The reference model has no history.
+        self._is_known = ReferenceModel().replays if knobs.model else None
+        if knobs.model:  # The reference model has no history.
             store.history.assume_empty()
         draw = self.drawn.draw
         self._workers = 1 if self.drawn.is_crowded else draw.choice((1, 2, 2, 3))
@@ -94,8 +93,8 @@ class Traffic:
         self._series_ppm = draw.choice((0, 150_000, 300_000))
         self._backlog = 12 if self.drawn.is_crowded else draw.choice((1, 4))
         self._habits = draw.sample(WITH_REPORTS, draw.below(3))
-        self._late_ppm = 0 if case.subject.store.model else draw.choice((0, 100_000, 400_000))
-        self.drawn.is_unusual = case.subject.store.small_caps
+        self._late_ppm = 0 if knobs.model else draw.choice((0, 100_000, 400_000))
+        self.drawn.is_unusual = knobs.small_caps
         self._groups: list[bytes] = []  # of the next entry
         self._late: list[bytes] = []  # the groups that members have made, but not proposed yet
         self._sent: list[bytes] = []

@@ -17,7 +17,7 @@ import pytest
 
 if TYPE_CHECKING:
     from quorker_sim import SimulationRun
-    from quorker_sim.simulation.steering import RacesFailure, Steering
+    from quorker_sim.simulation.pytest_steering import RacesFailure, Steering
 
 SEARCH_OPTIONS = ("--quorker-seeds", "--quorker-first", "--quorker-time", "--quorker-replay")
 STEERING_OPTIONS = (*SEARCH_OPTIONS, "--quorker-shrink-time")
@@ -62,7 +62,7 @@ class Searches:
         from quorker_core.errors import InvalidInput
 
         try:
-            from quorker_sim.simulation.steering import STEERING
+            from quorker_sim.simulation.pytest_steering import STEERING
         except ImportError as error:
             raise pytest.UsageError(f'{option} needs pip install "quorker[sim]": {error}') from None
         try:
@@ -100,7 +100,7 @@ class Searches:
 
     def _save(self, run: SimulationRun | RacesFailure, item: pytest.Item, phase: str) -> str:
         """Save a failure, and return the line that says how to replay it."""
-        from quorker_sim.simulation.steering import save_failure
+        from quorker_sim.simulation.pytest_steering import save_failure
 
         config = self._config
         given = self._config.getoption("--quorker-failures")
@@ -153,7 +153,7 @@ class Searches:
 
 def _steering() -> Steering | None:
     """Return the steering of searches, if anybody has imported the simulator."""
-    return getattr(sys.modules.get("quorker_sim.simulation.steering"), "STEERING", None)
+    return getattr(sys.modules.get("quorker_sim.simulation.pytest_steering"), "STEERING", None)
 
 
 def _begin(item: pytest.Item, phase: str) -> None:

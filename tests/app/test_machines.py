@@ -22,7 +22,7 @@ from quorker.members.loopback_addresses import free_addresses
 from quorker.values.failure import sole_member
 from quorker_core.errors import EXIT_USAGE, ConfigurationError, IdentityMismatch, InvalidInput, NotApplied
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
-from quorker_core.member.changes import Action, MemberChange
+from quorker_core.member.membership_changes import Action, MemberChange
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.client.client import open_client
 from quorker_transport.member.config import NodeConfig

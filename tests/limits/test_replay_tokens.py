@@ -7,7 +7,7 @@ import pytest
 
 from quorker_core.errors import InvalidInput
 from quorker_core.packing import packb
-from quorker_sim.scenario_files.replay import CASE_BYTES_MAX, PREFIX, case_of
+from quorker_sim.scenario_files.replay_tokens import CASE_BYTES_MAX, PREFIX, case_of
 from tests.support.documented_limits import reaches
 
 

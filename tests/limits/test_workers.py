@@ -8,7 +8,7 @@ import trio
 from quorker import App
 from quorker.connection_context import attach
 from quorker.options import GRACE_SECONDS_MAX, read_worker_settings
-from quorker.worker.backlog import PREFETCH_MAX, RecentJobs
+from quorker.worker.prefetch_backlog import PREFETCH_MAX, RecentJobs
 from quorker_core.counts import LABELS_MAX, OTHER, SLOW, Histograms, Labels
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands import bounds

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from quorker_core.raft import replication
-from quorker_sim.oracles.checks import Oracles
+from quorker_sim.oracles.raft_checks import Oracles
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.scenario_files.scenario import load, shipped
 

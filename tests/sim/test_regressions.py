@@ -33,11 +33,11 @@ from quorker_sim.core_engine.members.member_node import MemberNode
 from quorker_sim.core_engine.steady import Steadiness
 from quorker_sim.core_engine.with_clients import ClientCluster
 from quorker_sim.disks.file_disk import FileDisk
-from quorker_sim.oracles.checks import Oracles
-from quorker_sim.oracles.job_checks import JobOracles
+from quorker_sim.oracles.applied_entries import JobOracles
 from quorker_sim.oracles.lease_times import LateEnds
 from quorker_sim.oracles.model import limits, storage_api, tenants
 from quorker_sim.oracles.owed_jobs import OwedJobs
+from quorker_sim.oracles.raft_checks import Oracles
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.scenario_files.scenario import judge, load
 from quorker_sim.stack_engine.stack import Stack
@@ -149,7 +149,9 @@ MISTAKES = {
     "lender-loses-its-lease-before-a-jump": [
         instead("quorker_sim.stack_engine.loop", "_has_pending_callbacks", always(False))
     ],
-    "lender-outlives-its-worker": [instead("quorker.worker.backlog.GrantedJob", "lose_lease", always(None))],
+    "lender-outlives-its-worker": [
+        instead("quorker.worker.prefetch_backlog.GrantedJob", "lose_lease", always(None))
+    ],
     "disk-lost-before-the-first-election": [instead(Roster, "met", ())],
     "slow-disk-is-not-stuck": [instead("quorker_sim.disks.disk", "WRITE_MAX_NS", 3_600_000 * MS)],
     "leader-dies-between-sending-and-writing": [

@@ -6,7 +6,7 @@ import trio
 from quorker.members.loopback_addresses import free_addresses
 from quorker_core.errors import NotApplied, StorageFailed
 from quorker_core.jobs.commands.outcome import Notice
-from quorker_core.member.changes import Action, MemberChange
+from quorker_core.member.membership_changes import Action, MemberChange
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport import side_work
 from quorker_transport.client.client import open_client

@@ -12,7 +12,7 @@ from quorker.cli.output import Columns, print_note, print_result, print_rows
 from quorker.cli.resources import read_back
 from quorker.cli.values import AS_DURATION, option, read_members, waiting_time
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, EXIT_TIMEOUT, InvalidInput, Rejected
-from quorker_core.member.changes import Action, MemberChange
+from quorker_core.member.membership_changes import Action, MemberChange
 from quorker_transport.client.client import Client
 from quorker_transport.client.operator_requests import check_change
 from quorker_transport.connection import Connection, Status

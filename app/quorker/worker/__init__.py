@@ -6,7 +6,7 @@ worker's own code runs on the trio loop of its connection, so it needs no locks.
 
 Every job takes the same path:
 
-1. Grants arrive in lists and enter the backlog (`backlog.py`).
+1. Grants arrive in lists and enter the backlog (`prefetch_backlog.py`).
 2. A runner takes the next job (`worker.py`). Runners are trio tasks that are reused. Jobs that
    never wait share one runner, and more runners wake when a job is about to wait.
 3. The runner makes an attempt (`attempts.py`). The executor (`executor.py`) calls the task on the
@@ -17,7 +17,7 @@ Every job takes the same path:
 
 The store frees a slot only when the report is committed, which takes longer than a short job. A
 busy worker therefore prefetches short jobs, and starts the next one without waiting for the commit.
-It returns a prefetched job that does not start soon (`backlog.py`, decision 27).
+It returns a prefetched job that does not start soon (`prefetch_backlog.py`, decision 27).
 
 Sync tasks run in worker processes, because only a process can be stopped at a timeout:
 
@@ -29,5 +29,5 @@ Sync tasks run in worker processes, because only a process can be stopped at a t
 A worker process loads the app once (`app_loading.py`), is reset after each job (`reset.py`), and
 reaches the cluster through its worker (`other_apps.py`). The watchdog kills it at the timeout of
 its job or at the end of the lease, even if the worker is frozen (guarantee T3). With a grace
-period, the task is interrupted before the kill (`interrupts.py`, `grace.py`).
+period, the task is interrupted before the kill (`interrupts.py`, `cancelled_jobs.py`).
 """

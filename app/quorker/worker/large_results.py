@@ -27,7 +27,7 @@ from quorker.errors import ResultNotStored
 from quorker.filters import Fail, GiveBack, Succeed
 from quorker.values.failure import describe
 from quorker.values.references import LargeValue
-from quorker.worker.backlog import GrantedJob
+from quorker.worker.prefetch_backlog import GrantedJob
 from quorker.worker.reloaders import WorkerGateway
 from quorker_core.errors import QuorkerError
 from quorker_transport.connection import LENT_MAX

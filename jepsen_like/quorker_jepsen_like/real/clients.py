@@ -35,7 +35,7 @@ from quorker_jepsen_like.links import Proxies
 from quorker_jepsen_like.real.pace import Stopwatch, TimeScale
 from quorker_jepsen_like.recorded_tasks import recorded_app
 from quorker_sim.cases.case import OF_MEMBERSHIP, Case, Op, OpKind
-from quorker_sim.client_requests.ordering import RETRIES
+from quorker_sim.client_requests.enqueues import RETRIES
 from quorker_sim.oracles.linearizability.histories import HistoryLine, LineKind
 from quorker_sim.stories.calls import FAILED, OK, SKIPPED, UNKNOWN, CallRecord
 from quorker_sim.world.process_ids import ProcessId

@@ -16,7 +16,7 @@ import trio
 
 from quorker.members.local_members import MemberNotStarted
 from quorker_core.errors import EXIT_CORRUPT, OperationError, Rejected
-from quorker_core.member.changes import Action, MemberChange
+from quorker_core.member.membership_changes import Action, MemberChange
 from quorker_jepsen_like import recorded_tasks
 from quorker_jepsen_like.links import Proxies
 from quorker_jepsen_like.processes import ProcessCluster

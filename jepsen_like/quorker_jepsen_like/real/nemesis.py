@@ -15,7 +15,7 @@ from typing import Final, TypeAlias
 import trio
 
 from quorker_core.errors import Rejected
-from quorker_core.member.changes import Action, MemberChange
+from quorker_core.member.membership_changes import Action, MemberChange
 from quorker_jepsen_like.links import Proxy
 from quorker_jepsen_like.real.clients import ScenarioClient
 from quorker_jepsen_like.real.cluster import LinkedCluster

@@ -22,7 +22,7 @@ from quorker_jepsen_like.real.clients import (
 )
 from quorker_jepsen_like.real.pace import Stopwatch, TimeScale
 from quorker_sim.cases.case import HOUR_MS, Case, Op, OpKind
-from quorker_sim.oracles.model.strange import MALFORMED
+from quorker_sim.oracles.model.malformed_commands import MALFORMED
 from quorker_sim.workloads.job_requests import BRIEF_MS, KEPT, STRANGE
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.units import MS

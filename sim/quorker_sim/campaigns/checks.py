@@ -12,7 +12,7 @@ from quorker.isolation.not_tested import require_assertions
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_sim.campaigns.exhaustive.search import STATES_MAX, Scope, search
 from quorker_sim.cases.case import Case
-from quorker_sim.commands.runs import Bug, Output, Source, WhichRun, warn_unused, with_bug
+from quorker_sim.commands.replay import Bug, Output, Source, WhichRun, warn_unused, with_bug
 from quorker_sim.runner import determinism
 from quorker_sim.workloads.profiles import PROFILES
 

@@ -30,8 +30,8 @@ from quorker_sim.campaigns.score.mutations import Mutation
 from quorker_sim.campaigns.score.runs_of_verify import runs_of_verify
 from quorker_sim.campaigns.score.verdicts import MutantVerdict, Result, shares
 from quorker_sim.commands.fuzz import FuzzOptions
-from quorker_sim.commands.runs import Output
-from quorker_sim.scenario_files.replay import seed_line
+from quorker_sim.commands.replay import Output
+from quorker_sim.scenario_files.replay_tokens import seed_line
 from quorker_sim.workloads.profiles import FEATURES, PROFILES, expand
 
 PROFILES_OF_SCORE: Final = (

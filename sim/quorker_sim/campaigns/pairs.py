@@ -15,7 +15,7 @@ from quorker_core.jobs.commands.new_job import NewJob
 from quorker_core.jobs.levels import NEWEST
 from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.core_engine.phases import AnyPhases
-from quorker_sim.oracles.job_checks import JobOracles
+from quorker_sim.oracles.applied_entries import JobOracles
 from quorker_sim.runner.any_case import build, run_case
 from quorker_sim.stories.trace import Trace
 from quorker_sim.workloads.jobs_on_core.run import JobsCluster

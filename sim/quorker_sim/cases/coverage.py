@@ -14,7 +14,7 @@ from quorker_sim.cases.case import (
 from quorker_sim.cases.fault_rules import DAMAGE_OF_LOGS, PAUSE_ENDED
 from quorker_sim.cases.lease_situations import OF_LEASES
 from quorker_sim.cases.long_work import CUT_SHORT
-from quorker_sim.world.naming import NAMES
+from quorker_sim.world.message_keys import NAMES
 
 OF_BARE_MEMBERS: Final = ("ForwardProposal", "ForwardRead", "ReadResponse")
 OF_DAMAGE: Final = ("RejoinRequest", "RejoinResponse")

@@ -2,7 +2,7 @@
 
 Programs and saved scenario files know some oracles by a name with the code of a guarantee in
 brackets. People read the name without the code, and only as a label. Sentences use the promise, or
-`blame.py`.
+`broken_guarantees.py`.
 
 `tests/oracles.toml` names the test that makes each oracle report a violation.
 """

@@ -22,7 +22,15 @@ from quorker_core.jobs.kernel import snapshot, store
 from quorker_core.jobs.records import job_map, ordered, retention, table
 from quorker_core.jobs.schedules import plan as recurring_plan
 from quorker_core.jobs.storage_api import table as collections
-from quorker_core.member import changes, disk_trouble, divergence, entry_work, reads, replica, snapshot_plan
+from quorker_core.member import (
+    disk_trouble,
+    divergence,
+    entry_work,
+    membership_changes,
+    reads,
+    replica,
+    snapshot_plan,
+)
 from quorker_sim.cases.case import SizeKnobs
 
 CONSTANTS: Final[dict[str, tuple[str, tuple[ModuleType, ...]]]] = {
@@ -46,7 +54,7 @@ CONSTANTS: Final[dict[str, tuple[str, tuple[ModuleType, ...]]]] = {
     "ended_sessions": ("SESSIONS_SPARE", (replica,)),
     "log_marks": ("MARKS_HELD_BACK", (snapshot_plan,)),
     "entry_work": ("ENTRY_WORK_MAX", (entry_work,)),
-    "caught_up_entries": ("CAUGHT_UP_ENTRIES", (changes,)),
+    "caught_up_entries": ("CAUGHT_UP_ENTRIES", (membership_changes,)),
     "slow_write_ms": ("SLOW_WRITE_MS", (disk_trouble,)),
     "slow_disk_ms": ("SLOW_DISK_MS", (disk_trouble,)),
     "slow_window_ms": ("WINDOW_MS", (disk_trouble,)),

@@ -18,7 +18,7 @@ from typing import (
 from quorker_core.durations import UNIT_NS, exact_nanoseconds
 from quorker_core.errors import InvalidInput
 from quorker_core.packing import Decoded
-from quorker_sim.world.naming import FILTERED
+from quorker_sim.world.message_keys import FILTERED
 from quorker_sim.world.randomness import MILLION
 
 _SHOWN: Final = ("s", "ms", "us", "ns")

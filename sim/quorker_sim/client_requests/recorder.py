@@ -14,7 +14,7 @@ from quorker_core.errors import NotApplied, QuorkerError, Rejected
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.packing import Decoded
 from quorker_core.session_terms import Resolve
-from quorker_sim.oracles.job_checks import Order
+from quorker_sim.oracles.applied_entries import Order
 from quorker_sim.stories.calls import FAILED, OK, UNKNOWN
 from quorker_sim.stories.events import EventKind
 from quorker_sim.stories.facts import name_of

@@ -19,8 +19,8 @@ from quorker_sim.cases.case import QUEUES, Case, Op, OpKind
 from quorker_sim.cases.numbered_ops import op_from_number
 from quorker_sim.cases.subjects import WithClients
 from quorker_sim.client_requests.recorder import CallRecorder, OnRead
-from quorker_sim.oracles.answers import SimQuery
-from quorker_sim.oracles.job_checks import JobOracles, Order
+from quorker_sim.oracles.applied_entries import JobOracles, Order
+from quorker_sim.oracles.true_answers import SimQuery
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.violation import Violation
 

@@ -15,13 +15,13 @@ from quorker.cli.output import print_fields, print_json, print_note
 from quorker.cli.values import DurationOption, option
 from quorker.isolation.not_tested import require_assertions
 from quorker_core.errors import EXIT_INTERRUPTED, EXIT_OK, EXIT_REFUSED, InvalidInput
-from quorker_sim.cases.blame import breach_label
+from quorker_sim.cases.broken_guarantees import breach_label
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.lease_situations import OF_LEASES
 from quorker_sim.cases.units import duration_text
 from quorker_sim.commands.failures import print_failure
 from quorker_sim.commands.progress import campaign_progress
-from quorker_sim.commands.runs import (
+from quorker_sim.commands.replay import (
     Jobs,
     Output,
     Scheduler,
@@ -33,7 +33,7 @@ from quorker_sim.commands.runs import (
 )
 from quorker_sim.runner.failure_story import retold
 from quorker_sim.scenario_files.limits import checked_seed
-from quorker_sim.scenario_files.replay import file_line, replay_line, seed_line
+from quorker_sim.scenario_files.replay_tokens import file_line, replay_line, seed_line
 from quorker_sim.search.failures import shrink_and_save
 from quorker_sim.search.remote import remote_of
 from quorker_sim.search.shrink import RUNS_MAX, describe

@@ -16,10 +16,16 @@ from quorker_sim.cases.case import OpKind, Point
 from quorker_sim.cases.fault_table import KINDS
 from quorker_sim.cases.oracle_names import ORACLES
 from quorker_sim.cases.subjects import Deployment
-from quorker_sim.commands.runs import (
+from quorker_sim.commands.replay import (
     Output,
 )
-from quorker_sim.scenario_files.key_help import NOTES, Section, common_sections, deployment_sections, sections
+from quorker_sim.scenario_files.key_listing import (
+    NOTES,
+    Section,
+    common_sections,
+    deployment_sections,
+    sections,
+)
 from quorker_sim.scenario_files.real_processes import obstacles
 from quorker_sim.scenario_files.scenario import (
     Scenario,

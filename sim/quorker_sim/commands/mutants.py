@@ -11,10 +11,10 @@ from typing import Annotated
 from quorker.cli.output import Format, print_json
 from quorker.cli.values import option
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
-from quorker_sim.cases.blame import breach_words
+from quorker_sim.cases.broken_guarantees import breach_words
 from quorker_sim.cases.case import Case
 from quorker_sim.commands.failures import print_failure
-from quorker_sim.commands.runs import (
+from quorker_sim.commands.replay import (
     Judged,
     Output,
     document_of,
@@ -27,7 +27,7 @@ from quorker_sim.commands.runs import (
     warn_unused,
     with_bug,
 )
-from quorker_sim.generators.nearby import SCHEDULES
+from quorker_sim.generators.nearby_schedules import SCHEDULES
 from quorker_sim.runner.determinism import can_run_app, everywhere
 from quorker_sim.runner.failure_story import retold
 from quorker_sim.scenario_files.limits import checked_seed

@@ -15,14 +15,14 @@ from rich.table import Table
 from quorker_sim.commands import HELP
 
 GROUPS: Final = {
-    "Test your own code": {"test": "searches:run_tests"},
+    "Test your own code": {"test": "test:run_tests"},
     "Run scenarios": {"run": "run:run", "ls": "listings:ls", "keys": "listings:keys"},
     "Study a run": {
-        "replay": "runs:replay",
-        "shrink": "runs:shrink",
-        "explain": "runs:explain",
-        "html": "runs:html",
-        "replay-recording": "runs:replay_recording",
+        "replay": "replay:replay",
+        "shrink": "replay:shrink",
+        "explain": "replay:explain",
+        "html": "replay:html",
+        "replay-recording": "replay:replay_recording",
     },
     "Test quorker itself": {"verify": "verify:verify", "fuzz": "fuzz:fuzz", "mutants": "mutants:mutants"},
 }

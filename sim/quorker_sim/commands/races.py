@@ -12,7 +12,7 @@ from quorker.isolation.not_tested import NotTested
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_sim.harness.tracebacks import traceback_lines
 from quorker_sim.runner.named_searches import searches_at
-from quorker_sim.scenario_files.replay import file_line
+from quorker_sim.scenario_files.replay_tokens import file_line
 from quorker_sim.search.processes import interrupts_wait
 from quorker_sim.simulation.saved_races import read_saved
 from quorker_sim.simulation.seed_runs import Budget

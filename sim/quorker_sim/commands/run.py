@@ -15,7 +15,7 @@ from quorker.cli.values import option
 from quorker.isolation.not_tested import NotTested, require_assertions
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_sim.commands.failures import print_failure
-from quorker_sim.commands.runs import (
+from quorker_sim.commands.replay import (
     Bug,
     Counts,
     Judged,
@@ -36,7 +36,7 @@ from quorker_sim.commands.runs import (
 )
 from quorker_sim.runner.failure_story import retold, without_story
 from quorker_sim.scenario_files.arguments import ArgumentKind, require_kind
-from quorker_sim.scenario_files.doubts import warn_of_twins
+from quorker_sim.scenario_files.likely_mistakes import warn_of_twins
 from quorker_sim.scenario_files.limits import checked_seed
 from quorker_sim.scenario_files.scenario import (
     ExpectedOutcome,

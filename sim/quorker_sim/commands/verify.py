@@ -14,7 +14,7 @@ from quorker.cli.values import DurationOption, check_range, option
 from quorker.isolation.not_tested import require_assertions
 from quorker_core.errors import EXIT_INTERRUPTED, EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_sim.commands.fuzz import FuzzOptions, ShrinkTime, failure_document, run_campaign, shrink_and_tell
-from quorker_sim.commands.runs import Bug, Jobs, Output, Scheduler, check_budget, process_count
+from quorker_sim.commands.replay import Bug, Jobs, Output, Scheduler, check_budget, process_count
 from quorker_sim.scenario_files.arguments import require_kind
 from quorker_sim.search.remote import remote_of
 from quorker_sim.verification.guarantees.fuzz import FuzzPlan, Totals

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from quorker_sim.cases.case import RunReport
-from quorker_sim.oracles.checks import FIRST
+from quorker_sim.oracles.raft_checks import FIRST
 from quorker_sim.stories.ending import missed_in, violation_in
 from quorker_sim.stories.trace import What
 

@@ -20,8 +20,8 @@ from quorker_sim.cases.deployments.faults import ENDLESS_WAIT_MS
 from quorker_sim.cases.subjects import LONGEST_WORK_NS
 from quorker_sim.client_requests.scripts import OFFERED, resource_of
 from quorker_sim.deployment.jobs import ScenarioWorkload
-from quorker_sim.stack_engine.commands import RealClient
 from quorker_sim.stack_engine.operator import Operator
+from quorker_sim.stack_engine.plain_commands import RealClient
 from quorker_sim.stack_engine.stack import Stack
 from quorker_sim.world.phrases import format_duration, listed
 from quorker_sim.world.process_ids import ProcessId, member_id

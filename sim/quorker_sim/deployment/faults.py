@@ -28,8 +28,8 @@ from quorker_sim.cases.deployments.safeguards import BOUNDED_DRIFT, DRIFT_MAX_PP
 from quorker_sim.deployment.jobs import ScenarioWorkload
 from quorker_sim.disks.damage import LOG, rot
 from quorker_sim.stack_engine.faults import Strike
-from quorker_sim.stack_engine.member_process import MemberProcess
 from quorker_sim.stack_engine.repairs import damage_files
+from quorker_sim.stack_engine.slow_syncs import MemberProcess
 from quorker_sim.stack_engine.stack import Stack
 from quorker_sim.stories.events import NEMESIS, EventKind, Note, Trait
 from quorker_sim.world.process_ids import ProcessId

@@ -13,8 +13,8 @@ from quorker.admin.declared_schedules import declaring
 from quorker.application import App
 from quorker.tasks import RegisteredTask
 from quorker.values.failure import Failure
-from quorker.worker.backlog import GrantedJob, PrefetchRun
 from quorker.worker.children import Done
+from quorker.worker.prefetch_backlog import GrantedJob, PrefetchRun
 from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.queries.blockers import job_blockers
@@ -27,10 +27,10 @@ from quorker_sim.cases.case import Fault, Op, OpKind
 from quorker_sim.cases.deployments.faults import RETRIES_AWAITED_MS, planned_ns
 from quorker_sim.cases.deployments.task_calls import AppRefused, TaskCall
 from quorker_sim.deployment.declarations import RESTART_SECONDS, Declarations, WorkerCrash
-from quorker_sim.oracles.job_checks import Order
+from quorker_sim.oracles.applied_entries import Order
 from quorker_sim.oracles.owed_jobs import WAITING
-from quorker_sim.stack_engine.commands import PATIENCE_MS, CommandWorkload, RealClient
 from quorker_sim.stack_engine.devices import Process
+from quorker_sim.stack_engine.plain_commands import PATIENCE_MS, CommandWorkload, RealClient
 from quorker_sim.stack_engine.stack import Stack
 from quorker_sim.stack_engine.worker import RESULT, TaskRunner
 from quorker_sim.stories.events import Note, Trait

@@ -34,7 +34,7 @@ from quorker_sim.deployment.leadership import Leadership
 from quorker_sim.deployment.premises import DURABILITY, RECOVERY, Premises
 from quorker_sim.deployment.unplanned import UnplannedEvents
 from quorker_sim.deployment.users_app import GuardedApp
-from quorker_sim.oracles.safeguards import removed
+from quorker_sim.oracles.removed_safeguards import removed
 from quorker_sim.stack_engine.disk_contents import surviving_index
 from quorker_sim.stack_engine.oracles.callers import checked_sessions
 from quorker_sim.stack_engine.oracles.jobs import LOST

@@ -3,8 +3,8 @@
 It has the interface of `quorker_sim.disks.disk`, and calls the storage code as
 `quorker_transport.directory.disk` does. A write takes effect when its fsync would return, and a
 crash interrupts it. After every crash the real recovery reads what is left, and a ledger of
-acknowledged writes judges the result. `quorker_sim.core_engine.faults.damage` chooses how files
-that are already durable get damaged.
+acknowledged writes judges the result. `quorker_sim.core_engine.faults.disk_damage` chooses how
+files that are already durable get damaged.
 
 If only the process dies, the page cache survives. If the power fails, each unsynced sector, file
 size and file name keeps its old or its new value at random.

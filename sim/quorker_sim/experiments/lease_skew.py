@@ -36,7 +36,7 @@ from quorker_sim.cases.subjects import JobsOnCore
 from quorker_sim.core_engine.members.member_node import MemberNode
 from quorker_sim.core_engine.members.world import SimWorld
 from quorker_sim.core_engine.network.connection import SimConnection
-from quorker_sim.oracles.beliefs import Beliefs, Believer
+from quorker_sim.oracles.overlapping_holders import Beliefs, Believer
 from quorker_sim.stories.ending import collection_paused
 from quorker_sim.stories.trace import Trace
 from quorker_sim.verification.mutants.mutant import Original, around

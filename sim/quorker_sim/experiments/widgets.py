@@ -16,7 +16,7 @@ from quorker_sim.scenario_files.case_keys import CaseKeys
 from quorker_sim.scenario_files.limits import check_keys
 
 with installed_by("quorker[notebooks]"):
-    from quorker_sim.cases.blame import breach_words
+    from quorker_sim.cases.broken_guarantees import breach_words
     from quorker_sim.cases.case import (
         FOREVER_NS,
         HOUR_NS,

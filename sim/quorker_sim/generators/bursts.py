@@ -26,7 +26,7 @@ from quorker_sim.cases.case import (
 from quorker_sim.cases.numbered_ops import op_from_number
 from quorker_sim.cases.subjects import JobsOnCore
 from quorker_sim.generators.faults import with_plan
-from quorker_sim.world.naming import FILTERED
+from quorker_sim.world.message_keys import FILTERED
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.units import MS, US
 

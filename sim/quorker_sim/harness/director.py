@@ -16,9 +16,9 @@ from simpy.events import Condition, ProcessGenerator
 from quorker_core.errors import InvalidInput
 from quorker_core.signatures import signature_of
 from quorker_sim.cases.case import CustomStep
+from quorker_sim.harness.base_classes import CustomFault, Oracle, Workload
 from quorker_sim.harness.evidence import Demands
 from quorker_sim.harness.handles import PATIENT_MS, TIMEOUT_MS, ClientCall, SimulatedCluster
-from quorker_sim.harness.parts import CustomFault, Oracle, Workload
 from quorker_sim.stories.events import NEMESIS, NOTHING, EventKind
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.violation import Violation

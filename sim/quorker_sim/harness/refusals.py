@@ -6,7 +6,7 @@ from typing import Final
 
 from quorker.isolation.effects import Effect, remedy_for
 from quorker.isolation.guard import guarded_frames
-from quorker_sim.harness.lines import place_of_call
+from quorker_sim.harness.user_lines import place_of_call
 from quorker_sim.world.violation import Violation
 
 STAYING: Final = "code stays in the simulation"

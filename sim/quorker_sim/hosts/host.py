@@ -28,14 +28,14 @@ from quorker_sim.core_engine.network.recording import inbox_for
 from quorker_sim.disks.crash_states import ForgetfulFileSystem
 from quorker_sim.disks.disk import SimDisk
 from quorker_sim.disks.file_disk import Trouble
-from quorker_sim.harness.lines import class_and_line, line_of
 from quorker_sim.harness.step_faults import StepFaults
+from quorker_sim.harness.user_lines import class_and_line, line_of
 from quorker_sim.stories.events import NEMESIS, NOTHING, EventKind, FileChange
 from quorker_sim.stories.words import Foreign, Reply, Request
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.host_randomness import HostRandomness
 from quorker_sim.world.kernel import Callback
-from quorker_sim.world.naming import BETWEEN_MEMBERS
+from quorker_sim.world.message_keys import BETWEEN_MEMBERS
 from quorker_sim.world.randomness import MILLION, Stream, key
 from quorker_sim.world.units import MS
 from quorker_sim.world.violation import Violation, error_repr

@@ -45,11 +45,11 @@ from quorker_sim.harness.core_stage import FastStage
 from quorker_sim.harness.director import Part
 from quorker_sim.harness.durations import with_long_run
 from quorker_sim.harness.handles import ClientCall, Done, SimulatedCluster
+from quorker_sim.harness.phases import Timeline
 from quorker_sim.harness.refusals import refusal
 from quorker_sim.harness.simulated_code import SimulatedCode
 from quorker_sim.harness.sparing import Sparing, numbers_of
 from quorker_sim.harness.step_drawing import at_steps, in_bursts, with_crashes, with_holds
-from quorker_sim.harness.timeline import Timeline
 from quorker_sim.harness.tracebacks import FOLDERS
 from quorker_sim.hosts.clocks import JUMPS, HostClocks, with_jumps
 from quorker_sim.hosts.host import CLIENT, Host, ServiceMachine, calling_machine, send

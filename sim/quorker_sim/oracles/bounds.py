@@ -26,7 +26,7 @@ from quorker_core.member.log_time import batch_in
 from quorker_core.packing import Decoded
 from quorker_core.raft.log import ENTRY_OVERHEAD_BYTES
 from quorker_core.raft.messages import Entry
-from quorker_sim.oracles.checks import FIRST
+from quorker_sim.oracles.raft_checks import FIRST
 from quorker_sim.stories.events import LOG
 from quorker_sim.world.violation import Violation
 

@@ -12,7 +12,7 @@ from quorker_core.jobs.commands.outcome import Reply
 from quorker_core.member.hosted_machine import HostedMachine
 from quorker_core.member.state_machine import MachineError, StateMachine, versions_of
 from quorker_core.packing import Decoded
-from quorker_sim.oracles.machines import first_state, raise_error
+from quorker_sim.oracles.state_machine_rules import first_state, raise_error
 
 
 class MachineCall(NamedTuple):

@@ -20,10 +20,10 @@ from quorker.isolation.error_rule import fails_test, leaves_of
 from quorker.tasks import RegisteredTask, Task, result_limit
 from quorker.values.failure import Failure
 from quorker.values.folders import register_folder
-from quorker.worker.backlog import GrantedJob, PrefetchRun
 from quorker.worker.children import Done as Returned
 from quorker.worker.executor import Executor, RunsAttempts
 from quorker.worker.loops import AsyncioLoop
+from quorker.worker.prefetch_backlog import GrantedJob, PrefetchRun
 from quorker_sim.programs.processes.process import ProgramProcess
 from quorker_sim.stack_engine.app_support import Members, replacements
 from quorker_sim.world.text import Tag, fill, tagged

@@ -55,6 +55,7 @@ from quorker_sim.cases.units import NODES
 from quorker_sim.harness.director import Part
 from quorker_sim.harness.durations import QUIET_EVERY
 from quorker_sim.harness.handles import SimulatedCluster
+from quorker_sim.harness.phases import Resolve
 from quorker_sim.harness.simulated_code import SimulatedCode, at_fixed_times
 from quorker_sim.harness.sparing import Sparing, numbers_of
 from quorker_sim.harness.step_drawing import (
@@ -67,7 +68,6 @@ from quorker_sim.harness.step_drawing import (
     with_lost_replies,
 )
 from quorker_sim.harness.summary import harmless
-from quorker_sim.harness.timeline import Resolve
 from quorker_sim.harness.tracebacks import traceback_lines
 from quorker_sim.programs.app_cases import app_case, with_faults_around_clients
 from quorker_sim.programs.databases.drivers.for_green_threads import refuse_earlier_patch
@@ -100,7 +100,7 @@ from quorker_sim.programs.processes.hosts import (
     Installation,
     ProgramStack,
 )
-from quorker_sim.programs.processes.named import (
+from quorker_sim.programs.processes.named_programs import (
     Main,
     NamedProgram,
     Program,

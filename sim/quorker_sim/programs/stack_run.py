@@ -27,8 +27,8 @@ from quorker_sim.cases.case import Case, Fault
 from quorker_sim.cases.subjects import SimulationOnStack
 from quorker_sim.harness.director import Part
 from quorker_sim.harness.handles import ClientCall, Done, SimulatedCluster
-from quorker_sim.harness.timeline import Resolve, Timeline
-from quorker_sim.programs.processes.named import named_function
+from quorker_sim.harness.phases import Resolve, Timeline
+from quorker_sim.programs.processes.named_programs import named_function
 from quorker_sim.programs.storage_api.liveness import StorageJobs, is_of_api
 from quorker_sim.stack_engine.devices import Process
 from quorker_sim.stack_engine.run import BuildStack, StackRun

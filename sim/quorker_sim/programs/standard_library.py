@@ -25,7 +25,7 @@ from quorker.durable.threads import follow_threads
 from quorker.isolation import is_of_simulator
 from quorker.isolation.immutable_types import methods_can_be_replaced
 from quorker.isolation.imported_names import ImportedNames
-from quorker_sim.programs.disk import databases, files
+from quorker_sim.programs.disk import files, sqlite
 from quorker_sim.programs.disk.guard import CHECKS, outside
 from quorker_sim.programs.disk.leftovers import OF_LEFTOVERS
 from quorker_sim.programs.disk.temporary import OF_TEMPFILE, simulated_removal
@@ -35,8 +35,8 @@ from quorker_sim.programs.network import sockets, tls
 from quorker_sim.programs.network.asyncio_loop import OF_LOOPS
 from quorker_sim.programs.network.polling import POLLING
 from quorker_sim.programs.network.trio_sockets import TrioSocket
-from quorker_sim.programs.processes.compiled import OF_LOADERS
-from quorker_sim.programs.processes.named import OF_MEMORY
+from quorker_sim.programs.processes.code_cache import OF_LOADERS
+from quorker_sim.programs.processes.named_programs import OF_MEMORY
 from quorker_sim.programs.processes.process import block, block_for, current, here
 from quorker_sim.programs.processes.signals import SIGNALS
 from quorker_sim.programs.threading.django_threads import number_threads
@@ -250,7 +250,7 @@ REPLACEMENTS: Final[Replacements] = {
     **dict.fromkeys(("builtins:open", "io:open"), files.open_file),
     **dict.fromkeys(IMPORTERS, _import),
     **{f"time:{name}": function for name, function in dates.OF_TIME.items()},
-    **databases.OF_SQLITE,
+    **sqlite.OF_SQLITE,
     **dict(zip(CLASSES, (files.open_raw, files.map_file), strict=True)),
     "dbm:open": files.open_dbm,
     **dict.fromkeys(("dbm.gnu:open", "dbm.ndbm:open"), files.open_dbm_in_c),
@@ -301,7 +301,7 @@ def simulated_library(seed: int, more: Replacements) -> Generator[None]:
             dates.simulated_dates(),
             switching_threads(),
             simulated_locks(),
-            databases.guarded_classes(),
+            sqlite.guarded_classes(),
             simulated_removal(),
             tls.no_warning_of_the_date(),
         ):

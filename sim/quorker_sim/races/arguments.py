@@ -10,7 +10,7 @@ from quorker_core.errors import InvalidInput
 from quorker_sim.cases.case import Step
 from quorker_sim.cases.units import duration_text
 from quorker_sim.harness.injection import Duration, read_duration
-from quorker_sim.programs.processes.named import named_function
+from quorker_sim.programs.processes.named_programs import named_function
 from quorker_sim.programs.programs import Programs
 from quorker_sim.world.units import MS, SECOND
 

@@ -11,7 +11,7 @@ from decimal import Decimal
 from typing import Any, Final, NamedTuple, cast
 
 from quorker.isolation.error_rule import leaves_of
-from quorker_sim.harness.lines import line_of
+from quorker_sim.harness.user_lines import line_of
 from quorker_sim.programs.network.http_exchanges import Exchange, recorded
 from quorker_sim.world.violation import Violation, error_repr
 

@@ -23,10 +23,10 @@ from quorker_sim.races.runs import Runs
 from quorker_sim.races.search import RaceSearch
 from quorker_sim.races.tally import Tally
 from quorker_sim.scenario_files.simulation_files import reference_to, variable_of
+from quorker_sim.simulation.pytest_steering import STEERING, RacesFailure, read_seconds
 from quorker_sim.simulation.saved_races import Topic, read_saved
 from quorker_sim.simulation.search import PROGRESS_SECONDS
 from quorker_sim.simulation.seed_runs import Budget, can_be_parallel, stop_after
-from quorker_sim.simulation.steering import STEERING, RacesFailure, read_seconds
 from quorker_sim.simulation.undone_fix import UndoneFix, check_with_bug, lost_bug
 from quorker_sim.world.warning import warn
 

@@ -12,8 +12,8 @@ from typing import Final
 from quorker_core.errors import InvalidInput
 from quorker_sim.cases.case import HOUR_NS, Case, DiskKnobs, JobsKnobs, NetworkKnobs, Step
 from quorker_sim.cases.subjects import SimulationOnStack
+from quorker_sim.harness.base_classes import Oracle
 from quorker_sim.harness.handles import SimulatedClient
-from quorker_sim.harness.parts import Oracle
 from quorker_sim.harness.summary import harmless
 from quorker_sim.programs.programs import ProgramRun, Programs
 from quorker_sim.races.accept import entry_for

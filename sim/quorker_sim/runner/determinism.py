@@ -18,7 +18,7 @@ from quorker_core.packing import Decoded
 from quorker_sim.cases.case import Case
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.runner.pythons import python_candidates
-from quorker_sim.scenario_files.replay import case_of, token_of
+from quorker_sim.scenario_files.replay_tokens import case_of, token_of
 from quorker_sim.search.interpreter import (
     Interpreter,
     ask,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from quorker_sim.cases.blame import verdict_lines
+from quorker_sim.cases.broken_guarantees import verdict_lines
 from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.runner.narrated import told
 from quorker_sim.scenario_files.scenario import Scenario

@@ -37,8 +37,8 @@ from quorker_sim.cases.store_moves import COMMANDS, FEATURES, OTHER_MOVES
 from quorker_sim.cases.subjects import BareRaft
 from quorker_sim.cases.units import FRACTION, duration_text
 from quorker_sim.scenario_files import stack_limits
+from quorker_sim.scenario_files.case_codec import slots_of
 from quorker_sim.scenario_files.case_keys import CaseKeys
-from quorker_sim.scenario_files.data import slots_of
 from quorker_sim.world.units import MS
 
 ELECTIONS_IN_RECOVERY: Final = 5  # votes can split, and members have to catch up

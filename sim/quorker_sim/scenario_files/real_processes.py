@@ -20,8 +20,8 @@ from quorker_sim.cases.deployments.faults import OF_DATA, OF_RATES, members_at
 from quorker_sim.cases.deployments.safeguards import DRIFT_MAX_PPM
 from quorker_sim.cases.fault_table import On, kinds_on
 from quorker_sim.cases.subjects import Deployment
+from quorker_sim.scenario_files.case_codec import slots_of
 from quorker_sim.scenario_files.case_keys import CaseKeys
-from quorker_sim.scenario_files.data import slots_of
 from quorker_sim.scenario_files.scenario import Heading, Scenario, Seeds
 
 F = FaultKind

@@ -30,10 +30,10 @@ from quorker_sim.cases.fault_table import rule_of
 from quorker_sim.cases.oracle_names import ORACLES
 from quorker_sim.cases.subjects import Deployment
 from quorker_sim.cases.units import BadValue, Table, duration_ns, duration_text, is_list
+from quorker_sim.scenario_files.case_codec import as_toml, from_table, slots_of, to_table
 from quorker_sim.scenario_files.case_keys import CaseKeys
-from quorker_sim.scenario_files.data import as_toml, from_table, slots_of, to_table
 from quorker_sim.scenario_files.deployments.cluster_table import ClusterTable
-from quorker_sim.scenario_files.deployments.lines import case_of_deployment, word_of_deployments
+from quorker_sim.scenario_files.deployments.plan_and_ops import case_of_deployment, word_of_deployments
 from quorker_sim.scenario_files.limits import AFTER_CHAOS_NS, check_keys
 from quorker_sim.scenario_files.simulation_files import DEFAULT_NAME, moved, reference_to
 from quorker_sim.scenario_files.timing import doubts_of_timing, fitting_budget, keep_timeouts, with_timing

@@ -16,8 +16,8 @@ from quorker_sim.cases.deployments.vocabulary import WORDS
 from quorker_sim.cases.fault_rules import HARMFUL
 from quorker_sim.cases.fault_table import KINDS, On, kinds_on
 from quorker_sim.cases.subjects import OnStack
+from quorker_sim.scenario_files.case_codec import slots_of
 from quorker_sim.scenario_files.case_keys import CaseKeys
-from quorker_sim.scenario_files.data import slots_of
 
 K = OpKind
 F = FaultKind

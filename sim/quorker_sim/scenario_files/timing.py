@@ -18,8 +18,8 @@ from quorker_sim.cases.case import (
 from quorker_sim.cases.long_work import waiting_ns
 from quorker_sim.cases.stack_times import blocking_sync_ns
 from quorker_sim.cases.units import Table, duration_text
+from quorker_sim.scenario_files.case_codec import slots_of
 from quorker_sim.scenario_files.case_keys import CaseKeys
-from quorker_sim.scenario_files.data import slots_of
 from quorker_sim.scenario_files.limits import ELECTIONS_IN_RECOVERY
 from quorker_sim.world.units import MS, SECOND
 

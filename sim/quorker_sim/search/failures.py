@@ -6,9 +6,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Protocol, Self, TypeVar
 
-from quorker_sim.cases.blame import breach_words
+from quorker_sim.cases.broken_guarantees import breach_words
 from quorker_sim.cases.case import RunReport
-from quorker_sim.scenario_files.course import found_in
+from quorker_sim.scenario_files.changed_course import found_in
 from quorker_sim.scenario_files.scenario import Expect, ExpectedOutcome, Scenario
 from quorker_sim.world.violation import plain_name
 

@@ -18,8 +18,8 @@ from quorker_core.packing import Decoded
 from quorker_sim.cases.case import RunReport
 from quorker_sim.harness.by_reference import report_of_simulation
 from quorker_sim.oracles.machine_journal import Journal, host_all
-from quorker_sim.oracles.machines import Outcome, call_words, is_same_state
-from quorker_sim.scenario_files.replay import case_of, token_of
+from quorker_sim.oracles.state_machine_rules import Outcome, call_words, is_same_state
+from quorker_sim.scenario_files.replay_tokens import case_of, token_of
 from quorker_sim.search.interpreter import Interpreter, ask, has_fixed_hash_seed
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.violation import Violation

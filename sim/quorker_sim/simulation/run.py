@@ -18,11 +18,11 @@ from quorker_sim.cases.case import (
 from quorker_sim.harness.handles import ClientCall
 from quorker_sim.oracles.machine_journal import Journal
 from quorker_sim.scenario_files.case_keys import CaseKeys
-from quorker_sim.scenario_files.replay import file_line, replay_line, token_of
+from quorker_sim.scenario_files.replay_tokens import file_line, replay_line, token_of
 from quorker_sim.scenario_files.scenario import Expect, save
 from quorker_sim.search.failures import saved_scenario
 from quorker_sim.search.shrink import NothingToShrink, describe, shrink
-from quorker_sim.simulation.steering import STEERING
+from quorker_sim.simulation.pytest_steering import STEERING
 from quorker_sim.stories.calls import experience
 from quorker_sim.stories.ending import consequences_in
 from quorker_sim.stories.events import RUN, EventKind

@@ -28,7 +28,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeGuard
 from quorker_core.errors import InvalidInput, QuorkerError
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.subjects import BareRaft
-from quorker_sim.scenario_files.replay import simulation_seed_line
+from quorker_sim.scenario_files.replay_tokens import simulation_seed_line
 from quorker_sim.search.processes import JOBS_MAX, Died, Pool, Preparation
 from quorker_sim.search.remote import SEND_MORE, Remote, Work, differs_on_a_worker
 from quorker_sim.simulation.run import UNNAMED, SimulationRun

@@ -31,7 +31,8 @@ from quorker_sim.cases.case import (
 )
 from quorker_sim.cases.subjects import UsersSimulation
 from quorker_sim.cases.units import duration_text
-from quorker_sim.generators.nearby import SCHEDULES, nearby
+from quorker_sim.generators.nearby_schedules import SCHEDULES, nearby
+from quorker_sim.harness.base_classes import CustomFault, Workload
 from quorker_sim.harness.director import Part, named
 from quorker_sim.harness.durations import (
     DURATION_MIN_NS,
@@ -44,28 +45,27 @@ from quorker_sim.harness.durations import (
 from quorker_sim.harness.evidence import Evidence
 from quorker_sim.harness.handles import SimulatedCluster
 from quorker_sim.harness.injection import Duration, fault_kind, read_duration
-from quorker_sim.harness.parts import CustomFault, Workload
+from quorker_sim.harness.phases import no_effect_words
 from quorker_sim.harness.simulated_code import SimulatedCode
 from quorker_sim.harness.summary import harmless
-from quorker_sim.harness.timeline import no_effect_words
 from quorker_sim.scenario_files.case_keys import CaseKeys
-from quorker_sim.scenario_files.course import (
+from quorker_sim.scenario_files.changed_course import (
     CourseChanged,
     lost_faults,
     warn_of_another_course,
     warn_of_other_sources,
 )
 from quorker_sim.scenario_files.limits import ONLY_OF_HOSTS, check_keys, checked_seed, is_meaningful
-from quorker_sim.scenario_files.replay import PREFIX, case_of
+from quorker_sim.scenario_files.replay_tokens import PREFIX, case_of
 from quorker_sim.scenario_files.scenario import Scenario, is_handwritten, load
 from quorker_sim.scenario_files.simulation_files import import_variable, reference_to, split, variable_of
 from quorker_sim.scenario_files.untested import untested, untested_by_run
-from quorker_sim.simulation.examples import is_in_example, require_plugin
+from quorker_sim.simulation.hypothesis_examples import is_in_example, require_plugin
+from quorker_sim.simulation.pytest_steering import STEERING, read_seconds
 from quorker_sim.simulation.run import NO_SUCCESS, SHRINK_SECONDS, UNDECIDED, UNNAMED, SimulationRun
 from quorker_sim.simulation.search import SEEDS, SEEDS_MIN, Result, Search
 from quorker_sim.simulation.seed_runs import Budget, SeedRuns, seed_range, stop_after
 from quorker_sim.simulation.stalls import watched
-from quorker_sim.simulation.steering import STEERING, read_seconds
 from quorker_sim.simulation.undone_fix import UndoneFix, check_with_bug, lost_bug
 from quorker_sim.state_machines.machine import SimulatedMachine
 from quorker_sim.stories.story import Story

@@ -20,7 +20,7 @@ from quorker_core.jobs.records.lifecycle import ENDED
 from quorker_core.jobs.store import JobStore
 from quorker_core.member import restore
 from quorker_core.member.backup import Backup, open_backup, read_backup
-from quorker_core.member.changes import table_in
+from quorker_core.member.membership_changes import table_in
 from quorker_core.member.restore import CLOCK_ORIGIN_WT
 from quorker_core.wire.handshake import cluster_id_of
 from quorker_sim.stack_engine.devices import Process

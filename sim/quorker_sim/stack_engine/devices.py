@@ -27,7 +27,7 @@ from quorker_core.wire.instance import INSTANCE_BYTES
 from quorker_sim.cases.case import Case, DiskKnobs, NetworkKnobs
 from quorker_sim.cases.deployments.faults import Link
 from quorker_sim.cases.lease_situations import Trouble
-from quorker_sim.cases.overlaps import Overlaps
+from quorker_sim.cases.overlapping_faults import Overlaps
 from quorker_sim.cases.subjects import OnStack
 from quorker_sim.disks.crash_states import UNLIMITED, ForgetfulFileSystem, Image
 from quorker_sim.stack_engine.history_disk import HistoryDisk

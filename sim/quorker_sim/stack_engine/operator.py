@@ -13,12 +13,11 @@ import trio
 from quorker_core.errors import OperationError, Rejected
 from quorker_core.jobs.store import JobStore
 from quorker_core.member import restore
-from quorker_core.member.changes import Action, MemberChange, table_in
+from quorker_core.member.membership_changes import Action, MemberChange, table_in
 from quorker_core.member.restore import CLOCK_ORIGIN_WT, Position
 from quorker_core.timing import CALL_SECONDS
 from quorker_sim.cases.case import OF_MEMBERSHIP, Op, OpKind
 from quorker_sim.stack_engine.backups import restore_cluster, take_backup
-from quorker_sim.stack_engine.copies import check_copied_files, check_stale_backup
 from quorker_sim.stack_engine.devices import SECRET, Computer, Process
 from quorker_sim.stack_engine.oracles.member_changes import (
     AS_ASKED,
@@ -27,9 +26,10 @@ from quorker_sim.stack_engine.oracles.member_changes import (
     is_made,
     voters_asked_for,
 )
-from quorker_sim.stack_engine.phrase import Phrase
 from quorker_sim.stack_engine.repairs import replace_diverged
 from quorker_sim.stack_engine.stack import Stack, address_of
+from quorker_sim.stack_engine.stale_backups import check_copied_files, check_stale_backup
+from quorker_sim.stack_engine.violation_words import Phrase
 from quorker_sim.stack_engine.workload import TakenBackup
 from quorker_sim.stories.events import NO_TRAIT, NOTHING, EventKind, Note, Trait
 from quorker_sim.stories.foreign_text import recognized

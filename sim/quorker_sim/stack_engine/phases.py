@@ -7,10 +7,10 @@ from collections.abc import Callable
 import trio
 
 from quorker_sim.cases.fault_rules import length_of
-from quorker_sim.stack_engine.commands import CommandWorkload
 from quorker_sim.stack_engine.loop import JumpingClock
 from quorker_sim.stack_engine.oracles.narrow_links import NarrowLinks
 from quorker_sim.stack_engine.oracles.promptness import Promptness
+from quorker_sim.stack_engine.plain_commands import CommandWorkload
 from quorker_sim.stack_engine.run import StackRun
 from quorker_sim.world.process_ids import member_id
 from quorker_sim.world.units import SECOND

@@ -10,8 +10,8 @@ from collections.abc import Callable
 
 import trio
 
-from quorker.worker.backlog import GrantedJob, PrefetchRun
 from quorker.worker.pool import RUN_JOBS_MAX, RUN_SECONDS
+from quorker.worker.prefetch_backlog import GrantedJob, PrefetchRun
 from quorker_core.jobs.commands.new_job import JobGrant
 
 

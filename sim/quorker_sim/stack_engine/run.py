@@ -22,10 +22,10 @@ from quorker_sim.stack_engine.devices import Site
 from quorker_sim.stack_engine.faults import Strike
 from quorker_sim.stack_engine.loop import JumpingClock, run_loop
 from quorker_sim.stack_engine.operator import Operator
-from quorker_sim.stack_engine.phrase import Phrase
 from quorker_sim.stack_engine.stack import RECORDING_MEMBER, Stack
 from quorker_sim.stack_engine.trial_operator import TrialOperator
 from quorker_sim.stack_engine.troubles import stretched
+from quorker_sim.stack_engine.violation_words import Phrase
 from quorker_sim.stories.events import RUN, EventKind
 from quorker_sim.stories.recordings.replay import replay
 from quorker_sim.stories.trace import Trace

@@ -21,20 +21,20 @@ from quorker_core.errors import (
 from quorker_core.history.ranges import without
 from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.store import JobStore
-from quorker_core.member.changes import table_in
+from quorker_core.member.membership_changes import table_in
 from quorker_core.raft.messages import CONFIG_KINDS, Entry
 from quorker_sim.cases.case import ClockKnobs, FaultKind, JobsKnobs, lowest_served
 from quorker_sim.cases.deployments.faults import later_workers
 from quorker_sim.cases.lease_situations import Trouble
 from quorker_sim.cases.stack_times import lease_ms_of, member_lease_ms_of
 from quorker_sim.stack_engine.devices import SECRET, Computer, Harm, Process, Site
-from quorker_sim.stack_engine.member_process import MemberProcess
 from quorker_sim.stack_engine.oracles.conditions import Conditions
 from quorker_sim.stack_engine.oracles.leases import LeaseChecks
 from quorker_sim.stack_engine.oracles.log import CommittedLog
-from quorker_sim.stack_engine.phrase import gaps_words
 from quorker_sim.stack_engine.repairs import EMPTY, replace_diverged, restart_refused
+from quorker_sim.stack_engine.slow_syncs import MemberProcess
 from quorker_sim.stack_engine.troubles import troubles_of
+from quorker_sim.stack_engine.violation_words import gaps_words
 from quorker_sim.stack_engine.workload import RealWorkload
 from quorker_sim.stories.events import EventKind, Note, Trait
 from quorker_sim.stories.names import later_name

@@ -13,7 +13,7 @@ from typing import Final
 import trio
 
 from quorker_core.errors import OperationError
-from quorker_core.member.changes import Action, MemberChange
+from quorker_core.member.membership_changes import Action, MemberChange
 from quorker_sim.cases.case import Op
 from quorker_sim.stack_engine.devices import Site
 from quorker_sim.stack_engine.operator import POLL_SECONDS, Operator

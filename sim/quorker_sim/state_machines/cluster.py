@@ -22,7 +22,7 @@ from quorker_sim.core_engine.phases import Recovery
 from quorker_sim.core_engine.with_clients import ClientCluster
 from quorker_sim.disks.disk import SimDisk
 from quorker_sim.oracles.machine_journal import Journal
-from quorker_sim.oracles.machines import check_equal
+from quorker_sim.oracles.state_machine_rules import check_equal
 from quorker_sim.state_machines.client import MachineClient
 from quorker_sim.state_machines.node import MachineNode
 from quorker_sim.stories.trace import Trace

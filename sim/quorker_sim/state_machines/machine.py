@@ -28,10 +28,10 @@ from quorker_sim.generators.cases import Profile, jobs_case
 from quorker_sim.harness.core_stage import FastStage
 from quorker_sim.harness.director import Part
 from quorker_sim.harness.handles import ClientCall, Done, SimulatedCluster
-from quorker_sim.harness.lines import class_and_line
+from quorker_sim.harness.phases import Resolve, Timeline
 from quorker_sim.harness.refusals import refusal
 from quorker_sim.harness.simulated_code import SimulatedCode
-from quorker_sim.harness.timeline import Resolve, Timeline
+from quorker_sim.harness.user_lines import class_and_line
 from quorker_sim.scenario_files.limits import ONLY_OF_HOSTS
 from quorker_sim.state_machines.cluster import MachineCluster
 from quorker_sim.state_machines.node import MachineNode

@@ -15,10 +15,10 @@ from typing import Any, Final
 from quorker_core.packing import Decoded
 from quorker_sim.stories.events import LOG, NEMESIS, RUN, Detail, EventKind, StoryEvent
 from quorker_sim.stories.explain import OF_THINGS, OUTLINE_MAX, PROBE, outlined, previous_events
-from quorker_sim.stories.polls import repeats
+from quorker_sim.stories.repeated_lines import repeats
 from quorker_sim.stories.spans import spans_of
 from quorker_sim.stories.story import Story
-from quorker_sim.stories.subjects import events_about
+from quorker_sim.stories.violation_subjects import events_about
 from quorker_sim.world.process_ids import ProcessId
 
 ASSETS: Final = "space_time"

@@ -12,7 +12,7 @@ from typing import Final
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.store import JobStore
 from quorker_core.raft.core import Raft
-from quorker_sim.cases.blame import breach_label, verdict_lines
+from quorker_sim.cases.broken_guarantees import breach_label, verdict_lines
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.deployments.task_calls import AppRefused
 from quorker_sim.cases.oracle_names import consequences_of

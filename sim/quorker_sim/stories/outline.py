@@ -8,7 +8,7 @@ makes no sense without its messages.
 
 The outline of programs has no such limit. Nothing in a run says which statement is at fault, and
 shrinking removes the calls that do not matter. So it keeps all calls, faults and statements,
-and leaves out only the start-up, repeated `polls`, and the middle of a long series of minor lines.
+and leaves out only the start-up, `repeated_lines`, and the middle of a long series of minor lines.
 A job server goes on with its other work after the faults. So if the violation names jobs, the
 outline also leaves out what follows both the faults and the last change of these jobs.
 """
@@ -22,12 +22,12 @@ from itertools import groupby, pairwise
 from typing import Final
 
 from quorker_sim.stories.arrivals import sending_of, with_delay
+from quorker_sim.stories.event_steps import folded, is_of_protocol, steps_of
 from quorker_sim.stories.events import EventKind, StoryEvent, Trait
 from quorker_sim.stories.explain import OUTLINE_MAX, explain, is_fault, outlined
-from quorker_sim.stories.folding import folded, is_of_protocol, steps_of
-from quorker_sim.stories.polls import PAUSE_NS, TIMESTAMP, calls_opened, is_printed, repeats
+from quorker_sim.stories.repeated_lines import PAUSE_NS, TIMESTAMP, calls_opened, is_printed, repeats
 from quorker_sim.stories.story import Story
-from quorker_sim.stories.subjects import only
+from quorker_sim.stories.violation_subjects import only
 from quorker_sim.world.phrases import counted
 
 K = EventKind

@@ -12,8 +12,8 @@ from itertools import pairwise
 from math import ceil
 
 from quorker_sim.stories.arrivals import sending_of
+from quorker_sim.stories.event_steps import Step
 from quorker_sim.stories.events import EventKind, StoryEvent
-from quorker_sim.stories.folding import Step
 
 K = EventKind
 

@@ -26,7 +26,7 @@ from quorker_sim.stories.events import (
     StoryEvent,
 )
 from quorker_sim.stories.facts import Facts
-from quorker_sim.stories.ledger import Ledger
+from quorker_sim.stories.holders import Ledger
 from quorker_sim.stories.names import Names
 from quorker_sim.world.process_ids import ProcessId
 from quorker_sim.world.text import Tag, fill, tagged

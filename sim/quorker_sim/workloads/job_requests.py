@@ -15,7 +15,7 @@ from quorker_core.packing import Decoded
 from quorker_sim.cases.case import Case, FaultKind, Op, OpKind
 from quorker_sim.cases.subjects import WithClients
 from quorker_sim.client_requests.store import K, Made, Requester, Requests, Ways
-from quorker_sim.oracles.model.strange import DURATION_MAX, EXTREME, MALFORMED
+from quorker_sim.oracles.model.malformed_commands import DURATION_MAX, EXTREME, MALFORMED
 from quorker_sim.stories.facts import EDITED
 from quorker_sim.world.randomness import Stream
 

@@ -18,7 +18,7 @@ from quorker.members.loopback_addresses import free_addresses
 from quorker.runtime import exiting
 from quorker.runtime.environment import ClientSettings
 from quorker.runtime.importing import Postponed
-from quorker.worker import child, relay
+from quorker.worker import child, outbox_relay
 from quorker.worker.loops import AsyncioLoop
 from quorker_jepsen_like.waiting import until, wait_until
 from quorker_transport import side_work
@@ -30,7 +30,7 @@ from tests.support.task_sites import Injected
 @pytest.fixture(autouse=True)
 def _no_pauses(monkeypatch):
     monkeypatch.setattr(side_work, "RESTART_SECONDS", 0)
-    monkeypatch.setattr(relay, "PAUSE_SECONDS", 0)
+    monkeypatch.setattr(outbox_relay, "PAUSE_SECONDS", 0)
 
 
 @pytest.fixture
@@ -57,7 +57,7 @@ def test_side_thread_starts_again(caplog):
 def test_relay_opens_its_table_again(fail_once, caplog):
     outbox = Mock(has_one_connection=False, poll_seconds=1, open_table=lambda: thread.stopping.set())
     fail_once(outbox, "open_table")
-    thread = relay.RelayThread(outbox, Mock())
+    thread = outbox_relay.RelayThread(outbox, Mock())
     thread.run()
     assert thread.stopping.is_set()
     assert "Injected" in caplog.text

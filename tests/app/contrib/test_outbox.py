@@ -26,8 +26,8 @@ from quorker.client.operations import run_operation_sync
 from quorker.contrib.sqlalchemy import Outbox
 from quorker.outbox import ROW_VERSION
 from quorker.telemetry.samples import worker_samples
-from quorker.worker import relay
-from quorker.worker.relay import PAGE_ROWS, Relay
+from quorker.worker import outbox_relay
+from quorker.worker.outbox_relay import PAGE_ROWS, Relay
 from quorker_core.jobs.commands.catalogue import NewJob, SetLimits
 from quorker_core.jobs.commands.new_job import RetentionByEnd, RetryPolicy, StartOptions
 from quorker_core.jobs.records.limits import StoreLimits
@@ -423,7 +423,7 @@ def test_rows_that_another_app_does_not_relay_are_reported(app, add, note, outbo
     sql("update quorker_outbox set added_ms = added_ms - 61000 where id > 1")
     for row, change in enumerate(["'busy'", "'renamed'", "'damaged', problem = 'any'", "null"], 1):
         sql(f"update quorker_outbox set app = {change} where id = {row}")
-    thread = relay.RelayThread(outbox, app.gateway())
+    thread = outbox_relay.RelayThread(outbox, app.gateway())
     with outbox.open_table() as table:
         thread._update_health(table)
     assert re.findall(r"no worker of the App '(\w+)'.*column `app`", caplog.text) == ["renamed"]
@@ -452,10 +452,10 @@ def test_row_of_a_newer_version_waits_and_stops_no_other(add, note, quorker, ran
 
 def test_row_waits_while_the_level_of_the_cluster_is_too_low(app, add, note, quorker, sql, monkeypatch):
     def refuse(*_):
-        raise Rejected("bad_command", f"start rules; {relay.LEVEL_HINT}")
+        raise Rejected("bad_command", f"start rules; {outbox_relay.LEVEL_HINT}")
 
     add(note.call(1))
-    monkeypatch.setattr(relay, "submit_unique", refuse)
+    monkeypatch.setattr(outbox_relay, "submit_unique", refuse)
     assert (quorker.drain(), sql("select problem from quorker_outbox")) == (0, [None])
 
 
@@ -477,7 +477,7 @@ def test_refused_row_is_kept_although_another_tenant_holds_its_key(app, add, not
 
 
 def test_tenant_over_its_quota_keeps_its_order_and_delays_no_other(app, add, note, quorker, monkeypatch):
-    monkeypatch.setattr(relay, "PAGE_ROWS", 3)
+    monkeypatch.setattr(outbox_relay, "PAGE_ROWS", 3)
     app.tenants.set("a", waiting_max=1)
     add(*(note.using(tenant=name).call(number) for number, name in enumerate("aaaaab")))
     assert [job.args[0] for job in quorker.jobs()] == [0, 5]
@@ -497,8 +497,8 @@ async def until(is_done):
 async def test_worker_relays_while_its_slots_are_busy_and_after_an_outage(
     app, add, note, serve, memory, sql, caplog, monkeypatch
 ):
-    monkeypatch.setattr(relay, "PAUSE_SECONDS", 0.01)
-    monkeypatch.setattr(relay, "SUMMARY_SECONDS", 0)
+    monkeypatch.setattr(outbox_relay, "PAUSE_SECONDS", 0.01)
+    monkeypatch.setattr(outbox_relay, "SUMMARY_SECONDS", 0)
     add(note.call("newer"), note.call("bad"))
     sql("update quorker_outbox set version = 3, added_ms = added_ms - 60000 where id = 1")
     sql("update quorker_outbox set problem = 'bad', added_ms = 1 where id = 2")
@@ -535,8 +535,8 @@ async def test_database_that_hangs_is_reported_and_blocks_neither_jobs_nor_the_s
         yield None
 
     monkeypatch.setattr(outbox, "open_table", hang)
-    monkeypatch.setattr(relay, "STOP_SECONDS", 0.01)
-    monkeypatch.setattr(relay, "WARN_SECONDS", 0.01)
+    monkeypatch.setattr(outbox_relay, "STOP_SECONDS", 0.01)
+    monkeypatch.setattr(outbox_relay, "WARN_SECONDS", 0.01)
     async with serve(app):
         await until(lambda: asked.is_set() and "has waited" in caplog.text)
         await (await note.aenqueue(1)).aresult()

@@ -13,7 +13,7 @@ import sqlalchemy as sa
 from quorker.client.gateway import SubmitOne
 from quorker.contrib.sqlalchemy import Outbox
 from quorker.errors import NotConnected
-from quorker.worker import relay
+from quorker.worker import outbox_relay
 from quorker_core.errors import Busy, NotApplied, OutOfSpace, Rejected, Unknown
 
 pytestmark = pytest.mark.slow
@@ -33,7 +33,7 @@ OF_CLUSTER = {
 }
 REFUSALS = {
     **{reason: partial(Rejected, reason) for reason in ("store_full", "over_quota", "a_future_reason")},
-    "low_level": partial(Rejected, "bad_command", relay.LEVEL_HINT),
+    "low_level": partial(Rejected, "bad_command", outbox_relay.LEVEL_HINT),
 }
 FAILURES = [
     pytest.param(call, error, id=f"{call}-{name}")
@@ -87,7 +87,7 @@ def run_relay(app, outbox, failing):
         )
 
     outbox.open_table, outbox.poll_seconds = open_table, 0
-    thread = relay.RelayThread(outbox, SimpleNamespace(request_blocking=request))
+    thread = outbox_relay.RelayThread(outbox, SimpleNamespace(request_blocking=request))
     try:
         thread.run()
     except Killed:
@@ -98,7 +98,7 @@ def run_relay(app, outbox, failing):
 
 @pytest.fixture
 def check_with(app, monkeypatch):
-    monkeypatch.setattr(relay, "PAUSE_SECONDS", 0)
+    monkeypatch.setattr(outbox_relay, "PAUSE_SECONDS", 0)
     outbox = Outbox(app, engine := sa.create_engine("sqlite://"), sa.MetaData())
     outbox.table.create(engine)
 
@@ -142,6 +142,6 @@ def test_rows_that_another_tenant_passes_still_become_jobs(check_with, other_ten
         )
 
 
-@pytest.mark.parametrize("reason", sorted(relay.FINAL_REFUSALS))
+@pytest.mark.parametrize("reason", sorted(outbox_relay.FINAL_REFUSALS))
 def test_a_final_refusal_does_not_set_aside_a_row_that_is_a_job(check_with, reason):
     check_with(Failing("submit", partial(Rejected, reason), True, range(CALLS_MAX)))

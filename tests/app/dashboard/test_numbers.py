@@ -17,7 +17,7 @@ from quorker.dashboard.pages.members import bars, end_of, leaderships
 from quorker.dashboard.sources import Sources
 from quorker_core.errors import NotApplied
 from quorker_core.jobs.queries import search
-from quorker_core.member.changes import Action, MemberChange
+from quorker_core.member.membership_changes import Action, MemberChange
 from quorker_jepsen_like.waiting import poll
 from quorker_transport.connection import Status
 from quorker_transport.member.events import MemberEvent

@@ -7,10 +7,10 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 import trio
 
-from quorker.worker import grace
-from quorker.worker.backlog import GrantedJob
+from quorker.worker import cancelled_jobs
 from quorker.worker.children import Child, Done, NoOutcome
 from quorker.worker.pool import SPARE_SECONDS, STACK_SECONDS, ChildPool, Interrupted
+from quorker.worker.prefetch_backlog import GrantedJob
 from quorker.worker.worker import Worker
 from quorker_core.errors import NotApplied
 from quorker_core.jobs.commands.new_job import JobGrant
@@ -93,16 +93,20 @@ async def test_grace_period_counts_from_the_cancel_for_the_watchdog_too(autojump
 def seconds_until_kill(job, nursery, monkeypatch):
     """End the lease of a running job. The store confirms once that the job is deleted, and then
     answers with `later`."""
-    monkeypatch.setattr(grace, "JobDetailRow", Mock(of=lambda row: row))
+    monkeypatch.setattr(cancelled_jobs, "JobDetailRow", Mock(of=lambda row: row))
     task = Mock(options=Mock(concurrency=None, rate=None, ordered=None, unique_key=None, unique_of=None))
 
     async def measure(reason, later):
-        answers = iter([AsyncMock(return_value=Mock(state=grace.DELETED, limit_key="", unique_key=""))])
+        answers = iter(
+            [AsyncMock(return_value=Mock(state=cancelled_jobs.DELETED, limit_key="", unique_key=""))]
+        )
         gateway = Mock(request=lambda _: next(answers, later)())
         settings = Mock(queues=(), allocation=Mock(slots_by_queue=()))
         job.interrupt = trio.CancelScope()
         with trio.move_on_after(GRACE) as job.scope:
-            grace.CancelledJobs(gateway, {job.grant.token: job}, settings).stop(job, task, reason, nursery)
+            cancelled_jobs.CancelledJobs(gateway, {job.grant.token: job}, settings).stop(
+                job, task, reason, nursery
+            )
             await trio.sleep_forever()
         return trio.current_time()
 

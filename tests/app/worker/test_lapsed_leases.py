@@ -11,7 +11,7 @@ from quorker import NO_RETRY, JobFailed, Limit, current_job
 from quorker.client import gateway, lending
 from quorker.errors import NotConnected
 from quorker.worker.attempts import LAPSES_MAX
-from quorker.worker.backlog import GrantedJob
+from quorker.worker.prefetch_backlog import GrantedJob
 from quorker.worker.worker import Worker
 from quorker_core.errors import InvalidInput, NotApplied
 from quorker_core.jobs.commands.catalogue import KeepAlive

@@ -16,7 +16,7 @@ from quorker.client.operations import run_sync
 from quorker.errors import BadPayload, JobFailed
 from quorker.values import folders
 from quorker.values.references import Reference, reference_in
-from quorker.worker import sweeping
+from quorker.worker import large_value_sweep
 from quorker_core.errors import InvalidInput, NotApplied, Rejected
 from quorker_core.jobs.commands.catalogue import ConfigureHistory
 from quorker_core.jobs.history.moving import MOVE_EVERY
@@ -70,7 +70,7 @@ def files(folder):
 
 def sweep(app, grace_ms=0):
     for _ in range(2):
-        run_sync(app, "", sweeping.sweep(app.large_values, grace_ms))
+        run_sync(app, "", large_value_sweep.sweep(app.large_values, grace_ms))
 
 
 def test_large_values_reach_worker_processes_and_asyncio_tasks_and_stay_in_the_history(
@@ -122,7 +122,7 @@ def test_files_stay_for_a_requeue_and_are_removed_a_grace_period_after_their_job
     sweep(app, HOUR_MS)
     assert all(path.exists() for path in stored)
     jobs.advance(3601)
-    run_sync(app, "", sweeping.sweep_if_due(app.large_values, HOUR_MS))
+    run_sync(app, "", large_value_sweep.sweep_if_due(app.large_values, HOUR_MS))
     assert files(folder) == []
 
 
@@ -167,7 +167,7 @@ def test_file_of_a_step_result_is_kept_until_its_job_restarts(app, jobs, folder)
 def test_file_of_a_duplicate_job_is_removed_and_files_of_all_listed_jobs_stay(
     app, task, jobs, folder, monkeypatch
 ):
-    monkeypatch.setattr(sweeping, "PAGE_ROWS", 1)
+    monkeypatch.setattr(large_value_sweep, "PAGE_ROWS", 1)
     made = [task.using(unique=key).enqueue(LARGE) for key in "aabc"]
     sweep(app)
     assert len(files(folder)) == 3

@@ -13,10 +13,10 @@ from quorker.options import ProcessLimits
 from quorker.runtime.importing import ModuleLocation
 from quorker.telemetry.messaging import WorkerCounts
 from quorker.values.payload import decode_result, encode_call
-from quorker.worker.backlog import Backlog, GrantedJob, PrefetchRun
 from quorker.worker.child_protocol import ChildCall
 from quorker.worker.children import GATHERED_BYTES_MAX, Done
 from quorker.worker.pool import Preload, open_child_pool
+from quorker.worker.prefetch_backlog import Backlog, GrantedJob, PrefetchRun
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_jepsen_like.waiting import wait_until
 
@@ -115,7 +115,7 @@ async def test_gathered_outcomes_do_not_wait_for_the_end_of_the_run(tmp_path, ru
 
 async def test_each_job_of_a_run_is_counted_with_its_own_duration(tmp_path, monkeypatch, only_the_bell_wakes):
     for name in ("SHORT_SECONDS", "WINDOW_SECONDS", "HOLD_SECONDS"):
-        monkeypatch.setattr(f"quorker.worker.backlog.{name}", 600)
+        monkeypatch.setattr(f"quorker.worker.prefetch_backlog.{name}", 600)
     durations, gathered, take_succeeded = [], [], PrefetchRun.take_succeeded
     monkeypatch.setattr(
         WorkerCounts, "add_attempt", lambda _, queue, seconds, failure: durations.append(seconds)

@@ -19,7 +19,7 @@ from quorker.filters import Fail
 from quorker.testing import AppUnderTest
 from quorker.values.failure import Failure
 from quorker.worker.attempts import Attempts, GiveBack
-from quorker.worker.backlog import GrantedJob
+from quorker.worker.prefetch_backlog import GrantedJob
 from quorker_core.jobs.commands.new_job import JobGrant
 
 pytestmark = [pytest.mark.slow, pytest.mark.trio]

@@ -16,8 +16,8 @@ from quorker.client import gateway
 from quorker.connection_context import attach
 from quorker.contrib.sqlalchemy import Outbox
 from quorker.options import read_worker_settings
+from quorker.worker.cancelled_jobs import CancelledJobs
 from quorker.worker.children import Child
-from quorker.worker.grace import CancelledJobs
 from quorker.worker.pool import SPARE_SECONDS
 from quorker_core.jobs.records.limits import StoreLimits
 from quorker_jepsen_like.waiting import wait_until

@@ -10,9 +10,9 @@ import pytest
 
 from quorker_core.jobs.capacity import LEVEL_KEY
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob, SetRangeInHash
-from quorker_core.member.changes import rows_group
 from quorker_core.member.effects import LevelNeeded
 from quorker_core.member.log_time import batch_in, level_in
+from quorker_core.member.membership_changes import rows_group
 from quorker_core.member.upgrade import FINISH, RAISE_AFTER_MS, Upgrade, finish, hold
 from quorker_core.raft.confchange import ChangeKind, ChangeStep, ConfigChange
 from quorker_core.raft.effects import Persist, Send

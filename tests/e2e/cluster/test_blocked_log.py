@@ -15,7 +15,7 @@ from quorker_core.disk.identity import Identity
 from quorker_core.disk.storage import StorageSettings
 from quorker_core.errors import ConfigurationError, NotApplied, OperationError, OutOfSpace, Unknown
 from quorker_core.jobs.commands.catalogue import KeepAlive
-from quorker_core.member.changes import Action, MemberChange
+from quorker_core.member.membership_changes import Action, MemberChange
 from quorker_core.raft.messages import NOBODY
 from quorker_jepsen_like.waiting import PATIENCE_SECONDS, wait_until
 from quorker_transport.client.client import open_client

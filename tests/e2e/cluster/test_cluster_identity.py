@@ -9,7 +9,7 @@ import trio
 from quorker import App
 from quorker.admin import declared_schedules
 from quorker_core.errors import ConfigurationError, IdentityMismatch
-from quorker_core.member.changes import Action, MemberChange
+from quorker_core.member.membership_changes import Action, MemberChange
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.client.client import open_client
 from quorker_transport.member import empty_directory

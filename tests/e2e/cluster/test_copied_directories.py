@@ -10,7 +10,7 @@ import pytest
 from quorker.members.loopback_addresses import free_addresses
 from quorker_core.disk.identity import Identity
 from quorker_core.errors import IdentityMismatch
-from quorker_core.member.changes import Action, MemberChange
+from quorker_core.member.membership_changes import Action, MemberChange
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.member import start
 from quorker_transport.member.copied_directory import RefusedStarts

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from quorker_core.errors import ConfigurationError
-from quorker_core.member.changes import Action, MemberChange
+from quorker_core.member.membership_changes import Action, MemberChange
 from quorker_core.raft import election
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.member.config import NodeConfig

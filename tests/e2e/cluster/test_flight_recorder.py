@@ -18,8 +18,8 @@ from quorker_core.errors import EXIT_CORRUPT, EXIT_OK, EXIT_REFUSED, EXIT_USAGE,
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob, Subscribe
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.records.level import Level
-from quorker_core.member.changes import Action, MemberChange
 from quorker_core.member.log_time import LogClock
+from quorker_core.member.membership_changes import Action, MemberChange
 from quorker_core.member.replica import Replica
 from quorker_core.raft.core import Raft
 from quorker_core.raft.messages import AppendEntries, Message

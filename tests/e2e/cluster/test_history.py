@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from quorker_core.errors import Rejected
-from quorker_core.member.changes import Action, MemberChange
+from quorker_core.member.membership_changes import Action, MemberChange
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.client.client import open_client
 from quorker_transport.member.node import Node

@@ -18,7 +18,7 @@ from quorker_core.errors import (
     NotApplied,
     Rejected,
 )
-from quorker_core.member.changes import Action, MemberChange
+from quorker_core.member.membership_changes import Action, MemberChange
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.client.client import open_client
 from quorker_transport.member.start import open_node

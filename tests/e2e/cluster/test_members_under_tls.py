@@ -8,7 +8,7 @@ import trustme
 
 from quorker.cli import main
 from quorker_core.jobs.commands import catalogue as c
-from quorker_core.member.changes import Action, MemberChange
+from quorker_core.member.membership_changes import Action, MemberChange
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.network.tls import TlsPaths
 from tests.support.local_cluster import cluster_configs, local_cluster

@@ -8,7 +8,7 @@ import trio
 
 from quorker.members.loopback_addresses import free_addresses
 from quorker_core.errors import ConfigurationError, IdentityMismatch, QuorkerError
-from quorker_core.member.changes import Action, MemberChange, table_in
+from quorker_core.member.membership_changes import Action, MemberChange, table_in
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.member.start import open_node
 from tests.e2e.cluster.test_copied_directories import copy_all, move

@@ -39,7 +39,7 @@ from quorker_sim.cases.case import OF_MEMBERSHIP, Case, Fault, FaultKind, JobsKn
 from quorker_sim.cases.fault_targets import links_across, links_cut_by
 from quorker_sim.cases.subjects import BareRaft, JobsOnCore
 from quorker_sim.oracles.linearizability.histories import HistoryLine, LineKind
-from quorker_sim.scenario_files.data import slots_of_op
+from quorker_sim.scenario_files.case_codec import slots_of_op
 from quorker_sim.scenario_files.real_processes import (
     FAULTS,
     NOT_BUILT,

@@ -21,7 +21,7 @@ from quorker_core.errors import Busy, OutOfSpace, Rejected
 from quorker_core.history.database import HistoryUnavailable
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.records.limits import StoreLimits
-from quorker_core.member import clocks, disk_trouble, silence, store_health
+from quorker_core.member import clocks, disk_trouble, silent_members, store_health
 from quorker_core.member.findings import KINDS
 from quorker_core.member.hung_workers import keeper_groups
 from quorker_core.member.last_backup import BACKUP_KEY, last_backup_in
@@ -148,7 +148,7 @@ async def test_unreachable_member_is_reported_and_the_suggested_remedy_ends_the_
 
 
 async def test_member_whose_packets_are_dropped_is_unreachable(operator, three, monkeypatch):
-    monkeypatch.setattr(silence, "SILENT_MS", 0)
+    monkeypatch.setattr(silent_members, "SILENT_MS", 0)
     receive_all = RequestHandler.on_peer_messages
 
     def drop(handler, peer, messages):

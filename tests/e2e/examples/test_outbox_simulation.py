@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from quorker.worker.relay import Relay
+from quorker.worker.outbox_relay import Relay
 from quorker_sim.simulation.simulation import simulation_at
 from tests.support.postgres import needs_postgres
 

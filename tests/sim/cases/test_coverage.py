@@ -19,7 +19,7 @@ from quorker_sim.cases.lease_situations import OF_LEASES
 from quorker_sim.cases.subjects import BareRaft, JobsOnCore
 from quorker_sim.disks.crash_states import ForgetfulFileSystem
 from quorker_sim.disks.file_disk import MachineDied, Trouble
-from quorker_sim.oracles.elections import Elections
+from quorker_sim.oracles.election_situations import Elections
 from quorker_sim.oracles.lease_times import LeaseGaps
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.workloads.profiles import PROFILES, expand

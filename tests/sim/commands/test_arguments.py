@@ -8,8 +8,8 @@ import pytest
 from quorker.cli import main
 from quorker_core.errors import EXIT_USAGE, InvalidInput
 from quorker_core.wire.recording import MAGIC
+from quorker_sim.simulation.pytest_steering import Replay
 from quorker_sim.simulation.saved_races import read_saved
-from quorker_sim.simulation.steering import Replay
 from quorker_sim.verification.guarantees.fuzz import Totals, save_state
 
 pytestmark = pytest.mark.slow

@@ -17,7 +17,7 @@ from quorker_sim.cases.case import Case
 from quorker_sim.cases.oracle_names import ORACLES
 from quorker_sim.cases.subjects import BareRaft
 from quorker_sim.commands.program import GROUPS
-from quorker_sim.scenario_files.replay import replay_line
+from quorker_sim.scenario_files.replay_tokens import replay_line
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.world.violation import plain_name
 from tests.support.failure_output import command_of_failure

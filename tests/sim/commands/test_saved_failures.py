@@ -145,7 +145,10 @@ def shrink(*arguments):
 @contextmanager
 def before_the_fix(name="acknowledge-before-fsync"):
     """A bug in quorker itself also gives its sources another hash."""
-    with planted(MUTANTS[name]), patch("quorker_sim.scenario_files.course.code_hash", return_value="unfixed"):
+    with (
+        planted(MUTANTS[name]),
+        patch("quorker_sim.scenario_files.changed_course.code_hash", return_value="unfixed"),
+    ):
         yield
 
 
@@ -199,7 +202,7 @@ def test_remedy_ends_the_warning_if_a_workload_has_found_a_bug_in_quorker(saved,
     fix()
     warning = replayed(capsys, EXIT_OK)["course"]
     fix(False)
-    with patch("quorker_sim.scenario_files.course.code_hash", return_value="unfixed"):
+    with patch("quorker_sim.scenario_files.changed_course.code_hash", return_value="unfixed"):
         shrink(str(FILE))
     capsys.readouterr()
     (key,) = re.findall(r"delete the line `(\w+)`", warning)

@@ -20,7 +20,7 @@ from quorker_sim import run
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind, Target
 from quorker_sim.cases.subjects import BareRaft, JobsOnStack
 from quorker_sim.experiments.views import DOWN
-from quorker_sim.scenario_files.replay import case_of
+from quorker_sim.scenario_files.replay_tokens import case_of
 from quorker_sim.scenario_files.scenario import Expect, ExpectedOutcome, Scenario, load
 from quorker_sim.stories.events import EventKind
 from quorker_sim.verification.mutants.catalogue import MUTANTS

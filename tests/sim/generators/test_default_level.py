@@ -11,8 +11,8 @@ import pytest
 from quorker_core.jobs.levels import LEVELS, NEWEST
 from quorker_sim.cases.case import Case, JobsKnobs, at_level
 from quorker_sim.cases.subjects import JobsOnCore
-from quorker_sim.scenario_files.data import RAW, to_table
-from quorker_sim.scenario_files.replay import PREFIX, case_of, token_of
+from quorker_sim.scenario_files.case_codec import RAW, to_table
+from quorker_sim.scenario_files.replay_tokens import PREFIX, case_of, token_of
 from quorker_sim.scenario_files.scenario import Scenario, dump, load, parse, shipped
 from quorker_sim.stories.trace import Trace
 from quorker_sim.verification.mutants.catalogue import MUTANTS

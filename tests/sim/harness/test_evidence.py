@@ -11,9 +11,9 @@ import trio
 from quorker_core import self_checks
 from quorker_core.errors import InvalidInput
 from quorker_sim import ExactlyOnce, NotTested, Oracle, Simulation, Stream, Violation, Workload
-from quorker_sim.commands.searches import run_tests
-from quorker_sim.scenario_files.course import CourseChanged
-from quorker_sim.scenario_files.replay import token_of
+from quorker_sim.commands.test import run_tests
+from quorker_sim.scenario_files.changed_course import CourseChanged
+from quorker_sim.scenario_files.replay_tokens import token_of
 from quorker_sim.world.warning import SimulationWarning
 from tests.sim.simulation.targets import TARGETS
 
@@ -253,7 +253,7 @@ def test_token_of_other_sources_warns_if_it_passes(monkeypatch):
     simulation = Simulation(HOSTS, Asks, faults=[])
     token = token_of(simulation.case(0))
     simulation.run(token)
-    monkeypatch.setattr("quorker_sim.scenario_files.replay.code_hash", lambda _: "other")
+    monkeypatch.setattr("quorker_sim.scenario_files.replay_tokens.code_hash", lambda _: "other")
     with pytest.warns(CourseChanged, match="miss its bug"):
         simulation.run(token)
 

@@ -18,7 +18,7 @@ from quorker_sim.cases.case import Case, DiskKnobs, Op, OpKind
 from quorker_sim.cases.subjects import BareRaft, JobsOnCore
 from quorker_sim.disks.disk import DurableLog
 from quorker_sim.disks.file_disk import FileDisk
-from quorker_sim.oracles.checks import Oracles
+from quorker_sim.oracles.raft_checks import Oracles
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.stories.trace import Trace
 from quorker_sim.workloads.bare_raft.run import Cluster

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from quorker_sim.oracles.answers import ReportedEnds
+from quorker_sim.oracles.true_answers import ReportedEnds
 from quorker_sim.world.violation import Violation
 
 LIVES = r"^told ends are true: n2 reports that session 9 has ended \(expired\), but it is still open"

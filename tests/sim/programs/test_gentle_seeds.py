@@ -10,7 +10,7 @@ import redis
 from quorker import App
 from quorker_sim import Postgres, Programs, Redis, Simulation, Workload
 from quorker_sim.programs.faults.fault_drawing import DRAWN, LIKELY
-from quorker_sim.simulation.steering import STEERING
+from quorker_sim.simulation.pytest_steering import STEERING
 from quorker_sim.world.units import MS
 from tests.support.function_hosts import with_functions
 from tests.support.postgres import needs_postgres

@@ -15,7 +15,7 @@ import trustme
 
 from quorker import NO_RETRY, App, InvalidInput, Retry
 from quorker_sim import Simulation, Workload
-from quorker_sim.commands.searches import run_tests
+from quorker_sim.commands.test import run_tests
 from quorker_sim.simulation import seed_runs
 from quorker_sim.simulation.search import Search
 from tests.sim.programs.running import run_call

@@ -15,8 +15,8 @@ from quorker_sim.cases.oracle_names import ORACLES
 from quorker_sim.cases.subjects import BareRaft, JobsOnCore
 from quorker_sim.generators.cases import Profile
 from quorker_sim.runner.any_case import run_case
-from quorker_sim.scenario_files.data import slots_of
-from quorker_sim.scenario_files.key_help import sections
+from quorker_sim.scenario_files.case_codec import slots_of
+from quorker_sim.scenario_files.key_listing import sections
 from quorker_sim.scenario_files.scenario import (
     Expect,
     ExpectedOutcome,
@@ -332,7 +332,7 @@ def test_every_oracle_is_described_and_every_description_has_an_oracle() -> None
     `programs/` breaks each."""
     ours = set((ROOT / "sim/quorker_sim").rglob("*.py"))
     ours -= {
-        ROOT / "sim/quorker_sim/oracles/machines.py",
+        ROOT / "sim/quorker_sim/oracles/state_machine_rules.py",
         ROOT / "sim/quorker_sim/simulation/other_process.py",
     }
     of_programs = (
@@ -350,7 +350,7 @@ def test_every_oracle_is_described_and_every_description_has_an_oracle() -> None
         "programs/threading/threads.py",
         "programs/verdict/ending.py",
         "programs/verdict/errors.py",
-        "programs/verdict/recovery.py",
+        "programs/verdict/answering_again.py",
     )
     ours -= {ROOT / "sim/quorker_sim" / name for name in of_programs}
     raised = {name for path in ours for name in oracles_in(path)}

@@ -12,7 +12,7 @@ from quorker_core.errors import InvalidInput
 from quorker_sim import run
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.runner.narrated import told
-from quorker_sim.scenario_files.doubts import unstruck
+from quorker_sim.scenario_files.likely_mistakes import unstruck
 from quorker_sim.scenario_files.scenario import (
     Expect,
     ExpectedOutcome,

@@ -17,8 +17,8 @@ from quorker_core.errors import EXIT_INTERRUPTED, EXIT_REFUSED, EXIT_USAGE, Inva
 from quorker_sim import Simulation, SimulationRun, SimulationWarning, Violation, Workload
 from quorker_sim.scenario_files.scenario import load
 from quorker_sim.simulation import seed_runs, stalls
+from quorker_sim.simulation.pytest_steering import STEERING
 from quorker_sim.simulation.simulation import simulation_at
-from quorker_sim.simulation.steering import STEERING
 from tests.sim.simulation.targets import TARGETS
 
 pytestmark = pytest.mark.slow
@@ -113,10 +113,10 @@ def test_command_gives_cheap_simulations_more_seeds_and_cores_on_request(kind, c
         budgets.append(budget)
         raise InvalidInput("enough")
 
-    monkeypatch.setattr("quorker_sim.commands.searches.searches_at", lambda _: (asking(kind), None))
-    monkeypatch.setattr("quorker_sim.commands.searches.left_out", lambda *_: [])
-    monkeypatch.setattr("quorker_sim.commands.searches.search_within", note)
-    monkeypatch.setattr("quorker_sim.commands.runs.usable_cpus", lambda: 6)
+    monkeypatch.setattr("quorker_sim.commands.test.searches_at", lambda _: (asking(kind), None))
+    monkeypatch.setattr("quorker_sim.commands.test.left_out", lambda *_: [])
+    monkeypatch.setattr("quorker_sim.commands.test.search_within", note)
+    monkeypatch.setattr("quorker_sim.commands.replay.usable_cpus", lambda: 6)
     main(["sim", "test", FILE, "--first", "5"])
     main(["sim", "test", FILE, "--time", "2m", "--jobs", "0"])
     assert [(each.seeds, each.seconds, each.jobs) for each in budgets] == [

@@ -26,7 +26,7 @@ from quorker_sim.cases.case import Case, CustomStep
 from quorker_sim.cases.subjects import SimulationOnCore
 from quorker_sim.harness.evidence import Evidence
 from quorker_sim.scenario_files.limits import check_case
-from quorker_sim.scenario_files.replay import token_of
+from quorker_sim.scenario_files.replay_tokens import token_of
 from quorker_sim.scenario_files.scenario import parse
 from quorker_sim.stories.diagram import read_story
 from quorker_sim.world.units import MS

@@ -13,10 +13,10 @@ from quorker_sim.cases.case import Case, JobsKnobs
 from quorker_sim.cases.subjects import JobsOnStack
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.stack_engine import hangs
-from quorker_sim.stack_engine.commands import CommandWorkload
 from quorker_sim.stack_engine.devices import Site
 from quorker_sim.stack_engine.loop import JumpingClock, run_loop
 from quorker_sim.stack_engine.phases import PhasedRun
+from quorker_sim.stack_engine.plain_commands import CommandWorkload
 from quorker_sim.stories.trace import Trace
 from quorker_sim.verification.guarantees import fuzz
 from quorker_sim.world.units import MS, SECOND

@@ -19,7 +19,7 @@ from quorker_sim.generators.on_stack import FAULTS
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.scenario_files.case_keys import CaseKeys
 from quorker_sim.scenario_files.limits import check_keys
-from quorker_sim.scenario_files.replay import case_of, token_of
+from quorker_sim.scenario_files.replay_tokens import case_of, token_of
 from quorker_sim.scenario_files.stack_limits import OPS
 from quorker_sim.search.shrink import shrink
 from quorker_sim.stack_engine.devices import Socket

@@ -10,7 +10,7 @@ import pytest
 
 from quorker.machines import StateMachine
 from quorker_sim import Host, Hosts, Linearizable, NotTested, Simulation, Violation, Workload
-from quorker_sim.harness import checkers
+from quorker_sim.harness import ready_oracles
 
 pytestmark = pytest.mark.slow
 
@@ -46,7 +46,7 @@ def test_model_with_time_finds_a_lease_that_never_ends():
 
 
 def test_search_that_ends_early_is_undecided(monkeypatch):
-    monkeypatch.setattr(checkers, "STEPS_MAX", 1)
+    monkeypatch.setattr(ready_oracles, "STEPS_MAX", 1)
     with pytest.raises(NotTested, match="Linearizable reached no verdict"):
         Simulation(Locks, Contend, Linearizable, faults=[]).check(1)
 

@@ -44,8 +44,8 @@ READERS = {
     "races/runs.py": "finds the tracebacks that users' programs print",
     "stories/outline.py": "finds the times and values in users' statements",
     "stories/pictures/explanation.py": "draws arrows",
-    "stories/polls.py": "finds the times and transactions in users' statements",
-    "stories/subjects.py": "looks for the values that a user's oracle quotes",
+    "stories/repeated_lines.py": "finds the times and transactions in users' statements",
+    "stories/violation_subjects.py": "looks for the values that a user's oracle quotes",
 }
 """These modules search in the text of an event."""
 

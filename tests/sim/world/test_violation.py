@@ -9,7 +9,7 @@ from quorker_sim.world.violation import About
 
 SOURCE = Path(quorker_sim.__file__).parent
 OF_USERS_CODE = (
-    "commands/", "harness/", "hosts/", "programs/", "races/", "simulation/", "state_machines/", "oracles/machines.py",
+    "commands/", "harness/", "hosts/", "programs/", "races/", "simulation/", "state_machines/", "oracles/state_machine_rules.py",
 )  # fmt: skip
 WITHOUT_SUBJECTS = {
     "world/violation.py: budget_spent",  # The first three concern the whole run.

@@ -11,7 +11,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.trio]
 
 @pytest.mark.parametrize("leader", [1, 2])
 async def test_stopping_member_does_not_wait_for_silent_peers(tmp_path, monkeypatch, leader):
-    monkeypatch.setattr("quorker_core.member.silence.SILENT_MS", 0)
+    monkeypatch.setattr("quorker_core.member.silent_members.SILENT_MS", 0)
     async with local_cluster(tmp_path) as members:
         await members.elect(leader)
         node = members[1]

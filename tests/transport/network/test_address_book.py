@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from quorker_core.member.changes import MemberEntry, MemberTable
+from quorker_core.member.membership_changes import MemberEntry, MemberTable
 from quorker_transport.network.address_book import PEERS, AddressBook, MemberAddress, encode_addresses
 
 TABLE = MemberTable(

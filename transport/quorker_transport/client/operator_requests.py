@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from quorker_core.errors import InvalidInput
-from quorker_core.member.changes import MEMBER_ID_MAX, Action, MemberChange
+from quorker_core.member.membership_changes import MEMBER_ID_MAX, Action, MemberChange
 from quorker_transport.network.endpoint import parse_endpoint
 
 LOG_QUERY: Final = "log_entries"

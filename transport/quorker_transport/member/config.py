@@ -11,7 +11,7 @@ from typing import Any, Final
 from quorker_core.errors import ConfigurationError
 from quorker_core.history.database import Database
 from quorker_core.jobs.levels import NEWEST, OLDEST_SERVED
-from quorker_core.member.changes import MEMBER_ID_MAX
+from quorker_core.member.membership_changes import MEMBER_ID_MAX
 from quorker_core.member.state_machine import CLUSTER_MARK, StateMachine
 from quorker_core.member.upgrade import RAISE_AFTER_MS
 from quorker_core.timing import (

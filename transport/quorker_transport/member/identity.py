@@ -22,7 +22,7 @@ from quorker_core.jobs.commands.batch import BadEntry, decode_entry, decode_grou
 from quorker_core.jobs.commands.bounds import BadCommand
 from quorker_core.jobs.commands.catalogue import SetRangeInHash
 from quorker_core.jobs.store import JobStore
-from quorker_core.member.changes import is_member_id
+from quorker_core.member.membership_changes import is_member_id
 from quorker_core.member.replica import Replica
 from quorker_core.raft.messages import Entry, NodeId
 from quorker_core.wire.handshake import PeerIdentity, Reason, Refusal

@@ -2,7 +2,7 @@
 request.
 
 Any member takes a change and forwards it to the leader, which judges it
-(`quorker_core.member.changes`).
+(`quorker_core.member.membership_changes`).
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import trio
 
 from quorker_core.errors import InvalidInput, NotApplied, Rejected, Unknown
 from quorker_core.jobs.commands.catalogue import ReleaseDue
-from quorker_core.member.changes import (
+from quorker_core.member.membership_changes import (
     Action,
     ClusterView,
     MemberChange,

@@ -31,7 +31,7 @@ from quorker.dashboard.sources import Sources
 from quorker.errors import Busy
 from quorker_core.errors import InvalidInput, QuorkerError, Rejected
 from quorker_core.jobs.queries.search import COUNTED_BY
-from quorker_core.member.changes import Action
+from quorker_core.member.membership_changes import Action
 from quorker_core.version import VERSION
 from quorker_transport.loggers import get_logger
 

@@ -23,7 +23,7 @@ from quorker.dashboard.pages.quorum import survives
 from quorker.dashboard.routing import SiteRequest
 from quorker.records import Page
 from quorker_core.jobs.queries.rows import ReplyRow
-from quorker_core.member.changes import Action, MemberChange
+from quorker_core.member.membership_changes import Action, MemberChange
 
 T = TypeVar("T")
 Row = TypeVar("Row", bound=ReplyRow)

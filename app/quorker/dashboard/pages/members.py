@@ -27,7 +27,7 @@ from quorker.dashboard.pages.quorum import STEPS, comparison, preview, quorum_of
 from quorker.dashboard.pages.rendering import page, redirect
 from quorker.dashboard.routing import SiteRequest, message_of, route, status_of
 from quorker_core.errors import InvalidInput, QuorkerError, Rejected
-from quorker_core.member.changes import MemberChange
+from quorker_core.member.membership_changes import MemberChange
 from quorker_core.raft.effects import Role
 from quorker_transport.clock import wall_ms
 from quorker_transport.connection import Status

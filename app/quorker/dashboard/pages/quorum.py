@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from quorker_core.errors import InvalidInput
-from quorker_core.member.changes import Action, MemberChange
+from quorker_core.member.membership_changes import Action, MemberChange
 from quorker_transport.client.operator_requests import check_change
 from quorker_transport.connection import Status
 

@@ -41,8 +41,8 @@ from quorker.values.aliases import Args, Kwargs, UserFunction
 from quorker.values.failure import Failure, timed_out
 from quorker.values.folders import load
 from quorker.values.typed_values import packed_result, whole_arguments
-from quorker.worker.backlog import GrantedJob, PrefetchRun
 from quorker.worker.children import Done
+from quorker.worker.prefetch_backlog import GrantedJob, PrefetchRun
 from quorker.worker.step_watch import PROCESS_DIED
 from quorker_core.errors import NotApplied
 from quorker_core.packing import Decoded

@@ -29,9 +29,9 @@ from quorker.demo.ledger import own_ledger
 from quorker.tasks import AppHost, RegisteredTask
 from quorker.values.failure import Failure
 from quorker.values.payload import NO_RESULT
-from quorker.worker.backlog import GrantedJob
 from quorker.worker.children import Done
 from quorker.worker.executor import Executor
+from quorker.worker.prefetch_backlog import GrantedJob
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_jepsen_like import recorded_tasks
 from quorker_sim.cases.case import Case
@@ -39,8 +39,8 @@ from quorker_sim.cases.deployments.vocabulary import OF_TASKS
 from quorker_sim.cases.subjects import Deployment
 from quorker_sim.deployment.declarations import Declarations, WorkerCrash, built_in_app, without_sentry
 from quorker_sim.deployment.users_app import import_app
+from quorker_sim.scenario_files.case_codec import RAW, from_table, to_table
 from quorker_sim.scenario_files.case_keys import CaseKeys
-from quorker_sim.scenario_files.data import RAW, from_table, to_table
 from quorker_transport.connection import Connection
 
 CLOCKS_ARE_SET: Final = "clocks-are-set"

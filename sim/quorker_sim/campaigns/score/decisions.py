@@ -20,7 +20,7 @@ from quorker_core.errors import InvalidInput
 from quorker_sim.campaigns.score.measure import RAFT_RUNS, in_forks
 from quorker_sim.campaigns.score.mutations import Mutation, Switches, generate, switchable
 from quorker_sim.runner.any_case import run_case
-from quorker_sim.scenario_files.replay import seed_line
+from quorker_sim.scenario_files.replay_tokens import seed_line
 from quorker_sim.verification.instrument import functions_in, parse
 from quorker_sim.workloads.profiles import PROFILES, expand
 

@@ -17,7 +17,7 @@ from quorker_sim.campaigns.score.mutations import Mutation, Switches, switchable
 from quorker_sim.campaigns.score.verdicts import MutantVerdict, Result
 from quorker_sim.cases.case import Case
 from quorker_sim.runner.any_case import run_case
-from quorker_sim.scenario_files.replay import replay_line, seed_line
+from quorker_sim.scenario_files.replay_tokens import replay_line, seed_line
 from quorker_sim.search.processes import Died, Start, answers_to
 from quorker_sim.workloads.profiles import PROFILES, expand
 from quorker_transport.systems import refuse_windows

@@ -38,8 +38,8 @@ NOT_SIMULATED: Final = (
 )  # fmt: skip
 """The real stack runs little or nothing of these files of the transport."""
 WORKER_FILES: Final = (
-    "locks.py", "worker/attempts.py", "worker/backlog.py", "worker/executor.py", "worker/grace.py",
-    "worker/large_results.py", "worker/sweeping.py", "worker/reports.py", "worker/scopes.py", "worker/worker.py",
+    "locks.py", "worker/attempts.py", "worker/prefetch_backlog.py", "worker/executor.py", "worker/cancelled_jobs.py",
+    "worker/large_results.py", "worker/large_value_sweep.py", "worker/reports.py", "worker/timeouts.py", "worker/worker.py",
 )  # fmt: skip
 """The real stack runs these files of the worker. It has no child processes and no watchdog."""
 CHECKING_FILES: Final = ("raft/invariants.py",)

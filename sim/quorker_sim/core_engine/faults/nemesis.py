@@ -15,8 +15,8 @@ from quorker_sim.cases.fault_rules import length_of
 from quorker_sim.cases.fault_table import OF_NO_MEMBER
 from quorker_sim.cases.fault_targets import peer_of
 from quorker_sim.cases.fault_words import MEMBERS, NO_HOLDER, describe_fault
-from quorker_sim.cases.overlaps import Overlaps
-from quorker_sim.core_engine.faults.damage import FileFaults, LogDamage
+from quorker_sim.cases.overlapping_faults import Overlaps
+from quorker_sim.core_engine.faults.disk_damage import FileFaults, LogDamage
 from quorker_sim.core_engine.faults.network import End, Faults, NetworkFaults, Strike, missed
 from quorker_sim.core_engine.members.host import MemberHost, leader_of
 from quorker_sim.core_engine.members.world import SimWorld

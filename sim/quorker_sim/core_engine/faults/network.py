@@ -13,7 +13,7 @@ from quorker_sim.cases.case import Fault, FaultKind, Target
 from quorker_sim.cases.fault_targets import Pairs, links_around, links_cut_by, peer_of, swizzled
 from quorker_sim.core_engine.members.host import MemberHost, leader_of
 from quorker_sim.core_engine.members.world import SimWorld
-from quorker_sim.world.naming import FILTERED
+from quorker_sim.world.message_keys import FILTERED
 from quorker_sim.world.units import MS
 
 End: TypeAlias = Callable[[], None]

@@ -28,7 +28,7 @@ from quorker_sim.disks.disk import SimDisk, SnapshotState
 from quorker_sim.stories.events import CRASHES, EventKind, Note
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.kernel import Callback, ignore
-from quorker_sim.world.naming import name_of
+from quorker_sim.world.message_keys import name_of
 from quorker_sim.world.units import MS
 
 NO_TIMER: Final = 1 << 62  # later than any deadline

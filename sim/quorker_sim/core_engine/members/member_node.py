@@ -18,11 +18,11 @@ from quorker_core.jobs.records.lifecycle import ENDED
 from quorker_core.jobs.records.limits import DEFAULT_LIMITS, StoreLimits
 from quorker_core.jobs.store import JobStore
 from quorker_core.member import disk_trouble, entry_work
-from quorker_core.member.changes import ClusterView, awaiting_vote, table_in
 from quorker_core.member.deliveries import Notices, Replies, SendToClient
 from quorker_core.member.divergence import Contradicted, Diverged
 from quorker_core.member.effects import EntryApplied, Forward, LoadSnapshot, Refused, SaveSnapshot
 from quorker_core.member.member import Member, RefuseForwarded, WaitOver
+from quorker_core.member.membership_changes import ClusterView, awaiting_vote, table_in
 from quorker_core.member.reads import Wait
 from quorker_core.member.replica import Replica, ReplicaConfig
 from quorker_core.member.shutdown import SessionOwner, Shutdown
@@ -40,15 +40,15 @@ from quorker_sim.core_engine.network.links import KIND_SHIFT, Delivery
 from quorker_sim.core_engine.oracles.memory import LogShare, weigh
 from quorker_sim.core_engine.oracles.prompt_members import WatchedMember
 from quorker_sim.disks.disk import SimDisk
-from quorker_sim.oracles.answers import SimQuery
 from quorker_sim.oracles.bounds import LogBounds
-from quorker_sim.oracles.checks import FIRST
+from quorker_sim.oracles.raft_checks import FIRST
+from quorker_sim.oracles.true_answers import SimQuery
 from quorker_sim.stories.events import STOPS, EventKind, Note, Trait
 from quorker_sim.stories.trace import What
 from quorker_sim.stories.words import Forwarded
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.kernel import ignore
-from quorker_sim.world.naming import BETWEEN_MEMBERS
+from quorker_sim.world.message_keys import BETWEEN_MEMBERS
 from quorker_sim.world.randomness import Stream, key
 from quorker_sim.world.units import MS
 from quorker_sim.world.violation import Violation

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from quorker_core.errors import Rejected
-from quorker_core.member.changes import (
+from quorker_core.member.membership_changes import (
     Action,
     ClusterView,
     MemberChange,

@@ -18,7 +18,7 @@ from quorker_sim.cases.case import Case
 from quorker_sim.cases.subjects import OnCore
 from quorker_sim.core_engine.network.links import Network
 from quorker_sim.core_engine.network.recording import across
-from quorker_sim.oracles.answers import SimQuery
+from quorker_sim.oracles.true_answers import SimQuery
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import Callback, SimKernel
 from quorker_sim.world.randomness import LATENCIES, key, latency_ns, mix

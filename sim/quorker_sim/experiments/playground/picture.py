@@ -13,9 +13,9 @@ from quorker_sim.core_engine.members.host import MemberHost, leader_of
 from quorker_sim.core_engine.phases import AnyPhases
 from quorker_sim.experiments.playground.controls import SENTENCES
 from quorker_sim.experiments.views import DOWN, NodeView, view_of
-from quorker_sim.oracles.checks import has_quorum
+from quorker_sim.oracles.raft_checks import has_quorum
 from quorker_sim.stories.events import StoryEvent
-from quorker_sim.stories.ledger import commands_in
+from quorker_sim.stories.holders import commands_in
 from quorker_sim.stories.names import Names
 from quorker_sim.stories.narration.jobs import ShownJob
 from quorker_sim.stories.narration.sentences import Narration

@@ -55,10 +55,10 @@ from quorker_sim.oracles.model.maintenance import (
     release_due,
     time_out,
 )
+from quorker_sim.oracles.model.malformed_commands import MALFORMED
 from quorker_sim.oracles.model.recurring import ModelRecurring
 from quorker_sim.oracles.model.state import ModelBatch, ModelJob, ModelLock, ModelSession, ModelState
 from quorker_sim.oracles.model.storage_api import STORAGE_CALLS, perform_call
-from quorker_sim.oracles.model.strange import MALFORMED
 from quorker_sim.stories.events import LOG
 from quorker_sim.stories.words import format_record, format_result
 from quorker_sim.world.violation import About, Violation, call_of

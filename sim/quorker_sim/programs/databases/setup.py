@@ -11,7 +11,7 @@ from quorker_sim.cases.case import Case, JobsKnobs, NetworkKnobs
 from quorker_sim.cases.subjects import SimulationOnStack
 from quorker_sim.programs.databases.service import SETUP_LEAD_MS, Service
 from quorker_sim.programs.processes.hosts import Installation
-from quorker_sim.programs.processes.named import Main
+from quorker_sim.programs.processes.named_programs import Main
 from quorker_sim.world.units import MS, US
 
 SEED: Final = (1 << 62) + 1  # A run with the same seed could draw the same UUIDs again.

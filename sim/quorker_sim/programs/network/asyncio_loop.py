@@ -44,7 +44,7 @@ from quorker_sim.programs.threading.switching import hurry
 from quorker_sim.programs.threading.threads import in_thread
 from quorker_sim.programs.time.standstill import LOOKS
 from quorker_sim.programs.time.timeouts import duration_of
-from quorker_sim.programs.verdict.waits import place_of, stack_of
+from quorker_sim.programs.verdict.hanging_tasks import place_of, stack_of
 from quorker_sim.stack_engine.cancellation import as_subtask
 from quorker_sim.stack_engine.threads import in_loop, is_simulated_thread
 from quorker_sim.world.units import SECOND

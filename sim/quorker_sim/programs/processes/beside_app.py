@@ -26,7 +26,7 @@ from quorker_sim.programs.app_process import connecting, simulating_app
 from quorker_sim.programs.network.asyncio_loop import WorkerLoop
 from quorker_sim.programs.processes.hosts import ProgramStack
 from quorker_sim.programs.processes.in_member import log_failure_as_guest
-from quorker_sim.programs.processes.named import SeveralPrograms
+from quorker_sim.programs.processes.named_programs import SeveralPrograms
 from quorker_sim.programs.processes.outbox_watch import OutboxWatch
 from quorker_sim.programs.processes.process import ProgramProcess, here, refuse
 from quorker_sim.programs.processes.real_worker import (

@@ -15,10 +15,10 @@ from quorker.isolation.error_rule import leaves_of
 from quorker_core.errors import InvalidInput, NotApplied, Rejected, Unknown
 from quorker_sim.harness.evidence import ANSWERED, IF_INTENDED
 from quorker_sim.harness.handles import TIMEOUT_MS, Done, SimulatedCluster
-from quorker_sim.harness.lines import class_and_line
+from quorker_sim.harness.user_lines import class_and_line
 from quorker_sim.programs.processes.hosts import ProgramStack
 from quorker_sim.programs.processes.process import ProgramProcess
-from quorker_sim.programs.verdict.waits import Stack, place_of, stack_of, trio_stacks
+from quorker_sim.programs.verdict.hanging_tasks import Stack, place_of, stack_of, trio_stacks
 from quorker_sim.stack_engine.cancellation import CallCancelled, cancellable
 from quorker_sim.stack_engine.devices import Process
 from quorker_sim.stories.events import EventKind

@@ -15,7 +15,7 @@ from functools import partial
 
 import trio
 
-from quorker_sim.programs.processes.named import NamedProgram
+from quorker_sim.programs.processes.named_programs import NamedProgram
 from quorker_sim.programs.processes.process import POWER_LOSS, ProgramProcess
 from quorker_sim.programs.threading.locks import release_all
 from quorker_sim.stack_engine.devices import Directory, Process

@@ -23,7 +23,7 @@ from quorker_sim.programs.processes.children import ChildProcess, run_children
 from quorker_sim.programs.processes.in_member import Guest
 from quorker_sim.programs.processes.later_imports import note_starts, remark_on
 from quorker_sim.programs.processes.memory import MemorySwitch
-from quorker_sim.programs.processes.named import Main, SeveralPrograms
+from quorker_sim.programs.processes.named_programs import Main, SeveralPrograms
 from quorker_sim.programs.processes.own_packages import hints_of_sharing
 from quorker_sim.programs.processes.process import ProgramProcess
 from quorker_sim.programs.threading.locks import release_all
@@ -31,7 +31,7 @@ from quorker_sim.programs.threading.threads import as_main_thread, in_thread
 from quorker_sim.programs.verdict.errors import ErrorJudge
 from quorker_sim.programs.verdict.outages import is_of_outage
 from quorker_sim.stack_engine.devices import Computer, Process, Site
-from quorker_sim.stack_engine.member_process import MemberProcess
+from quorker_sim.stack_engine.slow_syncs import MemberProcess
 from quorker_sim.stack_engine.stack import Stack
 from quorker_sim.stories.events import ENDS
 from quorker_sim.world.process_ids import ProcessId

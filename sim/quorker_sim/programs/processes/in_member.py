@@ -19,7 +19,7 @@ from quorker.values.failure import Failure, RaisedFailure
 from quorker_core.jobs.commands.catalogue import JobGrant
 from quorker_sim.programs.processes.process import POWER_LOSS, ProgramProcess, here
 from quorker_sim.stack_engine.history_disk import HistoryDisk
-from quorker_sim.stack_engine.member_process import MemberProcess
+from quorker_sim.stack_engine.slow_syncs import MemberProcess
 from quorker_sim.stories.events import Note
 from quorker_transport.machine import running_on, this_machine
 from quorker_transport.member.node import Node

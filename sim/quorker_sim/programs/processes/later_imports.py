@@ -16,9 +16,9 @@ from types import FrameType, FunctionType, ModuleType
 from typing import Any, Final
 
 from quorker.isolation.error_rule import follows_io_error
-from quorker_sim.harness.lines import is_users
+from quorker_sim.harness.user_lines import is_users
 from quorker_sim.programs.processes.memory import importers_of, is_always_shared
-from quorker_sim.programs.processes.named import NamedProgram
+from quorker_sim.programs.processes.named_programs import NamedProgram
 from quorker_sim.programs.processes.own_packages import OF_SIMULATOR
 from quorker_sim.programs.processes.process import ProgramProcess
 

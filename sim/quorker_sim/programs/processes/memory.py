@@ -35,7 +35,7 @@ from typing import Any, Final
 import trio
 
 import quorker.contrib
-from quorker_sim.harness.lines import is_users
+from quorker_sim.harness.user_lines import is_users
 from quorker_transport.machine import REAL, running_on, this_machine
 
 KEEPING_TABLES: Final = ("sqlmodel", "advanced_alchemy")

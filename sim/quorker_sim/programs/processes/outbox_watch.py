@@ -13,7 +13,7 @@ from importlib import import_module
 from typing import Any, NamedTuple
 
 from quorker.outbox import BaseOutbox
-from quorker.worker.relay import Relay
+from quorker.worker.outbox_relay import Relay
 from quorker_sim.harness.evidence import Demands
 from quorker_sim.programs.databases.postgres.host import Postgres
 from quorker_sim.programs.processes.hosts import Installation
@@ -46,7 +46,7 @@ class OutboxWatch:
     def replacements(self) -> Replacements:
         return {
             "quorker.outbox:BaseOutbox._encode": self._make_row,
-            "quorker.worker.relay:Relay.move_page": self._move_page,
+            "quorker.worker.outbox_relay:Relay.move_page": self._move_page,
         }
 
     def unsent(self, now_ns: int) -> str:

@@ -14,10 +14,10 @@ from typing import Final
 
 from quorker_core.errors import InvalidInput
 from quorker_sim.harness.evidence import Demands
-from quorker_sim.harness.lines import is_users, own_places
 from quorker_sim.harness.summary import harmless
+from quorker_sim.harness.user_lines import is_users, own_places
 from quorker_sim.programs.processes.memory import is_always_shared, places_of
-from quorker_sim.programs.processes.named import NamedProgram, require_module
+from quorker_sim.programs.processes.named_programs import NamedProgram, require_module
 from quorker_sim.programs.processes.process import ProgramProcess
 from quorker_sim.programs.standard_library import REPLACEMENTS
 from quorker_transport.machine import REAL, running_on

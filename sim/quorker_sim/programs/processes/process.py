@@ -26,9 +26,9 @@ import trio
 from quorker.isolation.effects import NOTHING_REAL
 from quorker.isolation.error_rule import leaves_of
 from quorker_sim.cases.case import Fault, Step
-from quorker_sim.harness.lines import place_of_call, this_thread
 from quorker_sim.harness.step_faults import StepFaults
 from quorker_sim.harness.summary import harmless
+from quorker_sim.harness.user_lines import place_of_call, this_thread
 from quorker_sim.programs.processes.main_thread import MainThread
 from quorker_sim.programs.processes.memory import Memory, MemorySwitch
 from quorker_sim.programs.time.standstill import LIMITS, POLLS, Standstill

@@ -79,7 +79,7 @@ async def _join_relay(join: Callable[[float], None], seconds: float) -> None:
 def worker_patches() -> dict[str, object]:
     """Return the attributes that a run must patch for real workers, each with its replacement."""
     return {
-        "quorker.worker.relay.in_thread": _join_relay,
+        "quorker.worker.outbox_relay.in_thread": _join_relay,
         # These lists would keep the modules of all dead processes.
         "quorker.hooks._at_process_start": [],
         "quorker.hooks._at_process_stop": [],

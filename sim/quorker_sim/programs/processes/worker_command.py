@@ -16,7 +16,7 @@ import trio
 from quorker.application import App
 from quorker.connection_context import OpenConnection
 from quorker.options import WorkerSettings
-from quorker_sim.programs.processes.named import Main, commands_of
+from quorker_sim.programs.processes.named_programs import Main, commands_of
 from quorker_sim.programs.processes.process import here, refuse
 from quorker_sim.programs.standard_library import Replacements
 from quorker_sim.stack_engine.threads import in_loop

@@ -25,7 +25,7 @@ from quorker.isolation.immutable_types import replaced_methods
 from quorker_sim.programs.processes.process import ProgramProcess, count_call, current
 from quorker_sim.programs.threading.switching import is_collecting, pause, wait_until, wake
 from quorker_sim.programs.time.standstill import LOOKS
-from quorker_sim.programs.verdict.waits import is_users_frame
+from quorker_sim.programs.verdict.hanging_tasks import is_users_frame
 from quorker_sim.stack_engine.threads import is_simulated_thread
 
 LOCK: Final[Any] = type(threading.Lock())

@@ -18,7 +18,7 @@ import trio
 
 from quorker.client.job_threads import shares_objects
 from quorker.isolation.error_rule import fails_test
-from quorker_sim.harness.lines import this_thread, users_line
+from quorker_sim.harness.user_lines import this_thread, users_line
 from quorker_sim.programs.processes.process import ProgramProcess, here, refuse
 from quorker_sim.programs.threading.switching import die, pause, wait_until, wake
 from quorker_sim.stack_engine.threads import PATIENCE_SECONDS, Nap, SimulatedThread, in_loop

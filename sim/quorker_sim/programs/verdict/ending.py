@@ -10,8 +10,8 @@ from quorker_sim.harness.evidence import Evidence
 from quorker_sim.harness.handles import SimulatedCluster
 from quorker_sim.programs.processes.caller import Caller
 from quorker_sim.programs.processes.hosts import ProgramStack
+from quorker_sim.programs.verdict.answering_again import Recovery
 from quorker_sim.programs.verdict.before_faults import START_SECONDS, WORKING
-from quorker_sim.programs.verdict.recovery import Recovery
 from quorker_sim.world.violation import Violation
 
 

@@ -38,9 +38,9 @@ from quorker.isolation.error_rule import (
     leaves_of,
 )
 from quorker_sim.harness.evidence import Evidence
-from quorker_sim.harness.lines import class_and_line, line_of
+from quorker_sim.harness.user_lines import class_and_line, line_of
 from quorker_sim.programs.verdict.before_faults import Incidents, has_healthy_world
-from quorker_sim.programs.verdict.waits import is_users_frame
+from quorker_sim.programs.verdict.hanging_tasks import is_users_frame
 from quorker_sim.stack_engine.devices import Process
 from quorker_sim.stack_engine.threads import in_loop
 from quorker_sim.stories.events import ENDS, EventKind, Note, Trait

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, Final
 
-from quorker_sim.harness.lines import is_users
+from quorker_sim.harness.user_lines import is_users
 from quorker_sim.programs.processes.process import here
 from quorker_sim.stack_engine.threads import in_loop
 from quorker_sim.stories.events import EventKind, Note, Trait

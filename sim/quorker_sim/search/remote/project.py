@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from zipfile import ZIP_DEFLATED, ZipFile
 
 from quorker_core.errors import InvalidInput
-from quorker_sim.scenario_files.replay import REAL_PACKAGES
+from quorker_sim.scenario_files.replay_tokens import REAL_PACKAGES
 from quorker_sim.search.remote.versions import library_folders
 from quorker_sim.world.warning import warn
 

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from quorker_core.version import VERSION
-from quorker_sim.scenario_files.replay import REAL_PACKAGES, packages_hash
+from quorker_sim.scenario_files.replay_tokens import REAL_PACKAGES, packages_hash
 
 INSTALLERS: Final = ("pip", "setuptools", "wheel")  # `pip freeze` leaves them out too.
 EDITABLE: Final = re.compile(r'"editable":\s*true')

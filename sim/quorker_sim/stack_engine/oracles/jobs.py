@@ -13,9 +13,9 @@ from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import Entry
 from quorker_sim.cases.case import RaftKnobs
 from quorker_sim.cases.promised_times import MAINTENANCE_MS
-from quorker_sim.oracles.checks import Oracles
-from quorker_sim.oracles.job_checks import JobOracles, Order
+from quorker_sim.oracles.applied_entries import JobOracles, Order
 from quorker_sim.oracles.lease_times import fastest_ppm, pace_of
+from quorker_sim.oracles.raft_checks import Oracles
 from quorker_sim.stack_engine.loop import JumpingClock
 from quorker_sim.stack_engine.oracles.leases import Holder
 from quorker_sim.stack_engine.stack import Stack

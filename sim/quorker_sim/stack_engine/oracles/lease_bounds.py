@@ -20,8 +20,8 @@ from quorker_sim.cases.case import FaultKind
 from quorker_sim.cases.promised_times import BURST_MS, LOCAL_SHARE, MAINTENANCE_MS
 from quorker_sim.oracles.lease_times import ROUNDING_MS, fastest_ppm
 from quorker_sim.stack_engine.devices import Site
-from quorker_sim.stack_engine.phrase import Phrase
-from quorker_sim.stories.ledger import fetch_of
+from quorker_sim.stack_engine.violation_words import Phrase
+from quorker_sim.stories.holders import fetch_of
 from quorker_sim.world.phrases import format_instant
 from quorker_sim.world.randomness import MILLION
 from quorker_sim.world.units import SECOND

@@ -21,13 +21,13 @@ from quorker_core.timing import TIMINGS
 from quorker_sim.cases.case import Case, FaultKind
 from quorker_sim.cases.lease_situations import DISTURBING, Stake
 from quorker_sim.cases.subjects import OnStack
-from quorker_sim.oracles.beliefs import TIMED_OUT, Beliefs
+from quorker_sim.oracles.overlapping_holders import TIMED_OUT, Beliefs
 from quorker_sim.stack_engine.devices import Process, Site
 from quorker_sim.stack_engine.oracles.conditions import Conditions
 from quorker_sim.stack_engine.oracles.lease_bounds import LeaderDelays, LocalDeadlines, fetch_ends, lease_ends
 from quorker_sim.stack_engine.oracles.leftovers import Leftovers, OpenCalls
 from quorker_sim.stack_engine.oracles.situations import Situations
-from quorker_sim.stack_engine.phrase import Phrase
+from quorker_sim.stack_engine.violation_words import Phrase
 from quorker_sim.stories.events import LOG
 from quorker_sim.world.process_ids import ProcessId, member_id
 from quorker_sim.world.randomness import MILLION

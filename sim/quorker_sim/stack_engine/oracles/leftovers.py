@@ -25,7 +25,7 @@ from quorker_sim.cases.case import Case
 from quorker_sim.cases.subjects import OnStack
 from quorker_sim.stack_engine.devices import Site
 from quorker_sim.stack_engine.oracles.situations import Situations
-from quorker_sim.stack_engine.phrase import Phrase
+from quorker_sim.stack_engine.violation_words import Phrase
 from quorker_sim.world.units import SECOND
 from quorker_sim.world.violation import Violation
 from quorker_transport.client.route import NEXT_DIAL_SECONDS

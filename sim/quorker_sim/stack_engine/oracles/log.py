@@ -11,8 +11,8 @@ from quorker_core.member.log_time import batch_in, founding_in, level_in
 from quorker_core.member.replica import Replica
 from quorker_core.raft.core import Raft
 from quorker_core.raft.messages import ConfState, Entry
-from quorker_sim.oracles.checks import FIRST
 from quorker_sim.oracles.general.checks import GeneralChecks
+from quorker_sim.oracles.raft_checks import FIRST
 from quorker_sim.oracles.replies import Replies
 from quorker_sim.oracles.store_invariants import require_applied, require_invariants
 from quorker_sim.stack_engine.devices import Site

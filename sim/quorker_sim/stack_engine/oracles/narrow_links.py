@@ -21,10 +21,10 @@ from quorker_core.jobs.records.sessions import BUSY_KINDS
 from quorker_core.timing import TIMINGS
 from quorker_sim.cases.case import FaultKind
 from quorker_sim.cases.promised_times import NARROW_EXTRA_SECONDS, NARROW_FACTOR, NARROWEST
-from quorker_sim.stack_engine.commands import RealClient
 from quorker_sim.stack_engine.devices import Socket
-from quorker_sim.stack_engine.phrase import Phrase
+from quorker_sim.stack_engine.plain_commands import RealClient
 from quorker_sim.stack_engine.stack import Stack
+from quorker_sim.stack_engine.violation_words import Phrase
 from quorker_sim.stack_engine.worker import TaskRunner
 from quorker_sim.world.process_ids import ProcessId, member_id
 from quorker_sim.world.units import MS

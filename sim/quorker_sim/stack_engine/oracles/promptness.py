@@ -24,9 +24,9 @@ from quorker_sim.cases.case import OpKind
 from quorker_sim.cases.coverage import LATE_WORK
 from quorker_sim.cases.promised_times import FAST_SECONDS, SETTLE_SECONDS, SILENT_SETTLE_SECONDS, WAIT_SECONDS
 from quorker_sim.client_requests.scripts import OFFERED, resource_of
-from quorker_sim.stack_engine.commands import RealClient
-from quorker_sim.stack_engine.phrase import Phrase
+from quorker_sim.stack_engine.plain_commands import RealClient
 from quorker_sim.stack_engine.stack import Stack
+from quorker_sim.stack_engine.violation_words import Phrase
 from quorker_sim.stack_engine.worker import TaskRunner
 from quorker_sim.world.violation import Violation
 

@@ -10,7 +10,7 @@ from quorker_core.jobs.commands.outcome import ApplyResult, Cancellation
 from quorker_core.jobs.store import JobStore
 from quorker_sim.cases.case import FaultKind
 from quorker_sim.cases.lease_situations import Held, Stake, Trouble, name_of
-from quorker_sim.oracles.beliefs import TIMED_OUT
+from quorker_sim.oracles.overlapping_holders import TIMED_OUT
 
 if TYPE_CHECKING:
     from quorker_sim.stack_engine.devices import Process, Site

@@ -14,7 +14,7 @@ from quorker_sim.stories.explain import HEARTBEATS
 from quorker_sim.stories.narration.process_steps import step_of
 from quorker_sim.stories.narration.sentences import Sentence
 from quorker_sim.stories.story import Story
-from quorker_sim.stories.subjects import REPEATS_MAX
+from quorker_sim.stories.violation_subjects import REPEATS_MAX
 from quorker_sim.world.phrases import format_instant
 from quorker_sim.world.text import Tag, Text, fill, lane, without
 

@@ -24,7 +24,7 @@ from quorker_sim.stories.narration.process_steps import step_of, steps_of_client
 from quorker_sim.stories.narration.sentences import Sentence
 from quorker_sim.stories.narration.store_steps import FailureNarration
 from quorker_sim.stories.story import Story
-from quorker_sim.stories.subjects import OF_STORE, events_of_members, only
+from quorker_sim.stories.violation_subjects import OF_STORE, events_of_members, only
 from quorker_sim.world.process_ids import ProcessId
 from quorker_sim.world.text import Tag, Text, values_in, without
 from quorker_sim.world.violation import Reference, Violation, subjects_of

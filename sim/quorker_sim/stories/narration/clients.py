@@ -15,7 +15,7 @@ from typing import Final
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_sim.stories.events import StoryEvent
-from quorker_sim.stories.ledger import Answered, Changes, Ledger
+from quorker_sim.stories.holders import Answered, Changes, Ledger
 from quorker_sim.stories.names import process_lane
 from quorker_sim.stories.narration.jobs import JobBoard, Say
 from quorker_sim.stories.words import shortened

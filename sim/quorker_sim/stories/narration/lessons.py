@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from quorker_sim.cases.blame import guarantee_of
+from quorker_sim.cases.broken_guarantees import guarantee_of
 from quorker_sim.cases.case import Lesson, RunReport
 from quorker_sim.cases.oracle_names import LOSSES, ORACLES
 from quorker_sim.stories.foreign_text import clause_of

@@ -11,7 +11,7 @@ from typing import Final
 
 from quorker_sim.stories.events import EventKind, StoryEvent, Trait
 from quorker_sim.stories.explain import violation_of
-from quorker_sim.stories.ledger import Lease, Ledger
+from quorker_sim.stories.holders import Lease, Ledger
 from quorker_sim.stories.narration.sentences import Sentence
 from quorker_sim.stories.story import Story
 from quorker_sim.world.phrases import format_instant, listed

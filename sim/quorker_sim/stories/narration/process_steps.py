@@ -18,7 +18,7 @@ from quorker_sim.stories.narration.naming import as_in_sentence
 from quorker_sim.stories.narration.sentences import Sentence
 from quorker_sim.stories.narration.store_steps import FailureNarration
 from quorker_sim.stories.story import Story
-from quorker_sim.stories.subjects import only
+from quorker_sim.stories.violation_subjects import only
 from quorker_sim.stories.words import Refused, Replied, Submitted
 from quorker_sim.world.text import Tag, Text, clipped, entry, fill, lane, tagged, token, values_in
 from quorker_sim.world.violation import Reference, call_of, subjects_of

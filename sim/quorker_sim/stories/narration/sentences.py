@@ -9,13 +9,13 @@ from itertools import takewhile
 from typing import Final, NamedTuple, Unpack
 
 from quorker_core.raft.messages import VoteResponse
-from quorker_sim.cases.blame import guarantee_of
+from quorker_sim.cases.broken_guarantees import guarantee_of
 from quorker_sim.cases.case import Case, FaultKind
 from quorker_sim.cases.oracle_names import LOSSES, ORACLES
 from quorker_sim.stories.events import EventKind, StoryEvent, Trait
 from quorker_sim.stories.explain import PROBE
 from quorker_sim.stories.foreign_text import recognized
-from quorker_sim.stories.ledger import Ledger
+from quorker_sim.stories.holders import Ledger
 from quorker_sim.stories.narration.clients import ClientNews
 from quorker_sim.stories.narration.jobs import JobBoard, SentenceFields
 from quorker_sim.stories.narration.naming import (

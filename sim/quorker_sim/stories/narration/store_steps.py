@@ -13,11 +13,11 @@ from quorker_core.session_terms import LEASE_SHARE
 from quorker_sim.cases.case import Case
 from quorker_sim.stories.events import EventKind, StoryEvent, things_in
 from quorker_sim.stories.foreign_text import JOB
-from quorker_sim.stories.ledger import Answered, Changes, Ending, commands_in
+from quorker_sim.stories.holders import Answered, Changes, Ending, commands_in
 from quorker_sim.stories.names import process_lane
 from quorker_sim.stories.narration.sentences import Narration, Sentence
 from quorker_sim.stories.story import Story
-from quorker_sim.stories.subjects import only
+from quorker_sim.stories.violation_subjects import only
 from quorker_sim.stories.words import NO_OPTIONS, format_fields, format_record, keys_in
 from quorker_sim.world.phrases import format_duration, format_instant, listed
 from quorker_sim.world.text import Tag, Text, client, clipped, fill, lane, tagged, tagged_parts, token

@@ -12,12 +12,12 @@ from typing import Final
 from quorker_core.errors import InvalidInput
 from quorker_sim.stories.arrivals import sending_of, surprising_arrivals
 from quorker_sim.stories.diagram import lanes_of
+from quorker_sim.stories.event_steps import Step, folded, is_of_protocol
 from quorker_sim.stories.events import NEMESIS, RUN, EventKind, StoryEvent
 from quorker_sim.stories.explain import chosen, chosen_steps
-from quorker_sim.stories.folding import Step, folded, is_of_protocol
 from quorker_sim.stories.pictures import canvas as c
 from quorker_sim.stories.story import Story
-from quorker_sim.stories.subjects import events_about
+from quorker_sim.stories.violation_subjects import events_about
 from quorker_sim.world.process_ids import ProcessId
 
 LIMIT_MAX: Final = 200

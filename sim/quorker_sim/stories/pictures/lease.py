@@ -10,7 +10,7 @@ from typing import Final
 
 from quorker_core.errors import InvalidInput
 from quorker_sim.cases.fault_words import FaultStart
-from quorker_sim.stories.ledger import Lease, Ledger, Report
+from quorker_sim.stories.holders import Lease, Ledger, Report
 from quorker_sim.stories.pictures import canvas as c
 from quorker_sim.stories.pictures.faults import draw_faults, fault_rows
 from quorker_sim.stories.spans import StorySpan, spans_of, struck_by

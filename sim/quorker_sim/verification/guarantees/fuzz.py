@@ -22,12 +22,12 @@ from tempfile import TemporaryFile
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from quorker_core.errors import InvalidInput, QuorkerError
-from quorker_sim.cases.blame import breach_words
+from quorker_sim.cases.broken_guarantees import breach_words
 from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.runner.case_failure import CaseFailure
 from quorker_sim.scenario_files.arguments import ArgumentKind, require_kind
-from quorker_sim.scenario_files.replay import REAL_PACKAGES, packages_hash, replay_line, seed_line
+from quorker_sim.scenario_files.replay_tokens import REAL_PACKAGES, packages_hash, replay_line, seed_line
 from quorker_sim.scenario_files.scenario import save
 from quorker_sim.search.processes import (
     ANSWERS_AHEAD,

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from quorker_core.errors import InvalidInput
-from quorker_sim.cases.blame import table_entries
+from quorker_sim.cases.broken_guarantees import table_entries
 from quorker_sim.cases.case import RunReport
 from quorker_sim.verification.mutants.mutant import Mutant
 from quorker_sim.world.violation import plain_name

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 
-from quorker_sim.cases.blame import guarantee_of
+from quorker_sim.cases.broken_guarantees import guarantee_of
 from quorker_sim.verification.guarantees.fuzz import Totals
 from quorker_sim.verification.guarantees.table import GUARANTEES, Guarantee
 

@@ -22,7 +22,7 @@ from quorker_core.jobs.steps import waits as step_waits
 from quorker_core.jobs.steps.commands import StepRecord
 from quorker_core.jobs.steps.table import Steps
 from quorker_core.jobs.tables import Tables
-from quorker_core.member import changes
+from quorker_core.member import membership_changes
 from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind
 from quorker_sim.cases.subjects import BuiltInApp, JobsOnCore
 from quorker_sim.oracles.general.steps import CANCELLED, RECEIVED, RECORDED, UNDONE, WOKEN
@@ -184,7 +184,7 @@ OF_THE_APP: Final = (
         instead("quorker_transport.member.membership.Membership", "_pass_on", _do_nothing), oracles=("members change as asked",),
         budget=40, case=of_product),
     bug("removal-leaves-no-majority", "A healthy member can be removed while another one of three is down.",
-        instead(changes, "_has_majority", always(answer=True)), oracles=("members change as asked",), budget=40,
+        instead(membership_changes, "_has_majority", always(answer=True)), oracles=("members change as asked",), budget=40,
         case=of_product),
 )
 # fmt: on
@@ -282,7 +282,7 @@ DURABLE_JOBS: Final = (
     bug("returned-signals-come-last", "A requeue returns the received signals behind the unread ones.",
         around(Steps, "add_signal", _add_as_newest), oracles=(RECEIVED,), budget=30, case=durable_clients),
     bug("sweep-ignores-step-records", "A sweep removes the large results of steps.",
-        instead("quorker.worker.sweeping", "stored_record", always(StepRecord("empty"))),
+        instead("quorker.worker.large_value_sweep", "stored_record", always(StepRecord("empty"))),
         oracles=(RECORDED,), case=with_bodies),
     bug("completion-ignores-the-cancel", "A job that was cancelled during its last run succeeds.",
         around(lifecycle, "divert_end", _divert_only(failures=True)), oracles=(CANCELLED,), budget=30, case=durable_clients),

@@ -27,7 +27,7 @@ from quorker_core.raft.messages import NOBODY, DataLoss, HardState
 from quorker_core.raft.persistence import PersistenceLane
 from quorker_sim.core_engine.members.host import MemberHost
 from quorker_sim.disks.disk import DurableLog, SimDisk
-from quorker_sim.oracles import checks
+from quorker_sim.oracles import raft_checks
 from quorker_sim.verification.mutants import cases, staged
 from quorker_sim.verification.mutants.mutant import (
     Argument,
@@ -105,7 +105,7 @@ PERSISTENCE: Final = (
         known="PySyncObj 84 and 201, cornerstone 65"),
     bug("hard-state-not-persisted", "Neither term nor vote is written.",
         instead(DurableLog, "_keep", always(None)),
-        instead(checks, "PROMISES", {}), oracles=("durability",), budget=60, known="PySyncObj 202"),
+        instead(raft_checks, "PROMISES", {}), oracles=("durability",), budget=60, known="PySyncObj 202"),
     bug("uncommitted-entries-are-forgotten", "A restart loses acknowledged entries that are uncommitted.",
         after(SimDisk, "crash", _forget_uncommitted),
         oracles=FORGOTTEN, budget=1_000, known="the write-ahead log of DotNext"),

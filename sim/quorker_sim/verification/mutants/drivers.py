@@ -35,7 +35,7 @@ from quorker_sim.core_engine.network.connection import SimConnection
 from quorker_sim.core_engine.network.links import LinkConnection, Network
 from quorker_sim.core_engine.oracles.prompt_members import ANSWERS as AT_ONCE
 from quorker_sim.core_engine.session_client import SessionClient
-from quorker_sim.oracles.safeguards import send_as_new, stamp_with_wall_time
+from quorker_sim.oracles.removed_safeguards import send_as_new, stamp_with_wall_time
 from quorker_sim.verification.mutants import cases
 from quorker_sim.verification.mutants.mutant import (
     DIFFERENT,

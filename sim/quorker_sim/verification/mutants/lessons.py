@@ -20,9 +20,9 @@ from quorker_core.raft import quorum
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind
 from quorker_sim.cases.subjects import JobsOnCore
 from quorker_sim.disks.disk import SimDisk
-from quorker_sim.oracles.checks import Oracles
-from quorker_sim.oracles.job_checks import JobOracles
-from quorker_sim.oracles.safeguards import stamp_with_wall_time
+from quorker_sim.oracles.applied_entries import JobOracles
+from quorker_sim.oracles.raft_checks import Oracles
+from quorker_sim.oracles.removed_safeguards import stamp_with_wall_time
 from quorker_sim.verification.mutants import cases
 from quorker_sim.verification.mutants.disks import FORGOTTEN
 from quorker_sim.verification.mutants.mutant import after, always, around, before, bug, instead

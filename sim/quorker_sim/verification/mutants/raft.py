@@ -40,7 +40,7 @@ from quorker_core.raft.roles import Candidate, Follower, Leader, PreCandidate
 from quorker_core.raft.state import RaftState
 from quorker_sim.core_engine.members import membership as simulated
 from quorker_sim.core_engine.members.host import MemberHost
-from quorker_sim.oracles import checks
+from quorker_sim.oracles import raft_checks
 from quorker_sim.verification.mutants import cases, staged
 from quorker_sim.verification.mutants.mutant import (
     Original,
@@ -83,7 +83,7 @@ ELECTIONS: Final = (
         oracles=("durable before sent",), budget=30, known="PySyncObj 84, TiKV 994, NATS 7564"),
     bug("acknowledge-before-fsync-unwatched", "The same, while no oracle compares messages with disks.",
         instead(RaftState, "hold", RaftState.send),
-        instead(checks, "PROMISES", {}),
+        instead(raft_checks, "PROMISES", {}),
         oracles=("commit on durable majority",), budget=30, known="PySyncObj 84"),
     bug("votes-are-asked-for-early", "A candidate asks for votes before its own is on disk.",
         around(MemberHost, "raft_config", lambda config, host: replace(config(host), early_vote_requests=True)),
@@ -485,7 +485,7 @@ DAMAGE: Final = (
         known="seventeen implementations in a survey of rejoining members; Viewstamped Replication 4.3"),
     bug("votes-while-it-rejoins-unwatched", "The same, while no oracle checks members that rejoin.",
         VOTES_WHILE_REJOINING,
-        instead(checks, "has_a_say", always(False)), oracles=TWICE, budget=200, case=cases.damaged),
+        instead(raft_checks, "has_a_say", always(False)), oracles=TWICE, budget=200, case=cases.damaged),
     bug("has-its-say-at-once", "A member votes again as soon as it has started, whatever it still lacks.",
         instead(rejoin, "_is_complete", always(True)),
         oracles=(*TWICE, "durability"), budget=200, case=cases.damaged),

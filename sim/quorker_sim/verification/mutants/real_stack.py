@@ -22,7 +22,7 @@ from quorker_core.session import ClientSession, SessionState
 from quorker_sim.cases.case import Case, Fault, FaultKind, MachineKnobs
 from quorker_sim.cases.lease_situations import ROUND, Held, Trouble, situation_of
 from quorker_sim.disks.crash_states import ForgetfulFileSystem
-from quorker_sim.oracles.safeguards import write_without_sync
+from quorker_sim.oracles.removed_safeguards import write_without_sync
 from quorker_sim.verification.mutants.drivers import WRONG_ANSWER, repeat_former_answer
 from quorker_sim.verification.mutants.mutant import (
     COMMAND_HANDLERS,
@@ -303,7 +303,7 @@ REAL_STACK: Final = (
     bug("real-stopping-worker-keeps-new-grants", "Jobs that arrive while a worker stops stay leased to its session.",
         before(RECEIVER, "_on_unsubscribed", _drop_arrived), oracles=("calls leave nothing behind",), budget=30, case=no_worker_trial),
     bug("real-shutdown-releases-running-jobs", "After the grace period, a worker returns its jobs without stopping them.",
-        around("quorker.worker.backlog.GrantedJob", "stop", _stop_unless_shut_down), oracles=LATE_HOLDER, case=no_worker_trial),
+        around("quorker.worker.prefetch_backlog.GrantedJob", "stop", _stop_unless_shut_down), oracles=LATE_HOLDER, case=no_worker_trial),
     bug("real-lender-continues-after-a-cancel", "A job that cancels its own wait continues while its permit is lent.",
         instead("quorker.client.lending", "_finish_on_trio", lambda wait: wait.end()), oracles=("within its limit",), budget=30, case=lending_trial),
     bug("real-connection-counts-as-renewal", "A new connection restarts the local deadline, even without a leader.",

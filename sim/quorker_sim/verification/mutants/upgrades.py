@@ -10,7 +10,7 @@ from typing import Final
 from quorker_core.jobs.commands.bounds import FIRST_LEVEL
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.store import JobStore
-from quorker_core.member.absences import Absences
+from quorker_core.member.absent_sessions import Absences
 from quorker_core.member.effects import LevelNeeded
 from quorker_core.member.replica import Replica
 from quorker_core.member.upgrade import Upgrade

@@ -22,8 +22,8 @@ from quorker.durable.checking import check_job, pack_jobs, read_unfinished, unpa
 from quorker.jobs import AnyHandle
 from quorker.values.aliases import UserFunction
 from quorker_core.jobs.records.lifecycle import FAILED, QUARANTINED, SUCCEEDED
-from quorker_sim.stack_engine.phrase import mismatch
 from quorker_sim.stack_engine.threads import run_in_thread, start_and_join
+from quorker_sim.stack_engine.violation_words import mismatch
 from quorker_sim.workloads.an_app.calls import PAYLOAD_BYTES_MAX
 from quorker_sim.workloads.an_app.program import Program, this_program
 from quorker_sim.workloads.an_app.timeline import AS_DECLARED, require

@@ -18,7 +18,7 @@ SMALL: Final = {
     "quorker.admin.bulk.PAGE_ROWS": (2, 8),
     "quorker.admin.bulk.ROWS_AT_A_TIME": (2, 8),
     "quorker.admin.bulk.IN_FLIGHT_MAX": (1, 3),
-    "quorker.worker.sweeping.PAGE_ROWS": (2, 8),
+    "quorker.worker.large_value_sweep.PAGE_ROWS": (2, 8),
     "quorker_transport.client.coalescing.PARTS_MAX": (2, 3),
     "quorker_transport.client.job_waits.JOBS_PER_COMMAND_MAX": (1, 3),
     "quorker_transport.member.recalls.JOBS_AT_ONCE": (1, 2),

@@ -15,7 +15,7 @@ import trio
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_sim.oracles.model.collections import ModelCollections
-from quorker_sim.stack_engine.phrase import mismatch
+from quorker_sim.stack_engine.violation_words import mismatch
 from quorker_sim.workloads.an_app.program import Program
 from quorker_sim.workloads.an_app.storage_api import HOUR_MS
 from quorker_sim.workloads.an_app.timeline import RIGHT, require

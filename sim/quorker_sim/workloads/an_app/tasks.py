@@ -15,9 +15,9 @@ from quorker.admin.declared_schedules import declaring
 from quorker.options import WorkerSettings
 from quorker.tasks import RegisteredTask, result_limit
 from quorker.values.failure import Failure
-from quorker.worker.backlog import GrantedJob, PrefetchRun
 from quorker.worker.children import Done
 from quorker.worker.executor import Executor
+from quorker.worker.prefetch_backlog import GrantedJob, PrefetchRun
 from quorker.worker.worker import serve_jobs
 from quorker_core.jobs.records.lifecycle import SUCCEEDED
 from quorker_sim.cases.case import QUEUES

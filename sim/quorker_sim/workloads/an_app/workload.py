@@ -17,7 +17,7 @@ from quorker.admin import changes, history
 from quorker.admin.backups import resume_restored
 from quorker.admin.reads import run
 from quorker.client.operations import run_async
-from quorker.worker.sweeping import sweep
+from quorker.worker.large_value_sweep import sweep
 from quorker_core.errors import OperationError
 from quorker_core.history.ranges import Ranges, contains, without
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
@@ -32,15 +32,15 @@ from quorker_core.raft.messages import Entry
 from quorker_sim.cases.case import Case, FaultKind, Op, OpKind
 from quorker_sim.stack_engine.app_support import replacements
 from quorker_sim.stack_engine.cancellation import cancellable
-from quorker_sim.stack_engine.copies import check_copied_files
 from quorker_sim.stack_engine.devices import Process
 from quorker_sim.stack_engine.oracles.leases import Holder
-from quorker_sim.stack_engine.phrase import Phrase, gaps_words
 from quorker_sim.stack_engine.stack import Stack
+from quorker_sim.stack_engine.stale_backups import check_copied_files
 from quorker_sim.stack_engine.trial_operator import TrialOperator
+from quorker_sim.stack_engine.violation_words import Phrase, gaps_words
 from quorker_sim.stack_engine.worker import RESTART_SECONDS
 from quorker_sim.stack_engine.workload import BackupContents, RealWorkload, TakenBackup
-from quorker_sim.stories.ledger import fetch_of
+from quorker_sim.stories.holders import fetch_of
 from quorker_sim.workloads.an_app import audit, histories
 from quorker_sim.workloads.an_app.actions import ACTOR, STORE_LIMITS, Actions
 from quorker_sim.workloads.an_app.bodies import APPROVAL
@@ -71,7 +71,7 @@ def open_workload(stack: Stack, operator: TrialOperator) -> Generator[AppWorkloa
     files, root = import_module("fsspec").url_to_fs(FOLDER)
     with ExitStack() as undo:
         workload = AppWorkload(stack, operator)
-        patches = replacements() | {"quorker.worker.backlog.STREAK_MIN": STREAK_MIN}
+        patches = replacements() | {"quorker.worker.prefetch_backlog.STREAK_MIN": STREAK_MIN}
         patches["quorker.client.operations._answer_blocking"] = answer_in_thread
         patches |= small_sizes(stack.site.case.seed)
         for target, replacement in patches.items():

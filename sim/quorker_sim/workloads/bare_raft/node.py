@@ -27,7 +27,7 @@ from quorker_sim.cases.case import AFTER_APPLY, BEFORE_APPLY, Point
 from quorker_sim.core_engine.members.host import MemberHost, Performers
 from quorker_sim.core_engine.members.world import SimWorld
 from quorker_sim.disks.disk import SimDisk
-from quorker_sim.oracles.checks import next_state
+from quorker_sim.oracles.raft_checks import next_state
 from quorker_sim.stories.events import EventKind, Note, Trait
 from quorker_sim.stories.trace import What
 from quorker_sim.workloads.bare_raft.promptness import WatchedRaft

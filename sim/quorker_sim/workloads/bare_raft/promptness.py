@@ -32,7 +32,7 @@ from quorker_core.raft.effects import Accepted, Dropped, DropReason, Effect, Sen
 from quorker_core.raft.log import ENTRY_OVERHEAD_BYTES
 from quorker_core.raft.messages import CONFIG_KINDS, NOBODY, NORMAL, ConfState, EntryKind, Message, NodeId
 from quorker_core.raft.roles import Candidate, Follower, Leader, PreCandidate
-from quorker_sim.oracles.checks import has_quorum
+from quorker_sim.oracles.raft_checks import has_quorum
 from quorker_sim.stories.words import format_change, format_configuration, format_record
 from quorker_sim.world.violation import Violation
 

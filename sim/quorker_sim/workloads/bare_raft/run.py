@@ -19,7 +19,7 @@ from quorker_sim.core_engine.members.world import SimWorld
 from quorker_sim.core_engine.phases import Phases, Recovery
 from quorker_sim.disks.disk import SimDisk
 from quorker_sim.oracles.bookkeeping import check_pipelining
-from quorker_sim.oracles.checks import FIRST
+from quorker_sim.oracles.raft_checks import FIRST
 from quorker_sim.workloads.bare_raft.node import SimNode
 from quorker_sim.workloads.bare_raft.workload import RaftWorkload
 from quorker_sim.world.clock import NodeClock

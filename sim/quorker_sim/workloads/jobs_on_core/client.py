@@ -23,20 +23,20 @@ from quorker_core.session_terms import Resolve
 from quorker_sim.cases.case import QUEUES, Op, OpKind
 from quorker_sim.cases.long_work import CUT_SHORT
 from quorker_sim.cases.subjects import JobsOnCore
-from quorker_sim.client_requests.ordering import PLAIN, POISON, EnqueuingClient, is_cut_short
+from quorker_sim.client_requests.enqueues import PLAIN, POISON, EnqueuingClient, is_cut_short
 from quorker_sim.client_requests.recorder import CallRecorder
 from quorker_sim.client_requests.scripts import disturbs_fetches
 from quorker_sim.client_requests.storage_api import StorageApiRequests
 from quorker_sim.client_requests.store import OUTCOME_MS, StoreRequests
 from quorker_sim.core_engine.members.member_node import MemberNode
 from quorker_sim.core_engine.session_client import Dialer, SessionClient
-from quorker_sim.oracles.answers import SimQuery
-from quorker_sim.oracles.beliefs import Beliefs
-from quorker_sim.oracles.job_checks import JobOracles, Order
+from quorker_sim.oracles.applied_entries import JobOracles, Order
+from quorker_sim.oracles.overlapping_holders import Beliefs
 from quorker_sim.oracles.replies import Answer
+from quorker_sim.oracles.true_answers import SimQuery
 from quorker_sim.stories.calls import NEEDLESS
 from quorker_sim.stories.events import EventKind
-from quorker_sim.stories.ledger import lock_on
+from quorker_sim.stories.holders import lock_on
 from quorker_sim.stories.trace import What
 from quorker_sim.stories.words import asked_to
 from quorker_sim.workloads.job_requests import JobRequests

@@ -18,10 +18,10 @@ from quorker_sim.core_engine.members.member_node import MemberNode
 from quorker_sim.core_engine.members.world import SimWorld
 from quorker_sim.core_engine.network.connection import SimConnection
 from quorker_sim.disks.disk import SimDisk
-from quorker_sim.oracles.answers import SimQuery
-from quorker_sim.oracles.job_checks import JobOracles
+from quorker_sim.oracles.applied_entries import JobOracles
 from quorker_sim.oracles.lease_times import WatchedLeader
 from quorker_sim.oracles.queries import SURVEY, Survey
+from quorker_sim.oracles.true_answers import SimQuery
 from quorker_sim.stories.trace import What
 from quorker_sim.stories.words import Forwarded
 from quorker_sim.world.clock import NodeClock

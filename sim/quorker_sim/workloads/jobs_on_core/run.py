@@ -28,9 +28,9 @@ from quorker_sim.core_engine.oracles.memory import has_backlog, weigh_at_rest, w
 from quorker_sim.core_engine.phases import Recovery
 from quorker_sim.core_engine.with_clients import ClientCluster
 from quorker_sim.disks.disk import DurableLog, SimDisk
-from quorker_sim.oracles.beliefs import Beliefs
-from quorker_sim.oracles.job_checks import JobOracles, Order
+from quorker_sim.oracles.applied_entries import JobOracles, Order
 from quorker_sim.oracles.lease_times import fastest_ppm, pace_of
+from quorker_sim.oracles.overlapping_holders import Beliefs
 from quorker_sim.workloads.jobs_on_core.client import SimClient
 from quorker_sim.workloads.jobs_on_core.durable_client import DurableClient
 from quorker_sim.workloads.jobs_on_core.node import ReplicaNode

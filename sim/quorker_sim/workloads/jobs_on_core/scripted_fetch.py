@@ -18,8 +18,8 @@ from quorker_core.session_terms import FETCH_RENEW_MS_MAX, LEASE_SHARE
 from quorker_sim.cases.case import JobsKnobs, Op
 from quorker_sim.client_requests.scripts import OFFERED, POLL_MS, settlement
 from quorker_sim.client_requests.store import OUTCOME_MS
-from quorker_sim.oracles.beliefs import Beliefs
-from quorker_sim.stories.ledger import fetch_of
+from quorker_sim.oracles.overlapping_holders import Beliefs
+from quorker_sim.stories.holders import fetch_of
 from quorker_sim.world.units import MS
 
 if TYPE_CHECKING:

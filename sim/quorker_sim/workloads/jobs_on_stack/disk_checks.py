@@ -22,10 +22,10 @@ from quorker_sim.cases.case import FaultKind
 from quorker_sim.cases.promised_times import SEAL_SECONDS
 from quorker_sim.disks.crash_states import UNLIMITED
 from quorker_sim.disks.file_disk import FINAL_FSYNC, SERVED
-from quorker_sim.oracles.checks import has_a_say
+from quorker_sim.oracles.raft_checks import has_a_say
 from quorker_sim.stack_engine.faults import is_receiving
 from quorker_sim.stack_engine.loop import JumpingClock
-from quorker_sim.stack_engine.member_process import MemberProcess
+from quorker_sim.stack_engine.slow_syncs import MemberProcess
 from quorker_sim.stack_engine.stack import AGREED
 from quorker_sim.stories.words import format_message
 from quorker_sim.workloads.jobs_on_stack.small_limits import CLAIM_ENTRIES

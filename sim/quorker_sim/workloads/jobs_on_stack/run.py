@@ -6,9 +6,9 @@ from collections.abc import Generator
 from contextlib import contextmanager
 
 from quorker_sim.client_requests.storage_api import StorageApiRequests
-from quorker_sim.stack_engine.commands import CommandWorkload, RealClient
 from quorker_sim.stack_engine.oracles.callers import checked_sessions
 from quorker_sim.stack_engine.phases import PhasedRun
+from quorker_sim.stack_engine.plain_commands import CommandWorkload, RealClient
 from quorker_sim.workloads.drawn_requests import DrawnRequests
 from quorker_sim.workloads.job_requests import JobRequests
 from quorker_sim.workloads.jobs_on_stack.disk_checks import DiskChecks

@@ -23,7 +23,7 @@ from quorker_core.jobs.steps.commands import ENCLOSABLE, KEEPS_CHILDREN, StepKin
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tenants.handlers import SETTINGS
 from quorker_core.replay import UNDO
-from quorker_sim.scenario_files.data import TypeHint
+from quorker_sim.scenario_files.case_codec import TypeHint
 from quorker_sim.workloads.store_alone.cases import partner_of
 from quorker_sim.workloads.store_alone.declarations import Field, build, fields_of, options_of
 from quorker_sim.workloads.store_alone.fitting import completed, is_well_formed, with_own_key

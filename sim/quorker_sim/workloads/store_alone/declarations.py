@@ -14,7 +14,7 @@ from typing import NamedTuple, TypeVar, Union, get_args, get_origin, get_type_hi
 
 from quorker_core.jobs.commands.new_job import NewJob
 from quorker_core.jobs.commands.wire_form import field_count
-from quorker_sim.scenario_files.data import TypeHint
+from quorker_sim.scenario_files.case_codec import TypeHint
 
 RecordT = TypeVar("RecordT")
 

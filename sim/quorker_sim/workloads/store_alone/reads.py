@@ -16,7 +16,7 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.packing import Decoded, packb, unpackb
 from quorker_sim.oracles.general.copies import CONTINUES
 from quorker_sim.oracles.queries import difference
-from quorker_sim.scenario_files.data import TypeHint
+from quorker_sim.scenario_files.case_codec import TypeHint
 from quorker_sim.workloads.store_alone.caps import OF_QUERIES, lowered
 from quorker_sim.workloads.store_alone.mistakes import spoiled
 from quorker_sim.workloads.store_alone.values import StateValues

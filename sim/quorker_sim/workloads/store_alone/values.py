@@ -30,7 +30,7 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.packing import Decoded
 from quorker_sim.cases import case
 from quorker_sim.oracles.schedules import PERIODS_MS
-from quorker_sim.scenario_files.data import TypeHint
+from quorker_sim.scenario_files.case_codec import TypeHint
 from quorker_sim.workloads.store_alone.declarations import alternatives
 from quorker_sim.world.randomness import Stream, key
 

@@ -16,7 +16,7 @@ from quorker_sim.stories.trace import Trace
 from quorker_sim.workloads.bare_raft.node import SimNode
 from quorker_sim.workloads.bare_raft.run import Cluster
 from quorker_sim.workloads.profiles import SHORT, expand
-from quorker_sim.world.naming import FILTERED
+from quorker_sim.world.message_keys import FILTERED
 from quorker_sim.world.units import MS
 
 

@@ -16,7 +16,7 @@ import pytest
 
 from quorker import InvalidInput
 from quorker_sim import Postgres
-from quorker_sim.programs.databases.kept import copies, loaded_code
+from quorker_sim.programs.databases.cache_dir import copies, loaded_code
 from tests.sim.programs.running import run_script
 from tests.support.manual import outputs_of
 from tests.support.postgres import needs_postgres

@@ -5,7 +5,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from quorker_sim.programs.databases.postgres.sql_text import rewritten
-from quorker_sim.programs.databases.postgres.timeouts import renamed, seconds_of
+from quorker_sim.programs.databases.postgres.timeout_settings import renamed, seconds_of
 
 TRAPS = [
     *(

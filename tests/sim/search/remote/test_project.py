@@ -104,7 +104,7 @@ def test_versions_differ_by_quorkers_sources_but_not_by_a_package_of_one_side():
     ],
 )
 def test_what_cannot_run_remotely_is_refused_at_once(capsys, monkeypatch, words, message):
-    monkeypatch.setattr("quorker_sim.commands.searches.searches_at", lambda _: (object(), object()))
+    monkeypatch.setattr("quorker_sim.commands.test.searches_at", lambda _: (object(), object()))
     assert main(["sim", *words]) == 2
     assert message in capsys.readouterr().err
 

@@ -13,7 +13,7 @@ from quorker_core.jobs.commands.outcome import done
 from quorker_core.jobs.locks import handlers as locks
 from quorker_core.raft.core import Raft
 from quorker_sim import run
-from quorker_sim.cases.blame import breach_label
+from quorker_sim.cases.broken_guarantees import breach_label
 from quorker_sim.cases.case import Case, JobsKnobs
 from quorker_sim.cases.subjects import BareRaft, JobsOnCore, JobsOnStack
 from quorker_sim.runner.any_case import run_case

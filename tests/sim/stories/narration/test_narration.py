@@ -9,7 +9,7 @@ import pytest
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.records import job_map
 from quorker_sim import run
-from quorker_sim.commands import runs
+from quorker_sim.commands import replay
 from quorker_sim.runner import any_case
 from quorker_sim.runner.narrated import narrated
 from quorker_sim.stack_engine.oracles.log import CommittedLog
@@ -260,6 +260,6 @@ def test_story_decodes_a_job_only_when_it_changes():
 
 def test_replay_simulates_once(capsys):
     with patch.object(any_case, "report_of", wraps=any_case.report_of) as simulate:
-        assert runs.replay("partition-leader") == 0
+        assert replay.replay("partition-leader") == 0
     assert simulate.call_count == 1
     assert "wins the election" in capsys.readouterr().out

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from quorker_core.errors import InvalidInput
-from quorker_sim.cases.blame import headline
+from quorker_sim.cases.broken_guarantees import headline
 from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.cases.coverage import NOTED
 from quorker_sim.cases.oracle_names import ORACLES

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from quorker_core.jobs.store import JobStore
-from quorker_sim.oracles.job_checks import JobOracles
+from quorker_sim.oracles.applied_entries import JobOracles
 from quorker_sim.oracles.model.reference_model import ReferenceModel
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.verification.mutants.catalogue import MUTANTS

@@ -21,8 +21,8 @@ from quorker_core.jobs.store import JobStore
 from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind
 from quorker_sim.cases.subjects import JobsOnCore
 from quorker_sim.client_requests.store import StoreRequests
+from quorker_sim.oracles.model.malformed_commands import EXTREME, MALFORMED
 from quorker_sim.oracles.model.reference_model import ReferenceModel
-from quorker_sim.oracles.model.strange import EXTREME, MALFORMED
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.scenario_files.scenario import load
 from quorker_sim.stories.trace import Trace

@@ -6,7 +6,7 @@ import pytest
 
 from quorker_core.jobs.commands.new_job import NewJob, StartOptions
 from quorker_sim.cases.coverage import SITUATIONS
-from quorker_sim.oracles.job_checks import COMBINATIONS, combinations_of
+from quorker_sim.oracles.applied_entries import COMBINATIONS, combinations_of
 from quorker_sim.oracles.model.state import ModelJob
 
 LIMITED = StartOptions("k", 1)

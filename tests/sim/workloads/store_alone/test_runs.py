@@ -17,7 +17,7 @@ from quorker_core.jobs.store import JobStore
 from quorker_sim.cases.case import Case, Move, StoreKnobs
 from quorker_sim.cases.subjects import StoreAlone
 from quorker_sim.runner.any_case import run_case
-from quorker_sim.scenario_files.replay import case_of, token_of
+from quorker_sim.scenario_files.replay_tokens import case_of, token_of
 from quorker_sim.scenario_files.scenario import Scenario, dump, parse
 from quorker_sim.search.shrink import shrink
 from quorker_sim.stories.diagram import page_of

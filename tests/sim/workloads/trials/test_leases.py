@@ -14,7 +14,7 @@ from quorker_core import session as sessions
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.log_time import LogClock
 from quorker_core.session import ClientSession
-from quorker_sim.cases.blame import guarantee_of
+from quorker_sim.cases.broken_guarantees import guarantee_of
 from quorker_sim.cases.case import (
     Case,
     DiskKnobs,
@@ -251,7 +251,7 @@ def test_lender_whose_wait_has_timed_out_stops_at_its_deadline():
     """The shield of its wait is dropped by a callback, which trio runs only after a jump."""
     cut = replace(CUT_OFF, at_ns=1_500 * MS)
     case = replace(of_app(with_jobs(ALONE, audit=False), "lend", 1), plan=(cut,))
-    found = verdict(case, instead("quorker.worker.backlog.GrantedJob", "lose_lease", always(None)))
+    found = verdict(case, instead("quorker.worker.prefetch_backlog.GrantedJob", "lose_lease", always(None)))
     assert found.oracle == "no overlap [T3]"
 
 

@@ -28,11 +28,10 @@ from typing import Any, Final
 
 from quorker_core.errors import InvalidInput
 from quorker_sim.cases.case import FaultKind, Step
-from quorker_sim.programs.databases.postgres import catalog, timeouts, wire
+from quorker_sim.programs.databases.postgres import catalog, timeout_settings, wire
 from quorker_sim.programs.databases.postgres.backend import Backend, QueryFailed, connect, explained
 from quorker_sim.programs.databases.postgres.catalog import Readings
 from quorker_sim.programs.databases.postgres.monitor import Monitor
-from quorker_sim.programs.databases.postgres.narration import NarratedLine, is_of_driver
 from quorker_sim.programs.databases.postgres.server import Server
 from quorker_sim.programs.databases.postgres.session import SqlSession
 from quorker_sim.programs.databases.postgres.sql_text import (
@@ -41,7 +40,8 @@ from quorker_sim.programs.databases.postgres.sql_text import (
     REAL_CLOCK,
     rewritten,
 )
-from quorker_sim.programs.databases.postgres.timeouts import TIMEOUTS, Timeout
+from quorker_sim.programs.databases.postgres.story import NarratedLine, is_of_driver
+from quorker_sim.programs.databases.postgres.timeout_settings import TIMEOUTS, Timeout
 from quorker_sim.programs.databases.postgres.values import encoded
 from quorker_sim.programs.databases.postgres.wire import Message, Reader
 from quorker_sim.programs.databases.service import Engine
@@ -174,7 +174,9 @@ class Bridge(Engine[SqlSession]):
             raise session.refusal(
                 f"connects as {catalog.ADMIN}, which belongs to the simulator: use another user"
             )
-        backend = session.backend = Backend(self._server, wire.startup(timeouts.renamed(parameters), version))
+        backend = session.backend = Backend(
+            self._server, wire.startup(timeout_settings.renamed(parameters), version)
+        )
         session.has_started = True
         self._by_pid[backend.pid] = session
         if not backend.has_ended:
@@ -282,8 +284,8 @@ class Bridge(Engine[SqlSession]):
     def _reply(
         self, session: SqlSession, expired: Timeout | None = None, *, has_committed: bool = False
     ) -> None:
-        if expired is timeouts.LOCK and any(starmap(self._skips_handler, session.backend.replies)):
-            session.report_gap(timeouts.IN_FUNCTION)
+        if expired is timeout_settings.LOCK and any(starmap(self._skips_handler, session.backend.replies)):
+            session.report_gap(timeout_settings.IN_FUNCTION)
         replies = [
             (request, self._simulated(session, each, expired)) for request, each in session.backend.replies
         ]
@@ -298,7 +300,7 @@ class Bridge(Engine[SqlSession]):
         if error.get(wire.CODE) not in INTERRUPTED or "PL/pgSQL function" not in context:
             return False
         sql = [] if request.call is None else [request.call.statement.sql]
-        return any(map(timeouts.HANDLER.search, [*sql, *self._monitor.bodies_of_functions(context)]))
+        return any(map(timeout_settings.HANDLER.search, [*sql, *self._monitor.bodies_of_functions(context)]))
 
     def _simulated(self, session: SqlSession, reply: Message, expired: Timeout | None) -> Message:
         """Take note of a reply, and return it with sessions' numbers instead of process ids."""

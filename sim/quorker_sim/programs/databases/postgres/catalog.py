@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from quorker_sim.programs.databases.postgres.timeouts import PREFIX, TIMEOUTS
+from quorker_sim.programs.databases.postgres.timeout_settings import PREFIX, TIMEOUTS
 
 ADMIN = "quorker_admin"
 READER = "quorker_reader"

@@ -11,10 +11,10 @@ from pathlib import Path
 from typing import Final
 
 from quorker_core.errors import InvalidInput
-from quorker_sim.programs.databases.kept.copies import Image
-from quorker_sim.programs.databases.kept.inputs import Circumstances, search_path
-from quorker_sim.programs.databases.kept.keeping import Prepared, reused_or_prepared, say
-from quorker_sim.programs.databases.kept.recording import Recording
+from quorker_sim.programs.databases.cache_dir.copies import Image
+from quorker_sim.programs.databases.cache_dir.inputs import Circumstances, search_path
+from quorker_sim.programs.databases.cache_dir.keeping import Prepared, reused_or_prepared, say
+from quorker_sim.programs.databases.cache_dir.recording import Recording
 from quorker_sim.programs.databases.postgres import catalog, versions
 from quorker_sim.programs.databases.postgres.backend import QueryFailed, connect
 from quorker_sim.programs.databases.postgres.bridge import Bridge
@@ -29,7 +29,7 @@ from quorker_sim.programs.databases.postgres.server import (
 )
 from quorker_sim.programs.databases.postgres.sql_text import rewritten
 from quorker_sim.programs.databases.service import SETUP_LEAD_MS, RunSetup, Service
-from quorker_sim.programs.processes.named import NamedProgram, Program, commands_of, program_of
+from quorker_sim.programs.processes.named_programs import NamedProgram, Program, commands_of, program_of
 from quorker_sim.world.clock import EPOCH_MS
 
 NAME_BYTES_MAX: Final = 63

@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from quorker_core.errors import InvalidInput
-from quorker_sim.programs.databases.kept.copies import Image
+from quorker_sim.programs.databases.cache_dir.copies import Image
 from quorker_sim.programs.databases.postgres import catalog
 from quorker_sim.programs.databases.postgres.installation import HOW_TO_INSTALL, SETTING, account
 

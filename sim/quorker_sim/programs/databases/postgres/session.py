@@ -6,15 +6,15 @@ import math
 from collections.abc import Callable
 from typing import Final
 
-from quorker_sim.programs.databases.postgres import timeouts, wire
+from quorker_sim.programs.databases.postgres import timeout_settings, wire
 from quorker_sim.programs.databases.postgres.backend import Backend
-from quorker_sim.programs.databases.postgres.narration import Narrator
 from quorker_sim.programs.databases.postgres.sql_text import (
     RELATIVE_TIME,
     relative_time_words,
     rewritten,
 )
-from quorker_sim.programs.databases.postgres.timeouts import PREFIX, TIMEOUTS, Timeout
+from quorker_sim.programs.databases.postgres.story import Narrator
+from quorker_sim.programs.databases.postgres.timeout_settings import PREFIX, TIMEOUTS, Timeout
 from quorker_sim.programs.databases.postgres.wire import Call, Message, Reader, Statement
 from quorker_sim.programs.databases.service import Session
 from quorker_sim.programs.network.tcp import Connection
@@ -45,7 +45,7 @@ class SqlSession(Session):
         self.starts_at = math.inf
         self.transaction_us = self.statement_us = 0  # on the wall clock of the host
         self.expires_at = math.inf  # of the next timeout
-        self.timeout = timeouts.STATEMENT
+        self.timeout = timeout_settings.STATEMENT
         self._transaction_at = self._statement_at = 0.0  # in true seconds
         self._limits: dict[Timeout, float] = {}
         self._sets_timeout = self._has_set_timeout = False
@@ -154,7 +154,7 @@ class SqlSession(Session):
         rows = self.backend.ask([*SHOW_TIMEOUTS, Message(wire.SYNC)])
         self._sets_timeout = False
         for timeout, (value,) in zip(TIMEOUTS.values(), rows, strict=True):
-            if (seconds := timeouts.seconds_of(value)) is None:
+            if (seconds := timeout_settings.seconds_of(value)) is None:
                 raise self.refusal(f"sets {timeout.name} to {value!r:.80}: write a duration such as '5s'")
             self._limits[timeout] = seconds or math.inf
 
@@ -163,27 +163,32 @@ class SqlSession(Session):
         left = {self.timeout: self.expires_at - now}
         if not self.is_parked:  # This is the victim, whose wait has just begun.
             left = {
-                timeouts.LOCK: self._limits[timeouts.LOCK],
-                timeouts.STATEMENT: self._limits[timeouts.STATEMENT] - (now - self._statement_at),
+                timeout_settings.LOCK: self._limits[timeout_settings.LOCK],
+                timeout_settings.STATEMENT: self._limits[timeout_settings.STATEMENT]
+                - (now - self._statement_at),
             }
-        for timeout in (each for each in left if left[each] <= timeouts.DEADLOCK_SECONDS):
-            self.doubt(timeouts.before_deadlock_words(timeout))
+        for timeout in (each for each in left if left[each] <= timeout_settings.DEADLOCK_SECONDS):
+            self.doubt(timeout_settings.before_deadlock_words(timeout))
 
     def plan_timeout(self, now: float) -> None:
         """Find the first timeout that can strike before the backend runs again."""
         backend = self.backend
-        starts = {timeouts.IDLE: now} if backend.is_idle else {timeouts.TRANSACTION: self._transaction_at}
+        starts = (
+            {timeout_settings.IDLE: now}
+            if backend.is_idle
+            else {timeout_settings.TRANSACTION: self._transaction_at}
+        )
         if self.is_parked:
             if self._sets_timeout:
                 raise self.refusal(
                     "sets a timeout and waits for a lock in one message: send the statements apart"
                 )
-            starts |= {timeouts.STATEMENT: self._statement_at, timeouts.LOCK: now}
+            starts |= {timeout_settings.STATEMENT: self._statement_at, timeout_settings.LOCK: now}
         elif backend.is_ready:
             if self._has_set_timeout and backend.status != wire.FAILED:
                 self.read_timeouts()
             if not backend.is_idle:
-                starts[timeouts.IDLE_IN_TRANSACTION] = now
+                starts[timeout_settings.IDLE_IN_TRANSACTION] = now
         self.timeout = min(starts, key=lambda each: starts[each] + self._limits[each])
         self.expires_at = starts[self.timeout] + self._limits[self.timeout]
 

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from quorker_sim.programs.databases.postgres.catalog import CLOCK_KEYWORDS
-from quorker_sim.programs.databases.postgres.timeouts import PREFIX, TIMEOUTS
+from quorker_sim.programs.databases.postgres.timeout_settings import PREFIX, TIMEOUTS
 
 LETTER: Final = r"A-Za-z_\x80-\U0010ffff"
 COMMENT: Final = r"--[^\n\r]*+"

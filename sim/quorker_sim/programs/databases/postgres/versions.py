@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 
-from quorker_sim.programs.databases.kept.inputs import Input
+from quorker_sim.programs.databases.cache_dir.inputs import Input
 from quorker_sim.programs.databases.postgres import catalog
 from quorker_sim.programs.databases.postgres.backend import connect
 from quorker_sim.programs.databases.postgres.server import Server

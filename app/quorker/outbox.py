@@ -2,8 +2,8 @@
 the same transaction as the user's data.
 
 A row holds the finished jobs of one call or chain, after their filters, in the encoding in which a
-client sends them. So the relay (`quorker.worker.outbox_relay`) needs no task code, and cannot change
-what an option means.
+client sends them. So the relay (`quorker.worker.outbox_relay`) needs no task code, and cannot
+change what an option means.
 
 Each job of a row gets a random unique key, which the store holds for a fixed time, also after the
 job has ended. A row can therefore be sent any number of times, and becomes a job only once. A job

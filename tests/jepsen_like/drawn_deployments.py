@@ -1,4 +1,4 @@
-"""Compares the simulator's forecasts with real processes, on generated files with `[cluster]`.
+"""Compares simulated runs with real processes, on generated files with `[cluster]`.
 
 It prints one line for each file, and keeps each file with its output. It then puts three former
 faults of the simulator back, and counts the files in which the comparison finds them.
@@ -112,7 +112,7 @@ def main():
     parser.add_argument("--jobs", type=int, default=2)
     options = parser.parse_args()
     folder, files = (
-        Path(tempfile.mkdtemp(prefix="quorker-forecasts-")),
+        Path(tempfile.mkdtemp(prefix="quorker-deployments-")),
         generated(options.files, options.seed),
     )
     paths = [folder / f"{number}.toml" for number in range(len(files))]

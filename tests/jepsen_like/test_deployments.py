@@ -34,7 +34,7 @@ from tests.sim.scenario_files.test_deployments import file
 
 DRAWN_APP = "tests.sim.deployment.drawn_app:app"
 LEASES = [HeldLease("job A", 1, 1, 2), HeldLease("job A", 2, 10, 18)]
-FORECAST = Conclusions(acknowledged=5, starts=1, outage=1, leases=LEASES, end=20, states={"Succeeded": 1})
+PREDICTED = Conclusions(acknowledged=5, starts=1, outage=1, leases=LEASES, end=20, states={"Succeeded": 1})
 SHOWN_BY = dict(
     zip(FORMER_FAULTS, ("killed-worker", "dead-member-is-replaced", "deploy-during-jobs"), strict=True)
 )
@@ -54,7 +54,7 @@ SHOWN_BY = dict(
     ],
 )
 def test_counts_must_be_equal_and_times_within_the_tolerance(changes, differing):
-    rows = findings(FORECAST, FORECAST._replace(**changes), Tolerance.of(parse(file()).case))
+    rows = findings(PREDICTED, PREDICTED._replace(**changes), Tolerance.of(parse(file()).case))
     assert [row.name for row in rows if not row.agrees] == differing
 
 
@@ -145,7 +145,7 @@ def test_comparison_agrees_and_finds_a_former_fault_of_the_simulator(fault, tmp_
 @pytest.mark.slow
 @pytest.mark.parametrize("number", range(3))
 def test_generated_file_keeps_the_guarantees_and_the_counts_on_real_processes(number):
-    """The campaign `forecasts` also compares the times, which needs a quiet machine."""
+    """The campaign `deployments` also compares the times, which needs a quiet machine."""
     lines, table = [], generated(3)[number]
     outcome = run_deployment(parse(table), 0, lines.append)
     message = "\n".join([tomli_w.dumps(table), *lines])

@@ -18,6 +18,7 @@ import pytest
 from nbclient import NotebookClient
 from PIL import Image, ImageChops, ImageDraw
 
+from quorker_sim.cases.subjects import Deployment
 from quorker_sim.scenario_files.scenario import parse
 from tests.support.installations import environment_with, requirements_of
 from tests.support.postgres import needs_postgres
@@ -136,7 +137,7 @@ def test_notebook_on_raft_ends_with_an_exercise_and_its_solution(name: str) -> N
 def test_every_scenario_that_a_notebook_writes_has_a_cluster() -> None:
     written = [each for file, each in taught_scenarios() if file.endswith(".ipynb") and "ops" in each]
     assert written
-    assert [each for each in written if not parse(each).case.subject.deployment] == []
+    assert [each for each in written if not isinstance(parse(each).case.subject, Deployment)] == []
 
 
 def test_index_links_every_notebook() -> None:

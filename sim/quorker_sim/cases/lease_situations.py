@@ -1,6 +1,6 @@
 """Names the situations that put a lease at risk, and the guarantees that they exercise.
 
-`lease_trials.py` plans these situations, and `stack_engine/oracles/situations.py` notes those that
+`trials/leases.py` plans these situations, and `stack_engine/oracles/situations.py` notes those that
 really happen.
 """
 

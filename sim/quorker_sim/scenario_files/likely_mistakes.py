@@ -1,7 +1,7 @@
 """Finds the parts of a valid case that probably do not do what their author meant.
 
 Saved files must still open, so a doubt only makes a pass "not tested". Doubts about the figures of
-a forecast are warnings. `limits` has the refusals.
+a run are warnings. `limits` has the refusals.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ def doubts_of(case: Case) -> Iterator[str]:
 
 
 def doubts_of_twins(case: Case) -> Iterator[str]:
-    """Yield a warning if a case that is about to run looks like a forecast, and is none."""
+    """Yield a warning if a case that is about to run looks like a deployment, and is none."""
     if case.subject.timing and not (case.subject.has_production_code or case.subject.has_users_code):
         yield (
             "timing: the waits of this run are no forecast, because simplified stand-ins replace the "

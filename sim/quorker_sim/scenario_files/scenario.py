@@ -217,8 +217,8 @@ def _table_of(source: object, where: str) -> Table:
 
 def parse(text: str | Mapping[str, object], where: str = "scenario", name: str = "unnamed") -> Scenario:
     """Return the scenario in a TOML text, or in a dict with the same keys. Each error message
-    starts with `where`. The scenario gets `name` if it has no name. A setting that spoils a
-    forecast causes a `SimulationWarning`."""
+    starts with `where`. The scenario gets `name` if it has no name. A setting that spoils the
+    figures of the run causes a `SimulationWarning`."""
     try:
         return _scenario_of(_table_of(text, where), where, name)
     except RecursionError:  # from tomllib, or from a message that shows the value

@@ -1,7 +1,7 @@
 """Adds the search's own trials to each change of the members.
 
 This operator also asks for impossible changes, turns members off, starts them late, moves them and
-isolates the leader. No forecast has this operator.
+isolates the leader. No deployment has this operator.
 """
 
 from __future__ import annotations

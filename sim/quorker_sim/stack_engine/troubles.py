@@ -1,6 +1,6 @@
 """Lists the troubles that a search adds to its runs, beside the planned faults.
 
-They make bugs likelier, and would make a forecast wrong. This is the one place that decides which
+They make bugs likelier, and would falsify a deployment. This is the one place that decides which
 runs have them. The defaults are those of production.
 """
 

@@ -4,6 +4,7 @@ import pytest
 
 from quorker_sim import run
 from quorker_sim.cases.deployments.vocabulary import CHANGES, CLUSTER, FAULT_KEYS, FAULTS, OP_KEYS, OPS
+from quorker_sim.cases.subjects import Deployment
 from quorker_sim.scenario_files.scenario import parse
 from tests.sim.deployment import former_conclusions as former
 from tests.sim.deployment.conclusion_checks import checked
@@ -18,7 +19,7 @@ def test_drawn_files_are_valid_and_use_the_whole_vocabulary():
     assert {line["kind"] for line in lines} == {*FAULTS, *CHANGES, *OPS}
     assert {key for line in lines for key in line} >= {*FAULT_KEYS, *OP_KEYS}
     assert {key for each in files for key in each["cluster"]} == {*CLUSTER}
-    assert all(parse(each).case.subject.deployment for each in files)
+    assert all(isinstance(parse(each).case.subject, Deployment) for each in files)
 
 
 @pytest.mark.slow

@@ -241,9 +241,7 @@ def test_hypothesis_generates_every_option_of_an_operation(kind: OpKind) -> None
 @pytest.mark.slow
 def test_fault_amounts_from_seeds_are_within_the_bounds_of_the_strategy(expanded: list[Case]) -> None:
     for case in expanded:
-        if (
-            case.subject.disk_trial
-        ):  # These full-stack runs plan their own amounts, and no strategy draws them.
+        if case.value_of("disk_trial"):  # These runs plan their own amounts, and no strategy draws them.
             continue
         for fault in case.plan:
             low, high = bounds_of(fault.kind)

@@ -20,6 +20,7 @@ from quorker_sim.cases.deployments.vocabulary import (
     OPS,
     WORDS_FOR_KINDS,
 )
+from quorker_sim.cases.subjects import Deployment
 from quorker_sim.experiments.playground.page import PlaygroundPage
 from quorker_sim.scenario_files.real_processes import left_out, obstacles
 from quorker_sim.scenario_files.scenario import dump, load, parse, shipped
@@ -207,7 +208,7 @@ def test_keys_shows_the_vocabulary_and_the_rest_on_request(capsys):
 
 @pytest.mark.slow
 def test_ls_fits_the_deployments_on_one_screen_and_calls_the_other_files_test_cases(capsys):
-    names = [path.stem for path in shipped() if load(path).case.subject.deployment]
+    names = [path.stem for path in shipped() if isinstance(load(path).case.subject, Deployment)]
     assert main(["sim", "ls"]) == 0
     screen = capsys.readouterr().out
     assert len(screen.splitlines()) < 24

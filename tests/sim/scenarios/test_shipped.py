@@ -10,6 +10,7 @@ import pytest
 
 from quorker_core.errors import InvalidInput
 from quorker_sim import run
+from quorker_sim.cases.subjects import Deployment
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.runner.narrated import told
 from quorker_sim.scenario_files.likely_mistakes import unstruck
@@ -80,12 +81,8 @@ def test_story_of_a_scenario_fits_on_one_screen_in_plain_words(path: Path) -> No
     assert (
         f"Every guarantee held{' that this run could check' if report.unchecked else ''}, above all:" in text
     )
-    assert (
-        TOLD.get(
-            path.stem, "All work has ended." if scenario.case.subject.deployment else "wins the election"
-        )
-        in text
-    )
+    usual = "All work has ended." if isinstance(scenario.case.subject, Deployment) else "wins the election"
+    assert TOLD.get(path.stem, usual) in text
 
 
 @pytest.mark.parametrize(

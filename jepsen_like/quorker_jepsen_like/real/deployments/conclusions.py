@@ -169,18 +169,18 @@ class Comparison(NamedTuple):
 
 
 def _until_real_end(scenario: Scenario, simulated: Run, real: Conclusions) -> Conclusions:
-    """Return the forecast for as long as the real run lasted, if a missed renewal explains why the
-    ends differ. A schedule goes on after the work, so only one run might see its next job."""
-    forecast = conclusions_of(simulated)
+    """Return the simulated run for as long as the real run lasted, if a missed renewal explains
+    why the ends differ. A schedule outlasts the work, so only one run might see its next job."""
+    predicted = conclusions_of(simulated)
     case = simulated.case.of(Deployment)
     knobs = case.subject.jobs
     ledger = simulated.story.ledger
     if case.subject.deployment.until_ms or not (ledger and ledger.store.recurring):
-        return forecast
+        return predicted
     renewal = min(knobs.ttl_ms, knobs.invisibility_ms) / 1000 / RENEWALS
-    is_near = abs(forecast.end - real.end) <= Tolerance.of(case).outage + renewal
-    if forecast.states == real.states or not is_near:
-        return forecast
+    is_near = abs(predicted.end - real.end) <= Tolerance.of(case).outage + renewal
+    if predicted.states == real.states or not is_near:
+        return predicted
     deployment = replace(case.subject.deployment, until_ms=round(1000 * real.end))
     as_long = replace(scenario, case=scenario.case.changed(deployment=deployment))
     return conclusions_of(simulate(as_long, case.seed))
@@ -196,16 +196,18 @@ def compare(scenario: Scenario, simulated: Run, real: Conclusions) -> Comparison
 def _compare(scenario: Scenario, simulated: Run, real: Conclusions) -> Comparison:
     tolerance = Tolerance.of(simulated.case)
     own = simulated.case.seed
-    forecast = _until_real_end(scenario, simulated, real)
-    rows = [*findings(forecast, real, tolerance)]
+    predicted = _until_real_end(scenario, simulated, real)
+    rows = [*findings(predicted, real, tolerance)]
     differing = listed([f"“{row.name}”" for row in rows if not row.agrees])
     if all(row.agrees for row in rows):
         words = f"The simulator agrees with the real processes; {tolerance}."
-        gaps = [abs(one - other) for one, other in zip(forecast.first_grants, real.first_grants, strict=True)]
+        gaps = [
+            abs(one - other) for one, other in zip(predicted.first_grants, real.first_grants, strict=True)
+        ]
         if (gap := max(gaps, default=0)) > tolerance.outage:
             words += f" But the start of one job or lock differs by {gap:.1f} s: {MAY_WAIT}"
         return Comparison(rows, own, words)
-    if forecast.starts != real.starts:  # The file decides them, so another seed is no excuse.
+    if predicted.starts != real.starts:  # The file decides them, so another seed is no excuse.
         return Comparison(rows, None, f"The simulator disagrees with the real processes in {differing}.")
     for seed in (each for each in range(OTHER_SEEDS + 1) if each != own):
         other = _until_real_end(scenario, simulate(scenario, seed), real)

@@ -1,4 +1,4 @@
-"""Plants a bug in the simulator itself, which would make its forecasts wrong. It breaks no
+"""Plants a bug in the simulator itself, which would falsify its deployments. It breaks no
 guarantee of quorker, so `verify` does not run its case."""
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Plants bugs that make work on a narrow link endless, for `narrow_link_trials.py` to find."""
+"""Plants bugs that make work on a narrow link endless, for `trials/narrow_links.py` to find."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Plants bugs in real clients and holders, for the cases of `client_trials.py` to find."""
+"""Plants bugs in real clients and holders, for the cases of `trials/clients.py` to find."""
 
 # pyright: reportPrivateUsage=false
 from __future__ import annotations

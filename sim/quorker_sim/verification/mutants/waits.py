@@ -1,4 +1,4 @@
-"""Plants bugs that leave a healthy worker waiting, for the cases of `wait_trials.py` to find."""
+"""Plants bugs that leave a healthy worker waiting, for the cases of `trials/waits.py` to find."""
 
 # pyright: reportPrivateUsage=false
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Plans short runs of the real stack, each of which repeats one situation of a client many times.
 
-The trials of `lease_trials.py` keep a few leases through one long trouble. So their locks seldom
+The trials of `trials/leases.py` keep a few leases through one long trouble. So their locks seldom
 change hands, their calls seldom time out, and the checks that need a healthy cluster are off.
 """
 

@@ -54,7 +54,7 @@ def layers_of(case):
     return (
         case.subject.has_production_code,
         case.subject.runs_built_in_app,
-        bool(case.subject.jobs or case.subject.store),
+        case.subject.has_job_store,
     )
 
 

@@ -39,7 +39,7 @@ def test_extra_works_alone(extra, install):
 
 
 def test_first_job_of_the_readme_needs_no_extra(install):
-    program = re.search(r"(?ms)^```python\n(.*?)^```$", (ROOT / "README.md").read_text())[1]
+    program = re.search(r"(?ms)^```python\n(# tasks.py.*?)^```$", (ROOT / "README.md").read_text())[1]
     assert install("quorker").python(program) == "welcome, user 42\n"
 
 

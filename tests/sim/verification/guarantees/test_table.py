@@ -31,9 +31,7 @@ from quorker_sim.world.violation import plain_name
 pytestmark = pytest.mark.slow
 
 PAGE = Path(__file__).parents[4] / "docs/reference/guarantees.md"
-HEAD = (
-    "| Guarantee | Groups | Exercised in a run in which | Blind spots of the simulator |\n|---|---|---|---|\n"
-)
+HEAD = "| Guarantees | Blind spots of the simulator |\n|---|---|\n"
 SIMULATED = [name for name, each in GUARANTEES.items() if not each.command]
 
 
@@ -44,14 +42,11 @@ def test_table_has_the_sentence_and_tests_of_each_guarantee_in_the_manual():
     assert all(each.tests for each in GUARANTEES.values())
 
 
-def row_of(each):
-    how = each.stake or f"(It needs {each.needs}: `{each.command}`.)"
-    mark = "†" if each.real_code else ""
-    return f"| {each.name}{mark} | {', '.join(each.groups)} | {how} | {each.blind_spots} |\n"
-
-
-def test_manual_has_the_row_of_each_guarantee():
-    table = HEAD + "".join(map(row_of, GUARANTEES.values()))
+def test_manual_has_the_blind_spots_of_each_guarantee():
+    names = {}
+    for each in GUARANTEES.values():
+        names.setdefault(each.blind_spots, []).append(each.name)
+    table = HEAD + "".join(f"| {', '.join(names[spots])} | {spots} |\n" for spots in names if spots)
     expected, count = re.subn(re.escape(HEAD) + r"(\|.*\n)*", lambda _: table, PAGE.read_text())
     if os.environ.get("QUORKER_REWRITE"):
         PAGE.write_text(expected)

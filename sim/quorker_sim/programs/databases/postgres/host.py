@@ -60,6 +60,26 @@ class Postgres(Service):
     `random()`, `gen_random_uuid()`, `uuidv7()` and `uuid_generate_v4()` follow the seed.
     `pg_backend_pid()` is the number of the session.
 
+    A search warns of SQL that does not follow the simulation, such as `pg_locks`. These differences
+    from a real server come without a warning:
+
+    * A `'now'` that SQL computes or `COPY` reads, and extensions such as moddatetime, use the real
+      clock.
+    * `clock_timestamp()` stands still during a statement. If one message ends a transaction and
+      begins the next, `now()` may keep the time of the first.
+    * `transaction_timeout` is accepted even before PostgreSQL 17, where a real server refuses it.
+    * psycopg reads `PGTZ` and `PGDATESTYLE` from the environment of your test, not of the program.
+    * A deadlock is found at once, and its victim is the session that closes the cycle. A real
+      server waits for a second, and may choose the other one.
+    * Only a statement that waits for a lock can time out or be cancelled.
+    * A crash leaves no gaps in sequences. Faults of the disk do not affect the database, and there
+      is no autovacuum. The server's `tcp_keepalives_*` settings have no effect.
+    * A host has one database, and no TLS, passwords or replicas. Text is sorted by code points. Row
+      security does not apply to the owner of a table, unless it has `FORCE ROW LEVEL SECURITY`.
+    * A connection that is dropped without `close` closes with its last reference. But a run
+      collects no reference cycles, so a connection in a cycle stays open and keeps its locks. A
+      connection of pg8000 is always in a cycle.
+
     `EXPLAIN ANALYZE` and the statistics views show real times. A `RESET ALL` does not lift a
     timeout for the rest of its own message. Clocks and UUIDs are slower than PostgreSQL's own,
     which you notice if a statement evaluates them for many thousands of rows.

@@ -19,6 +19,24 @@ class Redis(Service):
     A crash or a restart always loses connections, subscriptions, cached scripts and the changes by
     `CONFIG SET`. Keys that remain keep their expiry times.
 
+    * fakeredis imitates Redis 7.4. A missing command makes a search "not tested", but the
+      differences below do not.
+    * Lua lacks `cmsgpack`, `struct`, `redis.replicate_commands()` and the first line `#!lua`.
+      `cjson.encode` keeps all digits, whereas a real Redis keeps only 14, so the simulation misses
+      that loss of precision.
+    * `WATCH` misses changes by `LMPOP`, `XDEL` and `HEXPIRE`. `BLMPOP` leaves an empty key with its
+      expiry, and `EXPIRE key 0` keeps the key for the rest of the millisecond.
+    * There is one server, which has no memory limit and accepts every user name and password.
+      Eviction, replicas, Sentinel, Cluster, TLS and client-side caching are not simulated.
+    * Commands take no time, so a slow script delays nobody, and an endless script hangs the
+      simulation.
+    * Sets, `KEYS` and `SCAN` are sorted, and large hashes keep their order, so code that relies on
+      an order passes. `SPOP` and Lua's `math.random` follow the seed.
+    * Subscribers always get keyspace events, so a missing `notify-keyspace-events` goes unnoticed.
+    * Celery and Dramatiq keep their broker in global variables, so each named program imports them
+      anew. In a simulation with an App, they are imported anew only if you name them in
+      `own_packages`.
+
     Args:
         durable: What a crash keeps. By default it keeps only the last snapshot, as a real Redis
             does. A shutdown, `SAVE` and `BGSAVE` save a snapshot, and the seed adds others at

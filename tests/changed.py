@@ -43,7 +43,7 @@ USERS_OF_DASK = (
     f"{SIM}/experiments/sweeps.py",
     f"{SIM}/simulation/seed_runs.py",
     f"{SIM}/search/processes.py",
-    f"{SIM}/verification/guarantees/fuzz.py",
+    f"{SIM}/verification/guarantees/seed_campaign.py",
 )
 OF_ENGINES = (
     "world", "cases", "scenario_files", "generators", "disks", "oracles", "client_requests", "core_engine",

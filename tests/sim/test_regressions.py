@@ -153,7 +153,7 @@ MISTAKES = {
         instead("quorker.worker.prefetch_backlog.GrantedJob", "lose_lease", always(None))
     ],
     "disk-lost-before-the-first-election": [instead(Roster, "met", ())],
-    "slow-disk-is-not-stuck": [instead("quorker_sim.disks.disk", "WRITE_MAX_NS", 3_600_000 * MS)],
+    "slow-disk-is-not-stuck": [instead("quorker_sim.disks.record_disk", "WRITE_MAX_NS", 3_600_000 * MS)],
     "leader-dies-between-sending-and-writing": [
         instead(JobOracles, "on_made", always(None)),
         before(MemberHost, "_persist", lambda node, record: made(node.jobs, record, node.world.kernel.now)),

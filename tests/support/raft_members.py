@@ -31,7 +31,7 @@ from quorker_core.raft.messages import (
     SnapshotMeta,
     VoteResponse,
 )
-from quorker_sim.disks.disk import DurableLog
+from quorker_sim.disks.record_disk import DurableLog
 
 ROUNDS_MAX: Final = 1000
 TIMEOUT: Final = 10

@@ -39,7 +39,7 @@ from quorker_sim.search.remote import remote_of
 from quorker_sim.search.shrink import RUNS_MAX, describe
 from quorker_sim.simulation.seed_runs import stop_after
 from quorker_sim.verification.functions import FLOOR_PERCENT, function_probe
-from quorker_sim.verification.guarantees.fuzz import (
+from quorker_sim.verification.guarantees.seed_campaign import (
     DEFAULT_PERCENT,
     Chunk,
     FailedSeed,

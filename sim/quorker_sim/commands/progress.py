@@ -12,7 +12,7 @@ from quorker_sim.cases.case import Case
 from quorker_sim.world.units import SECOND
 
 if TYPE_CHECKING:
-    from quorker_sim.verification.guarantees.fuzz import FuzzPlan, Totals
+    from quorker_sim.verification.guarantees.seed_campaign import FuzzPlan, Totals
 
 QUIET_SECONDS: Final = 2.0  # Shorter work shows nothing.
 REDRAW_SECONDS: Final = 0.25

@@ -37,7 +37,7 @@ from quorker_sim.runner.failure_story import retold, without_story
 from quorker_sim.runner.narrated import narrated, told
 from quorker_sim.scenario_files.arguments import ArgumentKind, kind_of, require_kind
 from quorker_sim.scenario_files.changed_course import change_of_course
-from quorker_sim.scenario_files.likely_mistakes import warn_of_twins
+from quorker_sim.scenario_files.doubtful_cases import warn_of_twins
 from quorker_sim.scenario_files.limits import checked_seed
 from quorker_sim.scenario_files.replay_tokens import PREFIX, case_of, file_line, replay_line, seed_line
 from quorker_sim.scenario_files.scenario import (

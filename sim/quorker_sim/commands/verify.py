@@ -17,8 +17,8 @@ from quorker_sim.commands.fuzz import FuzzOptions, ShrinkTime, failure_document,
 from quorker_sim.commands.replay import Bug, Jobs, Output, Scheduler, check_budget, process_count
 from quorker_sim.scenario_files.arguments import require_kind
 from quorker_sim.search.remote import remote_of
-from quorker_sim.verification.guarantees.fuzz import FuzzPlan, Totals
 from quorker_sim.verification.guarantees.schedule import Schedule
+from quorker_sim.verification.guarantees.seed_campaign import FuzzPlan, Totals
 from quorker_sim.verification.guarantees.sources import SourceKind
 from quorker_sim.verification.guarantees.table import GROUPS, GUARANTEES, Guarantee, selected
 from quorker_sim.verification.guarantees.verdicts import Row, Verdict, rows_of

@@ -17,7 +17,7 @@ A *stand-in* is a simplified module that replaces I/O code. Each item names modu
 * `core_engine/network/connection.py` for `client/route.py`: a connection from a client to a member.
 * `core_engine/session_client.py` for `client/client.py` and `client/session_driver.py`: a
   client process.
-* `disks/disk.py` for `directory/disk.py`: writes, at the level of records.
+* `disks/record_disk.py` for `directory/disk.py`: writes, at the level of records.
 * `disks/file_disk.py` and `disks/crash_states.py` for `directory/disk.py`: writes,
   at the level of files.
 * `world/clock.py` for `clock.py`: wall and monotonic time.

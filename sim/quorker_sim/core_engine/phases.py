@@ -27,8 +27,8 @@ from quorker_sim.core_engine.members.world import SimWorld, Traps
 from quorker_sim.core_engine.network.links import Network
 from quorker_sim.core_engine.network.recording import RecordingKernel, RecordingNetwork
 from quorker_sim.core_engine.steady import Steadiness
-from quorker_sim.disks.disk import DurableLog, SimDisk, SnapshotState
 from quorker_sim.disks.file_disk import FileDisk
+from quorker_sim.disks.record_disk import DurableLog, SimDisk, SnapshotState
 from quorker_sim.oracles.raft_checks import FIRST, Oracles
 from quorker_sim.stories.events import NEMESIS, RUN, EventKind
 from quorker_sim.stories.trace import Trace, What

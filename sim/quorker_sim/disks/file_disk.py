@@ -1,6 +1,6 @@
 """Implements a simulated disk of files: the real storage code on a file system with faults.
 
-It has the interface of `quorker_sim.disks.disk`, and calls the storage code as
+It has the interface of `quorker_sim.disks.record_disk`, and calls the storage code as
 `quorker_transport.directory.disk` does. A write takes effect when its fsync would return, and a
 crash interrupts it. After every crash the real recovery reads what is left, and a ledger of
 acknowledged writes judges the result. `quorker_sim.core_engine.faults.disk_damage` chooses how
@@ -36,7 +36,7 @@ from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import DataLoss, HardState, SnapshotMeta
 from quorker_sim.cases.case import DiskKnobs
 from quorker_sim.disks.crash_states import UNLIMITED, ForgetfulFileSystem, Image
-from quorker_sim.disks.disk import DurableLog, SimDisk, SnapshotState
+from quorker_sim.disks.record_disk import DurableLog, SimDisk, SnapshotState
 from quorker_sim.disks.storage_ledger import NO_SNAPSHOT, StorageLedger, StoredData, held_by
 from quorker_sim.stories.facts import Facts
 from quorker_sim.stories.words import format_record

@@ -13,7 +13,7 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.raft.messages import HardState, SnapshotMeta
 from quorker_sim.deployment.run import DeploymentRun
 from quorker_sim.disks.crash_states import Image
-from quorker_sim.disks.disk import DurableLog
+from quorker_sim.disks.record_disk import DurableLog
 from quorker_sim.experiments.views import ClusterAtInstant, NodeView, view_of_core, view_of_disk
 from quorker_sim.stack_engine.disk_contents import read_disk
 from quorker_sim.stack_engine.phases import PhasedRun

@@ -8,7 +8,7 @@ from typing import Any, Final
 from quorker_core.raft.core import Raft
 from quorker_core.raft.messages import Entry
 from quorker_sim.core_engine.members.host import MemberHost
-from quorker_sim.disks.disk import DurableLog
+from quorker_sim.disks.record_disk import DurableLog
 from quorker_sim.workloads.jobs_on_core.node import ReplicaNode
 
 DOWN: Final = "down"

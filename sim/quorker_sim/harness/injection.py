@@ -14,7 +14,7 @@ from quorker_sim.cases.fault_table import KINDS, OF_CLIENTS, OF_SIDES, advice_on
 from quorker_sim.cases.units import FRACTION, BadValue, Table, duration_ns
 from quorker_sim.harness.evidence import Demands
 from quorker_sim.scenario_files.case_codec import as_toml, from_table
-from quorker_sim.scenario_files.likely_mistakes import doubts_of_amount
+from quorker_sim.scenario_files.doubtful_cases import doubts_of_amount
 from quorker_sim.scenario_files.limits import check_fault
 from quorker_sim.world.units import MS, SECOND
 

@@ -26,8 +26,8 @@ from quorker_sim.core_engine.members.world import SimWorld
 from quorker_sim.core_engine.network.links import KIND_SHIFT
 from quorker_sim.core_engine.network.recording import inbox_for
 from quorker_sim.disks.crash_states import ForgetfulFileSystem
-from quorker_sim.disks.disk import SimDisk
 from quorker_sim.disks.file_disk import Trouble
+from quorker_sim.disks.record_disk import SimDisk
 from quorker_sim.harness.step_faults import StepFaults
 from quorker_sim.harness.user_lines import class_and_line, line_of
 from quorker_sim.stories.events import NEMESIS, NOTHING, EventKind, FileChange

@@ -39,7 +39,7 @@ from quorker_sim.cases.subjects import SimulationOnCore
 from quorker_sim.core_engine.faults.network import End, Strike, missed
 from quorker_sim.core_engine.phases import HEALTHY_NETWORK, Recovery
 from quorker_sim.core_engine.report import report_of
-from quorker_sim.disks.disk import SimDisk
+from quorker_sim.disks.record_disk import SimDisk
 from quorker_sim.generators.cases import Profile, raft_case
 from quorker_sim.harness.core_stage import FastStage
 from quorker_sim.harness.director import Part

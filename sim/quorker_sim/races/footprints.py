@@ -11,7 +11,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final, NamedTuple
 
-from quorker_sim.programs.databases.postgres.sql_text import tokens_of
+from quorker_sim.programs.databases.postgres.sql_rewriting import tokens_of
 from quorker_sim.races.change_log import OF_USER
 
 WRITING: Final = frozenset(

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from quorker_sim.cases.case import Case, RunReport
-from quorker_sim.scenario_files.likely_mistakes import (
+from quorker_sim.scenario_files.doubtful_cases import (
     doubts_of,
     has_missed_the_leader,
     idle_guarantees,

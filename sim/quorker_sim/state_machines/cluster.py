@@ -20,7 +20,7 @@ from quorker_sim.core_engine.members.host import leader_of
 from quorker_sim.core_engine.members.membership import check_addresses
 from quorker_sim.core_engine.phases import Recovery
 from quorker_sim.core_engine.with_clients import ClientCluster
-from quorker_sim.disks.disk import SimDisk
+from quorker_sim.disks.record_disk import SimDisk
 from quorker_sim.oracles.machine_journal import Journal
 from quorker_sim.oracles.state_machine_rules import check_equal
 from quorker_sim.state_machines.client import MachineClient

@@ -24,7 +24,7 @@ from quorker_core.raft.messages import NodeId
 from quorker_sim.core_engine.members.member_node import MemberNode
 from quorker_sim.core_engine.members.world import SimWorld
 from quorker_sim.core_engine.network.connection import SimConnection
-from quorker_sim.disks.disk import SimDisk
+from quorker_sim.disks.record_disk import SimDisk
 from quorker_sim.oracles.machine_journal import Journal, MachineCall
 from quorker_sim.oracles.state_machine_rules import CheckedMachine, call_words
 from quorker_sim.oracles.true_answers import SimQuery

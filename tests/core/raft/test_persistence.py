@@ -21,7 +21,7 @@ from quorker_core.raft.messages import (
     VoteResponse,
 )
 from quorker_core.raft.persistence import PersistenceLane
-from quorker_sim.disks.disk import DurableLog
+from quorker_sim.disks.record_disk import DurableLog
 from tests.support.raft_members import (
     BASE,
     TIMEOUT,

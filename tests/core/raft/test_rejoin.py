@@ -26,7 +26,7 @@ from quorker_core.raft.messages import (
     TimeoutNow,
     VoteResponse,
 )
-from quorker_sim.disks.disk import DurableLog
+from quorker_sim.disks.record_disk import DurableLog
 from tests.support.raft_members import (
     Cluster,
     accept,

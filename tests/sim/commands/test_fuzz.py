@@ -18,7 +18,7 @@ from quorker_sim.cases.lease_situations import Stake
 from quorker_sim.commands import fuzz
 from quorker_sim.commands.fuzz import FuzzOptions
 from quorker_sim.commands.progress import campaign_progress
-from quorker_sim.verification.guarantees.fuzz import (
+from quorker_sim.verification.guarantees.seed_campaign import (
     Chunk,
     FuzzCampaign,
     FuzzPlan,
@@ -127,7 +127,7 @@ def test_campaign_with_a_state_file_skips_the_seeds_that_already_ran(
         chunks.append(chunk)
         return run_chunk(chunk, **options)
 
-    monkeypatch.setattr("quorker_sim.verification.guarantees.fuzz.run_chunk", run_and_count)
+    monkeypatch.setattr("quorker_sim.verification.guarantees.seed_campaign.run_chunk", run_and_count)
     assert main([*line, "--seeds", "60"]) == EXIT_OK
     assert capsys.readouterr().out.startswith("60 runs, ")
     assert chunks == [Chunk("short", 50, 10)]

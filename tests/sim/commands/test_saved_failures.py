@@ -17,7 +17,7 @@ from quorker.cli import main
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED
 from quorker_sim.scenario_files.scenario import Found, load, parse, save
 from quorker_sim.simulation.simulation import simulation_at
-from quorker_sim.verification.guarantees.fuzz import FailedSeed, write_failure
+from quorker_sim.verification.guarantees.seed_campaign import FailedSeed, write_failure
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.mutant import planted
 from tests.support.manual import ROOT, blocks_of

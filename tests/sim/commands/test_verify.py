@@ -15,8 +15,8 @@ from quorker_sim.cases.case import Case, Fault, FaultKind
 from quorker_sim.cases.subjects import BareRaft
 from quorker_sim.commands.fuzz import _size_of
 from quorker_sim.scenario_files.scenario import load
-from quorker_sim.verification.guarantees.fuzz import Chunk
 from quorker_sim.verification.guarantees.schedule import Schedule
+from quorker_sim.verification.guarantees.seed_campaign import Chunk
 from tests.support.failure_output import command_of_failure
 
 pytestmark = pytest.mark.slow

@@ -16,8 +16,8 @@ from quorker_core.raft.messages import ConfState, DataLoss, Entry, HardState, Sn
 from quorker_sim.cases.case import DiskKnobs, Fault, FaultKind
 from quorker_sim.disks.crash_states import ForgetfulFileSystem
 from quorker_sim.disks.damage import make_stale, misdirect, proven, rot, spoil_snapshot
-from quorker_sim.disks.disk import DurableLog
 from quorker_sim.disks.file_disk import FileDisk
+from quorker_sim.disks.record_disk import DurableLog
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.workloads.profiles import FILES, SHORT, expand
 from quorker_sim.world.kernel import SimKernel

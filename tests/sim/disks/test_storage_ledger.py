@@ -5,7 +5,7 @@ from __future__ import annotations
 from quorker_core.jobs.commands.batch import encode_entry, encode_group
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob, encode
 from quorker_core.raft.messages import ConfState, Entry, HardState, SnapshotMeta
-from quorker_sim.disks.disk import DurableLog
+from quorker_sim.disks.record_disk import DurableLog
 from quorker_sim.workloads.jobs_on_core.run import recovered
 
 

@@ -23,7 +23,7 @@ from quorker_sim.cases.case import (
 )
 from quorker_sim.cases.fault_table import On, kinds_on
 from quorker_sim.cases.numbered_ops import parts_of
-from quorker_sim.disks.disk import DurableLog
+from quorker_sim.disks.record_disk import DurableLog
 from quorker_sim.generators.on_stack import AROUND_CLIENTS
 from quorker_sim.generators.strategies import bounds_of, faults, kinds_of_faults
 from quorker_sim.runner.any_case import run_case

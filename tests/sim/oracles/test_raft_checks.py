@@ -24,7 +24,7 @@ from quorker_core.raft.messages import (
     SnapshotMeta,
     VoteResponse,
 )
-from quorker_sim.disks.disk import DurableLog
+from quorker_sim.disks.record_disk import DurableLog
 from quorker_sim.oracles.raft_checks import Oracles, next_state
 from quorker_sim.world.violation import Violation, plain_name
 

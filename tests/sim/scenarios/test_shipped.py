@@ -13,7 +13,7 @@ from quorker_sim import run
 from quorker_sim.cases.subjects import Deployment
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.runner.narrated import told
-from quorker_sim.scenario_files.likely_mistakes import unstruck
+from quorker_sim.scenario_files.doubtful_cases import unstruck
 from quorker_sim.scenario_files.scenario import (
     Expect,
     ExpectedOutcome,

@@ -21,7 +21,7 @@ from quorker_sim.cases.case import (
     Trap,
 )
 from quorker_sim.cases.subjects import BareRaft, JobsOnCore
-from quorker_sim.disks.disk import DurableLog
+from quorker_sim.disks.record_disk import DurableLog
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.search.shrink import NothingToShrink, ShrinkStep, describe, shrink, size_of
 from quorker_sim.workloads.profiles import expand

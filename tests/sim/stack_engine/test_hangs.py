@@ -18,7 +18,7 @@ from quorker_sim.stack_engine.loop import JumpingClock, run_loop
 from quorker_sim.stack_engine.phases import PhasedRun
 from quorker_sim.stack_engine.plain_commands import CommandWorkload
 from quorker_sim.stories.trace import Trace
-from quorker_sim.verification.guarantees import fuzz
+from quorker_sim.verification.guarantees import seed_campaign
 from quorker_sim.world.units import MS, SECOND
 from quorker_transport.machine import this_machine
 from quorker_transport.member.request_handler import RequestHandler
@@ -142,8 +142,10 @@ def test_ctrl_c_ends_a_campaign_whose_run_hangs_and_records_the_seed_as_a_failur
         signal.raise_signal(signal.SIGINT)
         await wait_shielded()
 
-    monkeypatch.setattr(fuzz, "run_case", lambda _: run_beside(monkeypatch, interrupt_and_hang))
-    campaign = fuzz.FuzzCampaign(fuzz.FuzzPlan(("real",), 5, start=7, keep_going=True), fuzz.Totals(), print)
+    monkeypatch.setattr(seed_campaign, "run_case", lambda _: run_beside(monkeypatch, interrupt_and_hang))
+    campaign = seed_campaign.FuzzCampaign(
+        seed_campaign.FuzzPlan(("real",), 5, start=7, keep_going=True), seed_campaign.Totals(), print
+    )
     with pytest.raises(KeyboardInterrupt):
         campaign.run()
     assert [(each.seed, each.oracle) for each in campaign.totals.failures] == [(7, "liveness")]

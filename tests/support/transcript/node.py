@@ -35,7 +35,7 @@ from quorker_core.raft.messages import (
     SnapshotMeta,
     VoteResponse,
 )
-from quorker_sim.disks.disk import DurableLog
+from quorker_sim.disks.record_disk import DurableLog
 from tests.support.raft_members import Member
 from tests.support.transcript.format import Ready, SoftState, Wire, format_ready, wire_of
 

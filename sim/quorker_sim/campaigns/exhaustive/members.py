@@ -14,7 +14,7 @@ from quorker_core.raft.core import Raft
 from quorker_core.raft.effects import Apply, Fatal, Persist, Role, Send
 from quorker_core.raft.invariants import check_state, check_step, view
 from quorker_core.raft.messages import ConfState, Entry, HardState, Message, NodeId, SnapshotMeta
-from quorker_sim.disks.disk import DurableLog
+from quorker_sim.disks.record_disk import DurableLog
 
 Action: TypeAlias = Literal["campaign", "write", "crash"] | bytes | int
 """Stands for one input of a member. Bytes are a proposal, and an integer is the number of a

@@ -24,8 +24,8 @@ from quorker_sim.core_engine.members.world import SimWorld
 from quorker_sim.disks.crash_states import UNLIMITED, Image
 from quorker_sim.disks.damage import DAMAGE, FilesAtRest
 from quorker_sim.disks.damaged_copies import check_damaged_copy
-from quorker_sim.disks.disk import DurableLog, SimDisk
 from quorker_sim.disks.file_disk import DiskCopy, FileDisk
+from quorker_sim.disks.record_disk import DurableLog, SimDisk
 from quorker_sim.disks.record_files import RecordFiles
 from quorker_sim.oracles.raft_checks import FIRST, majorities_of
 from quorker_sim.stories.events import EventKind

@@ -24,7 +24,7 @@ from quorker_sim.core_engine.members.observer import Observer
 from quorker_sim.core_engine.members.world import SimWorld
 from quorker_sim.core_engine.network.links import Delivery
 from quorker_sim.core_engine.network.recording import inbox_for
-from quorker_sim.disks.disk import SimDisk, SnapshotState
+from quorker_sim.disks.record_disk import SimDisk, SnapshotState
 from quorker_sim.stories.events import CRASHES, EventKind, Note
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.kernel import Callback, ignore

@@ -39,7 +39,7 @@ from quorker_sim.core_engine.network.connection import SimConnection
 from quorker_sim.core_engine.network.links import KIND_SHIFT, Delivery
 from quorker_sim.core_engine.oracles.memory import LogShare, weigh
 from quorker_sim.core_engine.oracles.prompt_members import WatchedMember
-from quorker_sim.disks.disk import SimDisk
+from quorker_sim.disks.record_disk import SimDisk
 from quorker_sim.oracles.bounds import LogBounds
 from quorker_sim.oracles.raft_checks import FIRST
 from quorker_sim.oracles.true_answers import SimQuery

@@ -13,8 +13,8 @@ from quorker_core.raft import invariants
 from quorker_core.raft.core import Raft
 from quorker_core.raft.messages import DataLoss, Message, NodeId
 from quorker_sim.core_engine.members.world import SimWorld
-from quorker_sim.disks.disk import SimDisk
 from quorker_sim.disks.file_disk import FileDisk
+from quorker_sim.disks.record_disk import SimDisk
 from quorker_sim.oracles.bookkeeping import check_windows
 from quorker_sim.stories.events import Detail, EventKind, Note, Trait
 from quorker_sim.stories.foreign_text import recognized

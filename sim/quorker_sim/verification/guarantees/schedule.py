@@ -22,7 +22,7 @@ from itertools import count
 from pathlib import Path
 from typing import Final
 
-from quorker_sim.verification.guarantees.fuzz import Chunk
+from quorker_sim.verification.guarantees.seed_campaign import Chunk
 from quorker_sim.verification.guarantees.sources import Source, SourceKind, first_source, sources_of
 from quorker_sim.verification.guarantees.table import Guarantee
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 from quorker_sim.cases.broken_guarantees import guarantee_of
-from quorker_sim.verification.guarantees.fuzz import Totals
+from quorker_sim.verification.guarantees.seed_campaign import Totals
 from quorker_sim.verification.guarantees.table import GUARANTEES, Guarantee
 
 

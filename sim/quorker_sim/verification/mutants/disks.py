@@ -26,7 +26,7 @@ from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import NOBODY, DataLoss, HardState
 from quorker_core.raft.persistence import PersistenceLane
 from quorker_sim.core_engine.members.host import MemberHost
-from quorker_sim.disks.disk import DurableLog, SimDisk
+from quorker_sim.disks.record_disk import DurableLog, SimDisk
 from quorker_sim.oracles import raft_checks
 from quorker_sim.verification.mutants import cases, staged
 from quorker_sim.verification.mutants.mutant import (

@@ -19,7 +19,7 @@ from quorker_core.packing import Decoded
 from quorker_core.raft import quorum
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind
 from quorker_sim.cases.subjects import JobsOnCore
-from quorker_sim.disks.disk import SimDisk
+from quorker_sim.disks.record_disk import SimDisk
 from quorker_sim.oracles.applied_entries import JobOracles
 from quorker_sim.oracles.raft_checks import Oracles
 from quorker_sim.oracles.removed_safeguards import stamp_with_wall_time

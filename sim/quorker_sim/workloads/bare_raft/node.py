@@ -26,7 +26,7 @@ from quorker_core.raft.messages import NodeId, SnapshotMeta
 from quorker_sim.cases.case import AFTER_APPLY, BEFORE_APPLY, Point
 from quorker_sim.core_engine.members.host import MemberHost, Performers
 from quorker_sim.core_engine.members.world import SimWorld
-from quorker_sim.disks.disk import SimDisk
+from quorker_sim.disks.record_disk import SimDisk
 from quorker_sim.oracles.raft_checks import next_state
 from quorker_sim.stories.events import EventKind, Note, Trait
 from quorker_sim.stories.trace import What

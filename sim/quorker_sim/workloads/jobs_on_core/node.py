@@ -17,7 +17,7 @@ from quorker_core.wire.records import session_of
 from quorker_sim.core_engine.members.member_node import MemberNode
 from quorker_sim.core_engine.members.world import SimWorld
 from quorker_sim.core_engine.network.connection import SimConnection
-from quorker_sim.disks.disk import SimDisk
+from quorker_sim.disks.record_disk import SimDisk
 from quorker_sim.oracles.applied_entries import JobOracles
 from quorker_sim.oracles.lease_times import WatchedLeader
 from quorker_sim.oracles.queries import SURVEY, Survey

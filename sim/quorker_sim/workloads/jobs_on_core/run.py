@@ -27,7 +27,7 @@ from quorker_sim.core_engine.members.world import SimWorld
 from quorker_sim.core_engine.oracles.memory import has_backlog, weigh_at_rest, weigh_client
 from quorker_sim.core_engine.phases import Recovery
 from quorker_sim.core_engine.with_clients import ClientCluster
-from quorker_sim.disks.disk import DurableLog, SimDisk
+from quorker_sim.disks.record_disk import DurableLog, SimDisk
 from quorker_sim.oracles.applied_entries import JobOracles, Order
 from quorker_sim.oracles.lease_times import fastest_ppm, pace_of
 from quorker_sim.oracles.overlapping_holders import Beliefs

@@ -35,7 +35,7 @@ from quorker_sim.core_engine.faults.network import End, missed
 from quorker_sim.core_engine.members.host import MemberHost, Performers
 from quorker_sim.core_engine.members.world import SimWorld
 from quorker_sim.core_engine.network.links import Delivery
-from quorker_sim.disks.disk import SimDisk
+from quorker_sim.disks.record_disk import SimDisk
 from quorker_sim.oracles.applied_entries import JobOracles
 from quorker_sim.stories.words import Forwarded
 from quorker_sim.workloads.jobs_on_core.levels import Levels

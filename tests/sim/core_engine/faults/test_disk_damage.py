@@ -21,7 +21,7 @@ from quorker_sim.cases.case import Case, DiskKnobs, Fault, FaultKind, Op, OpKind
 from quorker_sim.cases.fault_rules import DAMAGE_OF_LOGS
 from quorker_sim.cases.fault_table import UNNOTICED
 from quorker_sim.cases.subjects import BareRaft
-from quorker_sim.disks.disk import DurableLog
+from quorker_sim.disks.record_disk import DurableLog
 from quorker_sim.disks.record_files import RecordFiles, recover_hard_state
 from quorker_sim.generators.cases import Profile
 from quorker_sim.runner.any_case import run_case

@@ -16,7 +16,7 @@ import pytest
 from quorker import InvalidInput
 from quorker_sim import Postgres, Programs, Simulation, SimulationWarning, Workload
 from tests.sim.programs.databases.support import DB, URL, connect, one, run_on_db, timed, value_on_db
-from tests.sim.programs.databases.test_sql_text import TRAPS, comment_forms, name_of, string_forms
+from tests.sim.programs.databases.test_sql_rewriting import TRAPS, comment_forms, name_of, string_forms
 from tests.sim.programs.running import run_script
 from tests.support.function_hosts import with_functions
 from tests.support.postgres import needs_postgres

@@ -63,7 +63,7 @@ def before(seed):
 FAILS_AT_60 = "'wrong' if seed >= 60 else 'right'"
 IMPATIENT = {"DASK_DISTRIBUTED__COMM__TIMEOUTS__CONNECT": "2s"}
 SOON_EMPTY = "import quorker_sim.search.remote.workers as w; w.WORKERS_SECONDS = 1"
-ENDLESS_CHUNKS = "import quorker_sim.verification.guarantees.fuzz as f; f.CHUNKS['short'] = 10**9"
+ENDLESS_CHUNKS = "import quorker_sim.verification.guarantees.seed_campaign as f; f.CHUNKS['short'] = 10**9"
 STARTED = []
 SOON_SLOW = "import quorker_sim.search.processes as p; p.SLOW_SECONDS = 1"
 

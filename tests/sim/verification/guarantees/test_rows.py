@@ -9,8 +9,8 @@ import pytest
 from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.cases.subjects import BareRaft
 from quorker_sim.runner.any_case import run_case
-from quorker_sim.verification.guarantees.fuzz import Chunk, Totals, run_chunk
 from quorker_sim.verification.guarantees.schedule import Schedule
+from quorker_sim.verification.guarantees.seed_campaign import Chunk, Totals, run_chunk
 from quorker_sim.verification.guarantees.sources import first_source
 from quorker_sim.verification.guarantees.table import GUARANTEES, selected
 from quorker_sim.verification.guarantees.verdicts import Verdict, rows_of

@@ -19,8 +19,8 @@ from quorker_sim.cases.coverage import NOTED
 from quorker_sim.cases.oracle_names import ORACLES
 from quorker_sim.cases.subjects import BareRaft
 from quorker_sim.scenario_files.limits import check_case
-from quorker_sim.verification.guarantees.fuzz import FailedSeed, Totals
 from quorker_sim.verification.guarantees.schedule import COSTS, Schedule
+from quorker_sim.verification.guarantees.seed_campaign import FailedSeed, Totals
 from quorker_sim.verification.guarantees.sources import SourceKind, all_sources, first_source, source_named
 from quorker_sim.verification.guarantees.table import GROUPS, GUARANTEES, selected
 from quorker_sim.verification.guarantees.verdicts import Verdict, rows_of

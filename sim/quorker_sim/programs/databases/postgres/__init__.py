@@ -4,7 +4,7 @@ host          the public class, and the prepared data that all its runs start fr
 installation  where PostgreSQL's programs are, and as whom they run
 server        a private server, which never outlives this process
 catalog       the roles, and the functions that follow the simulation
-sql_text      the few keywords that must be rewritten, because they are no functions
+sql_rewriting the few keywords that must be rewritten, because they are no functions
 wire          the messages of PostgreSQL's protocol
 backend       one real connection, and what it still has to answer
 monitor       who waits for a lock, and whether something was committed

@@ -34,7 +34,7 @@ from quorker_sim.programs.databases.postgres.catalog import Readings
 from quorker_sim.programs.databases.postgres.monitor import Monitor
 from quorker_sim.programs.databases.postgres.server import Server
 from quorker_sim.programs.databases.postgres.session import SqlSession
-from quorker_sim.programs.databases.postgres.sql_text import (
+from quorker_sim.programs.databases.postgres.sql_rewriting import (
     NOT_ENFORCED,
     NOT_LOST,
     REAL_CLOCK,
@@ -61,7 +61,7 @@ UNLEXABLE: Final = {
     "standard_conforming_strings": ("off",),
     "client_encoding": ("BIG5", "GB18030", "GBK", "JOHAB", "SHIFT_JIS_2004", "SJIS", "UHC"),
 }
-"""With these settings, `sql_text` would not know where a string ends."""
+"""With these settings, `sql_rewriting` would not know where a string ends."""
 
 
 class Bridge(Engine[SqlSession]):

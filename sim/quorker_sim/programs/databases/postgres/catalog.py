@@ -127,7 +127,7 @@ CLOCK_KEYWORDS: Final = {
     "current_time": "timetz",
     "localtime": "time",
 }
-"""Holds the type of each keyword that `sql_text` turns into the call of a function."""
+"""Holds the type of each keyword that `sql_rewriting` turns into the call of a function."""
 HELPERS: Final = f"""
 SET check_function_bodies = off;
 CREATE FUNCTION pg_catalog.quorker_reading(int) RETURNS bigint STABLE SECURITY DEFINER LANGUAGE sql

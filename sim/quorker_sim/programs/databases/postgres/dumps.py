@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from quorker_core.errors import InvalidInput
-from quorker_sim.programs.databases.postgres.sql_text import Token, tokens_of
+from quorker_sim.programs.databases.postgres.sql_rewriting import Token, tokens_of
 
 PSQL_COMMAND: Final = re.compile(r"\\(\w*)[^\n]*")
 ROWS: Final = re.compile(r"[^\n]*\n(.*?)^\\\.\r?$", re.DOTALL | re.MULTILINE)

@@ -27,7 +27,7 @@ from quorker_sim.programs.databases.postgres.server import (
     open_server,
     version_of,
 )
-from quorker_sim.programs.databases.postgres.sql_text import rewritten
+from quorker_sim.programs.databases.postgres.sql_rewriting import rewritten
 from quorker_sim.programs.databases.service import SETUP_LEAD_MS, RunSetup, Service
 from quorker_sim.programs.processes.named_programs import NamedProgram, Program, commands_of, program_of
 from quorker_sim.world.clock import EPOCH_MS

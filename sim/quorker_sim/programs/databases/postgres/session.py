@@ -8,7 +8,7 @@ from typing import Final
 
 from quorker_sim.programs.databases.postgres import timeout_settings, wire
 from quorker_sim.programs.databases.postgres.backend import Backend
-from quorker_sim.programs.databases.postgres.sql_text import (
+from quorker_sim.programs.databases.postgres.sql_rewriting import (
     RELATIVE_TIME,
     relative_time_words,
     rewritten,

@@ -13,7 +13,7 @@ from decimal import Decimal
 from typing import Final, NamedTuple
 
 from quorker_sim.programs.databases.postgres import wire
-from quorker_sim.programs.databases.postgres.sql_text import Token, tokens_of
+from quorker_sim.programs.databases.postgres.sql_rewriting import Token, tokens_of
 from quorker_sim.programs.databases.postgres.values import decoded
 from quorker_sim.programs.databases.postgres.wire import Call, Message, Reader
 from quorker_sim.stories.events import NO_TRAIT, Trait

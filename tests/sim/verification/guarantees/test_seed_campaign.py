@@ -18,8 +18,8 @@ from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.scenario_files.scenario import judge, load
 from quorker_sim.search.processes import Died
-from quorker_sim.verification.guarantees import fuzz
-from quorker_sim.verification.guarantees.fuzz import (
+from quorker_sim.verification.guarantees import seed_campaign
+from quorker_sim.verification.guarantees.seed_campaign import (
     Chunk,
     FailedSeed,
     FuzzCampaign,
@@ -172,14 +172,16 @@ def test_campaign_state_from_another_source_version_is_refused(
 ) -> None:
     path = tmp_path / "state.json"
     save_state(path, Totals())
-    monkeypatch.setattr("quorker_sim.verification.guarantees.fuzz.sources_hash", lambda: "000000000000")
+    monkeypatch.setattr(
+        "quorker_sim.verification.guarantees.seed_campaign.sources_hash", lambda: "000000000000"
+    )
     with pytest.raises(InvalidInput, match=r"state.json: written by other sources"):
         load_state(path)
 
 
 def test_campaign_state_depends_on_the_transport_the_app_and_their_libraries(monkeypatch) -> None:
-    monkeypatch.setattr(fuzz, "packages_hash", set)
-    assert fuzz.sources_hash.__wrapped__() > {"quorker_transport", "quorker", "trio", "simpy"}
+    monkeypatch.setattr(seed_campaign, "packages_hash", set)
+    assert seed_campaign.sources_hash.__wrapped__() > {"quorker_transport", "quorker", "trio", "simpy"}
 
 
 @pytest.mark.parametrize("text", ["", "{}", "[]", '{"version": 2}', '{"version": 1, "sources": "x"}'])
@@ -216,7 +218,7 @@ def interrupts(monkeypatch: pytest.MonkeyPatch, seed: int, times: int = 1) -> li
         ended.append(case.seed)
         return report
 
-    monkeypatch.setattr(fuzz, "run_case", run)
+    monkeypatch.setattr(seed_campaign, "run_case", run)
     return ended
 
 
@@ -300,7 +302,7 @@ def test_interruption_waits_until_results_are_counted() -> None:
 
 @pytest.mark.parametrize(("exit_code", "kept"), [(-9, 0), (1, 1)])
 def test_continued_campaign_repeats_only_a_seed_that_was_killed_from_outside(tmp_path, exit_code, kept):
-    work = fuzz._SharedWork(plan := FuzzPlan(("short",), 5), lambda: False)
+    work = seed_campaign._SharedWork(plan := FuzzPlan(("short",), 5), lambda: False)
     totals = work.totals_of_dead(work.task(0, Chunk("short", 0, 5)), Died(exit_code))
     save_state(tmp_path / "state", totals)
     saved = load_state(tmp_path / "state")

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from quorker_sim.programs.databases.postgres.sql_text import rewritten
+from quorker_sim.programs.databases.postgres.sql_rewriting import rewritten
 from quorker_sim.programs.databases.postgres.timeout_settings import renamed, seconds_of
 
 TRAPS = [

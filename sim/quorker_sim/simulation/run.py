@@ -143,7 +143,7 @@ class SimulationRun(Pictures):
             self.require_tested()
             return self
         unreliable = [unreliable_words(self.case.seed, self.difference)] if self.difference else []
-        outline = self._simulation.code.outline(self.story, self._remedy_below())
+        outline = self._simulation.subject.outline(self.story, self._remedy_below())
         story = "\n".join([outline, *consequences_in(self.case, self.violation), *unreliable])
         heading = BEFORE_REQUESTS if self.report.fails_early else describe(self.case)
         self.violation.__notes__ = [f"\n{heading}:\n{story}\n", f"Again: {self.replay}"]
@@ -215,7 +215,7 @@ class SimulationRun(Pictures):
                 report=self.report if self.is_repeated and not self.difference else None,
                 is_allowed=lambda each: (
                     CaseKeys.of(each).raft.heartbeat_ms == heartbeat_ms
-                    and self._simulation.code.sparing(each) == each
+                    and self._simulation.subject.sparing(each) == each
                 ),
                 is_stopped=is_stopped,
             )
@@ -257,7 +257,7 @@ class SimulationRun(Pictures):
         remedy = "call outline(full=True)"
         if saved_as is not None:
             remedy = f"run: {file_line(saved_as)} --full"
-        return self._simulation.code.outline(self.story, remedy)
+        return self._simulation.subject.outline(self.story, remedy)
 
     def tell(self) -> str:
         """Return the outline of the run, what its clients experienced, and the verdict."""

@@ -127,7 +127,7 @@ class Simulation:
         allow_real: RealThings = (),
     ) -> None:
         expected = expected_classes(expected_errors)
-        self.code = _code_of(target).declaring(expected, AllowedReal.read(allow_real))
+        self.subject = _code_of(target).declaring(expected, AllowedReal.read(allow_real))
         if type(members) is not int or not 1 <= members <= NODES_MAX:
             raise InvalidInput(f"members is {members!r}: it must be from 1 to {NODES_MAX}")
         for name, names in (("faults", faults), ("sometimes", sometimes)):
@@ -177,25 +177,25 @@ class Simulation:
         retries pile up meanwhile, such a seed can take many seconds of CPU time. Beside an App, or
         for longer timeouts, set `duration`.
         """
-        return self.code.sparing(self._drawn(checked_seed(seed, "seed"), self._faults, self._members))
+        return self.subject.sparing(self._drawn(checked_seed(seed, "seed"), self._faults, self._members))
 
     def _drawn(self, seed: int, faults: tuple[FaultKind, ...] | None, members: int) -> Case:
-        case = self.code.case(seed, members)
+        case = self.subject.case(seed, members)
         case = replace(
             stretched(case, self._duration_ns or case.chaos_ns), calm_ns=max(case.calm_ns, self._wait_ns)
         )
-        is_gentle = faults is None and self.code.is_gentle(seed)
+        is_gentle = faults is None and self.subject.is_gentle(seed)
         steps = by_time(self._draw_steps(case, is_gentle=is_gentle))
         case = case.changed(custom=steps, simulation=self.reference)
         if is_gentle:
-            case = self.code.gentle(case)
+            case = self.subject.gentle(case)
             return as_it_happens(within_duration(with_long_faults(case)) if self._duration_ns else case)
-        case = self.code.with_faults(case, faults)
+        case = self.subject.with_faults(case, faults)
         if self._duration_ns:
             case = with_long_faults(case)
-        elif self.code.has_outages and faults is None:
+        elif self.subject.has_outages and faults is None:
             case = with_outage(case)
-        return as_it_happens(self.code.intensified(case, faults, self._duration_ns))
+        return as_it_happens(self.subject.intensified(case, faults, self._duration_ns))
 
     def _case_like(self, saved: Case, seed: int) -> Case:
         """Return a case with the requests of a seed, and the kinds of faults of a saved case. Those
@@ -203,19 +203,19 @@ class Simulation:
         kinds = tuple(dict.fromkeys(fault.kind for fault in saved.plan))
         case = self._drawn(seed, kinds, saved.subject.voters)
         troubled = case.changed(network=saved.network, clocks=saved.clocks, traps=saved.subject.traps)
-        return self.code.sparing(troubled if is_meaningful(troubled) else case)
+        return self.subject.sparing(troubled if is_meaningful(troubled) else case)
 
     def cases(self) -> SearchStrategy[Case]:
         """Return a Hypothesis strategy for cases, which shrinks to few faults and requests."""
         from quorker_sim.generators.strategies import custom_cases  # Hypothesis is optional
 
-        kinds = self.code.faults if self._faults is None else self._faults
+        kinds = self.subject.faults if self._faults is None else self._faults
         return custom_cases(
             self.case(0).of(UsersSimulation),
             self._counts(),
             None if kinds is None else tuple(kinds),
-            has_steps=bool(self.code.steps),
-        ).map(self.code.sparing)
+            has_steps=bool(self.subject.steps),
+        ).map(self.subject.sparing)
 
     def _counts(self) -> dict[str, int]:
         """Return, by name, how often a case may run each workload and each custom fault at most."""
@@ -234,7 +234,7 @@ class Simulation:
             draw = Stream(case.seed, "custom", name)
             count = draw.between(most // 2, most)
             if is_gentle and issubclass(_class_of(self._parts[name]), Workload):
-                count = self.code.gentle_requests(case.seed, most)
+                count = self.subject.gentle_requests(case.seed, most)
             for _ in range(count):
                 at_ns = draw.between(first_ms, case.chaos_ns // MS - 1) * MS
                 yield CustomStep(at_ns, name, draw.between(1, case.subject.clients), draw.below(DRAW_MAX))
@@ -379,14 +379,14 @@ class Simulation:
         return self._run(case, trace)[0]
 
     def _run(self, case: Case, trace: Trace) -> tuple[RunReport, SimulatedCluster]:
-        if case.of(UsersSimulation).subject.monotonic_restarts and not self.code.can_restart_clocks:
+        if case.of(UsersSimulation).subject.monotonic_restarts and not self.subject.can_restart_clocks:
             raise InvalidInput(ONLY_OF_HOSTS.format("monotonic_restarts"))
         with self_checks.switched(on=True):
-            self.code.prepare(case)
+            self.subject.prepare(case)
             with watched(case.seed, trace):
-                report, cluster = self.code.run(self.code.sparing(case), trace, self._parts)
+                report, cluster = self.subject.run(self.subject.sparing(case), trace, self._parts)
         evidence = cluster.evidence
-        if self.code.sparing(case) != case:
+        if self.subject.sparing(case) != case:
             evidence.orders.expect(
                 "this case has faults or wrong clocks for a spared host, so they were moved or left out: "
                 "name another host, or take it out of `spared`"
@@ -411,7 +411,7 @@ class Simulation:
     def _result_of(
         self, run: SimulationRun, evidence: Evidence, *, repeats: bool, is_suspect: bool = False
     ) -> Result:
-        may_repeat = self.code.is_repeated or self.requires_determinism or is_suspect
+        may_repeat = self.subject.is_repeated or self.requires_determinism or is_suspect
         if may_repeat and (repeats or run.violation is not None):
             judged = run.repeated()
             run = judged if self.requires_determinism else run
@@ -480,7 +480,7 @@ class Simulation:
         SeedRuns(self, search, budget, simulation_at).run()
         if goes_on and search.runs:
             self._go_on(search, budget.is_stopped)
-        search.conclude(self.code.blind_spots(self._faults))
+        search.conclude(self.subject.blind_spots(self._faults))
 
     def _go_on(self, search: Search, is_stopped: Callable[[], bool] = lambda: False) -> None:
         """Run further seeds while a short search lacks something that chance may have withheld.
@@ -491,7 +491,7 @@ class Simulation:
         while (seed := search.further_seed()) is not None and not is_stopped():
             search.add(self.judge(self.case(seed), repeats=False))
         if search.failure is None and not (search.has_plain_run or is_stopped()):
-            run, evidence = self._observe(self.code.sparing(self._drawn(0, None, self._members)))
+            run, evidence = self._observe(self.subject.sparing(self._drawn(0, None, self._members)))
             if run.violation is not None:
                 search.add(self._result_of(run, evidence, repeats=False))
 

@@ -191,4 +191,4 @@ def test_code_that_no_longer_answers_is_not_tested(save):
             yield client.ask(1, 0)
 
     with pytest.raises(NotTested, match="no call succeeded"):
-        Simulation(counting(wait_ms=10**9).code, Takes).check_regression(save(CRASH))
+        Simulation(counting(wait_ms=10**9).subject, Takes).check_regression(save(CRASH))

@@ -41,5 +41,5 @@ def test_planted_bug_is_found_and_explained(bugs, name, shown):
     if name == "missing_fsync":  # Some of its failures need two writes, but this one does not.
         failure = bugs.missing_fsync.run(Path(__file__).with_name("missing_fsync.toml"))
     small = failure.shrink()
-    assert [step.name for step in small.case.custom].count("Writes") == 1
+    assert [step.name for step in small.case.subject.custom].count("Writes") == 1
     assert shown in small.explain()

@@ -221,7 +221,7 @@ def test_ctrl_c_keeps_a_failure_without_shrinking_it_further(checking, capsys):
     simulation = checking("if next(counter) == 0: signal.raise_signal(signal.SIGINT)", "assert False")
     with pytest.raises(SystemExit, match=str(EXIT_INTERRUPTED)):
         main(["sim", "test", FILE])
-    assert load("shrunk.toml").case.subject.custom == simulation.case(0).custom
+    assert load("shrunk.toml").case.subject.custom == simulation.case(0).subject.custom
 
 
 @pytest.mark.parametrize("hangs", [False, True])
@@ -280,7 +280,7 @@ def test_failure_is_saved_before_shrinking_begins(checking, monkeypatch):
         SimulationRun, "shrink", lambda run, *_, **__: saved.append(load("shrunk.toml")) or run
     )
     assert main(["sim", "test", FILE]) == EXIT_REFUSED
-    assert saved[0].case.subject.custom == simulation.case(2).custom
+    assert saved[0].case.subject.custom == simulation.case(2).subject.custom
 
 
 @pytest.fixture

@@ -36,7 +36,7 @@ from quorker_sim.cases.case import (
 from quorker_sim.cases.fault_rules import VOTERS_MIN, without_idle_faults
 from quorker_sim.cases.fault_table import rule_of
 from quorker_sim.cases.numbered_ops import parts_of
-from quorker_sim.cases.subjects import JobsOnCore
+from quorker_sim.cases.subjects import BareRaft, JobsOnCore
 from quorker_sim.generators.settings import SMALL
 from quorker_sim.generators.strategies import (
     DURATIONS,
@@ -167,14 +167,11 @@ def _cases(draw: st.DrawFn, chaos_ms: int, ops_max: int, *, has_jobs: bool) -> C
         raft = replace(raft, election_ms=3 * raft.election_ms, heartbeat_ms=3 * raft.heartbeat_ms)
         requested = client_ops(chaos_ms, clients, nodes, spares)
     wrong = draw(st.lists(_knobs(ClockKnobs), max_size=nodes + clients))
+    subject = BareRaft(
+        voters=voters, spares=spares, raft=raft, ops=by_time(draw(st.lists(requested, max_size=ops_max)))
+    )
     case = Case(
-        JobsOnCore(
-            voters=voters,
-            spares=spares,
-            raft=raft,
-            ops=by_time(draw(st.lists(requested, max_size=ops_max))),
-            jobs=jobs,
-        ),
+        JobsOnCore.like(subject, jobs=jobs) if has_jobs else subject,
         seed=draw(st.integers(0, SEED_MAX)),
         chaos_ns=chaos_ms * MS,
         calm_ns=(30 if has_jobs else 10) * SECOND,

@@ -15,16 +15,24 @@ from rich.table import Table
 from quorker_sim.commands import HELP
 
 GROUPS: Final = {
-    "Test your own code": {"test": "test:run_tests"},
-    "Run scenarios": {"run": "run:run", "ls": "listings:ls", "keys": "listings:keys"},
-    "Study a run": {
-        "replay": "replay:replay",
-        "shrink": "replay:shrink",
-        "explain": "replay:explain",
-        "html": "replay:html",
-        "replay-recording": "replay:replay_recording",
+    "Test your own code": {"test": "quorker_sim.commands.test:run_tests"},
+    "Run scenarios": {
+        "run": "quorker_sim.commands.run:run",
+        "ls": "quorker_sim.commands.listings:ls",
+        "keys": "quorker_sim.commands.listings:keys",
     },
-    "Test quorker itself": {"verify": "verify:verify", "fuzz": "fuzz:fuzz", "mutants": "mutants:mutants"},
+    "Study a run": {
+        "replay": "quorker_sim.commands.replay:replay",
+        "shrink": "quorker_sim.commands.replay:shrink",
+        "explain": "quorker_sim.commands.replay:explain",
+        "html": "quorker_sim.commands.replay:html",
+        "replay-recording": "quorker_sim.commands.replay:replay_recording",
+    },
+    "Test quorker itself": {
+        "verify": "quorker_sim.commands.verify:verify",
+        "fuzz": "quorker_sim.commands.fuzz:fuzz",
+        "mutants": "quorker_sim.commands.mutants:mutants",
+    },
 }
 """Names the module and the function of each command. Only the command that is called is
 imported."""
@@ -47,4 +55,4 @@ commands = Group("Commands", help_formatter=_print_groups)
 sim_program = Program(name="sim", help=HELP, result_action="return_value", group_commands=commands)
 for verbs in GROUPS.values():
     for name, function in verbs.items():
-        sim_program.command(f"quorker_sim.commands.{function}", name=name)
+        sim_program.command(function, name=name)

@@ -85,7 +85,7 @@ def interrupted_after(runs: int, monkeypatch: pytest.MonkeyPatch) -> None:
             raise KeyboardInterrupt
         return run_case(case)
 
-    monkeypatch.setattr("quorker_sim.search.failures.shrink", partial(smallest, run=run))
+    monkeypatch.setattr("quorker_sim.runner.case_failure.shrink", partial(smallest, run=run))
 
 
 def test_interrupted_shrinking_writes_the_smallest_run(
@@ -137,7 +137,7 @@ def test_replay_command_is_printed_even_if_the_disk_is_too_full_to_save_the_scen
     def write_nothing(*_: object, **__: object) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
-    monkeypatch.setattr("quorker_sim.search.failures.save", write_nothing)
+    monkeypatch.setattr("quorker_sim.runner.case_failure.save", write_nothing)
     line = ["sim", "shrink", "--seed", "3", "--runs", "2", "--to", str(tmp_path / "x")]
     assert main(line) == EXIT_USAGE
     told = capsys.readouterr().out

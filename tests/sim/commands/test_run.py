@@ -311,7 +311,7 @@ def test_help_lists_every_subcommand(capsys: Capture) -> None:
     assert main(["sim", "--help"]) == EXIT_OK
     told = capsys.readouterr().out
     for verb in VERBS:
-        assert f" {verb.__name__.replace('_', '-')} " in told
+        assert f" {verb} " in told
     places = [
         told.index(each) for each in ("Test your own code", " test ", "Run scenarios", " fuzz ", " mutants ")
     ]

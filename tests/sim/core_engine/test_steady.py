@@ -74,10 +74,10 @@ def test_oracle_rejects_a_leader_with_a_full_disk_that_does_not_hand_over(
 def test_profiles_run_steady_state_checks_in_a_share_of_their_runs() -> None:
     for profile in PROFILES.values():
         cases = [expand(seed, profile) for seed in range(80)]
-        steady = [case for case in cases if case.subject.steady]
+        steady = [case for case in cases if case.value_of("steady")]
         assert not any(obstacle(case) for case in steady)
         if not steady and not all(map(obstacle, cases)):
-            assert any(expand(seed, profile).subject.steady for seed in range(80, 2_000)), profile.name
+            assert any(expand(seed, profile).value_of("steady") for seed in range(80, 2_000)), profile.name
 
 
 def test_case_with_unnoticed_disk_damage_skips_the_steady_state_checks() -> None:

@@ -8,6 +8,7 @@ from quorker_sim.cases.deployments.faults import links_of
 from quorker_sim.stack_engine.operator import Operator
 from quorker_sim.stack_engine.oracles.conditions import Conditions
 from quorker_sim.stack_engine.oracles.leases import Holder
+from quorker_sim.world.process_ids import member_id
 
 
 def summary_hides_repeats():
@@ -32,7 +33,7 @@ def learners_count_as_voters():
 
 def operator_asks_a_cut_off_member():
     async def ask(operator, change):
-        async with operator.connect(f"n{change.node_id}", writes=True, timeout=CALL_SECONDS) as client:
+        async with operator.connect(member_id(change.node_id), writes=True, timeout=CALL_SECONDS) as client:
             await client.change_member(change)
         return True
 

@@ -10,6 +10,7 @@ from quorker_sim import NotTested, SimulationWarning, deployments, run
 from quorker_sim.deployment.faults import PlannedFault
 from quorker_sim.stack_engine import stack, troubles
 from quorker_sim.stack_engine.stack import RECORD_EVERY
+from quorker_sim.world.process_ids import member_id
 from tests.sim.scenario_files.test_deployments import file
 
 pytestmark = pytest.mark.slow
@@ -166,7 +167,7 @@ def test_work_that_is_stuck_without_a_reason_breaks_liveness(monkeypatch):
 TROUBLES = {
     "n2 stops": lambda stack: stack.kill("n2"),
     "c1 is frozen": lambda stack: stack.processes["c1"].freeze(),
-    "n1 is cut off from n2": lambda stack: stack.site.cuts.update([("n1", "n2")]),
+    "n1 is cut off from n2": lambda stack: stack.site.cuts.update([(member_id(1), member_id(2))]),
     "n2 has a wrong clock": lambda stack: stack.computers["n2"].clock.jump_wall(5),
 }
 

@@ -18,7 +18,7 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.raft.state import RaftState
 from quorker_sim import run
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind, Target
-from quorker_sim.cases.subjects import BareRaft, JobsOnStack
+from quorker_sim.cases.subjects import BareRaft, JobsOnStack, SimulationOnCore
 from quorker_sim.experiments.views import DOWN
 from quorker_sim.scenario_files.replay_tokens import case_of
 from quorker_sim.scenario_files.scenario import Expect, ExpectedOutcome, Scenario, load
@@ -183,7 +183,9 @@ def test_check_keeps_the_notes_and_the_traceback_of_a_users_violation() -> None:
         users_oracle()
     first.value.add_note("order 7")
     r = run(CASE)
-    r.report = replace(r.report, case=CASE.changed(simulation="shop:simulation"), violation=first.value)
+    r.report = replace(
+        r.report, case=CASE.turned_into(SimulationOnCore, simulation="shop:simulation"), violation=first.value
+    )
     with pytest.raises(Violation) as raised:
         r.check()
     assert raised.value.__notes__ == ["order 7", f"repeat it: {r.replay}"]

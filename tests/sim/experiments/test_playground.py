@@ -305,13 +305,14 @@ def test_file_for_the_real_stack_keeps_its_timing_and_shows_its_warnings():
 
 def test_playground_imports_only_packages_that_its_web_page_loads():
     script = """
-import runpy, sys
-sys.modules["quorker"] = None  # as on the page, where an import of it fails
+import importlib.util, runpy, sys
+sys.modules["quorker"] = importlib.util.module_from_spec(importlib.util.find_spec("quorker"))  # empty, as on the page
 known = {*sys.modules, *runpy.run_path(sys.argv[1])["PACKAGES"], *sys.stdlib_module_names}
 from quorker_sim.experiments.playground.page import PlaygroundPage
 PlaygroundPage().start_lesson("lease", False)
 PlaygroundPage().start_scenario('real = true\\ntiming = "default"\\n[jobs]')
-print(*{name.partition(".")[0] for name in sys.modules} - known, end="")
+depth = lambda name: 2 if name.startswith("quorker.") else 1
+print(*{".".join(name.split(".")[: depth(name)]) for name in sys.modules} - known, end="")
 """
     builder = Path(__file__).parents[3] / "docs/make_playground.py"
     found = subprocess.run(

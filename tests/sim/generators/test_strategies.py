@@ -198,7 +198,7 @@ def test_hypothesis_generates_every_kind_of_fault(expanded: list[Case]) -> None:
     for case in expanded:
         jobs, files = case.subject.jobs is not None, case.disk.files
         allowed = kinds_of_faults(
-            jobs=jobs, files=files, spares=case.subject.spares, steady=case.subject.steady
+            jobs=jobs, files=files, spares=case.subject.spares, steady=bool(case.value_of("steady"))
         )
         assert {fault.kind for fault in case.plan} <= {
             *allowed,

@@ -1,4 +1,4 @@
-"""Defines the ids of processes. No other module knows how they are spelled."""
+"""Defines the ids of processes. No other module takes their names apart."""
 
 from __future__ import annotations
 

@@ -318,7 +318,7 @@ def size_of(case: Case) -> tuple[int, ...]:
     subject = case.subject
     knobs = _unusual_knobs(case)
     measured = [
-        abs(getattr(case.value_of(section), name) - plain).bit_length()
+        abs(_knob(case, section, name) - plain).bit_length()
         for section, name, plain in knobs
         if name.endswith(MEASURED)
     ]
@@ -479,7 +479,7 @@ def _retimed(case: Case, new_time: Callable[[int], int]) -> Case:
 def _milder(case: Case, section: str, name: str, default: object) -> Candidates[Case]:
     """Yield cases in which this knob is nearer to its default, if it is a time or a probability."""
     if isinstance(default, int) and name.endswith(MEASURED):
-        for distance in _towards_zero(getattr(case.value_of(section), name) - default):
+        for distance in _towards_zero(_knob(case, section, name) - default):
             if distance:
                 value = default + distance
                 yield _with_knob(case, section, name, value), f"{section}.{name} = {value}"
@@ -542,6 +542,10 @@ def _less_chaos(case: Case) -> Candidates[Case]:
     hastened = replace(_retimed(case, lambda ns: ns // 2), chaos_ns=case.chaos_ns // 2)
     if hastened.chaos_ns >= MS:
         yield hastened, "everything in half the time"
+
+
+def _knob(case: Case, section: str, name: str) -> Any:
+    return getattr(case.value_of(section), name) if section else case.value_of(name)
 
 
 def _with_knob(case: Case, section: str, name: str, value: object) -> Case:

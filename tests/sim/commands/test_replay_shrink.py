@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import errno
 import json
-from functools import partial
 from pathlib import Path
 
 import pytest
@@ -16,7 +15,6 @@ from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.commands import replay
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.scenario_files.scenario import ExpectedOutcome, load
-from quorker_sim.search.shrink import shrink as smallest
 from quorker_sim.workloads.profiles import expand
 
 pytestmark = pytest.mark.slow
@@ -85,7 +83,7 @@ def interrupted_after(runs: int, monkeypatch: pytest.MonkeyPatch) -> None:
             raise KeyboardInterrupt
         return run_case(case)
 
-    monkeypatch.setattr("quorker_sim.runner.case_failure.shrink", partial(smallest, run=run))
+    monkeypatch.setattr("quorker_sim.runner.case_failure.run_case", run)
 
 
 def test_interrupted_shrinking_writes_the_smallest_run(

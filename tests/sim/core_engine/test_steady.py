@@ -11,7 +11,7 @@ from quorker_core.raft import core, election
 from quorker_core.raft.state import RaftState
 from quorker_sim.cases.case import Case, Fault, FaultKind, RaftKnobs, RunReport
 from quorker_sim.cases.fault_rules import obstacle
-from quorker_sim.cases.subjects import BareRaft, JobsOnCore
+from quorker_sim.cases.subjects import BareRaft, JobsOnCore, OnCore
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.verification.mutants.mutant import always
 from quorker_sim.workloads.profiles import PROFILES, expand
@@ -74,6 +74,8 @@ def test_oracle_rejects_a_leader_with_a_full_disk_that_does_not_hand_over(
 def test_profiles_run_steady_state_checks_in_a_share_of_their_runs() -> None:
     for profile in PROFILES.values():
         cases = [expand(seed, profile) for seed in range(80)]
+        if not isinstance(cases[0].subject, OnCore):
+            continue
         steady = [case for case in cases if case.value_of("steady")]
         assert not any(obstacle(case) for case in steady)
         if not steady and not all(map(obstacle, cases)):

@@ -1,7 +1,7 @@
 """A program on the storage API has steps, a story and a check of liveness, and needs no task."""
 
 import re
-from dataclasses import fields, replace
+from dataclasses import fields
 from functools import partial
 
 import pytest
@@ -79,7 +79,7 @@ def run(server, request=submit, plan=(), **changes):
         "calm_ns": 4 * SECOND,
         **changes,
     }
-    return simulation.run_with_story(replace(simulation.case(0), plan=plan, **changes))
+    return simulation.run_with_story(simulation.case(0).changed(plan=plan, **changes))
 
 
 def at(step, nth, kind=FaultKind.CRASH, ms=10):

@@ -112,6 +112,7 @@ if sys.platform == "linux":
 
 WITHOUT_ROW = {
     "take a time that is no timeout of a program": """
+        stack_run.Caller.call
         caller.Caller.call caller.Caller._call caller.Caller._on_timeout caller.Caller.repeat
         process.ProgramProcess.stop
         tcp.Connection._delay_arrivals""",

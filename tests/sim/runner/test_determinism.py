@@ -13,8 +13,8 @@ from quorker_sim.workloads.profiles import FILES, LONG, PROFILES, expand
 
 SEEDS = range(40, 52)
 PRINT_DIGESTS = """
-from quorker_sim.generators.cases import FILES, expand
-from quorker_sim.workloads.bare_raft.run import run_case
+from quorker_sim.runner.any_case import run_case
+from quorker_sim.workloads.profiles import FILES, expand
 print(*(run_case(expand(seed)).digest for seed in range(40, 52)))
 print(*(run_case(expand(seed, FILES)).digest for seed in range(40, 44)))
 """

@@ -40,6 +40,7 @@ from quorker_sim.scenario_files.case_keys import CaseKeys
 from quorker_sim.scenario_files.limits import check_case
 from quorker_sim.scenario_files.replay_tokens import CASE_BYTES_MAX, PREFIX, case_of, code_hash, token_of
 from quorker_sim.workloads.profiles import PROFILES, expand
+from quorker_sim.world.process_ids import ProcessId
 
 
 def made_of(cls: type[Any]) -> st.SearchStrategy[Any]:
@@ -77,7 +78,7 @@ def values_of_kind(kind: Any) -> st.SearchStrategy[Any]:
         return st.sampled_from(list(kind))
     if kind is bool:
         return st.booleans()
-    return st.text() if kind is str else st.integers(-(1 << 62), 1 << 62)
+    return st.text().map(kind) if kind in (str, ProcessId) else st.integers(-(1 << 62), 1 << 62)
 
 
 @pytest.mark.slow

@@ -16,6 +16,7 @@ from quorker_sim.cases.subjects import BareRaft, JobsOnCore
 from quorker_sim.generators.cases import Profile
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.scenario_files.case_codec import slots_of
+from quorker_sim.scenario_files.case_keys import CaseKeys
 from quorker_sim.scenario_files.key_listing import sections
 from quorker_sim.scenario_files.scenario import (
     Expect,
@@ -286,7 +287,7 @@ def test_required_situation_that_no_run_reached_is_reported() -> None:
 def test_scenario_reference_lists_every_key_and_describes_every_allowed_value() -> None:
     listed = {section.title.strip("[]"): section.rows for section in sections()}
     keys = {name for name, *_ in listed["at the top"]} | {*listed}
-    assert {slot.key for cls in (Heading, Case) for slot in slots_of(cls)} <= keys
+    assert {slot.key for cls in (Heading, CaseKeys) for slot in slots_of(cls)} <= keys
     words = {name: meaning for title, rows in listed.items() if "." in title for name, _, meaning in rows}
     assert len(words) > 85
     assert [name for name, meaning in words.items() if not meaning] == []

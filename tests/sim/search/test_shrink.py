@@ -23,6 +23,7 @@ from quorker_sim.cases.case import (
 from quorker_sim.cases.subjects import BareRaft, JobsOnCore
 from quorker_sim.disks.record_disk import DurableLog
 from quorker_sim.runner.any_case import run_case
+from quorker_sim.scenario_files.scenario import parse
 from quorker_sim.search.shrink import NothingToShrink, ShrinkStep, describe, shrink, size_of
 from quorker_sim.workloads.profiles import expand
 from quorker_sim.world.units import MS
@@ -117,6 +118,12 @@ def test_shrinking_away_a_member_leaves_no_fault_or_operation_that_names_it() ->
     assert (found.subject.voters, found.subject.spares, found.plan[0].node) == (3, 0, 3)
 
 
+def test_election_timeout_of_a_deployment_is_kept_if_the_failure_needs_it():
+    case = parse('cluster = { election_timeout = "2s" }').case
+    found = shrink(case, judged(lambda each: "slow" if each.subject.election_ms >= 2_000 else "")).case
+    assert found.subject.election_ms == 2_000
+
+
 def test_members_and_clients_are_removed_separately() -> None:
     """Only membership changes belong to members here."""
 
@@ -126,7 +133,8 @@ def test_members_and_clients_are_removed_separately() -> None:
         return "held" if case.subject.jobs.clients >= 2 and {OpKind.LOCK, OpKind.REMOVE} <= {*kinds} else ""
 
     ops = (Op(MS, OpKind.LOCK, 4), Op(MS, OpKind.REMOVE, 6), Op(MS, OpKind.CLOSE, 1))
-    case = big_case().changed(jobs=JobsKnobs(clients=4, colocated=3), ops=ops, clocks=(SLOW_CLOCK,) * 10)
+    case = big_case().turned_into(JobsOnCore, jobs=JobsKnobs(clients=4, colocated=3), ops=ops)
+    case = case.changed(clocks=(SLOW_CLOCK,) * 10)
     found = shrink(case, judged(judge)).case
     assert found.subject.jobs == JobsKnobs(clients=2, colocated=0)
     assert (found.subject.voters, [op.node for op in found.subject.ops]) == (1, [2, 1])

@@ -104,6 +104,7 @@ def test_single_error_in_a_connection_is_a_violation_although_it_reconnects(monk
 IGNORES_CANCELLATION = """
 import trio
 from quorker_sim.cases.case import Case
+from quorker_sim.cases.subjects import JobsOnStack
 from quorker_sim.stack_engine.devices import Site
 from quorker_sim.stack_engine.loop import JumpingClock, run_loop
 from quorker_sim.stories.trace import Trace
@@ -115,7 +116,7 @@ async def stubborn():
         except trio.Cancelled:
             pass
 
-run_loop(site := Site(Case(), Trace(), JumpingClock()), stubborn)
+run_loop(site := Site(Case(JobsOnStack()), Trace(), JumpingClock()), stubborn)
 print(site.violation)
 """
 

@@ -14,6 +14,7 @@ from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.mutant import planted
 from quorker_sim.verification.mutants.waits import WAITS
 from quorker_sim.workloads.trials import waits as wait_trials
+from quorker_sim.world.process_ids import client_id
 from quorker_transport.fetch_waits import FetchWaits
 from quorker_transport.lock_waits import LockWaits
 from tests.sim.deployment.test_runs import at
@@ -140,7 +141,7 @@ def ask_at(monkeypatch):
 )
 def test_majority_is_that_of_the_run(ask_at, lines, majority, is_reached):
     scenario = file(*lines, at(6, "read"))
-    answer = ask_at(scenario, lambda now: ({*now.majority()}, now.reaches_majority("c1")))
+    answer = ask_at(scenario, lambda now: ({*now.majority()}, now.reaches_majority(client_id(1))))
     assert answer == (majority, is_reached)
 
 

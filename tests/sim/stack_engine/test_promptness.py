@@ -156,13 +156,13 @@ def test_majority_is_that_of_the_run(ask_at, lines, majority, is_reached):
     ],
 )
 def test_slowest_time_is_that_of_the_links_and_disks_that_a_worker_may_use(ask_at, line, seconds):
-    answer = ask_at(file(line, at(6, "read"), workers=2), lambda now: now.slowest_seconds("c1"))
+    answer = ask_at(file(line, at(6, "read"), workers=2), lambda now: now.slowest_seconds(client_id(1)))
     assert answer == pytest.approx(seconds, abs=0.015)
 
 
 def test_steady_time_begins_at_the_last_change_of_a_member_or_of_the_worker_itself(ask_at):
     lines = at(1, "freeze", member=3, for_="1s"), at(3, "partition", worker=2, for_="1s"), at(6, "read")
-    answer = ask_at(file(*lines, workers=2), lambda now: [now.steady_seconds(name) for name in ("c1", "c2")])
+    answer = ask_at(file(*lines, workers=2), lambda now: [now.steady_seconds(client_id(n)) for n in (1, 2)])
     assert answer == pytest.approx([3, 1], abs=0.25)
 
 
@@ -178,5 +178,5 @@ def test_steady_time_begins_at_the_last_change_of_a_member_or_of_the_worker_itse
     ],
 )
 def test_only_a_silent_connection_needs_the_longer_time(ask_at, line, seconds):
-    answer = ask_at(file(line, at(6, "read"), workers=2), lambda now: now.seconds_since_silence("c1"))
+    answer = ask_at(file(line, at(6, "read"), workers=2), lambda now: now.seconds_since_silence(client_id(1)))
     assert answer == pytest.approx(seconds, abs=0.25)

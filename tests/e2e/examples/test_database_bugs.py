@@ -26,11 +26,11 @@ def python(*arguments):
     return done.stdout
 
 
-def test_campaign_and_tutorial_name_every_simulation():
+def test_campaign_and_guides_name_every_simulation():
     files = [*EXAMPLES.glob("hotel/*_sim.py"), *EXAMPLES.glob("bank/*_sim.py")]
     names = {name for file in files for name in re.findall(r"(\w+) = Simulation", file.read_text())}
     assert names == {*BUGS, *(bug.fix for bug in BUGS.values())}
-    assert names <= {*re.findall(r"\w+", PAGE)}
+    assert names <= {*re.findall(r"\w+", PAGE + (EXAMPLES / "README.md").read_text())}
 
 
 def test_tutorial_quotes_the_example():

@@ -31,7 +31,7 @@ def test_stores_made_by_test_helpers_use_the_newest_format_level():
 
 
 @pytest.mark.parametrize(
-    "profile", [each for each in PROFILES.values() if each.subject.jobs], ids=lambda p: p.name
+    "profile", [each for each in PROFILES.values() if each.jobs], ids=lambda p: p.name
 )
 def test_every_profile_runs_the_newest_format_level_and_some_also_run_older_levels(profile):
     levels = {expand(seed, profile).subject.jobs.supports for seed in range(25 * len(LEVELS))}

@@ -12,6 +12,7 @@ from quorker_core.jobs.levels import LEVELS, NEWEST
 from quorker_sim.cases.case import Case, JobsKnobs, at_level
 from quorker_sim.cases.subjects import JobsOnCore
 from quorker_sim.scenario_files.case_codec import RAW, to_table
+from quorker_sim.scenario_files.case_keys import CaseKeys
 from quorker_sim.scenario_files.replay_tokens import PREFIX, case_of, token_of
 from quorker_sim.scenario_files.scenario import Scenario, dump, load, parse, shipped
 from quorker_sim.stories.trace import Trace
@@ -30,9 +31,7 @@ def test_stores_made_by_test_helpers_use_the_newest_format_level():
     assert LoneStore().store.level == NEWEST
 
 
-@pytest.mark.parametrize(
-    "profile", [each for each in PROFILES.values() if each.jobs], ids=lambda p: p.name
-)
+@pytest.mark.parametrize("profile", [each for each in PROFILES.values() if each.jobs], ids=lambda p: p.name)
 def test_every_profile_runs_the_newest_format_level_and_some_also_run_older_levels(profile):
     levels = {expand(seed, profile).subject.jobs.supports for seed in range(25 * len(LEVELS))}
     if profile.actions:  # The operator upgrades some of these clusters.
@@ -56,7 +55,7 @@ def test_run_ends_at_the_format_level_that_its_case_names(level):
 @pytest.mark.parametrize("level", LEVELS)
 def test_replay_tokens_and_saved_scenarios_include_their_format_level(level):
     case = at_level(CASE, level)
-    assert to_table(case, RAW)["jobs"] == {"supports": level, "upgrades_to": NEWEST}
+    assert to_table(CaseKeys.of(case), RAW)["jobs"] == {"supports": level, "upgrades_to": NEWEST}
     assert case_of(token_of(case))[0] == case
     assert f"supports = {level}" in dump(Scenario("saved", case))
 

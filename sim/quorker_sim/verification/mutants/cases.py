@@ -630,6 +630,17 @@ def stalling(seed: int) -> Case:
     )
 
 
+def late_grants(seed: int) -> Case:
+    """Return a case in which a worker's grants are held up until another worker runs the jobs."""
+    draw = Stream(seed, "late grants")
+    case = expand_plain(seed, replace(TRIO_JOBS, chaos_ms=(3_000, 3_500)))
+    at_ns = draw.between(700, 900) * MS
+    stall = Fault(at_ns, FaultKind.LINE_STALL, draw.between(1_200, 1_800) * MS, node=draw.between(1, 3))
+    ops = tuple(Op(at_ns + place * MS, OpKind.ENQUEUE, 1) for place in range(4))
+    jobs = JobsKnobs(clients=2, colocated=0, slots=2, work_ms=1_000, reliable=True, stuck_ms=2_500)
+    return _healthy(case, plan=(stall,), ops=ops, jobs=jobs)
+
+
 def napping(seed: int) -> Case:
     """Return a case in which workers freeze after a request, wake to the answer and are then cut
     off."""

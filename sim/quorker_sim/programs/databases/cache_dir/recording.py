@@ -38,7 +38,7 @@ PROGRAMS: Final = "quorker_sim.programs"
 EVENTS: Final = frozenset({"open", "os.listdir", "os.scandir", "sqlite3.connect", "ctypes.dlopen"})
 PASSING_ON: Final = (
     *("os.", "pathlib.", "glob.", "genericpath.", "posixpath.", "shutil.", "tempfile."),
-    *(f"{PROGRAMS}.{each}." for each in ("standard_library", "disk", "databases.kept")),
+    *(f"{PROGRAMS}.{each}." for each in ("standard_library", "disk", "databases.cache_dir")),
 )
 """These modules read for their callers."""
 OF_SIMULATOR: Final = (

@@ -24,10 +24,9 @@ from quorker_jepsen_like.real.deployments.conclusions import compare
 from quorker_jepsen_like.real.deployments.run import run_deployment
 from quorker_sim import SimulationWarning, deployments, run
 from quorker_sim.cases.case import with_jobs
+from quorker_sim.deployment.run import DeploymentRun
 from quorker_sim.deployment.unplanned import UnplannedEvents
 from quorker_sim.scenario_files.scenario import load
-from quorker_sim.stack_engine import stack as deployment
-from quorker_sim.stack_engine import troubles
 
 
 def generated(count, first=0):
@@ -53,8 +52,9 @@ def generated(count, first=0):
 @contextmanager
 def with_troubles(**changes):
     """Give deployments some troubles of the search, and turn the oracle off that would notice."""
+    usual = DeploymentRun.troubles_of
     with (
-        patch.object(deployment, "troubles_of", lambda case: replace(troubles.troubles_of(case), **changes)),
+        patch.object(DeploymentRun, "troubles_of", lambda *given: replace(usual(*given), **changes)),
         patch.object(UnplannedEvents, "check", lambda *_: None),
     ):
         yield lambda case: case

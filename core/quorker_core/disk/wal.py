@@ -23,11 +23,7 @@ from zlib import crc32
 
 from quorker_core import frozen
 from quorker_core.disk.identity import Identity
-from quorker_core.disk.snapshot_files import (
-    SnapshotRecord,
-    decode_snapshot_record,
-    encode_snapshot_record,
-)
+from quorker_core.disk.snapshot_files import SnapshotRecord, decode_snapshot_record, encode_snapshot_record
 from quorker_core.errors import ConfigurationError, CorruptionError, NotUnderstood
 from quorker_core.raft.messages import Entry, EntryKind, HardState
 

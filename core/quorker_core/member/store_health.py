@@ -12,11 +12,7 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import chain, islice
 from typing import Final, NamedTuple
 
-from quorker_core.jobs.capacity import (
-    FAILED_EVICTED_RECENTLY,
-    fits_next_entry,
-    least_retention_ms,
-)
+from quorker_core.jobs.capacity import FAILED_EVICTED_RECENTLY, fits_next_entry, least_retention_ms
 from quorker_core.jobs.queries.jobs import enqueued_jobs
 from quorker_core.jobs.queries.monitoring import LANES_EXAMINED_MAX, waiting_since_wt
 from quorker_core.jobs.queries.rows import SkippingRow

@@ -11,15 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from quorker_core.raft import (
-    election,
-    membership,
-    proposals,
-    reads,
-    rejoin,
-    replication,
-    snapshots,
-)
+from quorker_core.raft import election, membership, proposals, reads, rejoin, replication, snapshots
 from quorker_core.raft import messages as m
 from quorker_core.raft.confchange import ConfigChange
 from quorker_core.raft.config import DurableState, RaftConfig

@@ -15,11 +15,7 @@ from quorker_core.errors import QuorkerError, Rejected
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.packing import Decoded
 from quorker_jepsen_like.links import Proxies
-from quorker_jepsen_like.real.clients import (
-    DEFINITE_SECONDS,
-    ScenarioClient,
-    ScenarioWorkload,
-)
+from quorker_jepsen_like.real.clients import DEFINITE_SECONDS, ScenarioClient, ScenarioWorkload
 from quorker_jepsen_like.real.pace import Stopwatch, TimeScale
 from quorker_sim.cases.case import HOUR_MS, Case, Op, OpKind
 from quorker_sim.oracles.model.malformed_commands import MALFORMED

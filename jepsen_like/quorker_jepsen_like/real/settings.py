@@ -32,7 +32,7 @@ def configured(cluster: C, case: Case) -> C:
         cluster.client_controls = {
             each: Controls(cluster.directory / f"c{each}.orders") for each in range(1, workers.stop)
         }
-    if not case.subject.has_troubles:  # It has production's files.
+    if case.subject.predicts_production:  # It has production's files.
         return cluster
     if (machine := CaseKeys.of(case).machine).snapshot_every:
         cluster.config["snapshot_after_entries"] = machine.snapshot_every
@@ -50,7 +50,7 @@ async def set_limits(cluster: LinkedCluster, case: Case) -> None:
     if case.subject.jobs is None:
         return
     limits = {"max_lost_deliveries": case.subject.jobs.max_lost_deliveries}
-    if not case.subject.has_troubles:
+    if case.subject.predicts_production:
         limits["invisibility_ms"] = case.subject.jobs.invisibility_ms
     async with open_client([*cluster.addresses.values()], name="operator") as connection:
         await connection.submit(SetLimits(tuple([limits.get(each.name) for each in fields(StoreLimits)])))

@@ -8,9 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from quorker_sim.cases.case import (
-    FaultKind,
-)
+from quorker_sim.cases.case import FaultKind
 from quorker_sim.cases.fault_rules import DAMAGE_OF_LOGS, PAUSE_ENDED
 from quorker_sim.cases.lease_situations import OF_LEASES
 from quorker_sim.cases.long_work import CUT_SHORT

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 from quorker_core.timing import TIMINGS
-from quorker_sim.cases.case import (
-    Case,
-)
+from quorker_sim.cases.case import Case
 from quorker_sim.cases.subjects import OnStack
 from quorker_sim.world.units import MS
 

@@ -187,7 +187,7 @@ class JobsOnStack(OnStack):
 class BuiltInApp(JobsOnStack):
     """An App of the simulator, and an operator, use the public API."""
 
-    runs_built_in_app = True
+    needs_compiled_packages = True
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -219,7 +219,7 @@ class Deployment(OnStack):
     round_trips: tuple[RoundTrip, ...] = ()
     keep_going: bool = False
 
-    has_troubles = False
+    predicts_production = True
     callers = 1
     overlapping = SimulationOnStack.overlapping | {K.CLOCK_RATE, K.CLIENT_CLOCK_RATE}
 

@@ -9,11 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from decimal import Decimal
-from typing import (
-    Final,
-    TypeAlias,
-    TypeGuard,
-)
+from typing import Final, TypeAlias, TypeGuard
 
 from quorker_core.durations import UNIT_NS, exact_nanoseconds
 from quorker_core.errors import InvalidInput

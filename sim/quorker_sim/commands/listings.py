@@ -16,9 +16,7 @@ from quorker_sim.cases.case import OpKind, Point
 from quorker_sim.cases.fault_table import KINDS
 from quorker_sim.cases.oracle_names import ORACLES
 from quorker_sim.cases.subjects import Deployment
-from quorker_sim.commands.replay import (
-    Output,
-)
+from quorker_sim.commands.replay import Output
 from quorker_sim.scenario_files.key_listing import (
     NOTES,
     Section,
@@ -27,11 +25,7 @@ from quorker_sim.scenario_files.key_listing import (
     sections,
 )
 from quorker_sim.scenario_files.real_processes import obstacles
-from quorker_sim.scenario_files.scenario import (
-    Scenario,
-    load,
-    shipped,
-)
+from quorker_sim.scenario_files.scenario import Scenario, load, shipped
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.workloads.profiles import PROFILES
 from quorker_sim.world.violation import plain_name

@@ -31,10 +31,7 @@ from quorker_sim.generators.nearby_schedules import SCHEDULES
 from quorker_sim.runner.determinism import can_run_app, everywhere
 from quorker_sim.runner.failure_story import retold
 from quorker_sim.scenario_files.limits import checked_seed
-from quorker_sim.scenario_files.scenario import (
-    Scenario,
-    is_saved_failure,
-)
+from quorker_sim.scenario_files.scenario import Scenario, is_saved_failure
 from quorker_sim.verification.mutants import matrix
 from quorker_sim.verification.mutants.catalogue import MUTANTS, fast, mutant_named
 from quorker_sim.verification.mutants.hunt import lost_mutant, overlooked, replay, run_with
@@ -106,7 +103,7 @@ def _replayed(rows: list[Row], jobs: int) -> list[str]:
     differences = matrix.replayed(rows, environments, jobs)
     shown = [MUTANTS[row.name].case(row.seed) for row in rows if row.seed is not None]
     counts = f"{len(shown)} runs in each of {len(environments)} environments, {len(differences)} differences"
-    with_app = sum(case.subject.runs_built_in_app for case in shown)
+    with_app = sum(case.subject.needs_compiled_packages for case in shown)
     if with_app and (unable := [each.python for each in environments if not can_run_app(each)]):
         counts += (
             f"; the {with_app} with an App did not run on {', '.join(unable)}, for lack of compiled packages"

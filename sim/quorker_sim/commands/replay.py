@@ -40,22 +40,11 @@ from quorker_sim.scenario_files.changed_course import change_of_course
 from quorker_sim.scenario_files.doubtful_cases import warn_of_twins
 from quorker_sim.scenario_files.limits import checked_seed
 from quorker_sim.scenario_files.replay_tokens import PREFIX, case_of, file_line, replay_line, seed_line
-from quorker_sim.scenario_files.scenario import (
-    Expect,
-    ExpectedOutcome,
-    Scenario,
-    is_handwritten,
-    load,
-)
+from quorker_sim.scenario_files.scenario import Expect, ExpectedOutcome, Scenario, is_handwritten, load
 from quorker_sim.scenario_files.untested import misses, mistakes_in
 from quorker_sim.search.failures import shrink_and_save
 from quorker_sim.search.processes import JOBS_MAX
-from quorker_sim.search.shrink import (
-    RESEEDS,
-    RUNS_MAX,
-    ShrinkStep,
-    describe,
-)
+from quorker_sim.search.shrink import RESEEDS, RUNS_MAX, ShrinkStep, describe
 from quorker_sim.stories.diagram import page_of
 from quorker_sim.stories.explain import EVENTS_MAX, NothingToExplain
 from quorker_sim.stories.explain import explain as explanation

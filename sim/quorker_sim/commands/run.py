@@ -38,13 +38,7 @@ from quorker_sim.runner.failure_story import retold, without_story
 from quorker_sim.scenario_files.arguments import ArgumentKind, require_kind
 from quorker_sim.scenario_files.doubtful_cases import warn_of_twins
 from quorker_sim.scenario_files.limits import checked_seed
-from quorker_sim.scenario_files.scenario import (
-    ExpectedOutcome,
-    Scenario,
-    judge,
-    load,
-    unreached,
-)
+from quorker_sim.scenario_files.scenario import ExpectedOutcome, Scenario, judge, load, unreached
 from quorker_sim.scenario_files.untested import untested
 from quorker_sim.world.phrases import counted
 from quorker_sim.world.violation import plain_name

@@ -38,12 +38,7 @@ from quorker_sim.search.failures import shrink_and_save
 from quorker_sim.search.processes import interrupts_wait
 from quorker_sim.search.remote import remote_of
 from quorker_sim.search.shrink import describe
-from quorker_sim.simulation.run import (
-    BEFORE_REQUESTS,
-    SHRINK_RUNS,
-    SHRINK_SECONDS,
-    SimulationRun,
-)
+from quorker_sim.simulation.run import BEFORE_REQUESTS, SHRINK_RUNS, SHRINK_SECONDS, SimulationRun
 from quorker_sim.simulation.search import CHEAP_SEEDS, SEEDS, Search
 from quorker_sim.simulation.seed_runs import Budget, SeedDied, seed_range, stop_after
 from quorker_sim.simulation.simulation import Simulation, search_within

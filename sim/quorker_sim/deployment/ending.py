@@ -24,7 +24,7 @@ from quorker_sim.stack_engine.operator import Operator
 from quorker_sim.stack_engine.plain_commands import RealClient
 from quorker_sim.stack_engine.stack import Stack
 from quorker_sim.world.phrases import format_duration, listed
-from quorker_sim.world.process_ids import ProcessId, member_id
+from quorker_sim.world.process_ids import ProcessId, client_id, member_id
 from quorker_sim.world.text import Tag, fill, lane, tagged, values_in
 from quorker_sim.world.units import MS, SECOND
 from quorker_sim.world.violation import Violation
@@ -214,7 +214,7 @@ class Ending:
         return fill("no restart brings {} back after the loss of its data", lane(lost[0])) if lost else ""
 
     def _wait_of(self, number: int, op: Op) -> Left:
-        who = lane(f"c{number}")
+        who = lane(client_id(number))
         host = self._stack.hosts_of_clients[number - 1]
         cut_off = "" if self._conditions.is_served(host) else "it is cut off"
         if op.kind is OpKind.LOCK:

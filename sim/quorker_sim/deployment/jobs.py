@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Iterator
+from collections.abc import AsyncGenerator, Iterable, Iterator
 from contextlib import asynccontextmanager
 from operator import attrgetter
 from typing import Final
@@ -135,7 +135,12 @@ class ScenarioWorkload(CommandWorkload):
     def new_client(self, number: int, process: Process, cluster: Client | Node) -> RealClient:
         client = ScenarioClient(number, process, cluster, self._checks)
         client.holder.workload = self
+        client.takes_jobs |= self._site.is_calm  # The final checks need every client as a worker.
         return client
+
+    def _clients_to_serve(self) -> Iterable[int]:
+        """Leave out the clients inside members that were removed."""
+        return [number for number, each in enumerate(self._computers, 1) if not each.is_retired]
 
     def perform(self, op: Op) -> None:
         try:

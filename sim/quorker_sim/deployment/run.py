@@ -11,6 +11,7 @@ from collections import Counter
 from collections.abc import Callable, Generator, Iterator
 from contextlib import contextmanager
 from functools import partial
+from pathlib import Path
 from typing import Final
 
 import trio
@@ -19,14 +20,8 @@ from quorker.application import App
 from quorker_sim.cases.case import HOUR_MS, Case
 from quorker_sim.cases.deployments.faults import RENEWALS, planned_ns, usual_delays
 from quorker_sim.cases.deployments.vocabulary import CALL_WORDS, OF_TASKS
-from quorker_sim.cases.subjects import Deployment
-from quorker_sim.deployment.declarations import (
-    Caller,
-    Declarations,
-    built_in_app,
-    directly,
-    without_sentry,
-)
+from quorker_sim.cases.subjects import Deployment, OnStack
+from quorker_sim.deployment.declarations import Caller, Declarations, built_in_app, directly, without_sentry
 from quorker_sim.deployment.ending import Ending
 from quorker_sim.deployment.faults import PlannedFault
 from quorker_sim.deployment.jobs import ScenarioWorkload
@@ -39,6 +34,7 @@ from quorker_sim.stack_engine.disk_contents import surviving_index
 from quorker_sim.stack_engine.oracles.callers import checked_sessions
 from quorker_sim.stack_engine.oracles.jobs import LOST
 from quorker_sim.stack_engine.phases import PhasedRun
+from quorker_sim.stack_engine.troubles import Troubles
 from quorker_sim.stories.calls import CallRecord
 from quorker_sim.stories.events import RUN, EventKind
 from quorker_sim.stories.narration.tasks import wall_words
@@ -48,6 +44,7 @@ from quorker_sim.world.randomness import MILLION
 from quorker_sim.world.text import fill, lane
 from quorker_sim.world.units import MS, SECOND
 from quorker_sim.world.violation import Violation
+from quorker_transport.member.config import NodeConfig
 
 POLL_SECONDS: Final = 0.1
 START_POLL_SECONDS: Final = 0.01
@@ -56,6 +53,9 @@ GOLDEN: Final = 0.618034
 so also when the next heartbeat is due. With seed 0, as on real processes, they are new. They also
 choose how long the operator needs to reach the leader."""
 OPERATOR_LAG_SECONDS: Final = 0.1  # at most
+SPACE_SCALE: Final = 128
+"""A deployment allocates this many times less space in advance, because its files are in memory. A
+log file still holds about a thousand entries, and the next one only begins earlier."""
 DECLARING_MS: Final = 50  # Workers store their schedules this long before time zero.
 SETTLE_SECONDS: Final = 0.25  # for the members to learn the last commit, and to measure each other
 
@@ -77,6 +77,11 @@ class DeploymentRun(PhasedRun):
         self.site.hidden_ns = math.inf
         self._rewind: Callable[[], None] = lambda: None
         self._lines = trio.CancelScope()  # of the faults and calls of the file
+
+    def troubles_of(self, case: Case[OnStack]) -> Troubles:
+        usual = NodeConfig(data_dir=Path())
+        names = ("segment_bytes", "reserve_bytes", "low_bytes")
+        return Troubles(file_sizes={name: getattr(usual, name) // SPACE_SCALE for name in names})
 
     def run(self) -> None:
         if self._knobs.app:

@@ -14,7 +14,7 @@ from quorker_sim.cases.deployments.faults import OF_FREEZES, OF_LIFE, OF_LINKS, 
 from quorker_sim.deployment.faults import PlannedFault
 from quorker_sim.stack_engine.devices import Process
 from quorker_sim.stack_engine.stack import Stack
-from quorker_sim.world.process_ids import ProcessId
+from quorker_sim.world.process_ids import ProcessId, member_id
 from quorker_sim.world.violation import Violation
 
 K = FaultKind
@@ -82,7 +82,8 @@ class UnplannedEvents:
         is_shutting_down = not before.is_running and not before.is_dead
         change = OpKind.ADD_MEMBER if before.process is None else OpKind.REMOVE
         is_changed = any(
-            (op.kind, f"n{op.node}") == (change, name) and op.at_ns <= now_ns for op in self._site.subject.ops
+            (op.kind, member_id(op.node)) == (change, name) and op.at_ns <= now_ns
+            for op in self._site.subject.ops
         )
         is_refused = before.is_running and self._stack.computers[name].cannot_rejoin
         processes = (before.process, self._stack.processes.get(name))

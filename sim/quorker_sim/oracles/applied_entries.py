@@ -32,14 +32,7 @@ from quorker_sim.oracles.byte_limit import ByteLimitedStore
 from quorker_sim.oracles.expiry import expire_all
 from quorker_sim.oracles.general.checks import GeneralChecks
 from quorker_sim.oracles.general.copies import outcome_difference
-from quorker_sim.oracles.lease_times import (
-    NOT_APPLIED,
-    UPKEEP,
-    AbsentSessions,
-    LateEnds,
-    LeaseGaps,
-    Pace,
-)
+from quorker_sim.oracles.lease_times import NOT_APPLIED, UPKEEP, AbsentSessions, LateEnds, LeaseGaps, Pace
 from quorker_sim.oracles.model.reference_model import ReferenceModel
 from quorker_sim.oracles.model.state import BATCH, CLOCK_ERROR_MS, LOST_MAX, ModelJob
 from quorker_sim.oracles.overlapping_holders import TIMED_OUT

@@ -35,10 +35,7 @@ from quorker_core.raft.messages import (
 from quorker_sim.disks.record_disk import DurableLog
 from quorker_sim.stories.words import format_configuration, format_message
 from quorker_sim.world.phrases import format_members
-from quorker_sim.world.violation import (
-    About,
-    Violation,
-)
+from quorker_sim.world.violation import About, Violation
 
 FIRST: Final = 1  # the index of the snapshot that every member starts from
 

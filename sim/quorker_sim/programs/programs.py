@@ -96,10 +96,7 @@ from quorker_sim.programs.network.starting_servers import StartingServers
 from quorker_sim.programs.network.trio_sockets import TrioSockets
 from quorker_sim.programs.processes.beside_app import AppConnections
 from quorker_sim.programs.processes.caller import Caller, tell_waits
-from quorker_sim.programs.processes.hosts import (
-    Installation,
-    ProgramStack,
-)
+from quorker_sim.programs.processes.hosts import Installation, ProgramStack
 from quorker_sim.programs.processes.named_programs import (
     Main,
     NamedProgram,

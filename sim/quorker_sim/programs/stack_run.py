@@ -9,6 +9,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Generator, Mapping
 from contextlib import AbstractContextManager, contextmanager
+from dataclasses import replace
 from functools import partial
 from typing import NoReturn, Protocol
 
@@ -24,7 +25,8 @@ from quorker_core.jobs.storage_api.notes import RANDOM_ID
 from quorker_core.jobs.store import JobStore
 from quorker_core.raft.messages import Entry
 from quorker_sim.cases.case import Case, Fault
-from quorker_sim.cases.subjects import SimulationOnStack
+from quorker_sim.cases.lease_situations import CALL_SECONDS
+from quorker_sim.cases.subjects import OnStack, SimulationOnStack
 from quorker_sim.harness.director import Part
 from quorker_sim.harness.handles import ClientCall, Done, SimulatedCluster
 from quorker_sim.harness.phases import Resolve, Timeline
@@ -32,6 +34,7 @@ from quorker_sim.programs.processes.named_programs import named_function
 from quorker_sim.programs.storage_api.liveness import StorageJobs, is_of_api
 from quorker_sim.stack_engine.devices import Process
 from quorker_sim.stack_engine.run import BuildStack, StackRun
+from quorker_sim.stack_engine.troubles import Troubles, search_troubles
 from quorker_sim.stack_engine.workload import RealWorkload
 from quorker_sim.stories.events import NOTHING
 from quorker_sim.stories.trace import Trace
@@ -77,6 +80,9 @@ class RealRun(StackRun, ABC):
         self._faults: trio.Nursery
         self._operations: trio.Nursery
         self._idle = trio.CancelScope()
+
+    def troubles_of(self, case: Case[OnStack]) -> Troubles:
+        return replace(search_troubles(case), call_seconds=CALL_SECONDS)
 
     @abstractmethod
     def _simulating(self) -> AbstractContextManager[None]:

@@ -16,14 +16,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 from quorker_sim.races.accept import accepting
 from quorker_sim.races.background import Script
-from quorker_sim.races.comparison import (
-    Change,
-    Changes,
-    Differences,
-    differences,
-    row_of,
-    varying_places,
-)
+from quorker_sim.races.comparison import Change, Changes, Differences, differences, row_of, varying_places
 from quorker_sim.races.plan import Disturbance, Plan
 from quorker_sim.races.serial import LATER_NS, SerialRuns
 from quorker_sim.races.statements import SqlStep

@@ -6,7 +6,6 @@ That code is imported late, so that a run loads only what it uses. The playgroun
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -116,4 +115,4 @@ def _report(
         return report_of_store(case.of(StoreAlone), trace)
     cluster = build(case, trace)
     watchdog.clock = lambda: cluster.world.kernel.now
-    return replace(report_of(cluster), case=case)
+    return report_of(cluster)

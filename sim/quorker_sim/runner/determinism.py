@@ -19,11 +19,7 @@ from quorker_sim.cases.case import Case
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.runner.pythons import python_candidates
 from quorker_sim.scenario_files.replay_tokens import case_of, token_of
-from quorker_sim.search.interpreter import (
-    Interpreter,
-    ask,
-    environment,
-)
+from quorker_sim.search.interpreter import Interpreter, ask, environment
 from quorker_sim.stories.trace import CHECKPOINT_EVENTS, Trace, What
 from quorker_sim.workloads.profiles import expand
 
@@ -81,7 +77,7 @@ def check(cases: Mapping[str, Case], places: Sequence[Interpreter]) -> list[Dive
         able = [
             (name, token, run)
             for (name, case), token, run in zip(cases.items(), tokens, runs, strict=True)
-            if has_app or not case.subject.runs_built_in_app
+            if has_app or not case.subject.needs_compiled_packages
         ]
         others: list[Decoded] = (
             ask(interpreter, {"cases": [token for _, token, _ in able]}, CHILD) if able else []

@@ -133,7 +133,9 @@ def idle_guarantees(names: Iterable[str], case: Case) -> list[str]:
 
 def unstruck(reports: Sequence[RunReport]) -> list[str]:
     """Return the kinds of planned faults that had an effect in none of these runs."""
-    plans = (each.case.plan for each in reports if each.case.subject.has_troubles)  # It names each fault.
+    plans = (
+        each.case.plan for each in reports if not each.case.subject.predicts_production
+    )  # It names each fault.
     kinds = dict.fromkeys(fault.kind for plan in plans for fault in plan)
     return [str(kind) for kind in kinds if not any(f"fault {kind}" in each.sometimes for each in reports)]
 
@@ -143,7 +145,9 @@ def missed_faults(reports: Sequence[RunReport], known: Container[str] = ()) -> l
     Faults of the `known` kinds are left out."""
     missed = sorted(set[int].intersection(*({*report.missed} for report in reports))) if reports else []
     faults = ((position, reports[0].case.plan[position]) for position in missed)
-    words = _missed_words if not reports or reports[0].case.subject.has_troubles else _missed_in_deployment
+    words = (
+        _missed_in_deployment if reports and reports[0].case.subject.predicts_production else _missed_words
+    )
     warnings = [words(position, fault) for position, fault in faults if fault.kind not in known]
     if len(warnings) > MISSED_MAX:
         warnings[MISSED_MAX:] = [f"{len(warnings) - MISSED_MAX} more faults of the plan had no effect"]

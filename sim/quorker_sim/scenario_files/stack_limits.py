@@ -6,12 +6,7 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from quorker_core.timing import election_range_ms
-from quorker_sim.cases.case import (
-    OF_MEMBERSHIP,
-    Case,
-    FaultKind,
-    OpKind,
-)
+from quorker_sim.cases.case import OF_MEMBERSHIP, Case, FaultKind, OpKind
 from quorker_sim.cases.deployments.vocabulary import WORDS
 from quorker_sim.cases.fault_rules import HARMFUL
 from quorker_sim.cases.fault_table import KINDS, On, kinds_on

@@ -8,13 +8,7 @@ from typing import Final
 
 from quorker_core.errors import InvalidInput
 from quorker_core.timing import HEARTBEATS_PER_ELECTION, SHUTDOWN_SECONDS, TIMINGS, stuck_ms
-from quorker_sim.cases.case import (
-    EVENTS_LIMIT,
-    HOUR_NS,
-    FaultKind,
-    Op,
-    OpKind,
-)
+from quorker_sim.cases.case import EVENTS_LIMIT, HOUR_NS, FaultKind, Op, OpKind
 from quorker_sim.cases.long_work import waiting_ns
 from quorker_sim.cases.stack_times import blocking_sync_ns
 from quorker_sim.cases.units import Table, duration_text

@@ -25,7 +25,7 @@ def mistakes_in(scenario: Scenario) -> list[str]:
     if scenario.written is None or not is_handwritten(scenario):
         return []
     case = scenario.case
-    found = [*doubts_of(case)] if case.subject.has_troubles else []  # A deployment refuses idle keys.
+    found = [] if case.subject.predicts_production else [*doubts_of(case)]  # A deployment refuses idle keys.
     idle = idle_guarantees(scenario.guarantees, case)
     found += [
         f"guarantees: {name!r} is never checked, because this scenario has no job store" for name in idle

@@ -289,7 +289,7 @@ class _Shrinker:
             rest = items[:start] + items[start + part :]
             what = f"{len(items) - len(rest)} of {len(items)} in {name} left out"
             is_idle = name == "custom" and not rest and _has_slow_runs(self.case)  # That seldom fails.
-            if self._try(_changed(self.case, name, rest), what, 0 if is_idle else self.reseeds):
+            if self._try(self.case.changed(**{name: rest}), what, 0 if is_idle else self.reseeds):
                 return True
         return False
 
@@ -550,18 +550,14 @@ def _knob(case: Case, section: str, name: str) -> Any:
 
 def _with_knob(case: Case, section: str, name: str, value: object) -> Case:
     if not section:
-        return _changed(case, name, value)
-    return _changed(case, section, replace(case.value_of(section), **{name: value}))
-
-
-def _changed(case: Case, name: str, value: object) -> Case:
-    return case.changed(**{name: value})
+        return case.changed(**{name: value})
+    return case.changed(**{section: replace(case.value_of(section), **{name: value})})
 
 
 def _put(case: Case, name: str, place: int, item: object) -> Case:
     """Return the case with one item of the list `name` replaced."""
     items: tuple[object, ...] = case.value_of(name)
-    return _changed(case, name, (*items[:place], item, *items[place + 1 :]))
+    return case.changed(**{name: (*items[:place], item, *items[place + 1 :])})
 
 
 def describe(case: Case) -> str:

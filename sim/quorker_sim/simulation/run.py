@@ -11,10 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from quorker.isolation.not_tested import NotTested, require_assertions
-from quorker_sim.cases.case import (
-    Case,
-    RunReport,
-)
+from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.harness.handles import ClientCall
 from quorker_sim.oracles.machine_journal import Journal
 from quorker_sim.scenario_files.case_keys import CaseKeys

@@ -11,9 +11,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from quorker.isolation.not_tested import NotTested
-from quorker_sim.cases.case import (
-    RunReport,
-)
+from quorker_sim.cases.case import RunReport
 from quorker_sim.harness.evidence import Demands, Evidence
 from quorker_sim.harness.handles import outcome_name
 from quorker_sim.harness.summary import count_lines, harmless

@@ -157,7 +157,7 @@ def restore_cluster(
         computer = stack.computers[member_id(node)]
         stack.wipe(computer, max(computer.supports, store.level))
         if node == min(addresses):
-            if is_paused := site.subject.runs_built_in_app and site.case.seed % 3 == 0:
+            if is_paused := site.troubles.tests_backups and site.case.seed % 3 == 0:
                 restore.pause_all(store)
             source.begin_anew(position_of(store))
             _check_founder(open_bytes(backup.content).store, store, is_paused=is_paused)

@@ -32,6 +32,7 @@ from quorker_sim.cases.subjects import OnStack
 from quorker_sim.disks.crash_states import UNLIMITED, ForgetfulFileSystem, Image
 from quorker_sim.stack_engine.history_disk import HistoryDisk
 from quorker_sim.stack_engine.lessons import Lessons
+from quorker_sim.stack_engine.troubles import NO_TROUBLES, Troubles
 from quorker_sim.stack_engine.wiretap import Description, Wiretap
 from quorker_sim.stories.events import ENDS, NOTHING, EventData, EventKind, Note
 from quorker_sim.stories.trace import Trace, What
@@ -65,8 +66,11 @@ class Site:
     """Holds what all computers of a run share: true time, the network, the trace and the
     verdict."""
 
-    def __init__(self, case: Case[OnStack], trace: Trace, clock: trio.abc.Clock) -> None:
+    def __init__(
+        self, case: Case[OnStack], trace: Trace, clock: trio.abc.Clock, troubles: Troubles = NO_TROUBLES
+    ) -> None:
         self.case = case
+        self.troubles = troubles
         self.subject = case.subject
         self.trace = trace
         self.clock = clock
@@ -298,7 +302,7 @@ class Process:
     def is_ahead(self) -> bool:
         """Return whether the story must wait for the end of a sync before it tells what the process
         has committed. That of a test case never waits, because it explains what the oracles saw."""
-        return self.is_syncing and not self.site.subject.has_troubles
+        return self.is_syncing and not self.site.troubles.takes_shortcuts
 
     @property
     def has_slow_disk(self) -> bool:
@@ -486,7 +490,7 @@ class Process:
 
     async def dial(self, port: int) -> Socket:
         await trio.sleep(self.network_latency())
-        if not self.site.subject.has_troubles:
+        if not self.site.troubles.takes_shortcuts:
             await self._reach(port)
         while (listener := self.site.listeners.get(port)) and listener.process.computer.is_silent:  # noqa: ASYNC110
             await trio.sleep(RETRANSMIT_SECONDS)

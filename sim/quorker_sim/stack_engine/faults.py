@@ -64,7 +64,7 @@ class Strike:
         fault = self._fault
         self._length_ns = length_ns
         await trio.sleep_until(fault.at_ns / SECOND)
-        if site.subject.runs_built_in_app and any(op.at_ns == fault.at_ns for op in site.subject.ops):
+        if site.troubles.aims_at_writes and any(op.at_ns == fault.at_ns for op in site.subject.ops):
             await self._wait_for_write()
         if site.subject.disk_trial and any(
             each.kind is K.CRASH and each.at_ns + each.for_ns == fault.at_ns for each in site.case.plan
@@ -475,7 +475,7 @@ class Strike:
         self._undo.callback(self._site.delays.pop, link, None)
 
     def _clients(self) -> list[ProcessId]:
-        nodes = [f"n{node}" for node in self._site.case.nodes]
+        nodes = [*map(member_id, self._site.case.nodes)]
         return [name for name in self._stack.computers if name not in (*nodes, *self._members)]
 
     def _pair(self) -> Link:

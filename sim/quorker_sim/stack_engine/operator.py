@@ -137,9 +137,12 @@ class Operator:
             problem = "a backup or a change of the members does not end"
             return Phrase(problem, who=self.process.name, operation=stuck)
         if leader is not None and (learners := leader.membership.awaiting_vote):
-            names = [f"n{node}" for node in learners]
+            names = [member_id(node) for node in learners]
             return Phrase(f"the leader gives no vote to {listed(names)}", who=names)
-        if leader is not None and [f"n{node}" for node in sorted(leader.membership.members)] != stack.members:
+        if (
+            leader is not None
+            and [member_id(node) for node in sorted(leader.membership.members)] != stack.members
+        ):
             known = format_members(sorted(leader.membership.members))
             return f"the leader knows {known}, while the log has {listed(stack.members)}"
         if leader is not None and sorted(leader.replica.raft.conf_state.voters) != voters_asked_for(stack):
@@ -162,11 +165,11 @@ class Operator:
     async def _change_members(self, op: Op) -> None:
         if op.kind is OpKind.REMOVE:
             await self._remove(op.node)
-        elif op.kind is OpKind.ADD_VOTER and f"n{op.node}" in self._stack.members:
+        elif op.kind is OpKind.ADD_VOTER and member_id(op.node) in self._stack.members:
             await self._change(MemberChange(Action.PROMOTE, op.node))
         else:
             await self._add(op.node, stays_learner=op.kind is OpKind.ADD_LEARNER)
-        if op.kind is OpKind.SWAP and f"n{op.node}" in self._stack.members:
+        if op.kind is OpKind.SWAP and member_id(op.node) in self._stack.members:
             await self._wait_for_votes()
             await self._remove(op.replaces)
 
@@ -244,7 +247,7 @@ class Operator:
         if not is_made(self._stack, change):
             table = table_in(self._stack.log.store)
             problem = f"{change_words(change)} was acknowledged, but the log has {format_record(table)}"
-            raise Violation(AS_ASKED, problem, who=f"n{change.node_id}")
+            raise Violation(AS_ASKED, problem, who=member_id(change.node_id))
 
     # ------------------------------------------------------------------ backups
 

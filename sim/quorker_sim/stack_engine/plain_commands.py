@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import nullcontext
 from dataclasses import replace
 from functools import partial
@@ -66,8 +66,7 @@ class RealClient(EnqueuingClient):
         self.known_jobs = []
         self.recorder = CallRecorder(process.site.trace.story, number, lambda: process.is_dead)
         self.seen = self.open_calls = 0
-        is_in_final_checks = process.site.is_calm and not case.subject.has_troubles
-        self.takes_jobs = is_in_final_checks or self._knobs.clients - number >= self._knobs.visitors
+        self.takes_jobs = self._knobs.clients - number >= self._knobs.visitors
         self.declares_tasks = self._is_open = False
         self.store_requests: StoreRequests = _RealReads(self, case)
         groups = [self.store_requests, *(kind(self, case) for kind in self.more_requests)]
@@ -342,13 +341,14 @@ class CommandWorkload(RealWorkload):
     def unfinished(self, store: JobStore) -> dict[str, str]:
         return self._checks.jobs.unfinished(store)
 
+    def _clients_to_serve(self) -> Iterable[int]:
+        return range(1, len(self._computers) + 1)
+
     def _owed_to_clients(self) -> str:
         """Let each client enqueue and read a job. Return what does not work yet, or ""."""
         missing = ""
-        for number, computer in enumerate(self._computers, 1):
+        for number in self._clients_to_serve():
             client = self.clients.get(number)
-            if computer.is_retired and not self._case.subject.has_troubles:  # Its member was removed.
-                continue
             if client is None or not client.is_running:
                 missing = Phrase(f"c{number} does not start", who=f"c{number}")
             elif client.open_calls:

@@ -24,7 +24,7 @@ from quorker_sim.stack_engine.loop import JumpingClock, run_loop
 from quorker_sim.stack_engine.operator import Operator
 from quorker_sim.stack_engine.stack import RECORDING_MEMBER, Stack
 from quorker_sim.stack_engine.trial_operator import TrialOperator
-from quorker_sim.stack_engine.troubles import stretched
+from quorker_sim.stack_engine.troubles import Troubles, stretched
 from quorker_sim.stack_engine.violation_words import Phrase
 from quorker_sim.stories.events import RUN, EventKind
 from quorker_sim.stories.recordings.replay import replay
@@ -47,12 +47,14 @@ class StackRun(ABC):
         clock: trio.abc.Clock | None = None,
         build: BuildStack = Stack,
     ) -> None:
-
-        self.site = Site(case, trace, clock or JumpingClock())
+        self.site = Site(case, trace, clock or JumpingClock(), self.troubles_of(case))
         self.stack = build(self.site, case.subject.jobs)
-        self._operator = (TrialOperator if self.stack.troubles.tests_changes else Operator)(self.stack)
+        self._operator = (TrialOperator if self.site.troubles.tests_changes else Operator)(self.stack)
         if trace.story is not None:
             trace.story.now = self.site.run_ns
+
+    @abstractmethod
+    def troubles_of(self, case: Case[OnStack]) -> Troubles: ...
 
     def run(self) -> None:
         if trio.lowlevel.in_trio_run():
@@ -63,7 +65,7 @@ class StackRun(ABC):
         # The stack of a job that times out has paths and lines, which differ between installations.
         without_stacks = patch("quorker.worker.stacks._as_text", return_value="")
 
-        timers = stretched(self.stack.troubles.long_timers)
+        timers = stretched(self.site.troubles.long_timers)
         with self.site.scratch_directory(), without_stacks, timers, self._workload():
             run_loop(self.site, self._main)
             self.site.violation = self.site.violation or self._replay_recordings()

@@ -123,7 +123,7 @@ class MemberProcess(Process):
             await trio.sleep_until(self._synced_at)
         self.is_syncing = False
         self._synced_at = 0.0
-        if not (self.site.subject.has_troubles or self.is_dead):
+        if not (self.site.troubles.takes_shortcuts or self.is_dead):
             self.on_io()  # The story learns what the sync has committed.
         if is_stalled and not self.is_paused:
             self.resume()

@@ -33,7 +33,6 @@ from quorker_sim.stack_engine.oracles.leases import LeaseChecks
 from quorker_sim.stack_engine.oracles.log import CommittedLog
 from quorker_sim.stack_engine.repairs import EMPTY, replace_diverged, restart_refused
 from quorker_sim.stack_engine.slow_syncs import MemberProcess
-from quorker_sim.stack_engine.troubles import troubles_of
 from quorker_sim.stack_engine.violation_words import gaps_words
 from quorker_sim.stack_engine.workload import RealWorkload
 from quorker_sim.stories.events import EventKind, Note, Trait
@@ -91,7 +90,6 @@ class Stack:
         self.members: list[ProcessId] = []
         self.recordings: list[Path] = []
         self.committed = 0  # committed entries, including those before a restore
-        self.troubles = troubles_of(case)
         self._colocated = min(knobs.colocated, knobs.clients, case.subject.voters)
         nodes = [*map(member_id, case.nodes)]
         clients = [*map(client_id, range(1, knobs.clients + 1))]
@@ -281,10 +279,10 @@ class Stack:
             secret=SECRET,
             profile=self.site.subject.profile,
             election_timeout=self.site.subject.election_timeout_ms / 1000,
-            lease=(self.troubles.member_lease_ms or member_lease_ms_of(self.site.case, number)) / 1000,
+            lease=(self.site.troubles.member_lease_ms or member_lease_ms_of(self.site.case, number)) / 1000,
             unix_socket=False,
-            default_timeout=self.troubles.call_seconds,
-            **self.troubles.file_sizes,
+            default_timeout=self.site.troubles.call_seconds,
+            **self.site.troubles.file_sizes,
             supports=computer.supports,
             serves_from=lowest_served(self.knobs, computer.supports),
             raise_after_ms=RAISE_AFTER_MS,
@@ -294,7 +292,7 @@ class Stack:
         async with open_node(config) as node:
             self._nodes[process] = node
             process.spawn(partial(self._tell_roles, process, node))
-            if not self.site.subject.has_troubles:
+            if not self.site.troubles.takes_shortcuts:
                 self._tell_recovery(process, node)
             await (
                 self._serve(number, process, node) if number <= self._colocated else process.stopping.wait()
@@ -319,8 +317,8 @@ class Stack:
             process.computer.rejoins = False
             if process.computer.harm.damage:  # It could start nevertheless.
                 process.computer.harm.other_voters = None
-            if self.troubles.slow_disk_writes:
-                node.driver.writer.slow_disk.writes_min = self.troubles.slow_disk_writes
+            if self.site.troubles.slow_disk_writes:
+                node.driver.writer.slow_disk.writes_min = self.site.troubles.slow_disk_writes
             if not process.computer.harm.damage:
                 self._check_history_was_synced(process, node)
             if self.member_checks and isinstance(process, MemberProcess):
@@ -360,17 +358,17 @@ class Stack:
             await node.driver.changed.wait()
 
     async def _client(self, number: int, process: Process) -> None:
-        keeps_name = self.troubles.reuses_names or process.start_number == 1
+        keeps_name = self.site.troubles.reuses_names or process.start_number == 1
         async with open_client(
             [*map(address_of, self.site.case.nodes)],
             secret=SECRET,
             name=process.session_name
             if keeps_name
             else later_name(process.session_name, process.start_number),
-            default_timeout=self.troubles.call_seconds,
+            default_timeout=self.site.troubles.call_seconds,
             session_ttl=lease_ms_of(self.site.case, number) / 1000,
             wait=False,
-            follows_leader=number not in self.troubles.stay_with_their_member,
+            follows_leader=number not in self.site.troubles.stay_with_their_member,
         ) as client:
             client.driver.session.config.idle_ms = self.knobs.idle_ms
             await self._serve(number, process, client)

@@ -51,7 +51,7 @@ class TrialOperator(Operator):
         if not draw.below(3):
             await self._move(draw.choice(self._stack.members).number)
         await self._ask_the_impossible(draw)
-        if self._site.subject.runs_built_in_app:
+        if self._site.troubles.tests_backups:
             await self.back_up()
 
     async def _ask(self, change: MemberChange) -> bool:
@@ -67,14 +67,14 @@ class TrialOperator(Operator):
     async def _add(self, node: int, *, stays_learner: bool) -> None:
         """Add a member. If it starts late, it must get no vote until then."""
         stack = self._stack
-        is_late = not self._draw.below(3) and f"n{node}" not in stack.processes
+        is_late = not self._draw.below(3) and member_id(node) not in stack.processes
         if not is_late:
             stack.join(node)
         await self._change(MemberChange(Action.ADD, node, address_of(node), stays_learner))
         if is_late:
             await trio.sleep(LATE_SECONDS)
             if any(node in each.replica.raft.conf_state.voters for each in stack.nodes.values()):
-                raise Violation(AS_ASKED, f"n{node} has a vote before it has started", who=f"n{node}")
+                raise Violation(AS_ASKED, f"n{node} has a vote before it has started", who=member_id(node))
             stack.join(node)
 
     async def _remove(self, node: int) -> None:
@@ -83,8 +83,8 @@ class TrialOperator(Operator):
         await self._change(change := MemberChange(Action.REMOVE, node))
         if was_voter and not self._site.case.plan and is_made(self._stack, change):
             await trio.sleep(2 * LATE_SECONDS)
-            if f"n{node}" in self._stack.nodes and not self._site.subject.machine.snapshot_failure_ppm:
-                raise Violation(AS_ASKED, f"n{node} was removed, but keeps running", who=f"n{node}")
+            if member_id(node) in self._stack.nodes and not self._site.subject.machine.snapshot_failure_ppm:
+                raise Violation(AS_ASKED, f"n{node} was removed, but keeps running", who=member_id(node))
 
     async def _move(self, node: int) -> None:
         """Give a member another address. Simulated connections depend only on the port."""
@@ -92,17 +92,19 @@ class TrialOperator(Operator):
         await self._change(MemberChange(Action.UPDATE, node, f"127.0.0.2:{node}"))
         if voters != voters_asked_for(self._stack):
             problem = f"a new address of n{node} changes the voters, which were {format_members(voters)}"
-            raise Violation(AS_ASKED, problem, who=f"n{node}")
+            raise Violation(AS_ASKED, problem, who=member_id(node))
 
     async def _ask_the_impossible(self, draw: Stream) -> None:
         for change in draw.sample([*impossible_changes(self._stack)], 3):
             with suppress(OperationError):
                 await self._ask_once(change)
                 problem = f"{change_words(change)} is accepted, although the cluster must refuse it"
-                raise Violation(AS_ASKED, problem, who=f"n{change.node_id}")
+                raise Violation(AS_ASKED, problem, who=member_id(change.node_id))
         if len(voters_asked_for(self._stack)) == len(self._stack.members) == 3 and draw.below(3):
             leader = self._stack.leader
-            followers = [name for name in self._stack.members if not leader or name != f"n{leader.node_id}"]
+            followers = [
+                name for name in self._stack.members if not leader or name != member_id(leader.node_id)
+            ]
             await self._remove_while_one_is_down(*draw.sample(followers, 2))
 
     async def _remove_while_one_is_down(self, down: ProcessId, healthy: ProcessId) -> None:

@@ -1,7 +1,7 @@
 """Lists the troubles that a search adds to its runs, beside the planned faults.
 
-They make bugs likelier, and would falsify a deployment. This is the one place that decides which
-runs have them. The defaults are those of production.
+They make bugs likelier, and would falsify a deployment. Each kind of run chooses its own, in
+`StackRun.troubles_of`. The defaults are those of production.
 """
 
 from __future__ import annotations
@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Generator, Iterable, Mapping
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
-from pathlib import Path
 from typing import Any, Final
 from unittest.mock import patch
 
@@ -17,14 +16,11 @@ from quorker_core import timing
 from quorker_sim.cases.case import HOUR_MS, Case
 from quorker_sim.cases.lease_situations import CALL_SECONDS
 from quorker_sim.cases.subjects import OnStack
-from quorker_transport.member.config import SNAPSHOT_ENTRIES, NodeConfig
+from quorker_transport.member.config import SNAPSHOT_ENTRIES
 
 # With most seeds, a member notices that a `file-full` fault leaves it less than this, and
 # refuses new work. With the others, it learns of a full disk only from a failed write.
 LOW_BYTES: Final = 8_192
-SPACE_SCALE: Final = 128
-"""A deployment allocates this many times less space in advance, because its files are in memory. A
-log file still holds about a thousand entries, and the next one only begins earlier."""
 SLOW_DISK_WRITES: Final = 3  # fewer than in production, because runs are short
 LONG_LEASE_MS: Final = 60_000  # A search with such a lease leaves nothing to other timers either.
 REPAIRING_TIMERS: Final = (
@@ -42,16 +38,18 @@ class Troubles:
     reuses_names: bool = False  # A restarted client ends its former session, as only a member does.
     stay_with_their_member: frozenset[int] = frozenset()  # These clients test the forwarding of commands.
     tests_changes: bool = False  # The operator is a `TrialOperator`.
+    tests_backups: bool = False  # That operator also takes a backup, and some restores pause all queues.
+    aims_at_writes: bool = False  # A fault with the time of an operation waits for the leader's write.
     member_lease_ms: int = 0  # replaces the lease of the timing profile
     long_timers: tuple[str, ...] = ()  # These periodic timers, which would hide a lost message, take an hour.
+    takes_shortcuts: bool = False  # A dial ignores cut links, and the story waits for no sync or recovery.
 
 
-def troubles_of(case: Case[OnStack]) -> Troubles:
-    """Return no trouble for a deployment. A file with `timing` keeps its own sizes of files."""
-    if not case.subject.has_troubles:
-        usual = NodeConfig(data_dir=Path())
-        names = ("segment_bytes", "reserve_bytes", "low_bytes")
-        return Troubles(file_sizes={name: getattr(usual, name) // SPACE_SCALE for name in names})
+NO_TROUBLES: Final = Troubles()
+
+
+def search_troubles(case: Case[OnStack], *, stretches_timers: bool = False) -> Troubles:
+    """Return the troubles that all searches have. A file with `timing` only gets small files."""
     file_sizes = {
         "segment_bytes": case.disk.segment_bytes,
         "reserve_bytes": case.disk.reserve_bytes,
@@ -60,13 +58,14 @@ def troubles_of(case: Case[OnStack]) -> Troubles:
         "keep_entries": case.subject.machine.keep_entries,
     }
     if case.subject.timing:
-        call_seconds = CALL_SECONDS if case.subject.has_users_code else timing.CALL_SECONDS
-        return Troubles(call_seconds, file_sizes, tests_changes=case.subject.runs_built_in_app)
+        return Troubles(file_sizes=file_sizes, takes_shortcuts=True)
     jobs = case.subject.jobs
     clients = frozenset(range(1, jobs.clients + 1))
     staying = frozenset({1}) if jobs.timing == "default" else clients - {0 if case.seed % 2 else jobs.clients}
-    troubles = Troubles(CALL_SECONDS, file_sizes, SLOW_DISK_WRITES, True, staying, tests_changes=True)
-    if jobs.ttl_ms < LONG_LEASE_MS or case.subject.has_users_code:
+    troubles = Troubles(
+        CALL_SECONDS, file_sizes, SLOW_DISK_WRITES, True, staying, tests_changes=True, takes_shortcuts=True
+    )
+    if jobs.ttl_ms < LONG_LEASE_MS or not stretches_timers:
         return troubles
     return replace(
         troubles,

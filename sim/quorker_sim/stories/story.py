@@ -28,7 +28,7 @@ from quorker_sim.stories.events import (
 from quorker_sim.stories.facts import Facts
 from quorker_sim.stories.holders import Ledger
 from quorker_sim.stories.names import Names
-from quorker_sim.world.process_ids import ProcessId
+from quorker_sim.world.process_ids import ProcessId, member_id
 from quorker_sim.world.text import Tag, fill, tagged
 from quorker_sim.world.violation import Reference, plain_name
 
@@ -259,7 +259,7 @@ class Story:
 
     def observe(self, node_id: int, term: int, commit_index: int) -> None:
         """Record a member's term and commit index after a step."""
-        lane = f"n{node_id}"
+        lane = member_id(node_id)
         if term != self._terms.get(lane):
             self._terms[lane] = term
             self.add(lane, EventKind.TERM, fill("enters {}", tagged(Tag.TERM, term, "term ")), term=term)
@@ -272,12 +272,12 @@ class Story:
     def recovered(self, node_id: int, text: str, term: int, commit_index: int) -> None:
         """Record that a member starts from its disk."""
         self.observe_start(node_id, term, commit_index)
-        self.started(f"n{node_id}", text, term=term)
+        self.started(member_id(node_id), text, term=term)
 
     def observe_start(self, node_id: int, term: int, commit_index: int) -> None:
         """Note the term and the commit index of a new process, which are no events."""
-        self._terms[f"n{node_id}"] = term
-        self._commits[f"n{node_id}"] = commit_index
+        self._terms[member_id(node_id)] = term
+        self._commits[member_id(node_id)] = commit_index
 
     def started(self, lane: str, text: str, **details: Detail) -> None:
         """Record that a process starts, perhaps after a crash."""
@@ -311,7 +311,7 @@ class Story:
         if self._undated:
             self._decided[index], self._undated = self._undated, []
         decided = self._decided.get(index, ())
-        self.begin(f"n{node_id}", EventKind.APPLY, f"has applied {index}", decided, index=index)
+        self.begin(member_id(node_id), EventKind.APPLY, f"has applied {index}", decided, index=index)
 
     # ------------------------------------------------------------------ disks
 
@@ -323,12 +323,12 @@ class Story:
         issued = self._issued.pop((node_id, seq), NOTHING)
         self.cause = issued or self.cause
         text = f"write {seq} is durable"
-        self._last_durable[f"n{node_id}"] = self.begin(f"d{node_id}", EventKind.DURABLE, text, seq=seq)
+        self._last_durable[member_id(node_id)] = self.begin(f"d{node_id}", EventKind.DURABLE, text, seq=seq)
 
     def notified_durable(self, node_id: int) -> None:
         """Record that a member learns that its write is durable. The write becomes a cause of the
         member's next event."""
-        self._written[f"n{node_id}"] = self.cause
+        self._written[member_id(node_id)] = self.cause
 
     # ------------------------------------------------------------------ faults and the end
 

@@ -5,9 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any, Final
 
-from quorker_sim.cases.case import (
-    Case,
-)
+from quorker_sim.cases.case import Case
 from quorker_sim.generators import on_stack as real_stack
 from quorker_sim.generators.cases import (
     Profile,

@@ -73,7 +73,7 @@ def test_leader_steps_down_for_the_majority_of_its_present_voters():
     ],
 )
 def test_member_that_does_not_catch_up_is_excused_by_its_own_disk(monkeypatch, fault, excuse):
-    monkeypatch.setattr("quorker_sim.stack_engine.troubles.SPACE_SCALE", 8_192)  # A few writes fill the log.
+    monkeypatch.setattr("quorker_sim.deployment.run.SPACE_SCALE", 8_192)  # A few writes fill the log.
     ending, problems, story = checked(file(fault, at(1, "write", every="10ms", times=150), lease="5s"))
     assert problems == [], story
     assert f"cannot go on with {excuse}" in ending

@@ -8,7 +8,7 @@ from hypothesis import Phase, given, settings
 
 from quorker_sim import NotTested, SimulationWarning, deployments, run
 from quorker_sim.deployment.faults import PlannedFault
-from quorker_sim.stack_engine import stack, troubles
+from quorker_sim.deployment.run import DeploymentRun
 from quorker_sim.stack_engine.stack import RECORD_EVERY
 from quorker_sim.world.process_ids import member_id
 from tests.sim.scenario_files.test_deployments import file
@@ -183,8 +183,9 @@ def test_oracle_rejects_what_no_line_of_the_file_says(trouble, monkeypatch):
 
 
 def test_oracle_rejects_the_operator_of_the_search(monkeypatch):
+    usual = DeploymentRun.troubles_of
     monkeypatch.setattr(
-        stack, "troubles_of", lambda case: replace(troubles.troubles_of(case), tests_changes=True)
+        DeploymentRun, "troubles_of", lambda *given: replace(usual(*given), tests_changes=True)
     )
     scenario = file(WRITES, at(2, "kill", member=3), at(4, "replace-member", member=3))
     violations = [run(scenario, seed).violation for seed in range(4)]

@@ -26,12 +26,7 @@ from quorker_core.member.machine_store import backup_store_type
 from quorker_core.member.restore import first_configuration, is_placeholder
 from quorker_core.raft.messages import NodeId, SnapshotMeta
 from quorker_core.wire.handshake import cluster_id_of
-from quorker_transport.directory.disk import (
-    DIRECTORY_MODE,
-    DirectoryInUse,
-    Disk,
-    lock_directory,
-)
+from quorker_transport.directory.disk import DIRECTORY_MODE, DirectoryInUse, Disk, lock_directory
 from quorker_transport.directory.errors import errors_naming
 from quorker_transport.directory.snapshots import BOOTSTRAP_INDEX
 from quorker_transport.file_locks import lock_file

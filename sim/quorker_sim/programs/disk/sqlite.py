@@ -32,12 +32,7 @@ from quorker.isolation.effects import Effect
 from quorker.isolation.immutable_types import replaced_methods
 from quorker_sim.cases.case import Step
 from quorker_sim.programs.disk import files, guard, overlay
-from quorker_sim.programs.disk.sqlite_attach import (
-    EXPLAINS_ATTACH,
-    Authorizer,
-    authorize,
-    with_literals,
-)
+from quorker_sim.programs.disk.sqlite_attach import EXPLAINS_ATTACH, Authorizer, authorize, with_literals
 from quorker_sim.programs.processes.process import ProgramProcess, here, refuse
 from quorker_sim.programs.threading.switching import crash_point, die, pause, wait_until, wake
 from quorker_sim.programs.time.timeouts import duration_of

@@ -28,12 +28,7 @@ from quorker_sim.harness.step_drawing import (
     with_late_commits,
     with_lost_replies,
 )
-from quorker_sim.programs.faults.fault_drawing import (
-    LIKELY,
-    FaultDrawing,
-    draw_cancels,
-    with_followers,
-)
+from quorker_sim.programs.faults.fault_drawing import LIKELY, FaultDrawing, draw_cancels, with_followers
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.units import MS, SECOND, US
 

@@ -32,14 +32,7 @@ from quorker.testing.loop_state import as_trio_task, current_state
 from quorker.testing.stepped_loop import outside_of_loops
 from quorker.worker.loops import AsyncioLoop
 from quorker_sim.programs.network.sockets import getaddrinfo, socket_of
-from quorker_sim.programs.processes.process import (
-    ProgramProcess,
-    block,
-    count_call,
-    current,
-    here,
-    refuse,
-)
+from quorker_sim.programs.processes.process import ProgramProcess, block, count_call, current, here, refuse
 from quorker_sim.programs.threading.switching import hurry
 from quorker_sim.programs.threading.threads import in_thread
 from quorker_sim.programs.time.standstill import LOOKS

@@ -29,11 +29,7 @@ from quorker_sim.programs.processes.in_member import log_failure_as_guest
 from quorker_sim.programs.processes.named_programs import SeveralPrograms
 from quorker_sim.programs.processes.outbox_watch import OutboxWatch
 from quorker_sim.programs.processes.process import ProgramProcess, here, refuse
-from quorker_sim.programs.processes.real_worker import (
-    OF_WORKERS,
-    open_real_worker,
-    worker_patches,
-)
+from quorker_sim.programs.processes.real_worker import OF_WORKERS, open_real_worker, worker_patches
 from quorker_sim.programs.processes.worker_command import hosts_with_worker_command, worker_command
 from quorker_sim.programs.standard_library import Replacements, instead
 from quorker_sim.programs.threading.threads import in_thread

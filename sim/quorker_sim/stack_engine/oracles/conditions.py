@@ -206,9 +206,9 @@ class Conditions:
         links.update(site.delays.items())
         links.update((link, LOSSY) for link in site.losses)
         for link, _ in links ^ self._links:
-            if max(link).is_member:  # Clients do not talk to each other.
-                self._changed_at[min(link)] = site.seconds()  # the client, unless both ends are members
-                self._silenced_at[min(link)] = site.seconds()
+            if _has_member(link):
+                self._changed_at[_outer_end(link)] = site.seconds()
+                self._silenced_at[_outer_end(link)] = site.seconds()
         if new := links - self._links:
             self._note_cuts({link for link, how in new if how == CUT})
             self._note_delays()
@@ -242,7 +242,7 @@ class Conditions:
         for name, health in self._health.items():
             if health.is_silent or not (health.is_up or health.process.is_dead):
                 yield name
-        yield from (min(link) for link, _ in self._links if max(link).is_member)
+        yield from (_outer_end(link) for link, _ in self._links if _has_member(link))
 
     # ------------------------------------------------------------------ what has failed so far
 
@@ -315,8 +315,9 @@ class Conditions:
         now = self._site.seconds()
         members = {*self._stack.members}
         for link in links:
-            if min(link).is_client and max(link) in members:
-                self._failures.append(Failure(now, max(link), client=min(link)))
+            for client, member in (link, link[::-1]):
+                if client.is_client and member in members:
+                    self._failures.append(Failure(now, member, client=client))
         if between := [{*link} for link in links if members.issuperset(link)]:
             in_each = members.intersection(*between)
             is_total = members == set[str]().union(*between)
@@ -330,7 +331,7 @@ class Conditions:
 
     def _note_outages(self) -> None:
         now = self._site.seconds()
-        cut = {name for link in +self._site.cuts if max(link).is_member for name in link}
+        cut = {name for link in +self._site.cuts if _has_member(link) for name in link}
         for name in sorted(self._cut_since.keys() - cut):
             self._outages.append((name, now - self._cut_since.pop(name)))
         for name in cut:
@@ -350,3 +351,13 @@ def _concerns(changed: ProcessId, name: ProcessId) -> bool:
 
 def _longest_seconds(knobs: NetworkKnobs | DiskKnobs) -> float:
     return knobs.median_ns * LATENCIES[knobs.latency][-1] / 1000 / SECOND
+
+
+def _has_member(link: Link) -> bool:
+    """Return whether quorker uses this link. Its clients do not talk to each other."""
+    return any(end.is_member for end in link)
+
+
+def _outer_end(link: Link) -> ProcessId:
+    """Return the end that is no member, or else the first member."""
+    return min(link, key=lambda end: (end.is_member, end))

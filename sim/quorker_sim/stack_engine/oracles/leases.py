@@ -29,7 +29,7 @@ from quorker_sim.stack_engine.oracles.leftovers import Leftovers, OpenCalls
 from quorker_sim.stack_engine.oracles.situations import Situations
 from quorker_sim.stack_engine.violation_words import Phrase
 from quorker_sim.stories.events import LOG
-from quorker_sim.world.process_ids import ProcessId, member_id
+from quorker_sim.world.process_ids import ProcessId, client_id, member_id
 from quorker_sim.world.randomness import MILLION
 from quorker_sim.world.units import MS, SECOND
 from quorker_sim.world.violation import About, Violation
@@ -57,6 +57,7 @@ class LeaseChecks:
         self.holders: dict[int, Holder] = {}
         self.situations = Situations(site, self.holders)
         self.first_token = 0  # Lower tokens are from before a restore, which voids guarantee T3.
+        self.forbids_early_ends = False  # A workload sets this if only its cancellations end leases early.
         self._site = site
         self._processes = processes
         self._held: dict[int, tuple[int, int]] = {}  # the session and the own deadline of each token
@@ -124,7 +125,7 @@ class LeaseChecks:
             if session in expired or 0 < end_lt <= store.lt:
                 self.beliefs.expire(token)
                 self.situations.on_expired(token)
-            elif self._site.subject.runs_built_in_app and token not in cancelled:
+            elif self.forbids_early_ends and token not in cancelled:
                 self.beliefs.expire(token, "the store has ended its lease early")
 
     def _check_overdue(self, store: JobStore) -> None:
@@ -228,7 +229,7 @@ class Holder:
 
     @property
     def lane(self) -> str:
-        return f"c{self.id}"
+        return client_id(self.id)
 
     @property
     def session_id(self) -> int:

@@ -19,7 +19,7 @@ from quorker_sim.stack_engine.devices import Site
 from quorker_sim.stories.events import EventKind, Note, Trait
 from quorker_sim.stories.facts import IN_SNAPSHOT
 from quorker_sim.stories.words import format_configuration, format_entry
-from quorker_sim.world.process_ids import ProcessId
+from quorker_sim.world.process_ids import ProcessId, member_id
 from quorker_sim.world.text import fill
 from quorker_sim.world.violation import Violation
 
@@ -90,7 +90,7 @@ class CommittedLog:
         a stand-in has for its terms, commits, dropped entries, snapshots and configurations."""
         site = self._site
         story = self._site.trace.story
-        lane = f"n{raft.node_id}"
+        lane = member_id(raft.node_id)
         if story is None or site.is_over:
             return
         change = story.facts.on_log(raft)
@@ -112,7 +112,9 @@ class CommittedLog:
             site.tell(lane, EventKind.PERSIST, f"cuts its log from {change.kept + 1}", cut=change.kept + 1)
         if raft.conf_state != conf_state:
             words = fill("has {}", format_configuration(raft.conf_state))
-            site.tell(lane, EventKind.CONFIG, words, voters=[f"n{node}" for node in raft.conf_state.voters])
+            site.tell(
+                lane, EventKind.CONFIG, words, voters=[member_id(node) for node in raft.conf_state.voters]
+            )
 
     def _check(self, replica: Replica, has_diverged: bool, is_ahead: bool) -> None:
         node = replica.node_id
@@ -120,7 +122,7 @@ class CommittedLog:
         store = replica.store
         if replica.is_leader and (other := self._leaders.setdefault(raft.term, node)) != node:
             problem = f"n{node} and n{other} both lead term {raft.term}"
-            raise Violation("election safety", problem, term=raft.term, who=f"n{other}")
+            raise Violation("election safety", problem, term=raft.term, who=member_id(other))
         if not has_diverged and self._chains.setdefault(store.applied_index, store.chain) != store.chain:
             problem = (
                 f"n{node} has a different store than the other members after entry {store.applied_index}"
@@ -128,7 +130,7 @@ class CommittedLog:
             raise Violation("replicas are equal [C5]", problem, entry=store.applied_index)
         if self._site.subject.thorough and self._checked.get(node) != store.applied_index:
             self._checked[node] = store.applied_index
-            require_invariants(f"n{node}", store)
+            require_invariants(member_id(node), store)
         first = max(self._seen.get(node, self._first) + 1, raft.log.first_index)
         self._seen[node] = raft.commit_index
         if first > raft.commit_index:
@@ -150,7 +152,7 @@ class CommittedLog:
         for entry in self.entries[self._noted : max(0, last - self._first)]:
             self._noted += 1
             words = fill("commits {}", format_entry(entry) or entry.index)
-            self._site.tell(f"n{node}", EventKind.NOTE, Note(words, Trait.ENTRY))
+            self._site.tell(member_id(node), EventKind.NOTE, Note(words, Trait.ENTRY))
 
     def _on_committed(self, node: int, entry: Entry) -> None:
         outcome = None

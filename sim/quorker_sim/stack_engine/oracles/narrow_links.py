@@ -100,7 +100,7 @@ class NarrowLinks:
         narrow = {link: per_byte for link, (_, per_byte) in site.delays.items() if per_byte}
         if not narrow or max(narrow.values()) > 1 / NARROWEST or now < self._leads_since + SETTLE_SECONDS:
             return False
-        name = f"n{leader.node_id}"
+        name = member_id(leader.node_id)
         fast_members = [each for each in self._stack.members if (name, each) not in narrow]
         conditions = self._stack.conditions
         strikes = {kind for each in self._stack.processes for kind in conditions.strikes(each)}

@@ -27,7 +27,7 @@ from quorker_sim.stories.narration.naming import (
 )
 from quorker_sim.stories.story import Story
 from quorker_sim.world.phrases import counted, listed
-from quorker_sim.world.process_ids import ProcessId
+from quorker_sim.world.process_ids import ProcessId, client_id, member_id
 from quorker_sim.world.text import Tag, Text, entry, fill, lane, member, rewritten, without
 from quorker_sim.world.units import MS
 from quorker_sim.world.violation import Reference, Violation
@@ -78,7 +78,7 @@ class Narration:
     def __init__(self, case: Case, story: Story, own_instants: Container[int] = ()) -> None:
         self.sentences: list[Sentence] = []
         self.in_flight: dict[int, StoryEvent] = {}  # messages between members, by their event number
-        story.facts.hosts = {f"c{number}": host for number, host in enumerate(case.hosts_of_clients, 1)}
+        story.facts.hosts = {client_id(number): host for number, host in enumerate(case.hosts_of_clients, 1)}
         self.facts = story.facts
         self.ledger = Ledger(story.facts)
         self.board = JobBoard(story.facts, self.ledger, self._say)
@@ -169,7 +169,9 @@ class Narration:
         self.tell(f"{verdict}: “{self.written(promise)}.”", "bad")
 
     def _is_news(self, event: StoryEvent) -> bool:
-        is_start = self._case.subject.has_troubles and not (event.at_ns or event.kind is EventKind.FAULT)
+        is_start = not self._case.subject.predicts_production and not (
+            event.at_ns or event.kind is EventKind.FAULT
+        )
         return not is_start and event.at_ns not in self._own_instants and not PROBE.fullmatch(event.lane)
 
     def _follow_log(self, count: int) -> None:
@@ -372,4 +374,4 @@ class Narration:
         for event in reversed(earlier):
             if event.lane == member and isinstance(voters := event.details.get("voters"), list):
                 return {*voters}
-        return {f"n{node}" for node in range(1, self._case.subject.voters + 1)}
+        return {member_id(node) for node in range(1, self._case.subject.voters + 1)}

@@ -16,7 +16,7 @@ from quorker_sim.stories.events import EventKind, StoryEvent, is_process
 from quorker_sim.stories.spans import StorySpan, struck_by
 from quorker_sim.stories.story import Story
 from quorker_sim.world.phrases import LONG_RUN_NS
-from quorker_sim.world.process_ids import ProcessId
+from quorker_sim.world.process_ids import ProcessId, member_id
 from quorker_sim.world.units import MS, SECOND
 
 Drawing: TypeAlias = Any
@@ -29,7 +29,7 @@ CHAR_INCHES: Final = 0.072  # the average width of a character
 LABEL_CHARS_MAX: Final = 110
 IN_SECONDS_NS: Final = 5 * SECOND  # A shorter time axis has milliseconds.
 TARGETS_MAX: Final = 4  # that the label of a fault names
-LANES: Final = {"n": "member", "c": "worker"}
+
 FORMATS: Final = (".png", ".svg", ".pdf")
 INK = "#22272e"
 GREY = "#6b7280"
@@ -143,13 +143,15 @@ def legend(axes: Drawing, *, below_points: float = 22, columns: int = 6) -> None
 def name_lanes(figure: Drawing, client_lane: str) -> None:
     """Say below a finished picture what the story calls the lanes that the picture names."""
     shown = " ".join(label.get_text() for axes in figure.axes for label in axes.texts)
-    found = {word: re.findall(rf"\b{letter}(\d+)\b", shown) for letter, word in LANES.items()}
+    lanes = sorted(map(ProcessId, re.findall(r"\w+", shown)))
+    first = {
+        "member": next((each for each in lanes if each.is_member), None),
+        "worker": next((each for each in lanes if each.is_client), None),
+    }
     pairs = [
-        f"{client_lane} is the client"
-        if f"{letter}{min(found[word])}" == client_lane
-        else f"{letter}{min(found[word])} is {word} {min(found[word])}"
-        for letter, word in LANES.items()
-        if found[word]
+        f"{lane} is the client" if lane == client_lane else f"{lane} is {word} {lane.number}"
+        for word, lane in first.items()
+        if lane
     ]
     if pairs:
         bottom = figure.get_tightbbox().y0 / figure.get_figheight()
@@ -204,7 +206,10 @@ def process_name(story: Story, lane: str) -> str:
     """Return what a scenario's story calls a lane. Other runs keep the names of their lanes."""
     if not story.ledger or not is_process(lane):
         return lane
-    return "the client" if lane == story.client_lane else f"{LANES[lane[0]]} {ProcessId(lane).number}"
+    if lane == story.client_lane:
+        return "the client"
+    process = ProcessId(lane)
+    return f"{'member' if process.is_member else 'worker'} {process.number}"
 
 
 def faults_among(story: Story, spans: Sequence[StorySpan]) -> Iterator[StorySpan]:
@@ -230,4 +235,4 @@ def members_in(story: Story) -> list[str]:
     found = sorted(lane.number for lane in lanes if lane.is_member)
     if not lanes:
         raise InvalidInput("this run has no members to draw: a run with [store] tests one job store alone")
-    return [f"n{number}" for number in found] or sorted(lanes)
+    return [member_id(number) for number in found] or sorted(lanes)

@@ -27,6 +27,8 @@ from quorker_core.wire.recording import (
 )
 from quorker_sim.stories.words import shortened
 
+K = InputKind
+
 
 @dataclass(frozen=True, slots=True)
 class Difference:
@@ -82,29 +84,42 @@ def restored(content: bytes, epoch: int, limits: StoreLimits | None) -> JobStore
 
 def perform(replica: Replica, each: Input) -> Sequence[ReplicaEffect]:
     """Gives one input to the core. Only DRAIN returns effects."""
-    if each.kind is InputKind.DRAIN:
+    if each.kind is K.DRAIN:
         return replica.drain()
     match each.kind, each.arguments:
-        case InputKind.RECEIVE, (message,):
+        case K.RECEIVE, (message,):
             replica.receive(raft_codec.decode(message))
-        case InputKind.SNAPSHOT_SAVED, (meta,):
+        case K.SNAPSHOT_SAVED, (meta,):
             replica.snapshot_saved(from_primitive(SnapshotMeta, meta))
-        case InputKind.SNAPSHOT_LOADED, (meta, content, epoch):
+        case K.SNAPSHOT_LOADED, (meta, content, epoch):
             store = restored(content, epoch, replica.store.wanted)
             replica.snapshot_loaded(from_primitive(SnapshotMeta, meta), store)
-        case InputKind.SNAPSHOT_STATUS, (peer, ok):
+        case K.SNAPSHOT_STATUS, (peer, ok):
             replica.snapshot_status(peer, ok=ok)
-        case InputKind.CHANGE_MEMBERS, (change, group):
+        case K.CHANGE_MEMBERS, (change, group):
             replica.change_members(decode_change(change), group)
-        case InputKind.DISK_SPACE, (low,):
+        case K.DISK_SPACE, (low,):
             replica.disk_space(low=low)
         case kind, arguments:
-            getattr(replica, kind.name.lower())(*arguments)  # inputs are named after the core's methods
+            _plain_inputs(replica)[kind](*arguments)
     return ()
 
 
+def _plain_inputs(replica: Replica) -> dict[InputKind, Callable[..., object]]:
+    """Return the methods that take the arguments of an input as they were recorded."""
+    return {
+        K.SUBMIT: replica.submit, K.READ: replica.read, K.OBSERVE_TIME: replica.observe_time, K.TICK: replica.tick,
+        K.PERSISTED: replica.persisted, K.SNAPSHOT_FAILED: replica.snapshot_failed, K.CAMPAIGN: replica.campaign,
+        K.TRANSFER: replica.transfer, K.PEER_UNREACHABLE: replica.peer_unreachable, K.FOUND_AT: replica.found_at,
+        K.DISK_LATENCY: replica.disk_latency, K.REQUEST_SNAPSHOT: replica.request_snapshot,
+        K.RAISE_LEVEL: replica.raise_level, K.NEED_LEVEL: replica.need_level, K.ALLOW_ROUNDS: replica.allow_rounds,
+        K.SPACE_SNAPSHOTS: replica.space_snapshots, K.ANNOUNCE_COMMIT: replica.announce_commit,
+        K.POSTPONE_MAINTENANCE: replica.postpone_maintenance,
+    }  # fmt: skip
+
+
 def _compare(replica: Replica, each: Input, effects: Sequence[ReplicaEffect]) -> str:
-    if each.kind is InputKind.DRAIN:
+    if each.kind is K.DRAIN:
         if effects_fingerprint(effects) != each.fingerprint:
             names = [type(effect).__name__ for effect in effects]
             return f"it gave other effects than these {len(effects)}: {shortened(names, 8)}"

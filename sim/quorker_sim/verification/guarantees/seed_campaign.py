@@ -29,15 +29,7 @@ from quorker_sim.runner.case_failure import CaseFailure
 from quorker_sim.scenario_files.arguments import ArgumentKind, require_kind
 from quorker_sim.scenario_files.replay_tokens import REAL_PACKAGES, packages_hash, replay_line, seed_line
 from quorker_sim.scenario_files.scenario import save
-from quorker_sim.search.processes import (
-    ANSWERS_AHEAD,
-    SPAWN,
-    Died,
-    Pool,
-    Start,
-    interrupts_wait,
-    start_for,
-)
+from quorker_sim.search.processes import ANSWERS_AHEAD, SPAWN, Died, Pool, Start, interrupts_wait, start_for
 from quorker_sim.search.remote import Remote, Work
 from quorker_sim.stories.ending import traceback_of
 from quorker_sim.verification.functions import function_probe

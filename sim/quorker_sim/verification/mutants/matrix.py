@@ -85,7 +85,9 @@ def replayed(rows: Sequence[Row], places: Sequence[Interpreter], jobs: int) -> l
     shown = [row for row in rows if row.seed is not None]
     seeds = {row.name: row.seed or 0 for row in shown}
     without_app = {
-        name: seed for name, seed in seeds.items() if not MUTANTS[name].case(seed).subject.runs_built_in_app
+        name: seed
+        for name, seed in seeds.items()
+        if not MUTANTS[name].case(seed).subject.needs_compiled_packages
     }
     with ThreadPoolExecutor(jobs) as pool:  # each environment is a process of its own
         answers = pool.map(

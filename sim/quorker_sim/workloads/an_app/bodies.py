@@ -6,11 +6,12 @@ a replay that repeats a step or confuses two records sees another outcome than t
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from contextvars import Context, ContextVar
 from datetime import UTC, datetime
-from typing import Any, Final
+from functools import partial
+from typing import Any, Final, TypeAlias
 from zlib import crc32
 
 import trio
@@ -58,12 +59,7 @@ NOTICE_TURNS: Final = 15
 FATAL_EVERY: Final = 16  # One in this many steps with an undo cancels its job and kills its worker.
 STAGE: Final = "stage"
 STEP_RETRY: Final = Retry(max=1, delays=[0.02])
-_SIMPLE: Final = ("step", "step", "step", "sleep", "receive", "receive", "wait_any")
-_IN_BRANCH: Final = (*_SIMPLE, "child", "give_up", "give_up")
-_AT_TOP: Final = (
-    *_SIMPLE, "step", "child", "child", "batch", "gather", "gather", "keyed_steps", "approval", "commit", "restart", "give_up",
-    "publish", "publish", "time_and_id", "long_step", "late_child", "late_child",
-)  # fmt: skip
+Line: TypeAlias = Callable[["DrawnBody", str, Stream], Awaitable[str]]
 _attempt: Final = ContextVar[Attempt]("attempt of a body")
 
 
@@ -204,11 +200,11 @@ class DrawnBody:
     def _now(self) -> LogMoment:
         return LogMoment(self._attempt.program.timeline.index, self._attempt.program.timeline.clock_ms)
 
-    async def branch(self, prefix: str, kinds: tuple[str, ...], most: int) -> str:
+    async def branch(self, prefix: str, kinds: Sequence[Line], most: int) -> str:
         draw = self._draws(prefix)
         lines = [draw.choice(kinds) for _ in range(draw.between(1, most))]
         return " ".join(
-            [await self._line(f"{prefix}.{at}", getattr(self, kind)) for at, kind in enumerate(lines)]
+            [await self._line(f"{prefix}.{at}", partial(kind, self)) for at, kind in enumerate(lines)]
         )
 
     async def _line(self, path: str, kind: Callable[[str, Stream], Awaitable[str]]) -> str:
@@ -476,3 +472,12 @@ class DrawnBody:
         if draw.below(2):
             raise Planned(path)
         return "continued"
+
+
+B = DrawnBody
+_SIMPLE: Final = (B.step, B.step, B.step, B.sleep, B.receive, B.receive, B.wait_any)
+_IN_BRANCH: Final = (*_SIMPLE, B.child, B.give_up, B.give_up)
+_AT_TOP: Final = (
+    *_SIMPLE, B.step, B.child, B.child, B.batch, B.gather, B.gather, B.keyed_steps, B.approval, B.commit, B.restart, B.give_up,
+    B.publish, B.publish, B.time_and_id, B.long_step, B.late_child, B.late_child,
+)  # fmt: skip

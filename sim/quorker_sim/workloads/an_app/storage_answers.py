@@ -165,10 +165,18 @@ async def _server(storage: StorageConnection, name: str, _: Stream) -> list[Answ
     await storage.announce_server(name, ServerContext(2, (name,)))
     await storage.heartbeat(name)
     monitoring = storage.monitoring
-    for state in ("succeeded", "processing", "scheduled", "awaiting", "failed", "deleted"):
-        await getattr(monitoring, f"{state}_jobs")(0, 3)  # Jobs of others are not compared.
-    for state in ("succeeded_list", "processing", "scheduled", "awaiting", "failed", "deleted_list"):
-        await getattr(monitoring, f"{state}_count")()
+    views = (
+        (monitoring.succeeded_jobs, monitoring.succeeded_list_count),
+        (monitoring.processing_jobs, monitoring.processing_count),
+        (monitoring.scheduled_jobs, monitoring.scheduled_count),
+        (monitoring.awaiting_jobs, monitoring.awaiting_count),
+        (monitoring.failed_jobs, monitoring.failed_count),
+        (monitoring.deleted_jobs, monitoring.deleted_list_count),
+    )
+    for jobs, _count in views:
+        await jobs(0, 3)  # Jobs of others are not compared.
+    for _jobs, count in views:
+        await count()
     await monitoring.statistics()
     await monitoring.queues()
     await monitoring.counts_by_hour("succeeded")

@@ -19,10 +19,7 @@ from quorker_sim.workloads.an_app.program import Planned, Program
 from quorker_sim.workloads.an_app.timeline import TOLD_OF_LOSS, must_raise, require
 from quorker_sim.world.phrases import listed
 from quorker_sim.world.randomness import Stream
-from quorker_transport.hangfire_api.records import (
-    Invocation,
-    LeaseLost,
-)
+from quorker_transport.hangfire_api.records import Invocation, LeaseLost
 from quorker_transport.hangfire_api.storage import StorageConnection
 from quorker_transport.hangfire_api.transaction import DistributedLock, LeasedJob
 from quorker_transport.lease_watch import WATCH_SECONDS

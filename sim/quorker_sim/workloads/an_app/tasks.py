@@ -36,13 +36,7 @@ from quorker_sim.workloads.an_app.calls import (
     parcel_of,
 )
 from quorker_sim.workloads.an_app.ledger import Ledger
-from quorker_sim.workloads.an_app.program import (
-    Attempt,
-    Planned,
-    Program,
-    attempt_of,
-    this_program,
-)
+from quorker_sim.workloads.an_app.program import Attempt, Planned, Program, attempt_of, this_program
 from quorker_sim.workloads.an_app.timeline import AS_SENT, HEADER, require
 from quorker_sim.workloads.an_app.uses import RecordingGateway
 from quorker_transport.connection import Connection

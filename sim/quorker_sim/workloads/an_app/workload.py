@@ -56,7 +56,7 @@ from quorker_sim.workloads.an_app.storage_api import FETCH_QUEUE, hold_eventful_
 from quorker_sim.workloads.an_app.tasks import FOLDER, open_program, run_worker
 from quorker_sim.workloads.an_app.timeline import ENDED, KEPT, LOST, JobTimeline, name_of, require
 from quorker_sim.world.phrases import listed
-from quorker_sim.world.process_ids import ProcessId
+from quorker_sim.world.process_ids import ProcessId, client_id
 from quorker_sim.world.randomness import Stream
 from quorker_transport.client.client import Client
 from quorker_transport.member.node import Node
@@ -353,7 +353,7 @@ class AppWorkload(RealWorkload):
         for number in range(1, self._stack.knobs.clients + 1):
             client = self._clients.get(number)
             if client is None or not client.is_running:
-                return Phrase(f"c{number} does not start", who=f"c{number}")
+                return Phrase(f"c{number} does not start", who=client_id(number))
             if client not in self._probed and not client.open_calls:
                 client.start(partial(self._probe, client))
         helper = self._clients[1]
@@ -363,7 +363,7 @@ class AppWorkload(RealWorkload):
             helper.start(partial(self._help, chores))
         for number, client in self._clients.items():
             if client.open_calls or client not in self._probed:
-                return Phrase(f"a call of c{number} does not end, or fails", who=f"c{number}")
+                return Phrase(f"a call of c{number} does not end, or fails", who=client_id(number))
         if deferred := self._stack.log.general.calls.deferred():  # Their callers may have given up.
             return Phrase("a command waits for a job from the history", call=deferred)
         if unfinished := self._unfinished()[:3]:
@@ -380,7 +380,7 @@ class AppWorkload(RealWorkload):
             for token, job_id in client.program.running.items():
                 return Phrase(f"c{number} does not stop the task of {job_id}", token=token)
             if client.driver.session.unanswered:
-                return Phrase(f"a command of c{number} gets no answer", who=f"c{number}")
+                return Phrase(f"a command of c{number} gets no answer", who=client_id(number))
         return self._missing_copies()
 
     async def _probe(self, client: _Served) -> None:

@@ -1,5 +1,6 @@
 """`Postgres(cache_dir=...)` reuses a prepared database only while all its inputs are unchanged."""
 
+import importlib.util
 import os
 import py_compile
 import shutil
@@ -16,7 +17,7 @@ import pytest
 
 from quorker import InvalidInput
 from quorker_sim import Postgres
-from quorker_sim.programs.databases.cache_dir import copies, loaded_code
+from quorker_sim.programs.databases.cache_dir import copies, loaded_code, recording
 from tests.sim.programs.running import run_script
 from tests.support.manual import outputs_of
 from tests.support.postgres import needs_postgres
@@ -249,3 +250,8 @@ def test_folder_is_bounded_and_keeps_the_users_files(tmp_path):
 def test_bad_folder_is_refused(folder):
     with pytest.raises(InvalidInput, match="name a folder"):
         Postgres(cache_dir=folder)
+
+
+@pytest.mark.parametrize("prefix", [*recording.PASSING_ON, *recording.OF_SIMULATOR])
+def test_module_whose_reads_are_treated_specially_exists(prefix):
+    assert importlib.util.find_spec(prefix.removesuffix("."))

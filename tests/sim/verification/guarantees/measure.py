@@ -53,7 +53,7 @@ def sample(name):
 def layers_of(case):
     return (
         case.subject.has_production_code,
-        case.subject.runs_built_in_app,
+        case.subject.needs_compiled_packages,
         case.subject.has_job_store,
     )
 

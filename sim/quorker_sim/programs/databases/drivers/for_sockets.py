@@ -11,12 +11,7 @@ from functools import partial
 from itertools import count
 from typing import Any
 
-from quorker_sim.programs.databases.drivers.patches import (
-    Patches,
-    refuse_old_connection,
-    switched,
-    unchanged,
-)
+from quorker_sim.programs.databases.drivers.patches import Patches, refuse_old_connection, switched, unchanged
 from quorker_sim.programs.network.asyncio_loop import ProgramLoop
 from quorker_sim.programs.network.sockets import ProgramSocket
 from quorker_sim.programs.threading.switching import is_collecting

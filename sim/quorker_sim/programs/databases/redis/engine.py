@@ -15,20 +15,9 @@ from typing import Final
 import trio
 
 from quorker_sim.programs.databases.redis.interpreter import Interpreter, Server
-from quorker_sim.programs.databases.redis.resp import (
-    ProtocolError,
-    Reply,
-    Status,
-    encoded,
-    take_command,
-)
+from quorker_sim.programs.databases.redis.resp import ProtocolError, Reply, Status, encoded, take_command
 from quorker_sim.programs.databases.redis.snapshots import Snapshots
-from quorker_sim.programs.databases.redis.story import (
-    Narrator,
-    command_text,
-    is_of_library,
-    reply_text,
-)
+from quorker_sim.programs.databases.redis.story import Narrator, command_text, is_of_library, reply_text
 from quorker_sim.programs.databases.service import Engine, Session
 from quorker_sim.programs.network.tcp import Connection
 from quorker_sim.programs.processes.process import here

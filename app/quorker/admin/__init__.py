@@ -21,6 +21,5 @@ operation with `await run(connection, operation)`.
 * `history` reads and changes the limits of the finished jobs on disk.
 * `backups` copies the store, and ends the pause of a restored cluster.
 * `declared_tasks` knows the parameters and options of tasks in processes without their code.
-* `declared_secrets` knows which of their fields are secret.
 * `text` formats the values that more than one front end displays.
 """

@@ -3,7 +3,7 @@
 The dashboard, the HTTP API and the command line usually run without the app's code. So every worker
 publishes a description of its tasks in a hash of the store when it starts, and the worker that
 started last wins. With it, a search can name a positional argument, and a job that is enqueued by
-name gets the queue, retries and limits of its task. `declared_secrets` adds the secret fields.
+name gets the queue, retries and limits of its task. `secret_places` adds the secret fields.
 
 A description is data, never code. An option whose key only the app's code can compute is left out
 and listed in `unknown`, so that a request must give that key. Default values of parameters are
@@ -21,7 +21,6 @@ from string import Formatter
 from types import NoneType
 from typing import Final, Literal
 
-from quorker.admin.declared_secrets import UNDECLARED, SecretPlaces, places_of
 from quorker.admin.parsing import Json
 from quorker.client.gateway import QueryRequest, SubmitOne
 from quorker.client.operations import Operation
@@ -32,6 +31,7 @@ from quorker.values.aliases import Annotation, UserFunction
 from quorker.values.annotations import annotations_of
 from quorker.values.checks import in_seconds
 from quorker.values.hints import is_object, is_record, plain_members, positional, split
+from quorker.values.secret_places import UNDECLARED, SecretPlaces, places_of
 from quorker_core.errors import InvalidInput, OutOfSpace, Rejected
 from quorker_core.jobs.commands.catalogue import SetRangeInHash
 from quorker_core.jobs.commands.new_job import RetentionByEnd, RetryPolicy

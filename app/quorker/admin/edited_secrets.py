@@ -5,7 +5,7 @@ for. A placeholder keeps the stored secret if nothing else could have moved to i
 it gets no value, and `editing` refuses the edit.
 
 A new value for a field that holds a stored secret is stored as a secret too, even if no worker has
-declared the task. `declared_secrets` covers the fields that hold none.
+declared the task. `secret_places` covers the fields that hold none.
 """
 
 from __future__ import annotations

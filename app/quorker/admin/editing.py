@@ -20,7 +20,6 @@ from typing import Final, cast
 
 from quorker.admin import kinds, reads
 from quorker.admin.changes import submit_audited
-from quorker.admin.declared_secrets import UNDECLARED, Position, SecretPlaces, argument_name
 from quorker.admin.declared_tasks import check_arguments, find_task
 from quorker.admin.edited_secrets import (
     SecretFields,
@@ -44,6 +43,7 @@ from quorker.values.payload import (
     with_strict_keys,
 )
 from quorker.values.references import reference_in
+from quorker.values.secret_places import UNDECLARED, Position, SecretPlaces, argument_name
 from quorker.values.tables import with_table
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands.catalogue import EditJob

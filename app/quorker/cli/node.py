@@ -111,7 +111,7 @@ class NodeOptions:
         bool | None,
         option(
             "On an empty directory, ask the others, and rejoin if the cluster exists. A new cluster waits for "
-            "all its members. Default: on if --members names others."
+            "all its members. Default: on if --members names others, or --listen is not on loopback."
         ),
     ] = None
     workers: Annotated[
@@ -226,8 +226,7 @@ async def _run_member(app: App, options: NodeOptions, opened: list[OpenConnectio
     pages = dashboard_of(options)
     stopping = serving.until_stopped(f"node {options.node_id}", at_eof=options.stop_at_eof)
     async with stopping as stop, trio.open_nursery() as starting:
-        if options.rejoin_if_empty or options.rejoin or options.members:
-            starting.start_soon(_stop_waiting, stop, opened, starting.cancel_scope)
+        starting.start_soon(_stop_waiting, stop, opened, starting.cancel_scope)
         await _serve_member(app, options, member, pages, stop, opened)
 
 

@@ -138,7 +138,7 @@ class Login(BaseModel):
 async def log_in(login: Login): ...
 
 
-@pytest.mark.parametrize("way", ["by name", "with the app", "edit"])
+@pytest.mark.parametrize("way", ["by name", "with the app", "from code", "edit"])
 async def test_json_for_a_secret_field_reaches_the_task_and_is_not_shown(app, memory, way):
     task = app.task(log_in)
     connection = memory.connect()
@@ -148,6 +148,7 @@ async def test_json_for_a_secret_field_reaches_the_task_and_is_not_shown(app, me
     jobs = {
         "by name": (await run(connection, prepare_jobs([request], None))).jobs[0],
         "with the app": new_job(request, task),
+        "from code": task.new_job(*args),
         "edit": task.new_job(Login(user="ann")),
     }
     (job_id,) = await connection.submit(EnqueueJobs((jobs[way],)))

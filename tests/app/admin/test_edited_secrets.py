@@ -8,12 +8,12 @@ import pytest
 from pydantic import AliasPath, BaseModel, Field, RootModel, Secret, SecretBytes, SecretStr, create_model
 
 from quorker import App
-from quorker.admin.declared_secrets import UNDECLARED, SecretPlaces, places_of
 from quorker.admin.editing import StoredArguments
 from quorker.admin.text import json_text
 from quorker.values.job_arguments import job_arguments
 from quorker.values.marks import storable
 from quorker.values.payload import encode_call
+from quorker.values.secret_places import UNDECLARED, SecretPlaces, places_of
 from quorker_core.errors import InvalidInput
 from tests.support.value_kinds import CONVERTED, EQUAL, REFUSED, WARNED
 

@@ -330,3 +330,39 @@ def test_replay_repeats_the_calls_that_an_earlier_release_has_accepted(app, stor
         store.drain()
     job.signal("go")
     assert job.result() == "19"
+
+
+@pytest.mark.parametrize("make", [model, record])
+@pytest.mark.parametrize(("hours", "state"), [(0.5, "Scheduled"), (2, "Quarantined")])
+def test_worker_leaves_a_job_whose_signal_has_a_field_that_it_does_not_know(app, store, make, hours, state):
+    deployed = [make("order")]
+
+    @app.task(durable=True)
+    def refund():
+        return getattr(current_job.receive("approved", deployed[0]), "cents", "all")
+
+    job = refund.enqueue()
+    store.drain()
+    job.signal("approved", make("order", "cents")(order=1, cents=5))
+    store.run(hours=hours)
+    assert job.state() == state
+    deployed[0] = make("order", "cents")
+    job.requeue() if state == "Quarantined" else store.run("1m")
+    assert job.result() == 5
+
+
+def test_field_can_be_removed_from_a_signal_on_which_the_job_has_acted(app, store):
+    deployed = [record("order", "cents")]
+
+    @app.task(durable=True)
+    def refund():
+        order = current_job.receive("approved", deployed[0]).order
+        current_job.sleep("1d")
+        return order
+
+    job = refund.enqueue()
+    job.signal("approved", deployed[0](order=1, cents=5))
+    store.drain()
+    deployed[0] = record("order")
+    store.run(days=1)
+    assert job.result() == 1

@@ -22,7 +22,7 @@ from pydantic import (
 )
 from typing_extensions import TypedDict
 
-from quorker import App, BadPayload, current_job
+from quorker import App, BadPayload, InvalidInput, current_job
 from quorker.values.payload import decode_result
 from quorker.values.typed_values import packed_result, typed_result
 from tests.app.values.test_kinds import annotated, as_argument, as_result
@@ -188,13 +188,15 @@ def test_secret_in_a_unique_key_differs_only_in_its_text(key):
     assert task.new_job(kind(token=Bearer("a", "north"))).unique_key == "north"
 
 
-def test_unique_key_with_a_serialized_mask_gives_a_warning(caplog):
+def test_unique_key_with_a_serialized_mask_is_refused():
     kind = create_model("Login", token=(SecretStr, ...))
 
     def sign_in(login: kind): ...
 
-    App("shop").task(sign_in, unique=kind.model_dump_json, runs_in="thread").new_job(kind(token="a"))
-    assert "has the mask of a secret" in caplog.text
+    task = App("shop").task(sign_in, unique=kind.model_dump_json, runs_in="thread")
+    with pytest.raises(InvalidInput, match="has the mask of a secret"):
+        task.new_job(kind(token="a"))
+    assert task.using(unique="*" * 10).new_job(kind(token="a")).unique_key == "*" * 10
 
 
 def after_deploy(value, receiver):

@@ -13,6 +13,7 @@ from quorker_core.member.membership_changes import Action, MemberChange
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.client.client import open_client
 from quorker_transport.member import empty_directory
+from quorker_transport.member.config import NodeConfig
 from quorker_transport.member.start import open_node
 from tests.support.calls import enqueue, ignore_cancel, receive
 from tests.support.local_cluster import local_cluster
@@ -145,3 +146,23 @@ async def test_member_of_the_former_cluster_is_refused_and_stops(tmp_path):
             async with open_node(cluster.configs[3]):
                 await trio.sleep_forever()
         assert await enqueue(cluster[1])
+
+
+@pytest.mark.parametrize(
+    ("options", "asks"),
+    [
+        ({"listen": "192.0.2.1:7701"}, True),
+        ({"listen": "a.example.org:7701"}, True),
+        ({"listen": "0.0.0.0:7701"}, True),
+        ({"listen": "192.0.2.1:7701", "rejoin_if_empty": False}, False),
+        ({"listen": "192.0.2.1:7701", "join": ("192.0.2.2:7701",)}, False),
+        ({"listen": "127.0.0.1:7701"}, False),
+    ],
+)
+async def test_first_member_that_other_machines_can_reach_listens_for_them_by_default(
+    tmp_path, options, asks
+):
+    config = NodeConfig(data_dir=tmp_path, **options)
+    assert config.asks_if_empty is asks
+    assert ("does not fully protect" in empty_directory.rejoin_warning(config, [1, 2, 3])) is asks
+    assert empty_directory.rejoin_warning(config, [1]) == ""

@@ -24,6 +24,7 @@ from quorker_core.timing import (
 )
 from quorker_core.wire.handshake import Secret
 from quorker_transport.network.credential_files import open_secrets
+from quorker_transport.network.endpoint import Endpoint, parse_address
 from quorker_transport.network.tls import TlsPaths
 
 ANY_PORT: Final = "127.0.0.1:0"
@@ -55,7 +56,7 @@ class NodeConfig:
     `rejoin`: the directory was wiped or restored: do not vote until the others have brought this
     node up to date.
     `rejoin_if_empty`: with an empty directory, ask the others whether to rejoin. The default is to
-    ask if `members` names others.
+    ask if `members` names others, or if other machines can reach `listen`.
     `shared`: processes with equal settings may use and take over this member (`shared_member`).
     `reserve_bytes`: disk space kept for cleaning up a full disk, 0 for none.
     `low_bytes`: with less free disk space, a leader takes no new work.
@@ -107,8 +108,13 @@ class NodeConfig:
 
     @property
     def asks_if_empty(self) -> bool:
-        """Return whether this member asks the others before it uses an empty directory."""
-        return len(self.members) > 1 if self.rejoin_if_empty is None else self.rejoin_if_empty
+        """Return whether this member asks the others before it uses an empty directory.
+        A member that other machines can reach may be the first of a cluster that has grown."""
+        if self.rejoin_if_empty is not None:
+            return self.rejoin_if_empty
+        listen = parse_address(self.listen, listening=True)
+        is_on_network = isinstance(listen, Endpoint) and not listen.is_loopback
+        return len(self.members) > 1 or (is_on_network and not self.join)
 
     @property
     def others_help(self) -> bool:

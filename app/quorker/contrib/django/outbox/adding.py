@@ -21,8 +21,7 @@ from quorker.runtime.django_connections import without_pool
 from quorker.runtime.django_transactions import databases_in_transaction
 from quorker.tasks import Task as AppTask
 from quorker.values.checks import Duration
-from quorker.values.differences import warn_once
-from quorker_core.errors import ConfigurationError
+from quorker_core.errors import ConfigurationError, InvalidInput
 
 if TYPE_CHECKING:
     from quorker.contrib.django.outbox.table import Table
@@ -88,21 +87,23 @@ class Outbox(BaseOutbox):
 
         Raises `BadPayload` for wrong arguments, and for arguments above `payload_bytes_max`, also
         with `large_values`. Raises `InvalidInput` for `debounce` and `unique`, because the outbox
-        needs the job's unique key, unless `unique_for` is at least as long as `remember`.
+        needs the job's unique key, unless `unique_for` is at least as long as `remember`. Also
+        raises it inside a transaction of only other databases.
         """
         if isinstance(task, Task):
             call = register_with(self._own_app, task).call(*args, **kwargs)
             new_result(task, "", args, kwargs)  # Django refuses arguments that are not JSON here.
         else:
             call = as_call(task, args, kwargs)
+        if (others := databases_in_transaction()) and self.name not in others:
+            raise InvalidInput(
+                f"the outbox is in the database {self.name!r}, but only {others[0]!r} is in a transaction, so the "
+                f"job would run even after a rollback: use Outbox(app, {others[0]!r}). If the job must run in any "
+                f"case, add it inside atomic(using={self.name!r})"
+            )
         self._table().insert(self._new_row(call))
         if self._app.is_under_test:
             self.tables_of_test[self.name] = self.open_table
-        if (others := databases_in_transaction()) and self.name not in others:
-            warn_once(
-                f"a row of the outbox in the database {self.name!r} was added inside a transaction of only "
-                f"{others[0]!r}, so its job runs even after a rollback: use Outbox(app, {others[0]!r})"
-            )
 
     @contextmanager
     def open_table(self) -> Generator[Table]:

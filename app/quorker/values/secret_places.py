@@ -1,7 +1,7 @@
-"""Stores the JSON that a user has entered for a secret field as a secret.
+"""Stores plain data that was given for a secret field as a secret.
 
-JSON does not say which values are secret, and stored arguments say nothing about a field that is
-null or absent. So a worker publishes the places that the annotations of each task have
+A dict or JSON does not say which values are secret, and stored arguments say nothing about a field
+that is null or absent. So a worker publishes the places that the annotations of each task have
 (`places_of`), and `SecretPlaces` follows a value through them. The places form a graph, because a
 model may contain itself. A part of a value has several places if its annotation is a union.
 
@@ -15,9 +15,8 @@ import inspect
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from types import NoneType
-from typing import Final, TypeAlias
+from typing import Any, Final, TypeAlias
 
-from quorker.admin.parsing import Json
 from quorker.values.aliases import Annotation, UserFunction
 from quorker.values.annotations import annotations_of
 from quorker.values.hints import (
@@ -32,8 +31,9 @@ from quorker.values.hints import (
     positional,
     split,
 )
-from quorker.values.marks import Marked, class_name, with_mark
+from quorker.values.marks import Marked, class_name, storable, with_mark
 from quorker.values.objects import empty_secret, is_secret, secret_base, secret_like
+from quorker.values.payload import decode_call, encode_call, has_strict_keys, with_strict_keys
 from quorker_core.errors import InvalidInput
 from quorker_core.packing import Decoded
 
@@ -82,11 +82,11 @@ class SecretPlaces:
     classes: frozenset[str] = frozenset()
 
     @classmethod
-    def from_json(cls, found: Json) -> SecretPlaces:
+    def from_json(cls, found: Any) -> SecretPlaces:
         own = [Place(**each) for each in found.get("places", [{}])]
         return cls([*_COMMON, *own], frozenset(found.get("classes", ())))
 
-    def to_json(self) -> Json:
+    def to_json(self) -> dict[str, Any]:
         """Leave out all that is empty, and all places if each of them may be shown."""
         own = [{name: part for name, part in asdict(each).items() if part} for each in self.places[_CALL:]]
         places = {"places": own} if self.may_have_secrets() else {}
@@ -97,6 +97,18 @@ class SecretPlaces:
         parts = [[*each.keys.values(), each.other_keys, *each.indexes, each.other_indexes] for each in own]
         used = {index for lists in parts for indexes in lists for index in indexes}
         return any(each.secret for each in own) or not used.isdisjoint((_UNKNOWN, _UNKNOWN_ARGUMENT))
+
+    def in_new_call(self, packed: bytes, bytes_max: int) -> bytes:
+        """Return the bytes of a call with its secrets hidden. Raises `InvalidInput`."""
+        if not any(each.secret for each in self.places):
+            return packed
+        given = decode_call(packed)
+        args = [self.in_new_argument(index, each) for index, each in enumerate(given[0])]
+        kwargs = {name: self.in_new_argument(name, each) for name, each in given[1].items()}
+        if (args, kwargs) == given:
+            return packed
+        hidden = encode_call(storable(args), storable(kwargs), bytes_max=bytes_max)
+        return with_strict_keys(hidden, bytes_max) if has_strict_keys(packed) else hidden
 
     def in_new_argument(self, position: Position, value: Decoded) -> Decoded:
         """Return an argument of a new job with its secrets hidden. Raises `InvalidInput`."""
@@ -178,7 +190,7 @@ class _Hiding:
     def _refusal(self, where: str, remedy: str = "") -> InvalidInput:
         return InvalidInput(
             f"{argument_name(self._position)} has a new value that would be shown, in {where}: "
-            f"{remedy}enqueue a new job from your code"
+            f"{remedy}enqueue a new job from your code, with objects instead of dicts"
         )
 
 

@@ -95,10 +95,14 @@ class OutboxTests(TestCase):
         with outbox.open_table() as table:
             assert table.other_apps(8) == ["django"]
 
-    def test_transaction_of_only_another_database_gives_a_warning(self):
-        with self.assertLogs("quorker", "WARNING") as logged, transaction.atomic("orders"):
-            outbox.add(pack, "tea")
-        assert "use Outbox(app, 'orders')" in logged.output[0]
+    def test_transaction_of_only_another_database_is_refused(self):
+        with transaction.atomic("orders"):
+            with self.assertRaisesMessage(InvalidInput, "use Outbox(app, 'orders')"):
+                outbox.add(pack, "tea")
+            with transaction.atomic():
+                outbox.add(pack, "coffee")
+        self.quorker.drain()
+        assert ran == ["coffee"]
 
     def test_django_task_takes_only_json(self):
         with self.assertRaises(ValueError):  # noqa: PT027

@@ -12,6 +12,7 @@ from django.core.management import call_command
 from django.db import transaction
 from django.test import TestCase, override_settings
 
+from quorker import InvalidInput
 from quorker.contrib.django.outbox import Outbox
 from quorker.contrib.django.outbox.apps import OutboxConfig
 from quorker.contrib.django_app import app

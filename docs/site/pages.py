@@ -16,6 +16,8 @@ import nbformat
 DOCS = Path(__file__).resolve().parents[1]
 ROOT = DOCS.parent
 CODE_OR_LINK = re.compile(r"(?ms)^ *(`{3,}).*?^ *\1$|(?<=\]\()(?P<target>[\w./-]+)(?=[#)])")
+SHARED_OPTIONS = re.compile(r"<!-- (options: .*) -->")
+NAME_WITHOUT_OPTIONS = re.compile(r"(?m)^::: \S+$(?!\n    options)")
 
 
 def is_generated(path: Path) -> bool:
@@ -45,6 +47,12 @@ def notebook_blocks(path: Path) -> Iterator[str]:
                 yield fenced(text, "{.text .output}")
 
 
+def with_shared_options(page: str) -> str:
+    """Give the options in a comment of a reference page to each name that has none of its own."""
+    shared = SHARED_OPTIONS.search(page)
+    return NAME_WITHOUT_OPTIONS.sub(rf"\g<0>\n    {shared[1]}", page) if shared else page
+
+
 def as_markdown(path: Path) -> str:
     title = f"# {path.relative_to(ROOT).as_posix()}\n\n"
     if path.is_dir():
@@ -53,7 +61,7 @@ def as_markdown(path: Path) -> str:
     if path.suffix == ".ipynb":
         return "\n\n".join(notebook_blocks(path))
     text = path.read_text(encoding="utf-8")
-    return text if path.suffix == ".md" else title + fenced(text, path.suffix[1:])
+    return with_shared_options(text) if path.suffix == ".md" else title + fenced(text, path.suffix[1:])
 
 
 def with_site_links(path: Path) -> tuple[str, set[Path]]:

@@ -25,7 +25,8 @@ NAMED_TEST = re.compile(r"[`\"](tests/(?:\w+/)*test_\w+\.py)(?:::(\w+))?[`\"]")
 LINK = re.compile(r"\]\(([\w./-]+?)(?:#[\w-]+)?\)")
 ARCHITECTURE = ROOT / "docs/internals/architecture.md"
 FOR_CONTRIBUTORS = [
-    *(ROOT / f"docs/internals/{name}.md" for name in ("architecture", "contributing", "testing")),
+    *(ROOT / f"docs/internals/{name}.md" for name in ("architecture", "testing")),
+    ROOT / "CONTRIBUTING.md",
     ROOT / "docs/internals/change-the-store.md",
     ROOT / "docs/internals/extend-the-simulator.md",
     ROOT / "bench/README.md",

@@ -8,7 +8,11 @@ from typing import NamedTuple
 
 ROOT = Path(__file__).resolve().parents[2]
 DOCS = ROOT / "docs"
-BESIDE_THEIR_TOOLS = [ROOT / "bench/README.md", ROOT / "tests/project/private-apis.md"]
+BESIDE_THEIR_TOOLS = [
+    ROOT / "CONTRIBUTING.md",
+    ROOT / "bench/README.md",
+    ROOT / "tests/project/private-apis.md",
+]
 PAGES_AND_DECISIONS = [*sorted(DOCS.rglob("*.md")), *BESIDE_THEIR_TOOLS]
 PAGES = [page for page in PAGES_AND_DECISIONS if page.parent.name != "decisions"]
 EXCEPTIONS = tomllib.loads((ROOT / "tests/printed_blocks.toml").read_text())

@@ -271,7 +271,7 @@ class Body:
 
         losses: list[str] = []
         value = await run.value(record.place, record.value, convert)
-        if losses and not (run.closing or run.matcher.is_behind(self.branch.prefix)):
+        if losses and not (run.closing or self.branch.behind()):
             run.wait_for_other_code(f"this worker cannot read all of the signal {name}: {losses[0]}")
         return value
 

@@ -21,8 +21,16 @@ from quorker.values.aliases import Args, Kwargs
 from quorker.values.hints import positional
 from quorker.values.payload import call_values
 from quorker_core.errors import InvalidInput
-from quorker_core.jobs.commands.new_job import HIDDEN_HEADER
-from quorker_core.jobs.queries.hidden_keys import MASK, hides_limit_key, shown_limit_key, shown_unique_key
+from quorker_core.jobs.commands.new_job import HIDDEN_HEADER, NewJob
+from quorker_core.jobs.queries.hidden_keys import (
+    MASK,
+    SHOWS_LIMIT,
+    SHOWS_UNIQUE,
+    hidden_words,
+    hides_limit_key,
+    shown_limit_key,
+    shown_unique_key,
+)
 from quorker_core.jobs.queries.rows import Fields
 from quorker_core.packing import UserValue
 
@@ -65,6 +73,17 @@ def words_for(name: str, signature: inspect.Signature) -> tuple[str, ...]:
             each.name for each in signature.parameters.values() if each.kind in kinds
         )
     return name, str([each.name for each in by_position].index(name))
+
+
+def also_hiding(job: NewJob, words: Sequence[str]) -> NewJob:
+    """Return the job with more hidden arguments. Its keys may contain them, so they are hidden
+    too."""
+    if not words:
+        return job
+    headers = dict(job.headers)
+    kept = [word for word in hidden_words(job.headers) if word not in (SHOWS_UNIQUE, SHOWS_LIMIT)]
+    headers[HIDDEN_HEADER] = " ".join(dict.fromkeys([*kept, *words]))
+    return job._replace(headers=tuple(headers.items()))
 
 
 def hidden_in(row: Fields) -> frozenset[str]:

@@ -1,9 +1,12 @@
-"""Stores plain data that was given for a secret field as a secret.
+"""Finds plain data that was given for a secret field, so that no page or command shows it.
 
 A dict or JSON does not say which values are secret, and stored arguments say nothing about a field
 that is null or absent. So a worker publishes the places that the annotations of each task have
 (`places_of`), and `SecretPlaces` follows a value through them. The places form a graph, because a
 model may contain itself. A part of a value has several places if its annotation is a union.
+
+A new job keeps its values, because validators may expect plain text, and hides the argument. An
+edit stores a new value as a secret, like the value that it replaces.
 
 A place is unknown if no worker has published it, or if it belongs to a class that the worker did
 not know. An edit may change what such a place already shows, but may not fill it.
@@ -31,9 +34,9 @@ from quorker.values.hints import (
     positional,
     split,
 )
-from quorker.values.marks import Marked, class_name, storable, with_mark
+from quorker.values.marks import Marked, class_name, with_mark
 from quorker.values.objects import empty_secret, is_secret, secret_base, secret_like
-from quorker.values.payload import decode_call, encode_call, has_strict_keys, with_strict_keys
+from quorker.values.payload import decode_call
 from quorker_core.errors import InvalidInput
 from quorker_core.packing import Decoded
 
@@ -98,25 +101,48 @@ class SecretPlaces:
         used = {index for lists in parts for indexes in lists for index in indexes}
         return any(each.secret for each in own) or not used.isdisjoint((_UNKNOWN, _UNKNOWN_ARGUMENT))
 
-    def in_new_call(self, packed: bytes, bytes_max: int) -> bytes:
-        """Return the bytes of a call with its secrets hidden. Raises `InvalidInput`."""
-        if not any(each.secret for each in self.places):
-            return packed
-        given = decode_call(packed)
-        args = [self.in_new_argument(index, each) for index, each in enumerate(given[0])]
-        kwargs = {name: self.in_new_argument(name, each) for name, each in given[1].items()}
-        if (args, kwargs) == given:
-            return packed
-        hidden = encode_call(storable(args), storable(kwargs), bytes_max=bytes_max)
-        return with_strict_keys(hidden, bytes_max) if has_strict_keys(packed) else hidden
+    def has_secrets(self) -> bool:
+        """Return whether a field or a parameter is known to be secret."""
+        call = self.places[_CALL]
+        parameters = [*call.keys.values(), call.other_keys, call.other_indexes]
+        return [_UNKNOWN] in parameters or any(each.secret for each in self.places)
 
-    def in_new_argument(self, position: Position, value: Decoded) -> Decoded:
-        """Return an argument of a new job with its secrets hidden. Raises `InvalidInput`."""
-        return _Hiding(self, position, None, accepts_unknown=True).of_argument(value)
+    def shown_secrets(self, packed: bytes) -> list[str]:
+        """Return the positions and keywords of the arguments that have plain data for a secret."""
+        args, kwargs = decode_call(packed)
+        arguments: list[tuple[Position, Decoded]] = [*enumerate(args), *kwargs.items()]
+        return [str(position) for position, value in arguments if self._argument_shows(position, value)]
 
     def in_edited_argument(self, position: Position, value: Decoded, stored: Decoded) -> Decoded:
-        """Like `in_new_argument`, but also refuse a value that fills an unknown place."""
-        return _Hiding(self, position, stored, accepts_unknown=False).of_argument(value)
+        """Return an edited argument with its new secrets stored as secrets. Raises `InvalidInput`,
+        also for a value that fills an unknown place."""
+        return _Hiding(self, position, stored).of_argument(value)
+
+    def of_argument(self, position: Position) -> list[int]:
+        call = self.places[_CALL]
+        return call.of_index(position) if isinstance(position, int) else call.of_key(position)
+
+    def _argument_shows(self, position: Position, value: Decoded) -> bool:
+        indexes = self.of_argument(position)
+        if indexes == [_UNKNOWN]:  # The parameter itself is secret; see `of_parameter`.
+            return value is not None
+        return self._shows(value, indexes)
+
+    def _shows(self, value: Decoded, indexes: list[int]) -> bool:
+        places = [self.places[index] for index in {*indexes} if index >= _CALL]
+        if not places or value is None or is_secret(value):
+            return False
+        if any(each.secret for each in places):
+            return True
+        if value.__class__ is list:
+            return any(
+                self._shows(item, [part for each in places for part in each.of_index(index)])
+                for index, item in enumerate(value)
+            )
+        return issubclass(value.__class__, dict) and any(
+            self._shows(entry, [part for each in places for part in each.of_key(key)])
+            for key, entry in value.items()
+        )
 
 
 UNDECLARED: Final = SecretPlaces(
@@ -134,20 +160,14 @@ def argument_name(position: Position) -> str:
 class _Hiding:
     """Hides the secrets in one argument. `stored` is the argument before an edit."""
 
-    def __init__(
-        self, declared: SecretPlaces, position: Position, stored: Decoded, *, accepts_unknown: bool
-    ) -> None:
+    def __init__(self, declared: SecretPlaces, position: Position, stored: Decoded) -> None:
         self._declared = declared
         self._position = position
-        self._accepts_unknown = accepts_unknown
         self._shown = {(path, repr(each)) for path, each in _plain_parts(stored, ())}
         self._shown_paths = {path for path, _ in self._shown}
 
     def of_argument(self, value: Decoded) -> Decoded:
-        call = self._declared.places[_CALL]
-        position = self._position
-        indexes = call.of_index(position) if isinstance(position, int) else call.of_key(position)
-        return self._hidden(value, indexes, ())
+        return self._hidden(value, self._declared.of_argument(self._position), ())
 
     def _hidden(self, value: Decoded, indexes: list[int], path: _Path) -> Decoded:
         if value is None or is_secret(value):
@@ -167,7 +187,7 @@ class _Hiding:
         if is_container:
             return self._in_map(value, places, path)
         is_new = path not in self._shown_paths
-        if is_new and not self._accepts_unknown and any(each.is_unknown for each in places):
+        if is_new and any(each.is_unknown for each in places):
             raise self._refusal(
                 "a field that was empty and may be secret, because no worker has declared its type",
                 "start a worker of this version that has the task and imports its classes, or ",

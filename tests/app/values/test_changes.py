@@ -351,12 +351,16 @@ def test_worker_leaves_a_job_whose_signal_has_a_field_that_it_does_not_know(app,
     assert job.result() == 5
 
 
-def test_field_can_be_removed_from_a_signal_on_which_the_job_has_acted(app, store):
+@pytest.mark.parametrize("in_branch", [False, True])
+def test_field_can_be_removed_from_a_signal_on_which_the_job_has_acted(app, store, in_branch):
     deployed = [record("order", "cents")]
 
     @app.task(durable=True)
     def refund():
-        order = current_job.receive("approved", deployed[0]).order
+        def receive():
+            return current_job.receive("approved", deployed[0]).order
+
+        order = current_job.gather(receive)[0] if in_branch else receive()
         current_job.sleep("1d")
         return order
 

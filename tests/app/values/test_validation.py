@@ -18,13 +18,16 @@ from pydantic import (
     Secret,
     SecretStr,
     create_model,
+    field_validator,
     model_validator,
 )
 from typing_extensions import TypedDict
 
 from quorker import App, BadPayload, InvalidInput, current_job
+from quorker.values.job_arguments import job_arguments
 from quorker.values.payload import decode_result
 from quorker.values.typed_values import packed_result, typed_result
+from quorker_core.jobs.queries.hidden_keys import hidden_words
 from tests.app.values.test_kinds import annotated, as_argument, as_result
 
 
@@ -196,7 +199,38 @@ def test_unique_key_with_a_serialized_mask_is_refused():
     task = App("shop").task(sign_in, unique=kind.model_dump_json, runs_in="thread")
     with pytest.raises(InvalidInput, match="has the mask of a secret"):
         task.new_job(kind(token="a"))
-    assert task.using(unique="*" * 10).new_job(kind(token="a")).unique_key == "*" * 10
+    with pytest.raises(InvalidInput, match="has the mask of a secret"):
+        task.using(unique=str(kind(token="a"))).new_job(kind(token="a"))
+    assert task.using(unique="************1111").new_job(kind(token="a")).unique_key == "************1111"
+
+
+class Stripped(BaseModel):
+    password: SecretStr
+
+    @field_validator("password", mode="before")
+    @classmethod
+    def strip(cls, value):
+        return value.strip() if isinstance(value, str) else value
+
+
+@pytest.mark.parametrize(
+    ("hint", "sent", "received", "is_hidden"),
+    [
+        (Stripped, {"password": " PW "}, Stripped(password="PW"), True),
+        (list[Stripped], [{"password": "PW"}], [Stripped(password="PW")], True),
+        (dict[str, Stripped], {"a": Stripped(password="PW")}, {"a": Stripped(password="PW")}, False),
+        (Stripped, Stripped(password="PW"), Stripped(password="PW"), False),
+        (SecretStr, "PW", "PW", True),
+        (SecretStr | None, None, None, False),
+    ],
+)
+def test_plain_text_for_a_secret_arrives_unchanged_and_hides_its_argument(hint, sent, received, is_hidden):
+    def sign_in(login: hint, options: dict[str, int]): ...
+
+    task = App("shop").task(sign_in, runs_in="thread")
+    for job, word in (task.new_job(sent, {}), "0"), (task.new_job(login=sent, options={}), "login"):
+        assert hidden_words(job.headers) == [word] * is_hidden
+    assert job_arguments(sign_in, task.new_job(sent, {}).args)[0] == [received, {}]
 
 
 def after_deploy(value, receiver):

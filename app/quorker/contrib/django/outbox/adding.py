@@ -95,7 +95,8 @@ class Outbox(BaseOutbox):
             new_result(task, "", args, kwargs)  # Django refuses arguments that are not JSON here.
         else:
             call = as_call(task, args, kwargs)
-        if (others := databases_in_transaction()) and self.name not in others:
+        others = databases_in_transaction()
+        if others and self.name not in others and not _is_in_manual_transaction(self.name):
             raise InvalidInput(
                 f"the outbox is in the database {self.name!r}, but only {others[0]!r} is in a transaction, so the "
                 f"job would run even after a rollback: use Outbox(app, {others[0]!r}). If the job must run in any "
@@ -144,3 +145,8 @@ class Outbox(BaseOutbox):
 def _pool_supplies_login(settings: dict[str, Any]) -> bool:
     pool = settings["OPTIONS"].get("pool")
     return isinstance(pool, dict) and ("connection_class" in pool or "conninfo" in pool)
+
+
+def _is_in_manual_transaction(alias: str) -> bool:
+    connection = connections[alias]
+    return not connection.in_atomic_block and not connection.get_autocommit()

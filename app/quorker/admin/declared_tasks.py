@@ -32,6 +32,7 @@ from quorker.values.annotations import annotations_of
 from quorker.values.checks import in_seconds
 from quorker.values.hints import is_object, is_record, plain_members, positional, split
 from quorker.values.secret_places import UNDECLARED, SecretPlaces, places_of
+from quorker.values.typed_values import Arguments
 from quorker_core.errors import InvalidInput, OutOfSpace, Rejected
 from quorker_core.jobs.commands.catalogue import SetRangeInHash
 from quorker_core.jobs.commands.new_job import RetentionByEnd, RetryPolicy
@@ -71,6 +72,27 @@ class DeclaredTask:
         except TypeError as error:
             return f"{self.name}({', '.join(self.signature.parameters)}) cannot be called like this: {error}"
         return ""
+
+    def check_edit(self, stored: Arguments, edited: Arguments) -> None:
+        """Raise `InvalidInput` if the task cannot be called with the edited arguments, or if a key
+        was made of a changed one. A job keeps its keys, so it would run under those of others."""
+        if why := self.mismatch(*edited):
+            raise InvalidInput(why)
+        before = self._by_name(*stored)
+        after = self._by_name(*edited)
+        for option, key in _keys(self.options).items():
+            for name in _names_in(key):
+                if name in before and before[name] != after.get(name):
+                    raise InvalidInput(
+                        f"the job's key for {_OPTION_NAMES.get(option, option)}= was made of the argument {name}, and "
+                        f"cannot change: leave {name} as it is, or cancel the job and enqueue a new one"
+                    )
+
+    def _by_name(self, args: Sequence[object], kwargs: Mapping[str, object]) -> dict[str, object]:
+        parameters = self.signature.parameters.values()
+        defaults = {each.name: each.default for each in parameters if each.default is not each.empty}
+        names = [each.name for each in positional(self.signature)]
+        return {**defaults, **dict(zip(names, args, strict=False)), **kwargs}
 
     def accepting_anything(self) -> DeclaredTask:
         """Return a copy of this description that accepts any arguments, because a newer version of
@@ -123,13 +145,6 @@ def _is_text(hint: Annotation) -> bool:
         or (is_object(each) and not is_record(each))
         for each in plain_members(hint)
     )
-
-
-def check_arguments(task: str, args: Sequence[object], kwargs: Mapping[str, object]) -> Operation[None]:
-    """Raise `InvalidInput` if the task is known and cannot be called with these arguments."""
-    found = yield from find_task(task)
-    if found and (why := found.mismatch(args, kwargs)):
-        raise InvalidInput(why)
 
 
 def publish(tasks: Mapping[str, RegisteredTask]) -> Operation[None]:

@@ -20,7 +20,7 @@ from typing import Final, cast
 
 from quorker.admin import kinds, reads
 from quorker.admin.changes import submit_audited
-from quorker.admin.declared_tasks import check_arguments, find_task
+from quorker.admin.declared_tasks import find_task
 from quorker.admin.edited_secrets import (
     SecretFields,
     confusable_keys,
@@ -300,7 +300,8 @@ def edit_job(
         packed = encode_call(*brief, bytes_max=PAYLOAD_BYTES_MAX)
     if has_strict_keys(job.args):
         packed = with_strict_keys(packed, PAYLOAD_BYTES_MAX)
-    yield from check_arguments(job.task, *call)
+    if task:
+        task.check_edit(readable_call(job.args), call)
     try:
         yield from submit_audited(actor, EditJob(job_id, packed), f"Edit: job {job_id}", f"/jobs/{job_id}")
     except Rejected as refused:

@@ -9,7 +9,7 @@ import pytest
 from pydantic import BaseModel, SecretStr
 
 from quorker import NO_RETRY, InvalidInput, Limit, Rate, Retry
-from quorker.admin.declared_tasks import KEY, check_arguments, find_task, publish
+from quorker.admin.declared_tasks import KEY, find_task, publish
 from quorker.admin.editing import edit_job
 from quorker.admin.enqueueing import JobRequest, new_job, prepare_jobs
 from quorker.admin.reads import find_job, run
@@ -99,10 +99,20 @@ async def test_limit_that_an_earlier_release_has_not_published_is_never_dropped_
     assert (await by_name(connection, "ann", 5, limit_key=None)).start is None
 
 
+@pytest.mark.parametrize("option", ["unique", "tenant", "mutex", "ordered"])
+async def test_edit_cannot_change_an_argument_of_which_a_key_was_made(app, memory, option):
+    task, connection = await published(app, memory, **{option: "{customer}"})
+    (job_id,) = await connection.submit(EnqueueJobs((task.new_job("ann", 5),)))
+    with pytest.raises(InvalidInput, match="was made of the argument customer"):
+        await run(connection, edit_job("eve", job_id, ["bob", 5], {}))
+    with pytest.raises(InvalidInput, match="missing a required argument: 'cents'"):
+        await run(connection, edit_job("eve", job_id, ["ann"], {}))
+    await run(connection, edit_job("eve", job_id, [], {"customer": "ann", "cents": 6}))
+    assert shown_values(await run(connection, find_job(job_id))) == ([], {"customer": "ann", "cents": 6})
+
+
 async def test_job_is_enqueued_by_name_even_if_its_arguments_do_not_fit_the_known_signature(app, memory):
     _, connection = await published(app, memory, queue="payments", unique="{cents}", hide=["customer"])
-    with pytest.raises(InvalidInput, match=r"missing a required argument: 'cents'"):
-        await run(connection, check_arguments("charge", ["ann"], {}))
     with pytest.raises(InvalidInput, match=r"would lack the option unique .* 'cents'"):
         await by_name(connection, "ann")
     job = await by_name(connection, "ann", unique="5")

@@ -11,6 +11,7 @@ import pytest
 import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import create_async_engine
 
+from quorker import InvalidInput
 from quorker.contrib.sqlalchemy import Outbox
 
 pytestmark = pytest.mark.slow
@@ -58,7 +59,7 @@ def test_relay_drops_a_connection_that_was_read_only(app, engine):
         table.delete([])
 
 
-def test_a_test_relays_only_from_the_schema_to_which_it_wrote(app, engine):
+def test_only_a_test_relays_from_another_schema_to_which_it_wrote(app, engine):
     @app.task
     def note(value): ...
 
@@ -74,6 +75,9 @@ def test_a_test_relays_only_from_the_schema_to_which_it_wrote(app, engine):
         add("tests")
         assert [job.args for job in quorker.jobs()] == [("tests",)]
     assert sql(engine, "select count(*) from quorker_outbox") == 1
+    sql(engine, "create schema acme")
+    with pytest.raises(InvalidInput, match="into the schema 'acme', but workers read only 'public'"):
+        add("acme")
 
 
 @pytest.mark.parametrize(("scope", "expected"), [("session", [("of the test",)]), ("local", [])])

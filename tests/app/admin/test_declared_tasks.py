@@ -99,9 +99,10 @@ async def test_limit_that_an_earlier_release_has_not_published_is_never_dropped_
     assert (await by_name(connection, "ann", 5, limit_key=None)).start is None
 
 
-@pytest.mark.parametrize("option", ["unique", "tenant", "mutex", "ordered"])
+@pytest.mark.parametrize("option", ["unique", "tenant", "concurrency", "ordered"])
 async def test_edit_cannot_change_an_argument_of_which_a_key_was_made(app, memory, option):
-    task, connection = await published(app, memory, **{option: "{customer}"})
+    key = Limit(1, key="{customer}") if option == "concurrency" else "{customer}"
+    task, connection = await published(app, memory, **{option: key})
     (job_id,) = await connection.submit(EnqueueJobs((task.new_job("ann", 5),)))
     with pytest.raises(InvalidInput, match="was made of the argument customer"):
         await run(connection, edit_job("eve", job_id, ["bob", 5], {}))

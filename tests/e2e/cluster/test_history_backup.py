@@ -61,7 +61,7 @@ async def test_each_kind_of_backup_has_the_history_unless_it_is_left_out(tmp_pat
         await backup(tmp_path / "plain", client=options(cluster))
         await backup(tmp_path / "stale", stale=True, client=options(cluster))
         await back_up_in_two_files(cluster, tmp_path / "pair", tmp_path / "second")
-        await backup(tmp_path / "small", no_history=True, client=options(cluster))
+        await backup(tmp_path / "small", history=False, client=options(cluster))
         await backup(tmp_path / "stopped", data=killed)
         assert read_input(tmp_path / "plain").on_disk == 600
         for name in ("plain", "stale", "pair", "stopped", "killed"):

@@ -34,7 +34,8 @@ PACKAGES: Final = (
         "pytest-trio",
         "pytest-xdist",
     ),
-    *("fastapi", "flask", "httpx2", "pydantic", "requests", "sqlalchemy", "trustme", "uvicorn"),
+    *("fastapi", "flask", "httpx2", "opentelemetry-sdk", "pydantic", "requests"),
+    *("sqlalchemy", "trustme", "uvicorn"),
 )
 QUICK_TESTS: Final = (
     "tests/app/durable/test_misuse.py",  # frames, threads and trace functions

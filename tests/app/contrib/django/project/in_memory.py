@@ -362,7 +362,7 @@ def test_test_reaches_the_cluster_only_if_it_connects(tmp_path, outside_of_tests
         backend_with(app="store.jobs:app", open=lambda app: app.connect(node.address)),
     ):
         backend._connections.clear()
-        mail.get_connection("django.core.mail.backends.locmem.EmailBackend")  # creates mail.outbox
+        mail.outbox = []  # The mail backend locmem creates it, also outside of tests.
         echo.enqueue("before the tests")
         setup_test_environment()
         try:

@@ -104,10 +104,8 @@ def test_nothing_has_held_after_a_failure_of_a_general_oracle(verify, monkeypatc
 WITH_BUG_IN_SEED_2 = """
 import os, sys, time
 from quorker.cli import main
-from quorker_sim.verification.guarantees import fuzz
-from quorker_sim.verification.guarantees import schedule
-from quorker_sim.runner import any_case
-from quorker_sim.runner import watchdog
+from quorker_sim.verification.guarantees import schedule, seed_campaign
+from quorker_sim.runner import any_case, watchdog
 
 def report_of(run, usual=any_case.report_of):
     if run.case.seed == 2:
@@ -116,7 +114,7 @@ def report_of(run, usual=any_case.report_of):
     return usual(run)
 
 any_case.report_of, watchdog.HANG_SECONDS = report_of, 1
-schedule.Schedule.chunks = lambda *_, **__: iter([fuzz.Chunk("short", 0, 5)])
+schedule.Schedule.chunks = lambda *_, **__: iter([seed_campaign.Chunk("short", 0, 5)])
 if __name__ == "__main__":
     sys.exit(main())
 """

@@ -203,16 +203,14 @@ class DrawnBody:
     async def branch(self, prefix: str, kinds: Sequence[Line], most: int) -> str:
         draw = self._draws(prefix)
         lines = [draw.choice(kinds) for _ in range(draw.between(1, most))]
-        return " ".join(
-            [await self._line(f"{prefix}.{at}", partial(kind, self)) for at, kind in enumerate(lines)]
-        )
+        return " ".join([await self._line(f"{prefix}.{at}", kind) for at, kind in enumerate(lines)])
 
-    async def _line(self, path: str, kind: Callable[[str, Stream], Awaitable[str]]) -> str:
+    async def _line(self, path: str, kind: Line) -> str:
         now = self._now()
         self._follow(lambda flow: flow.on_reached(path, now))
-        outcome = await kind(path, self._draws(f"{path} details"))
+        outcome = await kind(self, path, self._draws(f"{path} details"))
         self._follow(lambda flow: flow.on_outcome(path, outcome))
-        if kind not in (self.give_up, self.gather):  # These two write no record of their own.
+        if kind not in (DrawnBody.give_up, DrawnBody.gather):  # These write no record of their own.
             self._follow(lambda flow: flow.on_recorded())
         deadline = self._call.of_body.get("deadline")
         if deadline and self._ledger.intents.is_quiet and not current_job.is_replaying:
@@ -276,7 +274,7 @@ class DrawnBody:
         outcomes: dict[str, str] = {}
 
         async def call(own: str) -> None:
-            outcomes[own] = await self._line(own, lambda path, draw: self.step(path, draw, key=path))
+            outcomes[own] = await self._line(own, partial(DrawnBody.step, key=own))
 
         async with trio.open_nursery() as nursery:
             for number in range(2):

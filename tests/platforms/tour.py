@@ -28,8 +28,9 @@ from quorker_transport.systems import IS_WINDOWS
 ROOT = Path(__file__).absolute().parents[2]
 CLIENTS = "machines contrib.celery.transport contrib.dramatiq cli.status cli.jobs cli.members cli.dashboard"
 SERVERS = ("quorker.worker", "quorker.members", "quorker_transport.directory")
-NOT_LOADED = r"__main__|django|figures|flask|opentelemetry|pictures|sqlalchemy|tracing"
-"""These modules run when they are imported, or only adapt a library that is slow to import."""
+NOT_LOADED = r"__main__|dev_server|django|figures|flask|opentelemetry|pictures|sqlalchemy|tracing"
+"""These modules run when they are imported, or only adapt a library that is slow to import.
+`dev_server` serves a command that Windows refuses, and its library needs a DLL that Wine 8 lacks."""
 OF_OTHER_EXTRAS = (
     "distributed",
     "greenback",

@@ -30,7 +30,7 @@ CLIENTS = "machines contrib.celery.transport contrib.dramatiq cli.status cli.job
 SERVERS = ("quorker.worker", "quorker.members", "quorker_transport.directory")
 NOT_LOADED = r"__main__|dev_server|django|figures|flask|opentelemetry|pictures|sqlalchemy|tracing"
 """These modules run when they are imported, or only adapt a library that is slow to import.
-`dev_server` serves a command that Windows refuses, and its library needs a DLL that Wine 8 lacks."""
+`dev_server` serves a command that Windows refuses, and needs a DLL that Wine 8 lacks."""
 OF_OTHER_EXTRAS = (
     "distributed",
     "greenback",

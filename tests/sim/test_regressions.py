@@ -53,6 +53,7 @@ from quorker_sim.verification.mutants.mutant import (
     instead,
     planted,
 )
+from quorker_sim.workloads.an_app import effects
 from quorker_sim.workloads.an_app.api_user import ApiUser
 from quorker_sim.workloads.an_app.timeline import JobTimeline
 from quorker_sim.workloads.profiles import JOBS, LONG_JOBS, expand_plain
@@ -110,6 +111,7 @@ FORWARD_TO_A_SILENT_LEADER = instead(
 MISTAKES = {
     "debounced-deadline-at-level-5": [around(tenants, "debounce", debounce_with_the_last_deadline)],
     "fetch-before-a-turn": [around(storage_api, "take_entry", confuse_a_fetch_with_a_later_turn)],
+    "job-gets-old-between-pages": [instead(effects, "_gets_old_enough", always(False))],
     "key-from-before-level-9": [edited(JobTimeline, "on_acknowledged", "job_id in self._unscoped", "False")],
     "key-with-two-holders": [edited(ApiUser, "_judge", " or may_be_ambiguous", "")],
     "late-job-queued-again": [around(storage_api, "_lend", refuse_a_job_that_was_late)],

@@ -123,6 +123,7 @@ class ApiUser:
             use.outcome = error
         finally:
             this_use.reset(token)
+        use.ended_wt = wall_ms()
         self._program.tell(f"is told {use.outcome!r:.200}")
 
     async def _call(self, use: Use, *, is_sync: bool, **more: object) -> Any:

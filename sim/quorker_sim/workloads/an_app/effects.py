@@ -265,16 +265,16 @@ def _check_purge(use: Use) -> None:
 
 
 def _check_restore_of_queue(use: Use) -> None:
-    since_wt = use.began_wt - ms_of(use["within"])
+    within_ms = ms_of(use["within"])
     jobs = use.program.timeline.jobs
     sent = _changes(use)
 
-    def was_deleted(job: Job) -> bool:
-        return any(each.name == DELETED and each.at_wt >= since_wt for each in job.states)
+    def was_deleted(job: Job, now_wt: int) -> bool:
+        return any(each.name == DELETED and each.at_wt >= now_wt - within_ms for each in job.states)
 
     tried = {each.command.job_id for each in sent}
     for job in (jobs[job_id] for job_id in sorted(tried - _checked_continuations(use)) if job_id in jobs):
-        is_right = _may_be_in_queue(use, job.id) and was_deleted(job)
+        is_right = _may_be_in_queue(use, job.id) and was_deleted(job, use.began_wt)
         problem = f"{use} restores {job.id}, which does not match"
         require(is_right or not use.program.ledger.intents.is_quiet, AS_ASKED, problem, job=job.id)
     restored = sum(_is_accepted(reply) for _, reply in sent)
@@ -282,7 +282,7 @@ def _check_restore_of_queue(use: Use) -> None:
     if not use.program.ledger.is_history_whole:
         return
     for job in _unchanged(use):
-        matches = job.state == DELETED and _is_in_queue(use, job) and was_deleted(job)
+        matches = job.state == DELETED and _is_in_queue(use, job) and was_deleted(job, use.ended_wt)
         require(job.id in tried or not matches, AS_ASKED, f"{use} does not restore {job.id}", job=job.id)
 
 
@@ -318,6 +318,12 @@ CRITERIA: Final[Mapping[str, Callable[[Use, Job, Any], object]]] = {
 }
 
 
+def _gets_old_enough(use: Use, job: Job) -> bool:
+    """Return whether a job begins to match `longer` during a search. Each page reads the clock
+    anew, so the search may list that job or leave it out."""
+    return bool(use["longer"]) and use.began_wt < _changed_wt(job) + ms_of(use["longer"]) <= use.ended_wt
+
+
 def _check_search(use: Use) -> None:
     require(not isinstance(use.outcome, Exception), RIGHT, f"{use} raises {use.outcome!r}", who=use.caller)
     found = {each.id: each for each in use.outcome}
@@ -326,6 +332,8 @@ def _check_search(use: Use) -> None:
     if not use.program.ledger.is_history_whole:
         return
     for job in _unchanged(use):
+        if _gets_old_enough(use, job):
+            continue
         matches = all(holds(use, job, value) for holds, value in criteria)
         if job.id in found:
             why = disagreement(found[job.id], summary_of(summary(job)))

@@ -29,8 +29,8 @@ class Use:
     """Holds a call of `operation` on `target`. `given` has the arguments that the caller passes,
     and `calls` the calls of tasks that are among them.
 
-    `before` has all jobs as they were when the call began, and `began_wt` is the caller's wall time
-    then. `outcome` is what the call has returned or raised.
+    `before` has all jobs as they were when the call began. `began_wt` and `ended_wt` are the
+    caller's wall times at its start and end. `outcome` is what the call has returned or raised.
     """
 
     program: Program
@@ -40,6 +40,7 @@ class Use:
     calls: list[TaskCall] = field(default_factory=list[TaskCall])
     before: dict[str, Job] = field(default_factory=dict[str, Job])
     began_wt: int = 0
+    ended_wt: int = 0
     sent: list[Sent] = field(default_factory=list[Sent])
     outcome: Any = None
 

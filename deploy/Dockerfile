@@ -1,6 +1,6 @@
 # The image of members, and the base of your application's image:
 #   docker build --tag quorker --file deploy/Dockerfile .
-ARG PYTHON=python:3.13-slim
+ARG PYTHON=python:3.15-slim
 
 FROM $PYTHON AS build
 WORKDIR /quorker

@@ -1,9 +1,8 @@
 """`make release`: builds the wheel and the source distribution in `dist/`, and tests both as users
-install them, on each Python that users may have. `test_installed.py` also checks the text that
-PyPI shows. On the first Python, each extra and each target under "Try quorker" is also used in an
-environment of its own.
+install them. `test_installed.py` also checks the text that PyPI shows. Each extra and each target
+under "Try quorker" is also used in an environment of its own.
 
-The last lines say how each one ended, and which Python was not found.
+The last lines say how each one ended.
 """
 
 from __future__ import annotations
@@ -15,9 +14,17 @@ import sys
 import tarfile
 from pathlib import Path
 
-from other_versions import ROOT, installed_pythons
-
-NEEDED = ("LICENSE", "NOTICE", "SECURITY.md", "Makefile", "constraints.txt", "mkdocs.yml", "docs/index.md")
+ROOT = Path(__file__).parents[1]
+NEEDED = (
+    "LICENSE",
+    "NOTICE",
+    "SECURITY.md",
+    "Makefile",
+    "constraints.txt",
+    "mkdocs.yml",
+    "package.json",
+    "docs/index.md",
+)
 INSTALLED = "tests/project/test_installed.py"
 ALONE = "tests/project/installations"
 RELATIVE_LINK = re.compile(r"\]\(([\w./-]+?)/?(?:#[\w-]+)?\)")
@@ -34,10 +41,10 @@ def flaws_of(sdist: Path) -> list[str]:
     return lacking + [f"contains {file}" for file in files if file.suffix == ".whl"]
 
 
-def result_of(tests: str, file: Path, python: str) -> str:
-    """Run the tests, which install this file of quorker for this Python."""
-    print(f"--- {tests} with {file.name} on {python}", flush=True)
-    tested = {"QUORKER_TESTED_FILE": str(file), "QUORKER_TESTED_PYTHON": python}
+def result_of(tests: str, file: Path) -> str:
+    """Run the tests, which install this file of quorker."""
+    print(f"--- {tests} with {file.name}", flush=True)
+    tested = {"QUORKER_TESTED_FILE": str(file)}
     test = [sys.executable, "-m", "pytest", "-q", "-rfEs", tests]
     ran = subprocess.run(test, cwd=ROOT, env=os.environ | tested, check=False)
     return "passed" if ran.returncode == 0 else "FAILED"
@@ -53,16 +60,11 @@ def main() -> int:
     if flaws := flaws_of(sdist):
         print(*(f"{sdist.name} {flaw}" for flaw in flaws), sep="\n")
         return 1
-    results: dict[str, str] = {}
-    pythons = dict(installed_pythons(results))
-    for version, python in pythons.items():
-        for file in built:
-            results[f"{file.name} on Python {version}"] = result_of(INSTALLED, file, python)
-    if pythons:
-        (wheel,) = dist.glob("quorker-*.whl")
-        results["each extra and target alone"] = result_of(ALONE, wheel, next(iter(pythons.values())))
+    results = {file.name: result_of(INSTALLED, file) for file in built}
+    (wheel,) = dist.glob("quorker-*.whl")
+    results["each extra and target alone"] = result_of(ALONE, wheel)
     print(*(f"{name}: {result}" for name, result in results.items()), sep="\n")
-    return int("passed" not in results.values() or "FAILED" in results.values())
+    return int("FAILED" in results.values())
 
 
 if __name__ == "__main__":

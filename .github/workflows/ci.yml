@@ -24,10 +24,11 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          # The last one is the default. `make test-newest` finds the other on the PATH.
-          python-version: |
-            3.15
-            3.11
+          python-version-file: .python-version
+      - uses: actions/setup-node@v6
+        with:
+          node-version-file: package.json
+          package-manager-cache: false
       - run: .ci/run ${{ matrix.part }}
         env:
           TMPDIR: ${{ runner.temp }}  # /tmp may be in memory, where the tests of disks would sync nothing.
@@ -45,7 +46,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.12"
+          python-version-file: .python-version
       - run: python -m pip install -c constraints.txt ".[celery,cli,dashboard,dramatiq,sim]"
       - run: python tests/platforms/tour.py
       - run: make demo

@@ -16,7 +16,6 @@ jobs:
       fail-fast: false
       matrix:
         os: [ubuntu-latest, macos-latest]
-        python: ["3.11", "3.15"]
     runs-on: ${{ matrix.os }}
     timeout-minutes: 90
     steps:
@@ -25,10 +24,10 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: ${{ matrix.python }}
+          python-version-file: .python-version
       - run: make verify-night PY=python NIGHT=${{ github.run_number }} ATTEMPT=${{ github.run_attempt }} MACHINE=${{ strategy.job-index }}
       - uses: actions/upload-artifact@v6
         if: failure() || cancelled()
         with:
-          name: failures-${{ matrix.os }}-${{ matrix.python }}-${{ github.run_attempt }}
+          name: failures-${{ matrix.os }}-${{ github.run_attempt }}
           path: failures/

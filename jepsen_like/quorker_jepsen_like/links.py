@@ -92,7 +92,7 @@ class Proxy:
             self._connections[near] = scope
             try:
                 await self._forward(near)
-            except (OSError, trio.BrokenResourceError):
+            except OSError, trio.BrokenResourceError:
                 pass  # the member is down: the other side sees a broken connection
             finally:
                 del self._connections[near]

@@ -191,7 +191,7 @@ class SoakPlan:
         name = "compute" if self._draw.random() < COMPUTED_SHARE else "deliver"
         try:
             job = await app.tasks[name].using(retention=KEPT_SECONDS).aenqueue(WORK_SECONDS[name], b"")
-        except (NotApplied, Unknown):
+        except NotApplied, Unknown:
             self._refused += 1
         else:
             self._acknowledged.append(job.id)

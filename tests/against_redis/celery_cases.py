@@ -393,6 +393,6 @@ def test_bad_priority_oversized_and_unroutable_tasks_are_refused_unlike_on_redis
     def program(app):
         try:
             send(app)
-        except (QuorkerError, OperationalError):
+        except QuorkerError, OperationalError:
             return "refused"
         return "accepted"

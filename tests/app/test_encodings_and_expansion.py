@@ -55,7 +55,7 @@ def test_secret_in_another_encoding_matches_only_the_same_bytes(tmp_path):
 
 @dataclass
 class Tree:
-    branches: list["Tree"]
+    branches: list[Tree]
 
 
 def doubled(join):

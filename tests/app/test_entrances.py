@@ -159,7 +159,7 @@ def test_table_of_options_and_entrances_loses_no_value(caplog):
         ]
         rows.append([name, *cells])
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    table = "\n".join("  ".join(map(str.ljust, row, widths)).rstrip() for row in rows)
+    table = "\n".join("  ".join(map(str.ljust, row, widths, strict=False)).rstrip() for row in rows)
     print(f"\n{table}")
     assert "LOST" not in table
 

@@ -2,7 +2,7 @@
 
 It needs Debian's packages `wine` and `wine64`, and the folder of that Python, for example from
 
-    micromamba create -p FOLDER --platform win-64 -c conda-forge python=3.12
+    micromamba create -p FOLDER --platform win-64 -c conda-forge python=3.15
 
 It follows the simulator's tutorial, and runs `tour.py` with a member on Linux. trio does not start
 under Wine 8, which lacks a socket call for one of its checks. So this campaign turns that check off

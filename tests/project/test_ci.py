@@ -1,6 +1,5 @@
 """The full CI runs every test, as a whole and in its parts, and the short one the cheaper tests."""
 
-import ast
 import os
 import re
 import subprocess
@@ -8,8 +7,6 @@ from pathlib import Path
 
 import pytest
 import yaml
-
-from tests.support.markers import is_slow_as_a_whole
 
 ROOT = Path(__file__).resolve().parents[2]
 LINUX = yaml.safe_load((ROOT / ".github/workflows/ci.yml").read_text())["jobs"]["linux"]
@@ -45,13 +42,12 @@ def test_minute_that_leaves_a_guarantee_untested_is_continued_but_a_failure_is_n
 
 def test_full_run_has_the_quick_and_all_slow_tests(ci):
     output = ci("full").stdout
-    assert " test-newest " in output
     assert "\nmake test\nmake verify\nmake test-slow\n" in output
 
 
 def test_parts_of_the_workflow_together_run_everything_once(ci):
     output = "".join(ci(part).stdout for part in LINUX["strategy"]["matrix"]["part"])
-    assert output.count(" test-newest ") == output.count("\nmake test\nmake verify\nmake slow-checks\n") == 1
+    assert output.count("\nmake test\nmake verify\nmake slow-checks\n") == 1
     *named, rest = [each.split() for each in re.findall(r"make slow-pytest SELECT=(.*)", output)]
     assert [f"--ignore={folder}" for folders in named for folder in folders] == rest
     assert all((ROOT / folder).is_dir() for folders in named for folder in folders)
@@ -61,12 +57,3 @@ def test_unknown_part_is_refused(ci):
     ran = ci("slow")
     assert (ran.returncode, ran.stdout) == (2, "")
     assert "no part 'slow'" in ran.stderr
-
-
-def test_no_file_for_the_newest_python_is_slow_as_a_whole():
-    """`make test-newest` runs only the quick tests of these files, so it would skip such a file."""
-    module = ast.parse((ROOT / "tests/newest_python.py").read_text())
-    (listed,) = [each for each in module.body if ast.unparse(each).startswith("QUICK_TESTS")]
-    files = [ROOT / name for name in ast.literal_eval(listed.value) if name.endswith(".py")]
-    assert files
-    assert [file for file in files if is_slow_as_a_whole(file.read_bytes())] == []

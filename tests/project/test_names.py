@@ -183,7 +183,7 @@ def settings():
         for function in filter(callable, (each, *members)):
             try:
                 found |= inspect.signature(function).parameters.keys()
-            except (TypeError, ValueError):  # a type alias or a function written in C has no signature
+            except TypeError, ValueError:  # a type alias or a function written in C has no signature
                 continue
     for module in (monitoring, options, steps, task_options):
         found |= {

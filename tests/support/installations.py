@@ -26,7 +26,6 @@ from packaging.utils import canonicalize_name
 
 ROOT = Path(__file__).resolve().parents[2]
 FILE = os.environ.get("QUORKER_TESTED_FILE")
-PYTHON = os.environ.get("QUORKER_TESTED_PYTHON", sys.executable)
 PACKAGES = Path(sysconfig.get_path("purelib"))
 PROGRAMS = Path(sysconfig.get_path("scripts"))
 DATA = ("etc", "share", "node_modules")  # Jupyter's files, and what the Makefile installs with npm
@@ -137,7 +136,7 @@ def install_packages(requirements, home):
 
 
 def make_environment(requirements, home):
-    subprocess.run([PYTHON, "-m", "venv", "--without-pip", home], check=True)
+    subprocess.run([sys.executable, "-m", "venv", "--without-pip", home], check=True)
     if FILE:
         install_packages(requirements, home)
     else:

@@ -26,7 +26,7 @@ class Reader(ast.NodeVisitor):
     def value(self, node):
         try:
             return eval(ast.unparse(node), self.names)
-        except (NameError, AttributeError, TypeError):
+        except NameError, AttributeError, TypeError:
             return node
 
     def bind(self, target, value):

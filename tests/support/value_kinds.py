@@ -19,7 +19,18 @@ from decimal import Decimal
 from fractions import Fraction
 from functools import cached_property
 from pathlib import Path
-from typing import Annotated, Any, Generic, Literal, NamedTuple, NewType, NotRequired, TypedDict, TypeVar
+from typing import (
+    Annotated,
+    Any,
+    Generic,
+    Literal,
+    NamedTuple,
+    NewType,
+    NotRequired,
+    TypeAliasType,
+    TypedDict,
+    TypeVar,
+)
 from uuid import UUID, uuid4
 from zoneinfo import ZoneInfo
 
@@ -27,7 +38,6 @@ import attrs
 import msgspec
 import pydantic
 from pydantic import AfterValidator, BaseModel, Field, PrivateAttr, RootModel, create_model
-from typing_extensions import TypeAliasType
 
 T = TypeVar("T")
 BERLIN = ZoneInfo("Europe/Berlin")
@@ -97,7 +107,7 @@ class Box(Generic[T]):
 
 @dataclass
 class Tree:
-    children: "list[Tree]"
+    children: list[Tree]
 
     def __post_init__(self):
         for child in self.children:

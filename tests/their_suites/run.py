@@ -83,7 +83,6 @@ def run(home, url, redis_url, arguments):
     path = {"PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"}  # for `celery`
     report = home / f"{url.partition(':')[0]}.xml"
     report.unlink(missing_ok=True)
-    # pytest's own tracebacks call ast.parse, which can crash beside threads before Python 3.11.8.
     options = ["-q", "--tb=native", "--rootdir=.", "-p", "no:quorker", "-p", "no:trio", "--timeout=300"]
     command = [sys.executable, "-m", "pytest", *options, f"--junitxml={report}", *arguments]
     subprocess.run(command, cwd=home, env=os.environ | servers | path, check=False)

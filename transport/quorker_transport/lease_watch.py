@@ -74,7 +74,7 @@ def call_on_lost(on_lost: OnLost, reason: str) -> None:
             each.kind not in (each.KEYWORD_ONLY, each.VAR_KEYWORD)
             for each in signature_of(on_lost).parameters.values()
         )
-    except (TypeError, ValueError):  # It needs an argument, or is built in and has no signature.
+    except TypeError, ValueError:  # It needs an argument, or is built in and has no signature.
         takes_reason = True
     cast("Callable[..., object]", on_lost)(*([reason] if takes_reason else []))
 

@@ -86,7 +86,7 @@ def _is_directory(path: str) -> bool:
     """Like `os.path.isdir`, but raise errors such as that of a failed device."""
     try:
         return stat.S_ISDIR(os.stat(path).st_mode)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return False
 
 

@@ -165,7 +165,7 @@ def read_zone(name: str) -> tzinfo:
     """Return the time zone with this IANA name. Raises `InvalidInput`."""
     try:
         return UTC if name.upper() == "UTC" else ZoneInfo(name)
-    except (KeyError, ValueError, OSError):
+    except KeyError, ValueError, OSError:
         raise InvalidInput(
             f"there is no time zone {name!r}: write UTC or a name like Europe/Berlin"
         ) from None

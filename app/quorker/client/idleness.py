@@ -14,10 +14,8 @@ of libraries do not count.
 
 from __future__ import annotations
 
-import gc
 import threading
 from collections.abc import Collection, Iterator
-from contextvars import Context
 from typing import Any, Final
 
 from quorker.client.gateway import async_library
@@ -40,21 +38,13 @@ def own_caller() -> object:
 def tasks_of_job() -> set[object]:
     """Return the tasks on this event loop that inherit from the current job."""
     if async_library() == "asyncio":
-        return {task for task in asyncio.all_tasks() if _may_be_of_job(task)}
+        return {task for task in asyncio.all_tasks() if is_of_current_job(task.get_context())}
     tasks = set(_with_descendants(trio.lowlevel.current_root_task()))
     return {
         task
         for task in tasks
         if task is own_caller() or (is_of_current_job(task.context) and not task.name.startswith(_OWN_TASKS))
     }
-
-
-def _may_be_of_job(task: Any) -> bool:
-    # Python 3.11 shows the context of a task only to the garbage collector.
-    found = [task.get_context()] if hasattr(task, "get_context") else gc.get_referents(task)
-    found.append(getattr(task, "_context", None))  # nest_asyncio uses tasks that are written in Python.
-    contexts = [each for each in found if isinstance(each, Context)]
-    return not contexts or any(map(is_of_current_job, contexts))
 
 
 def _with_descendants(task: Any) -> Iterator[Any]:

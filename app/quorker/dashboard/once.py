@@ -134,7 +134,7 @@ async def _locked(request: SiteRequest, page: str) -> AsyncGenerator[None]:
     held = None
     try:
         held = await take_lock(request.connection, LockRequest(resource, 0, LOCK_WAIT_SECONDS))
-    except (LockTimeout, Unknown):
+    except LockTimeout, Unknown:
         raise NotApplied(
             "nothing was changed, because an earlier change is still running or the cluster does not "
             "answer: reload the page and try again"

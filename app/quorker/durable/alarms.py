@@ -127,7 +127,7 @@ def _open_blocks(coroutine: object) -> Iterator[UserValue]:
     """Yield the context managers of the `with` blocks that are open in a suspended coroutine.
 
     The garbage collector shows the coroutine's stack, which holds the exit method of each block.
-    Before Python 3.14 that is a bound method. Later it is the function, followed by its object.
+    That is the function, followed by its object, or a bound method if a descriptor made it.
     """
     for method, following in pairwise([*gc.get_referents(coroutine), None]):
         if type(method) is MethodType and method.__name__ in _EXITS:

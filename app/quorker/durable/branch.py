@@ -178,7 +178,7 @@ class Branch:
         recorded call belongs in this block."""
         try:
             yield
-        except (Exception, Suspended):
+        except Exception, Suspended:
             raise
         except BaseException:
             self.is_suspended = True

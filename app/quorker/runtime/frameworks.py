@@ -16,7 +16,6 @@ from quorker.values.aliases import Kwargs
 from quorker_transport.machine import REAL, this_machine
 
 _BACKEND_MODULE: Final = "quorker.contrib.django.backend"
-_TASK_MODULES: Final = ("django.tasks.base", "django_tasks.base")
 
 
 def is_django_project() -> bool:
@@ -58,7 +57,7 @@ def connect_from_settings(app: object) -> Any:
 
 def is_django_task(target: object) -> bool:
     """Return whether `target` is what Django's `@task` returns."""
-    return isinstance(target, tuple(sys.modules[name].Task for name in _TASK_MODULES if name in sys.modules))
+    return isinstance(target, getattr(sys.modules.get("django.tasks.base"), "Task", ()))
 
 
 def registered_django_task(app: object, target: object) -> Any:

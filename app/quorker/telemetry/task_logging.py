@@ -149,7 +149,7 @@ def _is_default_format(formatter: logging.Formatter | None) -> bool:
     fields = {name: f"<{name}>" for name in _NOT_EXTRA}
     try:
         text = formatter and logging.Formatter.formatMessage(formatter, logging.makeLogRecord(fields))
-    except (AttributeError, TypeError, ValueError):  # The format needs a number, or a field of the app.
+    except AttributeError, TypeError, ValueError:  # The format needs a number, or a field of the app.
         return False
     return text in (FORMAT % fields, logging.BASIC_FORMAT % fields)
 

@@ -86,7 +86,7 @@ def _trio_task_can_be_hidden() -> bool:
 
 
 def _change(old: LoopState, new: LoopState) -> None:
-    # From Python 3.14 on, the running task belongs to the thread, so hiding its loop is not enough.
+    # The running task belongs to the thread, so hiding its loop is not enough.
     if old.loop is not None and old.task is not None:
         asyncio.tasks._leave_task(old.loop, old.task)
     sniffio.thread_local.name = new.library

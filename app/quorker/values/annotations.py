@@ -3,7 +3,7 @@
 Each annotation is evaluated alone, so one that cannot be evaluated becomes `Any` and leaves the
 others intact. A name that the module imports only under `if TYPE_CHECKING:` is imported here, when
 an annotation first needs it. That works alike for annotations in quotes, for
-`from __future__ import annotations`, and for the lazy annotations of Python 3.14.
+`from __future__ import annotations`, and for lazy annotations.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from __future__ import annotations
 import ast
 import inspect
 import sys
+from annotationlib import Format, call_evaluate_function, get_annotations
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from functools import lru_cache
@@ -76,19 +77,14 @@ def filled(hint: Any, given: Mapping[Annotation, Annotation]) -> Annotation:
 def _value_of(alias: Any) -> Annotation:
     with suppress(Exception):
         return _evaluated(alias.__value__, alias)
-    # Only Python 3.14 and later can give the value of an alias that has an undefined name.
-    with suppress(Exception):
-        library = import_module("annotationlib")
-        return _evaluated(library.call_evaluate_function(alias.evaluate_value, library.Format.STRING), alias)
+    with suppress(Exception):  # The value has an undefined name.
+        return _evaluated(call_evaluate_function(alias.evaluate_value, Format.STRING), alias)
     return Any
 
 
 def _as_written(owner: Any) -> Mapping[str, object]:
     with suppress(Exception):
-        if sys.version_info < (3, 14):
-            return inspect.get_annotations(owner)
-        library = import_module("annotationlib")
-        return dict(library.get_annotations(owner, format=library.Format.FORWARDREF))
+        return get_annotations(owner, format=Format.FORWARDREF)
     return {}
 
 
@@ -140,7 +136,7 @@ def _imported_for_checkers(module: Any, name: str) -> Annotation:
 def _imports_for_checkers(module: Any) -> list[tuple[ast.Import | ast.ImportFrom, ast.alias]]:
     try:
         tree = ast.parse(inspect.getsource(module))
-    except (OSError, TypeError, SyntaxError):
+    except OSError, TypeError, SyntaxError:
         return []
     imports = [each for each in _for_checkers(tree) if isinstance(each, (ast.Import, ast.ImportFrom))]
     return [(each, alias) for each in imports for alias in each.names]

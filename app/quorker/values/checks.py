@@ -166,7 +166,7 @@ def author_or_default(author: str | None) -> str:
         return simulated
     try:
         user = getpass.getuser()
-    except (OSError, KeyError):  # In some containers, the user has no name.
+    except OSError, KeyError:  # In some containers, the user has no name.
         user = "somebody"
     return f"{user}@{platform.node()}"[: bounds.NAME_CHARS_MAX]
 

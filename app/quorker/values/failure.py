@@ -59,7 +59,6 @@ _RUNNERS: Final = frozenset(
         "celery",
         "contextlib",
         "django",
-        "django_tasks",
         "dramatiq",
         "importlib",
         "outcome",

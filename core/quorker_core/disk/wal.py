@@ -362,7 +362,7 @@ def _record(header: RecordHeader, payload: bytes, path: str, offset: int) -> Rec
             return Entry(term, header.position, data, _ENTRY_KINDS[header.flags])
         if header.type == TRUNCATE:
             return Truncate(header.position)
-    except (KeyError, StructError):
+    except KeyError, StructError:
         raise NotUnderstood(path, offset, "an entry that this version does not understand") from None
     record = decode_snapshot_record(payload, bool(header.flags)) if header.type == SNAPSHOT else None
     if record is None:

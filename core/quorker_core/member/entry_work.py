@@ -74,7 +74,7 @@ def work_of(store: JobStore, session_id: int, wire: Decoded) -> int:
         if (estimate := _DEPENDING_ON_STATE.get(wire[0])) is not None:
             return COMMAND_WORK + estimate(store, session_id, wire)
         return COMMAND_WORK + max([0, *[len(each) for each in wire if type(each) is list]])  # pyright: ignore[reportUnknownArgumentType]  # the element type is unknown
-    except (TypeError, LookupError, RecursionError):  # The store will refuse the command.
+    except TypeError, LookupError, RecursionError:  # The store will refuse the command.
         return COMMAND_WORK
 
 

@@ -25,7 +25,7 @@ class EntryKind(IntEnum):
 
 CONFIG_KINDS: Final = frozenset({EntryKind.CONFIG, EntryKind.CONFIG_V2})
 LEVEL: Final = EntryKind.LEVEL
-NORMAL: Final = EntryKind.NORMAL  # cached, because enum members are slow to look up on Python 3.11
+NORMAL: Final = EntryKind.NORMAL  # cached, because a global is faster to look up than an enum member
 
 
 @record

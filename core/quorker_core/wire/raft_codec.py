@@ -233,7 +233,7 @@ def _unpack_entries(data: Data) -> tuple[Entry, ...]:
         return (_entry(*flat),)
     if len(flat) % _ENTRY_FIELDS:
         raise ProtocolError("the entries of a raft message are cut off")
-    return tuple(map(_entry, flat[::4], flat[1::4], flat[2::4], flat[3::4]))
+    return tuple(map(_entry, flat[::4], flat[1::4], flat[2::4], flat[3::4], strict=False))
 
 
 def _entry(term: object, index: object, kind: object, data: object) -> Entry:

@@ -2,8 +2,6 @@
 
 import os
 
-import django
-
 SECRET_KEY = os.environ.get("SECRET_KEY", "for development only")
 ALLOWED_HOSTS = ["127.0.0.1", "localhost"]
 ROOT_URLCONF = "bookshop.urls"
@@ -12,8 +10,6 @@ DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 EMAIL_BACKEND = "django.core.mail.backends.console.EmailBackend"
 
 INSTALLED_APPS = ["quorker.contrib.django", "orders"]
-if django.VERSION < (6, 0):
-    INSTALLED_APPS.append("django_tasks")
 
 if "PGDATABASE" in os.environ:  # the driver also reads PGHOST, PGPORT, PGUSER and PGPASSWORD
     database = {"ENGINE": "django.db.backends.postgresql", "NAME": os.environ["PGDATABASE"]}

@@ -4,16 +4,12 @@ from datetime import timedelta
 
 from bookshop.jobs import app
 from django.core.mail import send_mail
+from django.tasks import task
 from django.utils import timezone
 
 from orders.models import Order
 from quorker import Retry
 from quorker.contrib.django import as_app_task, task_options
-
-try:
-    from django.tasks import task
-except ImportError:  # Django 5.2
-    from django_tasks import task
 
 PATIENT = Retry(max=20, delays=[1, 2, 5, 10, 60])  # outlasts a restart of the database
 

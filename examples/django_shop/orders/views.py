@@ -23,7 +23,7 @@ def place_order(request):
         with transaction.atomic():
             order = form.save()
             ship.enqueue(order.id)  # The job is enqueued when the block commits.
-    except (NotApplied, Unknown):
+    except NotApplied, Unknown:
         # The cluster is unreachable. The order is stored, and `ship_forgotten_orders` will find it.
         return JsonResponse({"order": order.id}, status=202)
     return JsonResponse({"order": order.id}, status=201)

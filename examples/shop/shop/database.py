@@ -22,7 +22,7 @@ class Order(Table):
     customer: Mapped[str]
     is_shipped: Mapped[bool] = mapped_column(default=False)
     receipt: Mapped[str] = mapped_column(default="")  # then "requested", then "sent"
-    items: Mapped[list["Item"]] = relationship(lazy="selectin", order_by="Item.id")
+    items: Mapped[list[Item]] = relationship(lazy="selectin", order_by="Item.id")
 
 
 class Item(Table):

@@ -188,7 +188,7 @@ class CallLog:
         note(LineKind.INVOKE, argument)
         try:
             value = await answer()
-        except (NotApplied, Rejected):
+        except NotApplied, Rejected:
             note(LineKind.FAIL, argument)
             return None
         except Unknown:
@@ -301,7 +301,7 @@ class ScenarioWorkload:
         except Unknown:
             note(LineKind.INFO, numbers)
             return []
-        except (NotApplied, Rejected):
+        except NotApplied, Rejected:
             note(LineKind.FAIL, numbers)
             requested.refused.update(numbers)
         else:

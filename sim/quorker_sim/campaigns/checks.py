@@ -73,7 +73,7 @@ def check_determinism(
     ] = None,
     output: Output = "table",
 ) -> int:
-    """Repeat simulated runs with each Python version and hash seed, and compare their events.
+    """Repeat simulated runs with several hash seeds, and compare their events.
 
     Exit code 1 means that a run differs. The output names the first event that differs.
     """

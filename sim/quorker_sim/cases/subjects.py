@@ -187,8 +187,6 @@ class JobsOnStack(OnStack):
 class BuiltInApp(JobsOnStack):
     """An App of the simulator, and an operator, use the public API."""
 
-    needs_compiled_packages = True
-
 
 @dataclass(frozen=True, kw_only=True)
 class SimulationOnStack(OnStack, UsersSimulation):

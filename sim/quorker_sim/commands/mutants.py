@@ -28,7 +28,7 @@ from quorker_sim.commands.replay import (
     with_bug,
 )
 from quorker_sim.generators.nearby_schedules import SCHEDULES
-from quorker_sim.runner.determinism import can_run_app, everywhere
+from quorker_sim.runner.determinism import everywhere
 from quorker_sim.runner.failure_story import retold
 from quorker_sim.scenario_files.limits import checked_seed
 from quorker_sim.scenario_files.scenario import Scenario, is_saved_failure
@@ -52,7 +52,7 @@ def mutants(
     ] = None,
     replays: Annotated[
         bool,
-        option("Repeat the run that shows each mutant with every interpreter and hash seed.", "--everywhere"),
+        option("Repeat the run that shows each mutant with several hash seeds.", "--everywhere"),
     ] = False,
     output: Output = "table",
 ) -> int:
@@ -101,13 +101,8 @@ def _replay(names: list[str], seed: int, output: Format) -> int:
 def _replayed(rows: list[Row], jobs: int) -> list[str]:
     environments = everywhere()
     differences = matrix.replayed(rows, environments, jobs)
-    shown = [MUTANTS[row.name].case(row.seed) for row in rows if row.seed is not None]
+    shown = [row for row in rows if row.seed is not None]
     counts = f"{len(shown)} runs in each of {len(environments)} environments, {len(differences)} differences"
-    with_app = sum(case.subject.needs_compiled_packages for case in shown)
-    if with_app and (unable := [each.python for each in environments if not can_run_app(each)]):
-        counts += (
-            f"; the {with_app} with an App did not run on {', '.join(unable)}, for lack of compiled packages"
-        )
     print(*differences, counts, sep="\n", file=sys.stderr)
     return differences
 

@@ -197,7 +197,7 @@ class FileDisk(SimDisk):
         except CorruptionError as error:
             self._refuse(str(error), attempted)
             return False
-        except (DiskFull, StorageFailed):
+        except DiskFull, StorageFailed:
             self.fs.kill()
             return False
         except ConfigurationError:
@@ -217,7 +217,7 @@ class FileDisk(SimDisk):
         self.trouble.calls_left = self._below(60)
         try:
             self._open_files()
-        except (MachineDied, DiskFull, StorageFailed):
+        except MachineDied, DiskFull, StorageFailed:
             self.happened.append("recovery interrupted")
         self._die()
 
@@ -265,7 +265,7 @@ class FileDisk(SimDisk):
                 storage.prepare()
             else:
                 storage.seal()
-        except (MachineDied, DiskFull, StorageFailed):
+        except MachineDied, DiskFull, StorageFailed:
             return 0
         return count
 
@@ -656,7 +656,7 @@ class FileDisk(SimDisk):
         except DiskFull:
             self.happened.append("found no room")
             return False
-        except (StorageFailed, MachineDied):
+        except StorageFailed, MachineDied:
             self.on_broken()
             return False
 

@@ -240,7 +240,7 @@ class HostRun(FastStage[Any]):
         try:
             with replacing(), following(_calling_clock):
                 self._guard.run(self.live)
-        except (Violation, InvalidInput):
+        except Violation, InvalidInput:
             raise
         except Exception as error:
             raise violation_of(error) from error

@@ -230,7 +230,6 @@ _SIMULATED: Final[dict[str, Callable[..., Any]]] = {
 }
 
 
-_KEPT_BY_GLOB: Final = ("scandir", "lstat") if sys.version_info[:2] == (3, 13) else ()
 REPLACEMENTS: Final[Replacements] = {
     **ESCAPES,
     **LOGGING,
@@ -246,7 +245,6 @@ REPLACEMENTS: Final[Replacements] = {
     **{name: instead(function) for name, function in _SIMULATED.items()},
     **{f"os:{name}": function for name, function in files.OF_OS.items()},
     **{f"fcntl:{name}": function for name, function in files.OF_FCNTL.items()},
-    **{f"glob:_StringGlobber.{name}": files.OF_OS[name] for name in _KEPT_BY_GLOB},
     **dict.fromkeys(("builtins:open", "io:open"), files.open_file),
     **dict.fromkeys(IMPORTERS, _import),
     **{f"time:{name}": function for name, function in dates.OF_TIME.items()},

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 import os
-import subprocess
 import sys
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -17,19 +16,15 @@ from typing import Final
 from quorker_core.packing import Decoded
 from quorker_sim.cases.case import Case
 from quorker_sim.runner.any_case import run_case
-from quorker_sim.runner.pythons import python_candidates
 from quorker_sim.scenario_files.replay_tokens import case_of, token_of
-from quorker_sim.search.interpreter import Interpreter, ask, environment
+from quorker_sim.search.interpreter import Interpreter, ask
 from quorker_sim.stories.trace import CHECKPOINT_EVENTS, Trace, What
 from quorker_sim.workloads.profiles import expand
 
 HASH_SEEDS: Final = ("0", "1", "4711")
-VERSIONS: Final = ("3.11", "3.12", "3.13", "3.14", "3.15")
 CHILD: Final = "from quorker_sim.runner.determinism import answer_stdin; answer_stdin()"
 # A child process runs this many other seeds first, to show that runs share no state.
 UNRELATED_SEEDS: Final = 2
-PROBE: Final = "import sys; assert sys.version_info >= (3, 11); import simpy, msgpack"
-APP_PROBE: Final = "import quorker_sim.workloads.an_app.workload"  # This import needs compiled packages.
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,7 +59,7 @@ class _Listening(Trace):
 
 def check(cases: Mapping[str, Case], places: Sequence[Interpreter]) -> list[Divergence]:
     """Return how runs in the first interpreter differ from runs in the others. `cases` maps names
-    to cases. An interpreter that lacks the dependencies of an App skips the cases that use an App.
+    to cases.
 
     Raises `ChildFailed` if an interpreter cannot run the cases.
     """
@@ -73,58 +68,18 @@ def check(cases: Mapping[str, Case], places: Sequence[Interpreter]) -> list[Dive
     runs = ask(wanted, {"cases": tokens}, CHILD)
     differences: list[Divergence] = []
     for interpreter in places[1:]:
-        has_app = can_run_app(interpreter)
-        able = [
-            (name, token, run)
-            for (name, case), token, run in zip(cases.items(), tokens, runs, strict=True)
-            if has_app or not case.subject.needs_compiled_packages
-        ]
-        others: list[Decoded] = (
-            ask(interpreter, {"cases": [token for _, token, _ in able]}, CHILD) if able else []
-        )
+        others = ask(interpreter, {"cases": tokens}, CHILD)
         differences.extend(
             _first_difference((name, token), (wanted, interpreter), (one, other))
-            for (name, token, one), other in zip(able, others, strict=True)
+            for name, token, one, other in zip(cases, tokens, runs, others, strict=True)
             if one != other
         )
     return differences
 
 
-# ---------------------------------------------------------------------- interpreters
-
-
-def interpreters() -> list[str]:
-    """Return this interpreter, and one of each other supported version that can run the
-    simulator."""
-    found = {".".join(map(str, sys.version_info[:2])): sys.executable}
-    for version in VERSIONS:
-        for candidate in python_candidates(version):
-            if version not in found and _can_run(candidate):
-                found[version] = candidate
-    return list(found.values())
-
-
 def everywhere() -> list[Interpreter]:
-    """Return the current Python interpreter once for each hash seed, and every other supported
-    interpreter once."""
-    mine, *others = interpreters()
-    return [
-        *(Interpreter(mine, seed) for seed in HASH_SEEDS),
-        *(Interpreter(other, HASH_SEEDS[-1]) for other in others),
-    ]
-
-
-def can_run_app(interpreter: Interpreter) -> bool:
-    """Return whether the interpreter can import the dependencies of an App."""
-    return interpreter.python == sys.executable or _can_run(interpreter.python, APP_PROBE)
-
-
-def _can_run(python: str, code: str = PROBE) -> bool:
-    try:
-        probe = subprocess.run([python, "-c", code], env=environment("0"), capture_output=True, check=False)
-    except OSError:
-        return False
-    return probe.returncode == 0
+    """Return this Python once for each hash seed."""
+    return [Interpreter(hash_seed=seed) for seed in HASH_SEEDS]
 
 
 # ---------------------------------------------------------------------- child processes

@@ -37,7 +37,7 @@ def kind_of(argument: str | Path) -> ArgumentKind | None:
         if file.suffix == ".py":
             return ArgumentKind.PYTHON if file.is_file() else None
         return _kind_of_file(path) if (path := find(argument)).is_file() else None
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 

@@ -75,7 +75,7 @@ def _pythonpath(file: Path) -> list[str]:
             section = section[key]
         folders = section.get("ini_options", section)["pythonpath"]
         return shlex.split(folders) if isinstance(folders, str) else [*map(str, folders)]
-    except (OSError, KeyError, TypeError, ValueError, RecursionError, configparser.Error):
+    except OSError, KeyError, TypeError, ValueError, RecursionError, configparser.Error:
         return []
 
 

@@ -48,7 +48,7 @@ def case_of(token: str) -> tuple[Case, str]:
         if not inflater.eof:  # the input is truncated, or larger than any valid case
             raise ValueError("incomplete")
         code, table = unpackb(packed)
-    except (ValueError, TypeError, zlib.error, UnpackException):
+    except ValueError, TypeError, zlib.error, UnpackException:
         raise InvalidInput("this replay token is damaged: copy all of it, in single quotes") from None
     try:
         keys = from_table(CaseKeys, table, "token", RAW)

@@ -56,10 +56,8 @@ def _is_fork_safe() -> bool:
 
 def _is_traced() -> bool:
     """Return whether a debugger, a profiler or a coverage tool watches this process."""
-    monitoring: Any = getattr(sys, "monitoring", None)  # Python 3.12 has it, with six ids for tools.
-    return bool(
-        sys.gettrace() or sys.getprofile() or (monitoring and any(map(monitoring.get_tool, range(6))))
-    )
+    tools = map(sys.monitoring.get_tool, range(6))  # Python has six ids for tools.
+    return bool(sys.gettrace() or sys.getprofile() or any(tools))
 
 
 def _possible(jobs: int) -> int:
@@ -221,7 +219,7 @@ class Pool(Generic[TaskT, AnswerT]):
     def _receive(self, pipe: Connection) -> Any:
         try:
             return pipe.recv()
-        except (EOFError, OSError):
+        except EOFError, OSError:
             self._processes[pipe].join(EXIT_SECONDS)
             return Died(self._processes[pipe].exitcode)
 

@@ -64,6 +64,6 @@ async def _work(job: LeasedJob, op: Op, work_ms: int, watcher: FetchWatcher) -> 
             with ExitStack() as ending, stop:
                 ending.callback(lambda: watcher.on_fetch_left(job, is_lost=stop.cancel_called))
                 await trio.sleep(work_ms / 1000)
-    except (LeaseLost, OperationError):
+    except LeaseLost, OperationError:
         return False
     return True

@@ -23,7 +23,6 @@ from queue import Empty, SimpleQueue
 from time import process_time
 from types import FrameType, MethodType
 from typing import Any, Final, TypeVar
-from weakref import getweakrefcount
 
 import outcome
 import trio
@@ -106,7 +105,6 @@ class SimulatedThread:
         def bootstrap() -> None:
             del vars(thread)["_bootstrap"]
             vars(threading.Thread)["_bootstrap"](thread)
-            _keep_joinable(thread)
             for variable, value in self._context.items():  # Finalizers run in the outermost context.
                 variable.set(value)
             _queues_at_end.set(_thread.queues)
@@ -204,14 +202,6 @@ class SimulatedThread:
         ident = ctypes.c_ulong(self._real.ident or 0)
         ctypes.pythonapi.PyThreadState_SetAsyncExc(ident, ctypes.py_object(SystemExit))
         self._request = outcome.Error(SystemExit())
-
-
-def _keep_joinable(thread: threading.Thread) -> None:
-    """Before Python 3.13, `join` waits for a lock that the end of the thread releases through a
-    weak reference. Importing a second copy of `threading`, as eventlet does, drops it."""
-    if (lock := vars(thread).get("_tstate_lock")) and not getweakrefcount(lock):
-        vars(thread)["_tstate_lock"] = lock = vars(threading)["_set_sentinel"]()
-        lock.acquire()
 
 
 async def run_in_thread(call: Callable[[], T]) -> T:

@@ -156,7 +156,11 @@ def rewritten(text: str, name: Callable[[Text], str | None]) -> str:
     if text.tag and (new := name(text)) is not None:
         return new
     parts = [rewritten(part, name) if isinstance(part, Text) else part for part in text.parts]
-    return text if all(map(is_, parts, text.parts)) else Text(*parts, tag=text.tag, value=text.value)
+    return (
+        text
+        if all(map(is_, parts, text.parts, strict=False))
+        else Text(*parts, tag=text.tag, value=text.value)
+    )
 
 
 def without(text: str, *tags: Tag) -> str:

@@ -171,7 +171,7 @@ def test_secret_and_hidden_argument_of_one_job_are_both_kept():
 
 
 class Tree(BaseModel):
-    child: "Tree | None" = None
+    child: Tree | None = None
     key: SecretStr | None = Field(None, alias="apiKey")
 
 

@@ -70,7 +70,7 @@ def test_steps_that_can_be_undone_come_before_the_restore():
     assert plan.facts[0] == "There is no leader, because only 1 of 3 members can vote (1), and 2 are needed."
     assert plan.facts[-1] == "Waiting alone will not help."
     beginnings = ["Start member 2 ", "If the data of member 3 ", "Stop here if 2 ", "Save the newest log "]
-    assert all(map(str.startswith, plan.steps, beginnings))
+    assert all(map(str.startswith, plan.steps, beginnings, strict=False))
 
 
 def test_members_that_have_given_up_their_votes_leave_only_the_restore():

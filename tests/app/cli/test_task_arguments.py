@@ -138,7 +138,7 @@ def test_argument_that_is_nested_too_deeply_is_refused():
 
 
 def test_annotations_convert_positional_keyword_and_variadic_arguments():
-    def task(first: "int", /, *rest: str, unknown: "Missing", flag: bool, **others: str): ...  # noqa: F821
+    def task(first: int, /, *rest: str, unknown: Missing, flag: bool, **others: str): ...  # noqa: F821
 
     found = read_call(["1", "2"], ["unknown=3", "flag=True", "more=4"], task)
     assert found == ([1, "2"], {"unknown": 3, "flag": True, "more": "4"})

@@ -19,7 +19,7 @@ from importlib.machinery import SourceFileLoader
 URL, NAMES = sys.argv[1], re.compile(rf"\b({'|'.join(sys.argv[2:])})\b")
 
 def get_code(self, name, real=SourceFileLoader.get_code):
-    if name.startswith(("celery", "kombu", "dramatiq", "django_tasks", "django.tasks")):
+    if name.startswith(("celery", "kombu", "dramatiq", "django.tasks")):
         source, count = NAMES.subn(r"\1_renamed", self.get_source(name))
         if count:
             return compile(source, self.path, "exec")
@@ -92,7 +92,7 @@ def test_django_warns_runs_tasks_and_returns_no_wrong_value(run_renamed):
 import django.conf, pytest, quorker
 django.conf.settings.configure(TASKS={"default": {"BACKEND": "quorker.contrib.django.QuorkerBackend"}})
 django.setup()
-tasks = __import__("django.tasks" if django.VERSION >= (6,) else "django_tasks", fromlist=["task"])
+from django import tasks
 
 @tasks.task
 def echo(value):

@@ -59,10 +59,7 @@ def send(number: int) -> None:
     sent.append(number)
 
 
-try:
-    from django.tasks import task
-except ImportError:
-    from django_tasks import task
+from django.tasks import task
 
 
 @task

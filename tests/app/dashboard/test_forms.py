@@ -148,7 +148,7 @@ settings.configure(
 django.setup()
 
 
-@import_module("django.tasks" if django.VERSION >= (6, 0) else "django_tasks").task
+@import_module("django.tasks").task
 def refund(order, cents):
     return [order, cents]
 

@@ -401,7 +401,6 @@ def test_pool_that_outlives_a_job_serves_the_next_job_if_threads_inherit_the_con
     assert ("another thread" in reason(store), calls) == (True, [])
 
 
-@pytest.mark.skipif(sys.version_info < (3, 14), reason="there is no InterpreterPoolExecutor")
 @pytest.mark.parametrize("runs_in", ["thread", "asyncio"])
 def test_body_can_use_a_pool_of_interpreters(app, store, runs_in):
     with concurrent.futures.InterpreterPoolExecutor(1) as pool:

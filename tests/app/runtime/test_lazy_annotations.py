@@ -1,15 +1,10 @@
-"""From Python 3.14 on, annotations may name what does not exist yet, or only for type checkers.
+"""Annotations may name what does not exist yet, or only for type checkers.
 
 This file must not import `annotations` from `__future__`.
 """
 
-# ruff: noqa: TC004, F821  # ruff reads this file as Python 3.11.
-
-import sys
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
-
-import pytest
 
 from quorker import App, Retry
 from quorker.cli.task_arguments import read_call
@@ -17,8 +12,6 @@ from quorker.cli.task_arguments import read_call
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from numbers import Integral
-
-pytestmark = pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are evaluated at once")
 
 
 def test_tasks_and_steps_may_name_later_classes_and_imports_for_type_checkers(app: App) -> None:

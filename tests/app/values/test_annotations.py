@@ -40,7 +40,6 @@ async def place(order: Order, plans: Sequence[Plan], user: ids.UUID, rest: Incom
     return order
 """
 FUTURE = "from __future__ import annotations\n"
-lazy = pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are lazy from Python 3.14 on")
 
 
 @pytest.fixture
@@ -58,7 +57,7 @@ def load(tmp_path, monkeypatch):
     return load
 
 
-@pytest.mark.parametrize("header", [FUTURE, pytest.param("", marks=lazy)], ids=["strings", "lazy"])
+@pytest.mark.parametrize("header", [FUTURE, ""], ids=["strings", "lazy"])
 def test_names_under_type_checking_are_converted_and_unknown_names_leave_the_others_intact(
     load, header, caplog
 ):
@@ -71,8 +70,6 @@ def test_names_under_type_checking_are_converted_and_unknown_names_leave_the_oth
     assert read_call(["{}", '["free"]', "1" * 32], [], tasks.place.function)[0][2] == "1" * 32
 
 
-@pytest.mark.skipif(sys.version_info < (3, 12), reason="the `type` statement is new in Python 3.12")
-@pytest.mark.parametrize("guard", ["True", pytest.param("TYPE_CHECKING", marks=lazy)])
 def test_type_statements_and_generic_functions_are_resolved(load, guard, caplog):
     tasks, models = load(f"""
 from typing import TYPE_CHECKING

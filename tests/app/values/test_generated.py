@@ -8,7 +8,7 @@ from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from enum import Enum
 from itertools import count
-from typing import Annotated, NamedTuple, NewType, Union
+from typing import Annotated, NamedTuple, NewType, TypeAliasType, Union
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -16,7 +16,6 @@ import attrs
 import msgspec
 import pytest
 from pydantic import AfterValidator, ConfigDict, Field, create_model
-from typing_extensions import TypeAliasType
 
 from quorker import NO_RETRY, App, BadPayload, current_job
 from quorker.values.payload import decode_call, decode_result

@@ -235,8 +235,6 @@ async def test_restore_needs_an_empty_directory(tmp_path):
 async def test_clusters_of_0_1_0_are_backed_up_and_restored(shape, count, level, tmp_path):
     file = tmp_path / "backup"
     with tarfile.open(RELEASED / f"{shape}.tar.gz") as archive:
-        # The filter exists from Python 3.11.4 on.
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)
         archive.extractall(tmp_path)
     for data_dir in tmp_path.glob("n?"):
         data_dir.chmod(0o700)

@@ -146,7 +146,7 @@ async def count(word):
         try:
             async with asyncio.timeout(0.4):
                 return await count_once(word)
-        except (OSError, EOFError):
+        except OSError, EOFError:
             await asyncio.sleep(0.1)
 
 

@@ -161,7 +161,6 @@ def test_a_monkey_patch_is_refused_before_it_changes_anything(write, function, f
         run_call(int)
 
 
-@pytest.mark.skipif(sys.version_info >= (3, 14), reason="Pydantic 1 does not support this Python.")
 def test_each_process_may_define_a_validator_of_pydantic_1_once(write):
     write("web.py", VALIDATOR + WAITS)
     write("twice.py", VALIDATOR * 2)

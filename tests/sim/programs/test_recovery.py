@@ -183,7 +183,7 @@ async def locking_server(releases):
             await asyncio.sleep(0.05)
             writer.write(b"yes\n")
             await writer.drain()
-        except (OSError, EOFError):
+        except OSError, EOFError:
             if not releases:
                 return
         lock.release()

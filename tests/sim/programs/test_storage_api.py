@@ -54,7 +54,7 @@ async def serve(storage, work_seconds=0.1, acknowledges_first=False):
             async with await storage.fetch_next_job("default") as fetched, fetched.renewing():
                 await trio.sleep(work_seconds)
                 await finish(storage, fetched, acknowledges_first)
-        except (NotApplied, Unknown, Rejected, LeaseLost):
+        except NotApplied, Unknown, Rejected, LeaseLost:
             await trio.sleep(0.1)
 
 

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import sys
 from typing import Final
 
 import pytest
 
-from quorker_sim.runner.determinism import check, everywhere, interpreters
+from quorker_sim.runner.determinism import check, everywhere
 from quorker_sim.search.interpreter import ChildFailed, Interpreter
 from quorker_sim.stories.trace import CHECKPOINT_EVENTS
 from quorker_sim.workloads.profiles import CHURN, JOBS, LONG, expand
@@ -22,16 +21,9 @@ network.mix = lambda word, mix=network.mix: mix(word ^ hash("salt"))
 
 @pytest.mark.slow
 def test_runs_are_identical_under_different_python_hash_seeds() -> None:
-    places = [place for place in everywhere() if place.python == sys.executable]
+    places = everywhere()
     assert len(places) == 3
     assert check(CASES, places) == []
-
-
-@pytest.mark.slow
-def test_runs_are_identical_on_all_supported_interpreters() -> None:
-    if len(pythons := interpreters()) == 1:
-        pytest.skip("no other interpreter from 3.11 on is installed")
-    assert check(CASES, [*map(Interpreter, pythons)]) == []
 
 
 @pytest.mark.slow

@@ -80,7 +80,7 @@ def _announced_in(cluster_id: bytes, entry: Entry) -> Iterator[PeerIdentity]:
             command = commands.decode(wire) if _is_hash_write(wire) else None
             if isinstance(command, SetRangeInHash) and command.key == MEMBERS_KEY:
                 yield from _parties(cluster_id, command.fields)
-    except (BadEntry, BadCommand):
+    except BadEntry, BadCommand:
         return  # an invalid entry has no effect
 
 

@@ -92,7 +92,7 @@ def repeat_in_outage(request: Callable[[], T]) -> T:
     while True:
         try:
             return request()
-        except (NotApplied, Unknown):
+        except NotApplied, Unknown:
             deadline = deadline or time.monotonic() + PATIENT_SECONDS - CALL_SECONDS
             if not patience.get() or time.monotonic() >= deadline:
                 raise

@@ -205,7 +205,7 @@ def is_stopped(process: int) -> bool:
             state = Path(f"/proc/{process}/stat").read_bytes().rpartition(b")")[2]
         else:
             state = subprocess.check_output(["ps", "-o", "stat=", "-p", str(process)])
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         return True
     return state.strip()[:1] in b"TtZ"
 

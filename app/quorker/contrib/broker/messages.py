@@ -70,7 +70,7 @@ def whole_ms(what: str, value: float) -> int:
     """
     try:
         return math.ceil(min(max(value, 0), bounds.DURATION_MAX))
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise InvalidInput(f"{what} is {value!r}: give a number of milliseconds") from None
 
 
@@ -111,7 +111,7 @@ def message_job(
 def _priority(value: UserValue) -> int:
     try:
         return max(-bounds.PRIORITY_MAX, min(int(value or 0), bounds.PRIORITY_MAX))
-    except (OverflowError, TypeError, ValueError):
+    except OverflowError, TypeError, ValueError:
         raise InvalidInput(
             f"the priority is {value!r}: give a number, such as 9 for urgent messages"
         ) from None

@@ -252,7 +252,7 @@ def revoke_waiting(cluster: ClusterClient, prefix: str, task_id: str) -> None:
 def _mark_revoked(cluster: ClusterClient, job_id: str, message: Envelope) -> None:
     try:
         cluster.submit(EditJob(job_id, _args_of(message | {REVOKED: True})))
-    except (Rejected, InvalidInput):  # The marked message is too large for the store.
+    except Rejected, InvalidInput:  # The marked message is too large for the store.
         cluster.submit(DeleteJob(job_id, WAITING))
     else:
         if message["headers"].get("eta"):

@@ -12,6 +12,11 @@ from functools import cached_property
 from typing import Any, Final, ParamSpec, TypeVar, cast
 
 from django.core.checks import CheckMessage, Error
+from django.tasks import task_backends
+from django.tasks.backends.base import BaseTaskBackend
+from django.tasks.base import Task, TaskResult
+from django.tasks.exceptions import InvalidTask, InvalidTaskBackend
+from django.tasks.signals import task_enqueued
 
 from quorker.application import App
 from quorker.client.app_connections import close_before_tests
@@ -19,6 +24,7 @@ from quorker.client.deferring import adefer, atransactions_to_await, defer, tran
 from quorker.client.gateway import Gateway
 from quorker.client.operations import run_async, run_operation_sync
 from quorker.connection_context import ConnectionContext
+from quorker.contrib.django.aliases import AnyResult, AnyTask
 from quorker.contrib.django.registering import register
 from quorker.contrib.django.results import (
     UncommittedResult,
@@ -27,17 +33,6 @@ from quorker.contrib.django.results import (
     read_details,
     result_of,
     return_values_can_be_set,
-)
-from quorker.contrib.django.tasks_api import (
-    AnyResult,
-    AnyTask,
-    BaseTaskBackend,
-    InvalidTask,
-    InvalidTaskBackend,
-    Task,
-    TaskResult,
-    task_backends,
-    task_enqueued,
 )
 from quorker.contrib.per_process_connection import PerProcessConnection
 from quorker.jobs import AnyHandle, enqueueing
@@ -228,7 +223,7 @@ class QuorkerBackend(BaseTaskBackend):
         self.validate_task(task)
         try:
             return new_result(task, "", args, kwargs)
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             # Prefer quorker's error, which names the wrong argument.
             self.app_task(task).new_job(*args, **kwargs)
             raise

@@ -8,11 +8,12 @@ from functools import partial
 from typing import Any, ParamSpec, TypeVar, cast, overload
 
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
+from django.tasks.base import Task
 
 from quorker.client.gateway import refuse_blocking
 from quorker.contrib.commits import capture
+from quorker.contrib.django.aliases import AnyTask
 from quorker.contrib.django.backend import QuorkerBackend
-from quorker.contrib.django.tasks_api import AnyTask, Task
 from quorker.jobs import Call
 from quorker.runtime.django_transactions import after_commits, databases_in_transaction
 from quorker.tasks import RegisteredTask

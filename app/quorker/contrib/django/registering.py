@@ -11,11 +11,12 @@ from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
 from typing import Final, TypedDict, TypeVar, Unpack
 
+from django.tasks.base import Task
 from django.utils.timezone import is_naive, make_aware
 
 from quorker.application import App
+from quorker.contrib.django.aliases import AnyTask
 from quorker.contrib.django.results import runner_with
-from quorker.contrib.django.tasks_api import AnyTask, Task
 from quorker.filters import Filter
 from quorker.limits import ArgumentKey, Debounce, Limit, Ordered, Rate
 from quorker.options import Retention, UniqueWhile, known_options, read_options

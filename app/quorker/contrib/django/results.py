@@ -16,6 +16,11 @@ from typing import Final, ParamSpec, TypeVar, cast
 import django
 from django.apps import apps
 from django.conf import settings
+from django.tasks.backends.base import BaseTaskBackend
+from django.tasks.base import Task, TaskContext, TaskError, TaskResult, TaskResultStatus
+from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist
+from django.tasks.signals import task_finished, task_started
+from django.utils.json import normalize_json
 from django.utils.module_loading import import_string
 from django.utils.timezone import make_naive
 
@@ -23,21 +28,7 @@ from quorker.client.deferring import Uncommitted
 from quorker.client.large_values import load
 from quorker.client.operations import Operation, read_anywhere
 from quorker.context import JobContext, current_job
-from quorker.contrib.django.tasks_api import (
-    AnyResult,
-    AnyTask,
-    BaseTaskBackend,
-    InvalidTask,
-    Task,
-    TaskContext,
-    TaskError,
-    TaskResult,
-    TaskResultDoesNotExist,
-    TaskResultStatus,
-    normalize_json,
-    task_finished,
-    task_started,
-)
+from quorker.contrib.django.aliases import AnyResult, AnyTask
 from quorker.values.aliases import Args, Kwargs, UserFunction
 from quorker.values.failure import describe
 from quorker.values.job_arguments import require_parameters

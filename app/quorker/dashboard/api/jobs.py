@@ -117,7 +117,7 @@ def _job_request(body: Mapping[str, Json], key: str | None) -> JobRequest:
 def _instant(value: Json) -> datetime:
     try:
         found = datetime.fromisoformat(value)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         found = None
     if found is None or found.utcoffset() is None:
         raise InvalidInput(f"at is {value!r}: write a time with its zone, 2027-01-01T12:00:00+00:00")

@@ -176,7 +176,7 @@ class Explorer:
         with seeming(NO_LOOP), opening as (world, simulation), same_randomness():
             try:
                 guard_of_servers(self._allowed, self._expected).run(functools.partial(self._scenario, world))
-            except (KeyboardInterrupt, SystemExit):
+            except KeyboardInterrupt, SystemExit:
                 raise
             except BaseException as raised:  # noqa: BLE001  # pytest.fail raises no `Exception`
                 error = raised

@@ -122,7 +122,7 @@ def from_wire(record_type: type[RecordT], values: Sequence[object]) -> RecordT:
         checks = checks[: field_count(record_type, level)]
     if not shape.required <= len(values) <= len(checks):
         refuse(shape.name, f"has {len(values)} fields, not {shape.required} to {len(checks)}")
-    return record_type(*map(_call, checks, values))
+    return record_type(*map(_call, checks, values, strict=False))
 
 
 def all_from_wire(record_type: type[RecordT], rows: Sequence[Decoded]) -> tuple[RecordT, ...] | None:
@@ -140,8 +140,8 @@ def all_from_wire(record_type: type[RecordT], rows: Sequence[Decoded]) -> tuple[
         if not shape.required <= size <= most:
             return None
         try:
-            columns = [*map(_checked_column, shape.checks, zip(*alike, strict=True))]
-        except (ValueError, TypeError, OverflowError):  # `BadCommand`, or a type that no command has
+            columns = [*map(_checked_column, shape.checks, zip(*alike, strict=True), strict=False)]
+        except ValueError, TypeError, OverflowError:  # `BadCommand`, or a type that no command has
             return None
         records += map(
             new_tuple, repeat(record_type), zip(*columns, *map(repeat, shape.defaults[size:]), strict=False)

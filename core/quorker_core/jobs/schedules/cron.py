@@ -326,7 +326,7 @@ def zone_of(zone: str) -> tzinfo:
         return UTC
     try:
         return ZoneInfo(zone)
-    except (KeyError, ValueError, OSError):
+    except KeyError, ValueError, OSError:
         raise BadSchedule(
             f"zone {zone!r}: not known on this machine; use a name as Europe/Berlin, or UTC "
             "(the package tzdata brings them where the system has none)"

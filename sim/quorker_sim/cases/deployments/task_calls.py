@@ -47,7 +47,7 @@ class TaskCall(NamedTuple):
         """Decode a call. "" stands for the built-in task. Raises `InvalidInput`."""
         try:
             call = cls(*json.loads(encoded, object_hook=_table_as_date)) if encoded else BUILT_IN_CALL
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             call = None
         if call is None or [*map(type, call)] != [str, list, dict, dict, str]:
             raise InvalidInput(f"call: {encoded!r:.80} is damaged; save the run again from its file")

@@ -39,7 +39,7 @@ def decode_link(code: str) -> tuple[Setup, list[VisitorAction], int]:
         actions = [VisitorAction(*row) for row in rows]
         if [*map(type, (*setup, now_ms))] == [int, int, str, str, int] and all(map(_is_valid, actions)):
             return setup, sorted(actions, key=lambda action: action.at_ms), now_ms
-    except (ValueError, TypeError, RecursionError, zlib.error):
+    except ValueError, TypeError, RecursionError, zlib.error:
         pass
     raise InvalidInput("This link is damaged. Check that it was copied completely.")
 

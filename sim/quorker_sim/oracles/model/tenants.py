@@ -96,7 +96,7 @@ def chain_refusal(state: ModelState, jobs: Sequence[c.NewJob]) -> str | None:
         holder = state.jobs.get(holder_for(state, spec) or "")
         return holder is None or holder.parent == spec.parent_id
 
-    if not all(map(keeps_old_parent, jobs, creators)):
+    if not all(map(keeps_old_parent, jobs, creators, strict=False)):
         state.note("continuation with a duplicate refused")
         return "key_held"
     if all(new_parent(at) in (None, new_parent(creator)) for at, creator in enumerate(creators)):

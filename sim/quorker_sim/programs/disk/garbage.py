@@ -36,7 +36,6 @@ OF_WEAK_CONTAINERS: Final = frozenset(
 )
 """Names the callbacks of weak references that only forget their object."""
 OF_WEAK_METHOD: Final = "WeakMethod.__new__.<locals>."  # It calls the given callback, if any.
-HAS_GENERATIONS: Final = sys.version_info < (3, 14)  # Later collectors can be incremental.
 
 spared: Final[list[object]] = []
 """Holds the objects whose finalizers wait for the end of the run."""
@@ -57,7 +56,7 @@ def freeing_plain_garbage() -> Generator[None]:
 
     def after(phase: str, _: object) -> None:
         if phase == "stop":
-            have_fewer = [*map(lt, map(sys.getrefcount, held), counts)]
+            have_fewer = [*map(lt, map(sys.getrefcount, held), counts, strict=False)]
             spared.extend(compress(held, have_fewer))
             held.clear()
             guard.collecting.clear()
@@ -88,8 +87,6 @@ def collect_on_request(real: Any, /, *args: Any, **named: Any) -> Any:
 
 
 def _objects_up_to(generation: int) -> list[Any]:
-    if not HAS_GENERATIONS:
-        return gc.get_objects()
     objects = gc.get_objects(0)  # A list that was made before would contain itself.
     for older in range(1, generation + 1):
         objects += gc.get_objects(older)

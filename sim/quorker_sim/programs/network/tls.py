@@ -89,7 +89,7 @@ class _Channel:
             tell_plain_text(process, self, bytes(data)[:size])
         try:
             self._flush(wait)
-        except (ssl.SSLWantWriteError, TimeoutError):
+        except ssl.SSLWantWriteError, TimeoutError:
             self._interrupted = size
             raise
         return size

@@ -129,7 +129,7 @@ def _packages_of_project(folder: Path) -> frozenset[str]:
     try:
         name = tomllib.loads(file.read_text(encoding="utf-8"))["project"]["name"]
         installed = distribution(name).files or ()
-    except (ValueError, KeyError, PackageNotFoundError):  # The folder has no installed project.
+    except ValueError, KeyError, PackageNotFoundError:  # The folder has no installed project.
         return frozenset()
     return frozenset(each.parts[0].removesuffix(".py") for each in installed if each.suffix == ".py")
 

@@ -226,7 +226,7 @@ OF_THREADS: Final[dict[str, Callable[..., Any]]] = {
     "concurrent.futures.thread:ThreadPoolExecutor.shutdown": _shutdown,
     "concurrent.futures:Future.result": _read,
     "concurrent.futures:Future.exception": _read,
-    "concurrent.futures:Future._get_snapshot": _read,  # asyncio calls it from Python 3.15 on
+    "concurrent.futures:Future._get_snapshot": _read,  # asyncio calls it
     "trio.to_thread:run_sync": _to_thread,
     "trio.to_thread:current_default_thread_limiter": _limiter_of_process,
 }

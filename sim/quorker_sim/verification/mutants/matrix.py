@@ -11,7 +11,6 @@ from statistics import median
 from typing import Final
 
 from quorker_sim.runner.any_case import run_case
-from quorker_sim.runner.determinism import can_run_app
 from quorker_sim.search.interpreter import Interpreter
 from quorker_sim.search.processes import map_names
 from quorker_sim.search.shrink import shrink
@@ -80,24 +79,16 @@ def matrix(names: Iterable[str], jobs: int, measure_one: Callable[[str], Row] = 
 
 
 def replayed(rows: Sequence[Row], places: Sequence[Interpreter], jobs: int) -> list[str]:
-    """Repeat the run of each mutant in every environment, and return a line for each
-    difference. An interpreter that lacks the dependencies of an App skips the runs that use one."""
+    """Repeat the run of each mutant in every environment, and return a line for each difference."""
     shown = [row for row in rows if row.seed is not None]
     seeds = {row.name: row.seed or 0 for row in shown}
-    without_app = {
-        name: seed
-        for name, seed in seeds.items()
-        if not MUTANTS[name].case(seed).subject.needs_compiled_packages
-    }
     with ThreadPoolExecutor(jobs) as pool:  # each environment is a process of its own
-        answers = pool.map(
-            digests_in, places, [seeds if can_run_app(each) else without_app for each in places]
-        )
+        answers = pool.map(digests_in, places, [seeds] * len(places))
         return [
             f"{row.name}, seed {row.seed}: {interpreter.name} leaves {found[row.name]}, not {row.digest}"
             for interpreter, found in zip(places, answers, strict=True)
             for row in shown
-            if row.name in found and found[row.name] != row.digest
+            if found[row.name] != row.digest
         ]
 
 

@@ -95,7 +95,7 @@ class Program:
         self.tell(f"enqueues {shown}", Trait.ENQUEUE)
         try:
             handles = await send()
-        except (NotApplied, Rejected):
+        except NotApplied, Rejected:
             if era == self.ledger.era:
                 for call in calls:
                     self.record(lambda timeline, name=call.name: timeline.on_refused(name))  # type: ignore[misc]

@@ -89,7 +89,7 @@ class RecordingGateway(LoopGateway):
         except QuorkerError as error:
             use.sent += (Sent(command, error) for command in commands)
             raise
-        use.sent += map(Sent, commands, reply if isinstance(request, SubmitEach) else [reply])
+        use.sent += map(Sent, commands, reply if isinstance(request, SubmitEach) else [reply], strict=False)
         return reply
 
     def _start_calls(self, calls: list[Any]) -> None:

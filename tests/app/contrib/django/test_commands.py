@@ -114,10 +114,7 @@ TASKS = {"default": {
 }}
 """
 PLAIN_TASKS = """
-try:
-    from django.tasks import task
-except ImportError:
-    from django_tasks import task
+from django.tasks import task
 
 @task
 def double(number):

@@ -60,7 +60,7 @@ def cost(store: JobStore, name: str) -> int:
         return trace
 
     before = sys.gettrace()
-    sys._getframe().f_trace_opcodes = True  # Python 3.12 reports none unless a frame has asked before.
+
     sys.settrace(trace)
     try:
         store.query(name, WATCHED[name])

@@ -79,7 +79,7 @@ def fits(value, hint, seen):
     if origin in (Sequence, list):
         return isinstance(value, list | tuple) and all(fits(each, parts[0], seen) for each in value)
     if origin is tuple:
-        return isinstance(value, tuple) and all(map(fits, value, parts, [seen] * len(parts)))
+        return isinstance(value, tuple) and all(map(fits, value, parts, [seen] * len(parts), strict=False))
     return hint is Any or isinstance(value, int | float if hint is float else hint)
 
 

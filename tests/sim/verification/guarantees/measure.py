@@ -20,6 +20,7 @@ from itertools import count, cycle, takewhile
 import tomli_w
 
 from quorker_sim.cases.broken_guarantees import TABLE
+from quorker_sim.cases.subjects import BuiltInApp
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.verification.guarantees.schedule import COSTS
 from quorker_sim.verification.guarantees.sources import SourceKind, all_sources, source_named
@@ -53,7 +54,7 @@ def sample(name):
 def layers_of(case):
     return (
         case.subject.has_production_code,
-        case.subject.needs_compiled_packages,
+        isinstance(case.subject, BuiltInApp),
         case.subject.has_job_store,
     )
 

@@ -6,7 +6,6 @@ These tests cover the bugs that a few runs show.
 
 from __future__ import annotations
 
-import sys
 from dataclasses import replace
 from functools import cache
 from pathlib import Path
@@ -17,7 +16,6 @@ import pytest
 from quorker_core.raft.messages import RequestVote
 from quorker_core.raft.state import RaftState
 from quorker_sim.runner.any_case import run_case
-from quorker_sim.runner.determinism import can_run_app, interpreters
 from quorker_sim.search.interpreter import Interpreter
 from quorker_sim.verification.mutants import catalogue
 from quorker_sim.verification.mutants.catalogue import AREAS, MUTANTS, fast
@@ -206,26 +204,10 @@ def test_failing_seed_replays_with_other_hash_seeds():
     assert digests_in(Interpreter(hash_seed="4711"), seeds()) == wanted()
 
 
-def test_failing_seed_replays_on_other_interpreters():
-    """Runs there are slow without msgpack's C part."""
-    if not (others := [python for python in interpreters() if python != sys.executable]):
-        pytest.skip("no other interpreter from 3.11 on is installed")
-    for python in others:
-        assert digests_in(Interpreter(python), seeds()) == wanted(), python
-
-
 def test_printed_seed_replays_a_bug_whose_cases_are_selected_from_a_profile():
     row = measure("real-fetch-outlives-its-limit")
     assert MUTANTS[row.name].case(row.seed).seed != row.seed
     assert digests({row.name: row.seed}) == {row.name: row.digest}
-
-
-def test_interpreter_without_compiled_packages_skips_only_the_runs_with_an_app():
-    if not (others := [each for each in map(Interpreter, interpreters()) if not can_run_app(each)]):
-        pytest.skip("no other interpreter from 3.11 on is installed")
-    rows = [replace(ROW, name=name, seed=0) for name in ("app-ignores-expected-states", FAST[0])]
-    (told,) = replayed(rows, others[:1], 1)
-    assert told.startswith(FAST[0])
 
 
 def test_replay_with_a_different_digest_is_reported_with_its_bug_and_interpreter():

@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, overload
 
 from django.apps import apps
 from django.db import DEFAULT_DB_ALIAS, connections
+from django.tasks.base import Task
 
 from quorker.application import App
 from quorker.contrib.commits import as_call
 from quorker.contrib.django.backend import register_with
 from quorker.contrib.django.results import new_result
-from quorker.contrib.django.tasks_api import Task
 from quorker.jobs import Call
 from quorker.outbox import POLL_SECONDS, REMEMBER_SECONDS, BaseOutbox
 from quorker.runtime.django_connections import without_pool

@@ -111,7 +111,7 @@ def _turn_to_prepare(host: str, now: Circumstances) -> Generator[None]:
             undo.callback(os.close, lock)
             try:
                 fcntl.lockf(lock, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, byte)
-            except (BlockingIOError, PermissionError):
+            except BlockingIOError, PermissionError:
                 say(host, "waits for another process, which prepares it")
                 fcntl.lockf(lock, fcntl.LOCK_EX, 1, byte)
         yield

@@ -81,7 +81,7 @@ def decoded(
     """Return a row or the parameters of a call. A single format applies to all values."""
     unknown = [0] * len(values)
     all_formats = [*formats] * len(values) if len(formats) == 1 else [*formats, *unknown]
-    return tuple(map(_decoded, values, [*types, *unknown], all_formats))
+    return tuple(map(_decoded, values, [*types, *unknown], all_formats, strict=False))
 
 
 def _decoded(data: bytes | None, kind: int, is_binary: int) -> object:

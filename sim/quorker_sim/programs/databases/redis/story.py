@@ -111,7 +111,7 @@ def _celery_task(value: bytes) -> str:
         arguments = headers["argsrepr"][1:-1].rstrip(","), headers["kwargsrepr"][1:-1]
         text = f"{headers['task']}({', '.join(filter(None, arguments))}) as {headers['id']}"
         return f"<task {repr(_with_short_ids(text.encode()))[2:-1]}>"
-    except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
+    except ValueError, LookupError, TypeError, AttributeError, RecursionError:
         return ""
 
 

@@ -22,6 +22,9 @@ from django.apps import apps
 from django.core import checks, mail
 from django.core.management import CommandError, call_command
 from django.db import connections, transaction
+from django.tasks import task_backends
+from django.tasks.exceptions import InvalidTask, InvalidTaskBackend
+from django.tasks.signals import task_enqueued, task_finished
 from django.test import TestCase, override_settings
 from django.test.utils import setup_test_environment, teardown_test_environment
 from opentelemetry.sdk.trace import TracerProvider
@@ -44,13 +47,6 @@ from quorker import (
 from quorker.contrib.django import as_app_task, backend, enqueue_on_commit, enqueue_on_commit_of, task_options
 from quorker.contrib.django.apps import QuorkerConfig
 from quorker.contrib.django.management.commands.quorker import Command
-from quorker.contrib.django.tasks_api import (
-    InvalidTask,
-    InvalidTaskBackend,
-    task_backends,
-    task_enqueued,
-    task_finished,
-)
 from quorker.contrib.per_process_connection import PerProcessConnection
 from quorker.members.loopback_addresses import free_addresses
 from quorker.telemetry.tracing import Tracing

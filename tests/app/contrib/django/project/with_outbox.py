@@ -1,7 +1,6 @@
 """The tests of the outbox in a Django project with two databases. test_outbox.py runs them."""
 
 import re
-import sys
 from importlib import import_module
 from pathlib import Path
 from unittest.mock import Mock
@@ -27,13 +26,14 @@ settings.configure(
 outbox, of_orders = Outbox(app), Outbox(app, "orders")
 django.setup()
 
+import django.tasks
+
 from quorker.contrib.django.outbox.models import OutboxRow
-from quorker.contrib.django.tasks_api import _package
 
 ran = []
 
 
-@sys.modules[_package].task
+@django.tasks.task
 def mail(user):
     ran.append(user)
 

@@ -1,12 +1,10 @@
 import os
 
-import django
-
 SECRET_KEY = "of the tests only"
 DEBUG = True
 ROOT_URLCONF = "store.urls"
 DEFAULT_AUTO_FIELD = "django.db.models.AutoField"
-INSTALLED_APPS = ["quorker.contrib.django", "store"] + (["django_tasks"] if django.VERSION < (6, 0) else [])
+INSTALLED_APPS = ["quorker.contrib.django", "store"]
 DATABASES = {
     name: {"ENGINE": "django.db.backends.sqlite3", "NAME": f"{name}.sqlite3"}
     for name in ("default", "orders")

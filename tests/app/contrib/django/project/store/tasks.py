@@ -1,16 +1,11 @@
 from functools import wraps
 
-import django
+from django.tasks import task
 
 from quorker import Limit, Retry, current_job
 from quorker.contrib.django import task_options
 from store.jobs import app
 from store.models import Order
-
-if django.VERSION >= (6, 0):
-    from django.tasks import task
-else:
-    from django_tasks import task
 
 
 @task(priority=7)

@@ -81,7 +81,7 @@ class TimedProcess(Process):
         return await super().in_thread(lambda: self._call_in_thread(call)())
 
 
-def run(
+def run[T](
     measure: Callable[[], Awaitable[T]],
     round_trip_ms: float = 2,
     fsync_ms: float = 5,

@@ -8,9 +8,8 @@ import statistics
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
-T = TypeVar("T")
 Round = dict[str, Any]
 """Figures by what was measured; run.py also groups them by system."""
 
@@ -37,7 +36,7 @@ def measure_rounds(given: argparse.Namespace, measure: Callable[[int, Path], Rou
     return rounds
 
 
-def in_turns(measures: Sequence[Callable[[], T]], rounds: int) -> list[list[T]]:
+def in_turns[T](measures: Sequence[Callable[[], T]], rounds: int) -> list[list[T]]:
     """Return the measurements of each round, after one warm-up round. Every other round runs in
     reverse order."""
     found: list[list[T]] = []

@@ -178,7 +178,7 @@ def line_of(frame: FrameType) -> str:
     return f"{frame.f_code.co_filename}:{frame.f_lineno}"
 
 
-def run_now(call: CoroutineOf[T]) -> T:
+def run_now[T](call: CoroutineOf[T]) -> T:
     """Run a coroutine to its end without an event loop, and return its result. This works in the
     body of a sync durable task, where calls block instead of yielding to an event loop."""
     try:

@@ -6,7 +6,7 @@ import inspect
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from functools import partial, update_wrapper
-from typing import Any, Final, Generic, ParamSpec, TypeAlias, TypedDict, TypeVar, Unpack, overload
+from typing import Any, Final, ParamSpec, TypeAlias, TypedDict, TypeVar, Unpack, overload
 
 from quorker.body_scope import RunningBody, calling_body, line_of, run_now
 from quorker.options import known_options, read_options
@@ -44,7 +44,7 @@ class StepOptions(TypedDict, total=False):
     job."""
 
 
-class Step(Generic[P, R]):
+class Step[**P, R]:
     """A function that `@app.step` has decorated. Call or await it like the function."""
 
     def __init__(self, function: Callable[P, R], **options: Unpack[StepOptions]) -> None:

@@ -13,24 +13,22 @@ from dataclasses import dataclass, field, fields
 from functools import partial
 from operator import attrgetter
 from types import MethodType
-from typing import Any, Final, ParamSpec, TypeVar, cast, dataclass_transform
+from typing import Any, Final, cast, dataclass_transform
 
-T = TypeVar("T")
-P = ParamSpec("P")
 _untyped: Any = tuple
 new_tuple: Final[Any] = _untyped.__new__
 """`new_tuple(Kind, fields)` makes a named tuple at half the cost of `Kind(*fields)`. It does not
 check the number of fields."""
 
 
-def constructor_of(kind: Callable[P, T]) -> Callable[P, T]:
+def constructor_of[**P, T](kind: Callable[P, T]) -> Callable[P, T]:
     """Return a function that makes a named tuple from keywords, in less than half the time of
     calling its class, which first collects the keywords in a dict."""
     return MethodType(kind.__new__, kind)
 
 
 @dataclass_transform(frozen_default=True, field_specifiers=(field,))
-def record(cls: type[T]) -> type[T]:
+def record[T](cls: type[T]) -> type[T]:
     """Make a class with annotated fields a frozen record.
 
     A dataclass compiles every method from text, which takes half a millisecond, and each process of

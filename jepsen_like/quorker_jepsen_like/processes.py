@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 
@@ -17,8 +17,6 @@ from quorker_jepsen_like.recorded_tasks import RECORDED_APP
 from quorker_jepsen_like.waiting import poll
 from quorker_transport.client.client import open_client
 from quorker_transport.connection import Status
-
-C = TypeVar("C", bound="ProcessCluster")
 
 STATUS_SECONDS: Final = 1.0
 LEADER_SECONDS: Final = 30.0
@@ -126,7 +124,7 @@ async def process_cluster(
 
 
 @asynccontextmanager
-async def running(cluster: C, *, start: bool = True) -> AsyncGenerator[C]:
+async def running[C: ProcessCluster](cluster: C, *, start: bool = True) -> AsyncGenerator[C]:
     """Start the cluster's members, and stop them when the block ends."""
     try:
         if start:

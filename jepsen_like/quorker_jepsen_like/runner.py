@@ -33,7 +33,6 @@ from quorker_core.errors import EXIT_OK, EXIT_REFUSED, ConfigurationError
 from quorker_jepsen_like.processes import ProcessCluster, running
 from quorker_transport.systems import refuse_windows
 
-V = TypeVar("V", bound=RunVerdict)
 V_co = TypeVar("V_co", bound=RunVerdict, covariant=True)
 Say: TypeAlias = Callable[[str], None]
 
@@ -58,7 +57,7 @@ class Plan(Protocol[V_co]):
         ...
 
 
-async def run_plan(plan: Plan[V]) -> V:
+async def run_plan[V: RunVerdict](plan: Plan[V]) -> V:
     """Return the verdict. Raises `NotReached` if the members do not recover from the faults."""
     async with plan.cluster.network(), running(plan.cluster) as cluster:
         await cluster.wait_leader()
@@ -72,7 +71,7 @@ async def run_plan(plan: Plan[V]) -> V:
         return await plan.judge()
 
 
-async def in_new_directory(run: Callable[[Path], Awaitable[V]], say: Say) -> V:
+async def in_new_directory[V: RunVerdict](run: Callable[[Path], Awaitable[V]], say: Say) -> V:
     """Call `run` with a temporary directory, and print its verdict. The directory of a run that
     fails is kept."""
     directory = Path(tempfile.mkdtemp(prefix="quorker-run-"))
@@ -85,7 +84,7 @@ async def in_new_directory(run: Callable[[Path], Awaitable[V]], say: Say) -> V:
     return verdict
 
 
-async def report_plan(make: Callable[[Path], Plan[V]], seed: int, say: Say) -> V:
+async def report_plan[V: RunVerdict](make: Callable[[Path], Plan[V]], seed: int, say: Say) -> V:
     """Run a plan in a temporary directory. Print its verdict, and the members' logs if it fails."""
 
     async def run(directory: Path) -> V:

@@ -4,11 +4,9 @@ from __future__ import annotations
 
 import time
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
-
-T = TypeVar("T")
 
 PATIENCE_SECONDS: Final = 15.0
 PROCESS_PATIENCE_SECONDS: Final = 60.0  # long, because it includes the start of processes
@@ -29,7 +27,7 @@ async def wait_until(reached: Callable[[], object], what: str, seconds: float = 
     await poll(ask, what, seconds)
 
 
-async def poll(ask: Callable[[], Awaitable[T | None]], what: str, seconds: float = PATIENCE_SECONDS) -> T:
+async def poll[T](ask: Callable[[], Awaitable[T | None]], what: str, seconds: float = PATIENCE_SECONDS) -> T:
     """Repeat a call until it returns something other than None, and return that. Raises
     `NotReached` with `what` after `seconds`."""
     with trio.move_on_after(seconds):
@@ -41,7 +39,7 @@ async def poll(ask: Callable[[], Awaitable[T | None]], what: str, seconds: float
     raise NotReached(f"{what}: not within {seconds} s")
 
 
-def until(
+def until[T](
     reached: Callable[[], T | None],
     what: str = "what a test waits for",
     seconds: float = PROCESS_PATIENCE_SECONDS,

@@ -334,7 +334,7 @@ def compact(raft: Raft, keep_from: int) -> SnapshotMeta:
     return meta
 
 
-def of_kind(effects: Sequence[Effect], kind: type[Kind]) -> list[Kind]:
+def of_kind[Kind](effects: Sequence[Effect], kind: type[Kind]) -> list[Kind]:
     return [effect for effect in effects if isinstance(effect, kind)]
 
 
@@ -347,7 +347,7 @@ def said(raft: Raft) -> list[Message]:
     return messages(flush(raft))
 
 
-def heard(raft: Raft, kind: type[Kind]) -> list[Kind]:
+def heard[Kind](raft: Raft, kind: type[Kind]) -> list[Kind]:
     """Return the messages of one kind that the member sends until it is idle."""
     return [message for message in said(raft) if isinstance(message, kind)]
 

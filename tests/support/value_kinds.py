@@ -101,7 +101,7 @@ class No: ...
 
 
 @dataclass
-class Box(Generic[T]):
+class Box(Generic[T]):  # noqa: UP046  # Users write this form too.
     item: T
 
 
@@ -263,7 +263,7 @@ class Open(BaseModel, extra="allow"):
     size: int = 1
 
 
-class Envelope(BaseModel, Generic[T]):
+class Envelope(BaseModel, Generic[T]):  # noqa: UP046  # Users write this form too.
     item: T
 
 

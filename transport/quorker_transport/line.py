@@ -6,14 +6,11 @@ import math
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Generator, Iterator
 from contextlib import contextmanager
-from typing import Generic, TypeVar
 
 import trio
 
-T = TypeVar("T")
 
-
-class Place(Generic[T]):
+class Place[T]:
     """The place of one task in a `Line`. `subject` says what the task waits for."""
 
     __slots__ = ("is_woken", "scope", "subject")
@@ -29,7 +26,7 @@ class Place(Generic[T]):
         self.scope.cancel()
 
 
-class Line(Generic[T]):
+class Line[T]:
     """Holds sleeping tasks in order of arrival. Every `check_seconds`, the first task wakes up to
     make a check on behalf of all. So an idle line costs the same however long it is."""
 

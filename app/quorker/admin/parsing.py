@@ -6,11 +6,10 @@ import json
 import math
 from collections.abc import Iterable
 from difflib import get_close_matches
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias
 
 from quorker_core.errors import InvalidInput
 
-T = TypeVar("T")
 Json: TypeAlias = Any
 """A value that was parsed from JSON or TOML, and whose shape has not been checked yet."""
 
@@ -39,7 +38,7 @@ def argument(text: str) -> Json:
         raise InvalidInput(f"{text[:20]!r}... is nested too deeply for JSON") from None
 
 
-def without_duplicates(pairs: Iterable[tuple[str, T]]) -> dict[str, T]:
+def without_duplicates[T](pairs: Iterable[tuple[str, T]]) -> dict[str, T]:
     """Return the pairs as a dictionary. Raises `InvalidInput` if a name occurs twice."""
     found: dict[str, T] = {}
     for name, value in pairs:

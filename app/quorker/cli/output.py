@@ -19,7 +19,7 @@ Columns: TypeAlias = Mapping[str, Callable[[T], object]]
 """The headings of a table, each with the function that makes its cell from a row."""
 
 
-def print_rows(output: Format, rows: Sequence[T], columns: Columns[T]) -> None:
+def print_rows[T](output: Format, rows: Sequence[T], columns: Columns[T]) -> None:
     """Print rows as a table, as one JSON list, or as one JSON document a line."""
     if output == "table":
         print_table(list(columns), [[cell(row) for cell in columns.values()] for row in rows])
@@ -51,7 +51,7 @@ def print_fields(fields: Fields) -> None:
         print(f"{name.ljust(width)}  {printable(str(value))}")
 
 
-def print_one(output: Format, document: T, fields: Callable[[T], Fields]) -> None:
+def print_one[T](output: Format, document: T, fields: Callable[[T], Fields]) -> None:
     """Print `fields(document)` in the table format, and otherwise the whole document as JSON."""
     if output == "table":
         print_fields(fields(document))

@@ -50,7 +50,7 @@ READ_BACK_SECONDS: Final = 2.0
 
 
 @dataclass(frozen=True)
-class Resource(Generic[T_contra]):
+class Resource(Generic[T_contra]):  # noqa: UP046  # It declares its variance.
     """Pairs a kind of object, such as jobs or queues, with the columns of its table. The first
     column is the object's name."""
 
@@ -64,7 +64,7 @@ class Resource(Generic[T_contra]):
         print_rows(output, rows, self.columns)
 
 
-async def read_back(done: str, read: Callable[[], Awaitable[T]], seconds: float = 0.0) -> T | None:
+async def read_back[T](done: str, read: Callable[[], Awaitable[T]], seconds: float = 0.0) -> T | None:
     """Call `read` after a change, and return its result. If `read` fails, print a note and return
     None.
 
@@ -84,7 +84,7 @@ async def read_back(done: str, read: Callable[[], Awaitable[T]], seconds: float 
 # Commands that read -----------------------------------------------------------------------------
 
 
-async def read(client: ClientOptions, operation: Operation[T], *, is_about_jobs: bool = True) -> T:
+async def read[T](client: ClientOptions, operation: Operation[T], *, is_about_jobs: bool = True) -> T:
     """Connect and run a read. A note on stderr says if the answer may be out of date."""
     async with client.connect() as connection:
         await note_staleness(connection, is_about_jobs=is_about_jobs)
@@ -106,7 +106,7 @@ async def note_machine(connection: Connection) -> Status:
     return status
 
 
-async def print_page(
+async def print_page[T](
     client: ClientOptions,
     read_page: Read[T],
     columns: Columns[T],
@@ -121,7 +121,9 @@ async def print_page(
         print_note(f"there may be more: continue with --after {found.after}")
 
 
-def add_list_command(program: Program, name: str, read_page: Read[T], columns: Columns[T], text: str) -> None:
+def add_list_command[T](
+    program: Program, name: str, read_page: Read[T], columns: Columns[T], text: str
+) -> None:
     """Add a command that prints a page of a list. `text` is its help."""
 
     async def list_rows(
@@ -132,7 +134,7 @@ def add_list_command(program: Program, name: str, read_page: Read[T], columns: C
     program.command(list_rows, name=name, help=text)
 
 
-async def show_each(
+async def show_each[T](
     client: ClientOptions,
     resource: Resource[T],
     ids: Sequence[str],
@@ -166,13 +168,13 @@ async def show_each(
 # Changes ----------------------------------------------------------------------------------------
 
 
-async def write(client: ClientOptions, operation: Operation[T]) -> T:
+async def write[T](client: ClientOptions, operation: Operation[T]) -> T:
     """Connect and run a change."""
     async with client.connect(writes=True) as connection:
         return await run(connection, operation)
 
 
-async def write_and_show(
+async def write_and_show[T](
     client: ClientOptions,
     change: Operation[None],
     done: str,
@@ -187,7 +189,7 @@ async def write_and_show(
         print_one(client.output, found, fields)
 
 
-def is_confirmed(
+def is_confirmed[T](
     client: ChangeOptions,
     resource: Resource[T],
     verb: str,
@@ -237,7 +239,7 @@ Apply: TypeAlias = Callable[[Connection, Callable[[ChangeResult], None]], Awaita
 given."""
 
 
-async def change_each(
+async def change_each[T](
     client: ClientOptions, resource: Resource[T], done: str, change: Change, ids: Sequence[str]
 ) -> None:
     """Apply `change` to each object in `ids`, and print the outcomes."""
@@ -251,7 +253,7 @@ def _outcome_text(result: ChangeResult, done: str) -> str:
     return f"{outcome}: {result.why}" if result.why else outcome
 
 
-async def change_and_report(
+async def change_and_report[T](
     client: ClientOptions,
     resource: Resource[T],
     done: str,
@@ -300,7 +302,7 @@ async def change_and_report(
         raise QuorkerError(f"{len(failed)} of {count_text(len(ids), resource.kind.noun)} could not be {done}")
 
 
-def _print_results(resource: Resource[T], done: str, results: list[ChangeResult], are_named: bool) -> None:
+def _print_results[T](resource: Resource[T], done: str, results: list[ChangeResult], are_named: bool) -> None:
     shown = results if are_named else [each for each in results if each.ending != "changed"]
     if shown:
         print_table(
@@ -321,7 +323,7 @@ def _print_results(resource: Resource[T], done: str, results: list[ChangeResult]
 Names: TypeAlias = Annotated[str, option("Names, or patterns with * and ?, which ask first.")]
 
 
-async def choose(
+async def choose[T](
     client: ChangeOptions,
     resource: Resource[T],
     read_all: Operation[Page[T]],
@@ -345,7 +347,7 @@ async def choose(
     return [resource.name_of(row) for row in rows], known
 
 
-def add_pause_commands(
+def add_pause_commands[T](
     program: Program,
     resource: Resource[T],
     read_all: Callable[[], Operation[Page[T]]],

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from quorker.body_scope import current_body
 from quorker.client.gateway import SubmitOne
@@ -21,7 +21,6 @@ from quorker_transport.clock import wall_ms
 from quorker_transport.loggers import get_logger
 
 logger = get_logger("quorker.audit")
-T = TypeVar("T")
 
 CHARS_MAX: Final = 300
 WRITE_SECONDS: Final = 5.0
@@ -39,7 +38,7 @@ def write(actor: str, what: str, path: str = "", *, routine: bool = False) -> Op
         logger.warning("the audit trail may lack the change %r by %r: %s", what, user, error)
 
 
-def audited(
+def audited[T](
     change: Operation[T],
     actor: str,
     what: str,
@@ -59,7 +58,7 @@ def audited(
     return result
 
 
-def audited_by_app(change: Operation[T], what: str, path: str = "") -> Operation[T]:
+def audited_by_app[T](change: Operation[T], what: str, path: str = "") -> Operation[T]:
     """Run a change that the code of an app requests, and add a routine entry to the audit trail if
     the change returns a true value. An error reaches the caller at once, and adds no entry."""
     result = yield from change

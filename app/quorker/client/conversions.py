@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from functools import cache
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from quorker.client.large_values import uses_threads
 from quorker.client.operations import Operation
@@ -31,7 +31,6 @@ if TYPE_CHECKING:  # Worker processes start sooner without trio.
     from trio import CapacityLimiter
     from trio.lowlevel import RunVar
 
-T = TypeVar("T")
 FEW_BYTES_MAX: Final = 16 * 1024
 THREADS_MAX: Final = 2  # More threads would only take turns at the GIL, ahead of the loop.
 
@@ -54,7 +53,7 @@ def _is_on_loop_of_leases() -> bool:
     return in_trio_run() and uses_threads()
 
 
-async def in_thread(convert: Callable[[], T]) -> T:
+async def in_thread[T](convert: Callable[[], T]) -> T:
     """Convert in a thread. After an error there, convert in place: a validator may need an object
     of the loop's thread, or another task may have changed the value in the meantime."""
     if (limiter := _limiter_of_loop().get(None)) is None:
@@ -69,7 +68,7 @@ def _limiter_of_loop() -> RunVar[CapacityLimiter | None]:
     return trio.lowlevel.RunVar("conversions")
 
 
-def reading(packed: bytes, convert: Callable[[UserValue], T]) -> Operation[T]:
+def reading[T](packed: bytes, convert: Callable[[UserValue], T]) -> Operation[T]:
     """Return what `convert` makes of the data of a stored result."""
     if not is_slow_to_read(packed):
         return convert(decode_result(packed))

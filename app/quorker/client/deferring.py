@@ -14,7 +14,7 @@ import sys
 from collections.abc import Callable, Sequence
 from contextvars import copy_context
 from functools import partial
-from typing import Any, ClassVar, TypeVar
+from typing import Any, ClassVar
 
 from quorker.body_scope import current_body
 from quorker.client.gateway import Gateway, LoopGateway, async_library
@@ -35,8 +35,6 @@ from quorker.runtime.django_transactions import (
 )
 from quorker_core.errors import InvalidInput
 
-T = TypeVar("T")
-
 
 def transactions_to_await() -> Sequence[str]:
     """Return the databases for whose commits an enqueue of sync code must wait."""
@@ -55,13 +53,13 @@ async def atransactions_to_await() -> Sequence[str]:
         return ()
 
 
-async def in_transaction_thread(function: Callable[[], T]) -> T:
+async def in_transaction_thread[T](function: Callable[[], T]) -> T:
     """Call a function in the thread whose transactions this async code belongs to."""
     value: T = await sys.modules["asgiref.sync"].sync_to_async(function)()
     return value
 
 
-def defer(
+def defer[T](
     databases: Sequence[str],
     host: OperationHost,
     instead: str,
@@ -79,7 +77,7 @@ def defer(
     after_commits(databases, lambda: done(context.run(finish)), gateway)
 
 
-async def adefer(
+async def adefer[T](
     databases: Sequence[str], host: OperationHost, operation: Operation[T], done: Callable[[T], object]
 ) -> None:
     """Like `defer`, for async code. The rest runs on an event loop too, as async hooks need."""
@@ -133,7 +131,7 @@ def not_committed(what: str) -> InvalidInput:
     )
 
 
-def _until_first_request(operation: Operation[T]) -> Operation[Operation[T]]:
+def _until_first_request[T](operation: Operation[T]) -> Operation[Operation[T]]:
     """Run the first hooks of an operation that makes a request, and return the rest of it."""
     request = next(operation)
     while isinstance(request, CallHooks):
@@ -141,7 +139,7 @@ def _until_first_request(operation: Operation[T]) -> Operation[Operation[T]]:
     return _resumed(operation, request)
 
 
-def _resumed(operation: Operation[T], request: OperationRequest) -> Operation[T]:
+def _resumed[T](operation: Operation[T], request: OperationRequest) -> Operation[T]:
     while True:
         step = yield from _passed_on(operation, request)
         try:
@@ -151,7 +149,7 @@ def _resumed(operation: Operation[T], request: OperationRequest) -> Operation[T]
             return value
 
 
-def _passed_on(
+def _passed_on[T](
     operation: Operation[T], request: OperationRequest
 ) -> Operation[Callable[[], OperationRequest]]:
     """Yield a request, and return a function that gives its answer or error to the operation."""

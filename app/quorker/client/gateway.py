@@ -13,7 +13,7 @@ from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from contextvars import ContextVar
 from copy import copy
 from functools import partial
-from typing import TYPE_CHECKING, Final, Protocol, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
 
 from quorker.body_scope import current_body
 from quorker.client.lock_requests import GrantedLock, Hold, LockRequest, hold_lock, take_lock
@@ -41,8 +41,6 @@ if TYPE_CHECKING:  # Worker processes start sooner without these imports.
     from quorker_transport.client.coalescing import OnAnswer
     from quorker_transport.client.direct_sender import DirectSender
     from quorker_transport.client.session_driver import SessionDriver
-
-T = TypeVar("T")
 
 
 @record
@@ -564,7 +562,7 @@ def _settle_on_asyncio(answers: list[_Answered]) -> None:
             future.set_exception(error)
 
 
-async def wait_for(future: Future[T]) -> T:
+async def wait_for[T](future: Future[T]) -> T:
     """Await the result of a future that another thread or event loop completes. This works on both
     asyncio and trio.
 

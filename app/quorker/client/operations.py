@@ -33,7 +33,6 @@ from quorker_transport.connection import Connection, Consistency
 from quorker_transport.lease_watch import why_lost
 
 T = TypeVar("T")
-R = TypeVar("R")
 OperationRequest: TypeAlias = Request | CallHooks | Future[Any] | CoroutineOf[object]
 """What an operation may yield. A coroutine is yielded only inside a durable job, for a call that
 the job records."""
@@ -53,19 +52,19 @@ class OperationHost(Protocol):
     def filters_for(self, task: str) -> FilterChain: ...
 
 
-def run_async(host: OperationHost, operation: Operation[T]) -> CoroutineOf[T]:
+def run_async[T](host: OperationHost, operation: Operation[T]) -> CoroutineOf[T]:
     """Run an operation in async code."""
     return run_operation(operation, host.gateway())
 
 
-def run_sync(host: OperationHost, instead: str, operation: Operation[T]) -> T:
+def run_sync[T](host: OperationHost, instead: str, operation: Operation[T]) -> T:
     """Run an operation in sync code. `instead` names the async method, for the error inside an
     event loop."""
     refuse_blocking(f"await {instead}")
     return run_operation_sync(operation, host.gateway())
 
 
-async def run_operation(operation: Operation[T], gateway: Gateway) -> T:
+async def run_operation[T](operation: Operation[T], gateway: Gateway) -> T:
     """Run each request that the generator `operation` yields, and return the generator's return
     value. If a request fails, its error is thrown into the generator."""
     step = partial(operation.send, None)
@@ -83,7 +82,7 @@ async def run_operation(operation: Operation[T], gateway: Gateway) -> T:
         del step  # This avoids a reference cycle with an error (see `gateway.wait_for`).
 
 
-def run_operation_sync(operation: Operation[T], gateway: Gateway) -> T:
+def run_operation_sync[T](operation: Operation[T], gateway: Gateway) -> T:
     """Like `run_operation`, in sync code."""
     step = partial(operation.send, None)
     try:
@@ -139,7 +138,7 @@ def read_anywhere(query: str, args: dict[str, object]) -> Operation[Decoded]:
     return None
 
 
-def all_rows(of: Callable[[Fields], T], query: str, **args: object) -> Operation[list[T]]:
+def all_rows[T](of: Callable[[Fields], T], query: str, **args: object) -> Operation[list[T]]:
     """Return every row of a query, page by page. If rows are added or removed between two pages,
     another row may be skipped."""
     found: list[T] = []
@@ -150,7 +149,7 @@ def all_rows(of: Callable[[Fields], T], query: str, **args: object) -> Operation
             return found
 
 
-def converted(convert: Callable[[R], T], read: Operation[Iterable[R]]) -> Operation[list[T]]:
+def converted[R, T](convert: Callable[[R], T], read: Operation[Iterable[R]]) -> Operation[list[T]]:
     """Run an operation that reads rows, and convert each of them."""
     return [*map(convert, (yield from read))]
 

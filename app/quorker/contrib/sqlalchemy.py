@@ -12,7 +12,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Iterator
 from functools import cache, partial
-from typing import Any, Final, ParamSpec, TypeAlias, overload
+from typing import Any, Final, TypeAlias, overload
 from weakref import WeakKeyDictionary
 
 from quorker.client.gateway import refuse_blocking
@@ -32,16 +32,15 @@ __all__ = ["Outbox", "enqueue_on_commit"]
 
 _SESSION_JOBS: Final = "quorker jobs"
 OnCommit: TypeAlias = Callable[[], object]
-P = ParamSpec("P")
 
 
 @overload
-def enqueue_on_commit(
+def enqueue_on_commit[**P](
     session: Session | scoped_session[Session], task: Task[P, Any], *args: P.args, **kwargs: P.kwargs
 ) -> None: ...
 @overload
 def enqueue_on_commit(session: Session | scoped_session[Session], task: Call[Any]) -> None: ...
-def enqueue_on_commit(
+def enqueue_on_commit[**P](
     session: Session | scoped_session[Session],
     task: Task[P, Any] | Call[Any],
     *args: P.args,

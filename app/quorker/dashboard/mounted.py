@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from functools import partial
 from inspect import isawaitable
-from typing import Literal, TypeAlias, TypeVar
+from typing import Literal, TypeAlias
 
 from quorker.application import App
 from quorker.client.gateway import LoopGateway, RunThere, wait_for
@@ -30,7 +30,6 @@ with installed_by("quorker[dashboard]"):
     from quorker.dashboard.site import make_site
 
 Role: TypeAlias = Literal["read", "act", "administer"]
-T = TypeVar("T")
 Allowed: TypeAlias = Role | tuple[Role, str] | None
 """An `allow` function returns a role, a pair of role and user name, or None to refuse the
 request."""
@@ -97,7 +96,7 @@ class Sites:
         return site
 
 
-async def _call(portal: BlockingPortal, function: Callable[..., Awaitable[T]], *args: object) -> T:
+async def _call[T](portal: BlockingPortal, function: Callable[..., Awaitable[T]], *args: object) -> T:
     """Call a function of the web server from the event loop of the connection."""
     future = portal.start_task_soon(function, *args)
     try:
@@ -122,7 +121,7 @@ def admit(scope: Scope, allowed: Allowed, user: str) -> Response | None:
     return None
 
 
-def required(allow: T | None) -> T:
+def required[T](allow: T | None) -> T:
     """Return the `allow` function of a mount. Raises `ConfigurationError` if there is none."""
     if allow is None:
         raise ConfigurationError(

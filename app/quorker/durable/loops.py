@@ -6,11 +6,10 @@ import contextvars
 import sys
 import threading
 from collections.abc import Callable, Coroutine, Sequence
-from typing import Final, TypeAlias, TypeVar
+from typing import Final, TypeAlias
 
 from quorker.runtime.late_imports import asyncio, in_trio_run, trio
 
-T = TypeVar("T")
 Caller: TypeAlias = "asyncio.Task[object] | trio.lowlevel.Task | int"
 """Identifies where code runs: an asyncio task, a trio task, or the id of a thread."""
 Start: TypeAlias = Callable[[], Coroutine[object, object, None]]
@@ -69,7 +68,7 @@ async def concurrently(calls: Sequence[Start]) -> None:
             group.create_task(call())
 
 
-async def in_thread(call: Callable[[], T]) -> T:
+async def in_thread[T](call: Callable[[], T]) -> T:
     if running_asyncio_task() is None:
         return await trio.to_thread.run_sync(call, abandon_on_cancel=True)
     return await asyncio.to_thread(call)

@@ -127,7 +127,7 @@ def _origin() -> ThreadOrigin | None:
     return origin_of_thread() if body is None else ThreadOrigin(body, is_repeated=not body.is_live)
 
 
-def _call_for(origin: ThreadOrigin, call: Callable[[], T]) -> T:
+def _call_for[T](origin: ThreadOrigin, call: Callable[[], T]) -> T:
     before = thread_origin.set(origin)
     try:
         return call()

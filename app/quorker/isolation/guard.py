@@ -139,7 +139,7 @@ _watch: Final = ContextVar[_Watch | None]("the guard of the calling code", defau
 _pairs: Final = WeakSet[socket.socket]()
 
 
-def _run(watch: _Watch | None, call: Callable[..., T], /, *args: Any, **named: Any) -> T:
+def _run[T](watch: _Watch | None, call: Callable[..., T], /, *args: Any, **named: Any) -> T:
     __tracebackhide__ = True
     token = _watch.set(watch)
     try:
@@ -246,7 +246,7 @@ def _make_pair(real: Any, /, *args: Any, **named: Any) -> Any:
     return pair
 
 
-def _followed(call: Callable[..., T]) -> Callable[..., T]:
+def _followed[T](call: Callable[..., T]) -> Callable[..., T]:
     """Return a function that keeps the guard of the caller in another thread, even after the run.
     A thread that an import or an exempt package starts serves the test too."""
     watch = _watch.get()

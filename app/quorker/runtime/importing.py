@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from traceback import walk_tb
 from types import ModuleType
-from typing import Final
+from typing import Any, Final
 
 from quorker.runtime.late_imports import import_the_rest
 from quorker.values.aliases import UserFunction
@@ -82,7 +82,7 @@ def import_located(where: ModuleLocation) -> ModuleType:
     if known is not None and getattr(known, "__file__", None) == where.file:
         return known
     # Python would find no loader for a source file with another ending, such as app.wsgi.
-    loader = None if where.file.endswith(".pyc") else SourceFileLoader(where.name, where.file)
+    loader: Any = None if where.file.endswith(".pyc") else SourceFileLoader(where.name, where.file)
     spec = importlib.util.spec_from_file_location(where.name, where.file, loader=loader)
     if spec is None or spec.loader is None:
         raise ConfigurationError(f"{where.file} cannot be imported: it is not a Python file")

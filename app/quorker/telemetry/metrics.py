@@ -25,7 +25,7 @@ TURN_SECONDS: Final = 0.005
 Kind: TypeAlias = Literal["gauge", "counter", "histogram"]
 
 
-async def run_in_turns(work: Work[T]) -> T:
+async def run_in_turns[T](work: Work[T]) -> T:
     """Run the generator `work` to its end and return its result. Other trio tasks get to run every
     `TURN_SECONDS`, so that a member keeps answering."""
     began = perf_counter()

@@ -131,7 +131,9 @@ def _register(meter: Meter, metric: Metric, reader: _Reader) -> None:
             meter.create_observable_counter(f"{name}.{part}", [callback], of_unit, metric.help)
         return
     is_counter = metric.kind == "counter"
-    create = meter.create_observable_counter if is_counter else meter.create_observable_gauge
+    create: Callable[..., object] = (
+        meter.create_observable_counter if is_counter else meter.create_observable_gauge
+    )
     create(name, [partial(reader.observe, metric, _value)], unit, metric.help)
 
 

@@ -6,7 +6,7 @@ import getpass
 import math
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
-from typing import Final, Literal, TypeAlias, TypeVar
+from typing import Final, Literal, TypeAlias
 
 from quorker.runtime.late_imports import platform
 from quorker_core.durations import SECOND_NS, exact_nanoseconds
@@ -18,7 +18,6 @@ from quorker_core.packing import UserValue
 from quorker_core.timing import LEASE_SECONDS
 from quorker_transport.machine import this_machine
 
-T = TypeVar("T")
 Duration: TypeAlias = float | timedelta | str
 """Seconds, a timedelta, or text such as "250ms", "90s", "10 min", "1h30m" or "7d"."""
 
@@ -122,7 +121,7 @@ def checked_states(what: str, given: str | Sequence[str]) -> tuple[str, ...]:
     return tuple([name.capitalize() for name in names])
 
 
-def checked_option(what: str, value: object, check: bounds.Check[T]) -> T:
+def checked_option[T](what: str, value: object, check: bounds.Check[T]) -> T:
     """Return `value` if it passes `check`, one of the store's checks for command fields. Otherwise
     raise `InvalidInput`, in which `what` names the option."""
     try:

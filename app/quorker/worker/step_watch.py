@@ -13,7 +13,7 @@ import math
 from collections.abc import Awaitable, Callable, Generator, Mapping
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from contextvars import Context, copy_context
-from typing import Final, NamedTuple, TypeAlias, TypeVar, cast
+from typing import Final, NamedTuple, TypeAlias, cast
 
 import trio
 
@@ -23,7 +23,6 @@ from quorker.durable.runner import RunEnded
 from quorker.values.failure import Failure, describe, exception_of
 from quorker_core.jobs.commands.catalogue import Command
 
-T = TypeVar("T")
 GRACE_SECONDS: Final = 1.0
 """A step gets this long after its timeout to end by itself, so that its process need not be
 killed."""
@@ -127,7 +126,7 @@ class StepWatch:
         return lost
 
 
-async def run_watched(start: Callable[[StepWatch, Lost], Awaitable[T]], job: StopState) -> T:
+async def run_watched[T](start: Callable[[StepWatch, Lost], Awaitable[T]], job: StopState) -> T:
     """Run a sync durable task by calling `start`, and return its outcome. Run it again whenever a
     step has crashed its process or is stuck past its timeout."""
     lost: Lost = {}

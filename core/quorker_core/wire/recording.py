@@ -14,7 +14,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, fields, is_dataclass
 from enum import Enum, IntEnum
 from hashlib import blake2b
-from typing import Any, Final, TypeVar, Union, get_args, get_origin, get_type_hints
+from typing import Any, Final, Union, get_args, get_origin, get_type_hints
 from zlib import crc32
 
 from quorker_core import packing
@@ -26,8 +26,6 @@ from quorker_core.packing import Decoded
 from quorker_core.raft.config import DurableState
 from quorker_core.raft.core import Raft
 from quorker_core.raft.effects import Role
-
-T = TypeVar("T")
 
 _UNIONS = (Union, get_origin(int | None))
 # A recording has this placeholder instead of a whole state machine, which is compared separately.
@@ -57,7 +55,7 @@ def to_primitive(value: Any) -> Decoded:
     ]
 
 
-def from_primitive(wanted: type[T], plain: Decoded) -> T:
+def from_primitive[T](wanted: type[T], plain: Decoded) -> T:
     """Rebuild an instance of `wanted` from the result of `to_primitive`. Raises `ProtocolError`."""
     try:
         record: T = _value(wanted, plain)

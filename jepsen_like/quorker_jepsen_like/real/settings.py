@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import fields
-from typing import TypeVar
 
 from quorker_core.jobs.commands.catalogue import SetLimits
 from quorker_core.jobs.records.limits import StoreLimits
@@ -16,10 +15,8 @@ from quorker_sim.cases.subjects import Deployment
 from quorker_sim.scenario_files.case_keys import CaseKeys
 from quorker_transport.client.client import open_client
 
-C = TypeVar("C", bound=LinkedCluster)
 
-
-def configured(cluster: C, case: Case) -> C:
+def configured[C: LinkedCluster](cluster: C, case: Case) -> C:
     """Return the cluster, with the settings of a case and the initial errors of its clocks."""
     workers = separate_workers(case)
     if isinstance(subject := case.subject, Deployment):

@@ -11,20 +11,18 @@ import sys
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 
 from quorker_jepsen_like.commands import Ran
 from quorker_jepsen_like.waiting import poll
 
-T = TypeVar("T")
-
 PATIENCE_SECONDS: Final = 300  # Only a failure waits this long, even on a very busy machine.
 POLL_SECONDS: Final = 0.25
 
 
-async def eventually(ask: Callable[[], Awaitable[T | None]], what: str) -> T:
+async def eventually[T](ask: Callable[[], Awaitable[T | None]], what: str) -> T:
     """Repeat a call until it returns a true value, and return that value. Raises `NotReached`."""
 
     async def ask_slowly() -> T | None:

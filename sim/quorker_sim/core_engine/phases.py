@@ -9,7 +9,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
 from dataclasses import replace
-from typing import Any, Final, Generic, Protocol, TypeAlias
+from typing import Any, Final, Protocol, TypeAlias
 
 import simpy
 from simpy.events import ProcessGenerator
@@ -22,7 +22,7 @@ from quorker_sim.cases.sizes import resized
 from quorker_sim.cases.subjects import OnCore
 from quorker_sim.core_engine.faults.nemesis import Nemesis
 from quorker_sim.core_engine.faults.network import Strike
-from quorker_sim.core_engine.members.host import HostT
+from quorker_sim.core_engine.members.host import MemberHost
 from quorker_sim.core_engine.members.world import SimWorld, Traps
 from quorker_sim.core_engine.network.links import Network
 from quorker_sim.core_engine.network.recording import RecordingKernel, RecordingNetwork
@@ -58,7 +58,7 @@ class Recovery(Protocol):
         ...
 
 
-class Phases(ABC, Generic[HostT]):
+class Phases[HostT: MemberHost](ABC):
     """Builds the nodes of one case and drives them through the phases of a run. Call `run` only
     once."""
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Callable, Collection, Container, Mapping
-from typing import Final, Generic, TypeVar, cast
+from typing import Final, cast
 
 from simpy.events import ProcessGenerator
 
@@ -25,11 +25,8 @@ from quorker_sim.world.clock import NodeClock
 
 FIRST_PROBE: Final = 100  # clients that only test the recovery have numbers above this
 
-NodeT = TypeVar("NodeT", bound=MemberNode)
-ClientT = TypeVar("ClientT", bound=SessionClient)
 
-
-class ClientCluster(Phases[NodeT], Generic[NodeT, ClientT]):
+class ClientCluster[NodeT: MemberNode, ClientT: SessionClient](Phases[NodeT]):
     """Starts the clients, which are numbered from 1, injects their faults, and changes the
     members."""
 

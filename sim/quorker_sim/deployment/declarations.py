@@ -15,7 +15,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias
 
 from quorker.application import App
 from quorker.filters import RetryDelays
@@ -39,7 +39,6 @@ from quorker_sim.cases.subjects import Deployment
 from quorker_sim.stories.facts import CALL_HEADER
 from quorker_sim.world.phrases import listed
 
-T = TypeVar("T")
 Caller: TypeAlias = Callable[[Callable[[], Any]], Any]
 """Makes a call that may run the user's code, and returns its result."""
 WORK_HEADER: Final = "quorker-scenario-work"
@@ -62,7 +61,7 @@ async def _never_called() -> None:
     raise AssertionError("a scenario calls no task")
 
 
-def directly(call: Callable[[], T]) -> T:
+def directly[T](call: Callable[[], T]) -> T:
     return call()
 
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from itertools import pairwise
-from typing import Final, TypeVar
+from typing import Final
 
 from quorker_sim.cases.case import DRAW_MAX, Case, Fault, TimedT, Trap
 from quorker_sim.cases.fault_table import rule_of
@@ -20,7 +20,6 @@ from quorker_sim.world.units import MS
 
 SCHEDULES: Final = 20
 DELAYS_MS: Final = (0, 2, 8, 32, 128)  # In turn, each is the most by which a gap grows.
-CountedT = TypeVar("CountedT", Fault, Trap)
 
 
 def nearby(case: Case, number: int) -> Case:
@@ -40,7 +39,7 @@ def nearby(case: Case, number: int) -> Case:
     return varied if varied not in known and is_meaningful(varied) else reseeded
 
 
-def _at_another_step(item: CountedT, draw: Stream) -> CountedT:
+def _at_another_step[CountedT: (Fault, Trap)](item: CountedT, draw: Stream) -> CountedT:
     return replace(item, nth=max(1, item.nth + draw.between(-1, 2)))
 
 

@@ -7,7 +7,7 @@ a full window, chunk or store would never run.
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Final, TypeVar
+from typing import Final
 
 from quorker_core.member.config import APPLY_BYTES, INFLIGHT_BYTES, KEEP_BYTES
 from quorker_core.raft.config import RaftConfig
@@ -23,8 +23,6 @@ from quorker_sim.cases.case import (
 )
 from quorker_sim.cases.subjects import BareRaft, CoreCaseT, JobsOnCore
 from quorker_sim.world.randomness import Stream
-
-KnobsT = TypeVar("KnobsT", RaftKnobs, MachineKnobs, SizeKnobs)
 
 # The share of runs without a job store that get the slow checks that members act in time.
 PROMPT_PPM: Final = 150_000
@@ -134,7 +132,9 @@ def _real_raft(knobs: RaftKnobs, draw: Stream) -> RaftKnobs:
     )
 
 
-def _lowered(knobs: KnobsT, draw: Stream, share_ppm: int) -> KnobsT:
+def _lowered[KnobsT: (RaftKnobs, MachineKnobs, SizeKnobs)](
+    knobs: KnobsT, draw: Stream, share_ppm: int
+) -> KnobsT:
     ranges = SMALL[type(knobs)]
     small: FieldValues = {name: draw.log_uniform(*ranges[name]) for name in ranges if draw.chance(share_ppm)}
     return replace(knobs, **small)

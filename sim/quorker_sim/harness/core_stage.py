@@ -8,14 +8,14 @@ from simpy.events import ProcessGenerator
 
 from quorker_sim.cases.case import Fault
 from quorker_sim.cases.subjects import SimulationOnCore
-from quorker_sim.core_engine.members.host import HostT
+from quorker_sim.core_engine.members.host import MemberHost
 from quorker_sim.core_engine.phases import Phases
 from quorker_sim.harness.phases import Timeline
 from quorker_sim.world.units import SECOND
 from quorker_sim.world.violation import budget_spent
 
 
-class FastStage(Phases[HostT]):
+class FastStage[HostT: MemberHost](Phases[HostT]):
     """Implements `Stage`, and replaces the phases of quorker's own runs by a `Timeline`."""
 
     timeline: Timeline

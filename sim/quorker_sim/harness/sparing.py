@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from typing import TypeVar
 
 from quorker_core.errors import InvalidInput
 from quorker_sim.cases.case import Case, ClockKnobs, Fault, FaultKind, Target
@@ -18,10 +17,8 @@ from quorker_sim.cases.fault_table import OF_NO_MEMBER, OF_PAIRS
 from quorker_sim.cases.fault_targets import peer_of
 from quorker_sim.world.randomness import key
 
-T = TypeVar("T")
 
-
-def numbers_of(spared: Sequence[T], hosts: Sequence[T]) -> frozenset[int]:
+def numbers_of[T](spared: Sequence[T], hosts: Sequence[T]) -> frozenset[int]:
     """Return the numbers of the user's `spared` hosts, from 1. Raises `InvalidInput`."""
     if type(spared) not in (list, tuple) or not all(
         type(each) is type(hosts[0]) and each in hosts for each in spared

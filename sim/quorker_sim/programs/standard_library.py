@@ -230,7 +230,7 @@ _SIMULATED: Final[dict[str, Callable[..., Any]]] = {
 }
 
 
-REPLACEMENTS: Final[Replacements] = {
+REPLACEMENTS: Final[dict[str, Callable[..., Any]]] = {
     **ESCAPES,
     **LOGGING,
     **TLS_ANSWERS,

@@ -13,7 +13,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import MISSING, Field, dataclass, fields, is_dataclass
 from enum import Enum
 from functools import cache
-from typing import Any, Final, SupportsIndex, TypeAlias, TypeVar, cast, get_args, get_origin, get_type_hints
+from typing import Any, Final, SupportsIndex, TypeAlias, cast, get_args, get_origin, get_type_hints
 
 from quorker_core.errors import InvalidInput
 from quorker_sim.cases.case import (
@@ -43,7 +43,6 @@ from quorker_sim.cases.units import (
 )
 from quorker_sim.world.process_ids import ProcessId
 
-T = TypeVar("T")
 TypeHint: TypeAlias = Any
 """The annotation of a field, such as `int` or `tuple[Fault, ...]`, or the class of a record."""
 
@@ -151,7 +150,7 @@ def as_toml(value: object) -> object:
     return float(value) if isinstance(value, float) else value
 
 
-def from_table(cls: type[T], table: object, where: str, form: bool = READABLE) -> T:
+def from_table[T](cls: type[T], table: object, where: str, form: bool = READABLE) -> T:
     """Return the object that a table describes. Raises `InvalidInput`, whose message names the bad
     key with `where` as its prefix."""
     if not isinstance(table, Mapping):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from pathlib import Path
-from typing import Protocol, Self, TypeVar
+from typing import Protocol, Self
 
 from quorker_sim.cases.broken_guarantees import breach_words
 from quorker_sim.cases.case import RunReport
@@ -21,10 +21,7 @@ class Shrinkable(Protocol):
     def save_scenario(self, path: Path) -> None: ...
 
 
-FailureT = TypeVar("FailureT", bound=Shrinkable)
-
-
-def shrink_and_save(
+def shrink_and_save[FailureT: Shrinkable](
     failure: FailureT,
     to: Path,
     runs: int,

@@ -20,7 +20,7 @@ from itertools import count, islice
 from multiprocessing import get_context, parent_process
 from multiprocessing.connection import Connection, wait
 from multiprocessing.process import BaseProcess
-from typing import Any, Final, Generic, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from quorker_core.errors import QuorkerError
 from quorker_sim.search.real_process import HAS_UNIX_PROCESSES, OWN_PROCESS
@@ -32,8 +32,6 @@ ANSWERS_AHEAD: Final = 100  # for each process, while an earlier answer is missi
 SLOW_SECONDS: Final = 30
 POLL_SECONDS: Final = 0.1
 EXIT_SECONDS: Final = 2  # in which a process can end its task, and delete its temporary files
-TaskT = TypeVar("TaskT")
-AnswerT = TypeVar("AnswerT")
 
 
 class Start(Enum):
@@ -109,7 +107,7 @@ class Preparation(NamedTuple):
     starts_together: bool  # A new process imports `__main__` at once, so that must be harmless.
 
 
-class Pool(Generic[TaskT, AnswerT]):
+class Pool[TaskT, AnswerT]:
     """Gives each process one task at a time, over a pipe of its own."""
 
     def __init__(
@@ -237,7 +235,7 @@ class Pool(Generic[TaskT, AnswerT]):
                 process.join()
 
 
-def answers_to(
+def answers_to[TaskT, AnswerT](
     work: Callable[[TaskT], AnswerT], tasks: Sequence[TaskT], jobs: int, start: Start
 ) -> Iterator[tuple[TaskT, AnswerT | Died]]:
     """Yield each task with its answer. Forks also take tasks that cannot be pickled."""
@@ -247,11 +245,11 @@ def answers_to(
             yield tasks[at], answer
 
 
-def _work_at(work: Callable[[TaskT], AnswerT], tasks: Sequence[TaskT], at: int) -> AnswerT:
+def _work_at[TaskT, AnswerT](work: Callable[[TaskT], AnswerT], tasks: Sequence[TaskT], at: int) -> AnswerT:
     return work(tasks[at])
 
 
-def map_names(work: Callable[[str], AnswerT], names: Sequence[str], jobs: int) -> Iterator[AnswerT]:
+def map_names[AnswerT](work: Callable[[str], AnswerT], names: Sequence[str], jobs: int) -> Iterator[AnswerT]:
     """Yield the answer for each name. Raise `QuorkerError` if a process dies."""
     if (start := start_for(jobs)) is None:
         yield from map(work, names)

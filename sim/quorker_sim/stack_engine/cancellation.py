@@ -17,7 +17,7 @@ import types
 from collections.abc import Awaitable, Callable, Generator
 from contextvars import ContextVar
 from functools import partial
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 import trio
 
@@ -27,14 +27,12 @@ from quorker_sim.cases.lease_situations import Trouble
 from quorker_sim.stack_engine.devices import Process
 from quorker_sim.world.kernel import ignore
 
-T = TypeVar("T")
-
 
 class CallCancelled(Unknown):
     """Raised for a call that the fault `client-cancel` has ended."""
 
 
-def cancellable(
+def cancellable[T](
     process: Process, start: Callable[[], Awaitable[T]], before: Callable[[], None] = ignore
 ) -> Callable[[], Awaitable[T]]:
     """Return `start`, which the process is about to call, with the cancellation that a fault asks
@@ -53,7 +51,9 @@ def cancellable(
     return partial(cancelled_at, moments[-1], start, partial(on_cancel, moments[-1]))
 
 
-async def cancelled_at(moment: int, start: Callable[[], Awaitable[T]], on_cancel: Callable[[], object]) -> T:
+async def cancelled_at[T](
+    moment: int, start: Callable[[], Awaitable[T]], on_cancel: Callable[[], object]
+) -> T:
     """Return the result of `start()`, or raise `CallCancelled` if the call reaches this moment."""
 
     async def call() -> T:
@@ -79,7 +79,7 @@ async def cancelled_at(moment: int, start: Callable[[], Awaitable[T]], on_cancel
     raise CallCancelled("the call was cancelled")
 
 
-def as_subtask(create: Callable[[Any], asyncio.Task[T]], coroutine: Any) -> asyncio.Task[T]:
+def as_subtask[T](create: Callable[[Any], asyncio.Task[T]], coroutine: Any) -> asyncio.Task[T]:
     """Return the asyncio task that `create` makes for a coroutine. If a call that may be cancelled
     starts this task, its waits count as moments."""
     moments = _MOMENTS.get(None)

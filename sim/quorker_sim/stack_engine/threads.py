@@ -22,7 +22,7 @@ from itertools import count
 from queue import Empty, SimpleQueue
 from time import process_time
 from types import FrameType, MethodType
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import outcome
 import trio
@@ -30,7 +30,6 @@ import trio
 from quorker_sim.world.stuck import Stuck, hang_in, is_in_debugger
 from quorker_transport.machine import REAL, running_on
 
-T = TypeVar("T")
 PATIENCE_SECONDS: Final = 60  # in real time, between two looks at a thread that makes no request
 BUSY: Final = 0.9  # the CPU time of a thread that spins, as a share of that period
 IDLE: Final = 0.02  # the same for a thread that blocks
@@ -204,7 +203,7 @@ class SimulatedThread:
         self._request = outcome.Error(SystemExit())
 
 
-async def run_in_thread(call: Callable[[], T]) -> T:
+async def run_in_thread[T](call: Callable[[], T]) -> T:
     """Return what `call` returns in a new `SimulatedThread`."""
     await trio.lowlevel.checkpoint()
     thread = SimulatedThread(call, None)
@@ -234,7 +233,7 @@ def start_and_join(call: Callable[[], object]) -> None:
     thread.join()
 
 
-def call_in_loop(start: Callable[[], Awaitable[T]]) -> T:
+def call_in_loop[T](start: Callable[[], Awaitable[T]]) -> T:
     """From a `SimulatedThread`, await `start()` in the event loop and return its result."""
     requests, answers = _queues()
     _put(requests, start)
@@ -242,7 +241,7 @@ def call_in_loop(start: Callable[[], Awaitable[T]]) -> T:
     return result
 
 
-def in_loop(call: Callable[[], T]) -> T:
+def in_loop[T](call: Callable[[], T]) -> T:
     """Make a call that touches trio, which a simulated thread must leave to the event loop."""
     result: Any = call_in_loop(_Call(call)) if is_simulated_thread() else call()
     return result  # type: ignore[no-any-return]

@@ -70,9 +70,8 @@ def _switch(name: str, real: Callable[..., Any]) -> Callable[..., Any]:
     return staticmethod(call)  # Like the real function, it is not bound if a class stores it.
 
 
-_METHODS: Final = {
-    name: each for name in random.__all__ if hasattr(each := getattr(random, name), "__self__")
-}
+_PUBLIC: Final[list[str]] = vars(random)["__all__"]
+_METHODS: Final = {name: each for name in _PUBLIC if hasattr(each := getattr(random, name), "__self__")}
 _SWITCHES: Final[dict[int, object]] = {
     id(_real_bytes): staticmethod(_urandom),
     **{id(real): _switch(name, real) for name, real in _METHODS.items()},

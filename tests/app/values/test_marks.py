@@ -131,7 +131,7 @@ class Receipt:
 
 
 @dataclass
-class Box(Generic[T]):
+class Box(Generic[T]):  # noqa: UP046  # Users write this form too.
     items: list[T]
 
 

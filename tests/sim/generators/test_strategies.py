@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from dataclasses import fields
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import pytest
 from hypothesis import HealthCheck, Phase, find, given, settings
@@ -116,7 +116,6 @@ OTHERS: Final = {
     "deployment",
     "round_trips",
 }
-T = TypeVar("T")
 
 
 @pytest.fixture(scope="module")
@@ -124,7 +123,7 @@ def expanded() -> list[Case]:
     return [expand(seed, profile) for profile in PROFILES.values() for seed in range(150)]
 
 
-def drawn(strategy: SearchStrategy[T], count: int) -> list[T]:
+def drawn[T](strategy: SearchStrategy[T], count: int) -> list[T]:
     """`count` examples, the same every time."""
     found: list[T] = []
 

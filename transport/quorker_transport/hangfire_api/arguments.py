@@ -5,7 +5,7 @@ from __future__ import annotations
 import reprlib
 from collections.abc import Iterable, Mapping
 from dataclasses import fields
-from typing import Any, TypeVar, get_args
+from typing import Any, get_args
 
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands.bounds import BadCommand, Check, Pairs
@@ -13,10 +13,8 @@ from quorker_core.jobs.commands.catalogue import Command, CreateJob, JobInState,
 from quorker_core.jobs.commands.wire_form import field_checks
 from quorker_transport.hangfire_api.records import Invocation, State
 
-RecordT = TypeVar("RecordT", bound=Command | Precondition)
 
-
-def checked(record: RecordT) -> RecordT:
+def checked[RecordT: Command | Precondition](record: RecordT) -> RecordT:
     """Return a call or a precondition as the store decodes it. Raises `InvalidInput` if the store
     would refuse it."""
     kind: Any = type(record)

@@ -85,7 +85,7 @@ def patiently() -> Generator[None]:
         patience.reset(before)
 
 
-def repeat_in_outage(request: Callable[[], T]) -> T:
+def repeat_in_outage[T](request: Callable[[], T]) -> T:
     """Make a request that is safe to repeat. A patient caller repeats it while the cluster does not
     answer. The wait counts from the first error, as a task may have kept the GIL until then."""
     deadline = None

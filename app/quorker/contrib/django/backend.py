@@ -301,7 +301,7 @@ def register_with(app: App, task: AnyTask) -> RegisteredTask:
     return backend.app_task(task)
 
 
-def as_app_task(task: Task[P, R]) -> AppTask[P, R]:
+def as_app_task[**P, R](task: Task[P, R]) -> AppTask[P, R]:
     """Return a Django task as a task of its App, for what Django's API does not offer:
     `as_app_task(send_receipt).using(batch=batch).enqueue(7)`. Use it for batches, chains and tags,
     or to wait for a result. The returned task does not send Django's signal `task_enqueued`.

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from copy import deepcopy
 from functools import partial
-from typing import Any, ParamSpec, TypeVar, cast, overload
+from typing import Any, cast, overload
 
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
 from django.tasks.base import Task
@@ -21,15 +21,16 @@ from quorker.tasks import Task as AppTask
 from quorker.values.aliases import Args, Kwargs
 from quorker_core.errors import InvalidInput
 
-P = ParamSpec("P")
-R = TypeVar("R")
-
 
 @overload
-def enqueue_on_commit(task: Task[P, R] | AppTask[P, R], *args: P.args, **kwargs: P.kwargs) -> None: ...
+def enqueue_on_commit[**P, R](
+    task: Task[P, R] | AppTask[P, R], *args: P.args, **kwargs: P.kwargs
+) -> None: ...
 @overload
-def enqueue_on_commit(task: Call[R]) -> None: ...
-def enqueue_on_commit(task: Task[P, R] | AppTask[P, R] | Call[R], *args: P.args, **kwargs: P.kwargs) -> None:
+def enqueue_on_commit[R](task: Call[R]) -> None: ...
+def enqueue_on_commit[**P, R](
+    task: Task[P, R] | AppTask[P, R] | Call[R], *args: P.args, **kwargs: P.kwargs
+) -> None:
     """Enqueue the job when the open transaction commits, and never if it or the enclosing savepoint
     rolls back. Outside of a transaction, enqueue it at once. `task` is a Django task or a task of
     an App. It can also be a call or a chain, without further arguments.
@@ -46,12 +47,12 @@ def enqueue_on_commit(task: Task[P, R] | AppTask[P, R] | Call[R], *args: P.args,
 
 
 @overload
-def enqueue_on_commit_of(
+def enqueue_on_commit_of[**P, R](
     database: str, task: Task[P, R] | AppTask[P, R], /, *args: P.args, **kwargs: P.kwargs
 ) -> None: ...
 @overload
-def enqueue_on_commit_of(database: str, task: Call[R], /) -> None: ...
-def enqueue_on_commit_of(
+def enqueue_on_commit_of[R](database: str, task: Call[R], /) -> None: ...
+def enqueue_on_commit_of[**P, R](
     database: str, task: Task[P, R] | AppTask[P, R] | Call[R], /, *args: P.args, **kwargs: P.kwargs
 ) -> None:
     """Enqueue the job when the transaction of the database with this alias commits. Unlike

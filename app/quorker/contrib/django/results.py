@@ -11,7 +11,7 @@ from datetime import UTC, datetime
 from functools import update_wrapper
 from importlib import import_module
 from types import FunctionType
-from typing import Final, ParamSpec, TypeVar, cast
+from typing import Final, cast
 
 import django
 from django.apps import apps
@@ -42,8 +42,6 @@ from quorker_transport.loggers import get_logger
 
 logger = get_logger("quorker.django")
 
-P = ParamSpec("P")
-R = TypeVar("R")
 
 OTHER_ERRORS: Final = "quorker_core.errors.QuorkerError"
 
@@ -83,7 +81,7 @@ def task_at(path: str) -> AnyTask:
     return cast("AnyTask", found)
 
 
-def new_result(task: Task[P, R], job_id: str, args: Args, kwargs: Kwargs) -> TaskResult[P, R]:
+def new_result[**P, R](task: Task[P, R], job_id: str, args: Args, kwargs: Kwargs) -> TaskResult[P, R]:
     """Return the result object of a task that was just enqueued."""
     return TaskResult(
         task=task,

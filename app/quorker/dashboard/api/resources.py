@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import asdict
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from quorker.admin import audit, backups, changes, history, reads, rules
 from quorker.admin.kinds import Kind
@@ -25,23 +25,22 @@ from quorker.records import Page
 from quorker_core.jobs.queries.rows import ReplyRow
 from quorker_core.member.membership_changes import Action, MemberChange
 
-T = TypeVar("T")
-Row = TypeVar("Row", bound=ReplyRow)
-
 ROWS: Final = 100
 
 
-async def _listed(request: SiteRequest, name: str, rows: Page[T], fields: Callable[[T], object]) -> object:
+async def _listed[T](request: SiteRequest, name: str, rows: Page[T], fields: Callable[[T], object]) -> object:
     return {name: await request.sources.compute(lambda: [*map(fields, rows)]), "next": rows.after}
 
 
-async def _page(name: str, read: Callable[[int, str], Operation[Page[Row]]], request: SiteRequest) -> object:
+async def _page[Row: ReplyRow](
+    name: str, read: Callable[[int, str], Operation[Page[Row]]], request: SiteRequest
+) -> object:
     """Return a response whose field `name` has the requested page of a list."""
     rows = await request.run(read(read_limit(request) or ROWS, request.parameter("after")))
     return await _listed(request, name, rows, document)
 
 
-async def _all(
+async def _all[Row: ReplyRow](
     name: str, read: Callable[[int | None, str], Operation[Page[Row]]], request: SiteRequest
 ) -> object:
     """Return a response whose field `name` has a whole list, unless the request sets a limit."""

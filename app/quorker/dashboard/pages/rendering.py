@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from urllib.parse import quote, urlencode
 
 from jinja2 import Environment, PackageLoader, StrictUndefined
@@ -29,8 +29,6 @@ from quorker.values.printable import printable, with_joiners
 from quorker_core.jobs.records.lifecycle import STATES
 from quorker_core.member.store_health import LATE_MS
 from quorker_transport.clock import wall_ms
-
-T = TypeVar("T")
 
 ROWS: Final = 100  # A page of a list has this many rows.
 
@@ -162,7 +160,7 @@ async def bare_page(
     return HTMLResponse(text, status_code)
 
 
-def one_page(request: SiteRequest, rows: Sequence[T]) -> Page[T]:
+def one_page[T](request: SiteRequest, rows: Sequence[T]) -> Page[T]:
     """Return the page of a sorted list that the parameter `start` selects."""
     start = reads.position(request.parameter("start"))
     return reads.page_from(start, rows[start:], ROWS)

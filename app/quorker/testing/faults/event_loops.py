@@ -25,7 +25,7 @@ from quorker.values.aliases import UserFunction
 T = TypeVar("T")
 
 
-def wait(step: Callable[[], Awaitable[T]], on_trio: LoopState, task: trio.lowlevel.Task | None) -> T:
+def wait[T](step: Callable[[], Awaitable[T]], on_trio: LoopState, task: trio.lowlevel.Task | None) -> T:
     """Await `step` on trio, from the middle of sync code. `task` is the trio task in which that
     code runs if an asyncio loop hides it."""
     with seeming(on_trio), nullcontext() if trio.lowlevel.in_trio_task() else as_trio_task(task):
@@ -63,7 +63,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         return future
 
 
-def call_without_loop(function: Callable[..., T], *args: object) -> T:
+def call_without_loop[T](function: Callable[..., T], *args: object) -> T:
     """Call a sync function as if in a thread of its own."""
     with sync_code(), seeming(NO_LOOP):
         return function(*args)

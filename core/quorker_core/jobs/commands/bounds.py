@@ -162,12 +162,12 @@ def binary(what: str, high: int) -> Check[bytes]:
     return check
 
 
-def widened(narrow: Check[T], wide: Check[T]) -> Check[T]:
+def widened[T](narrow: Check[T], wide: Check[T]) -> Check[T]:
     """Return a check that uses `narrow` at the first format level, and `wide` at later levels."""
     return lambda value: narrow(value) if decoding_level.get() == FIRST_LEVEL else wide(value)
 
 
-def maybe(check_value: Check[T]) -> Check[T | None]:
+def maybe[T](check_value: Check[T]) -> Check[T | None]:
     """Return a check that also accepts None."""
 
     def check(value: object) -> T | None:
@@ -183,7 +183,7 @@ def array(what: str, value: object) -> Sequence[Decoded]:
     return value  # pyright: ignore[reportUnknownVariableType]  # the element type is unknown
 
 
-def many(what: str, check_item: Check[T], low: int, high: int) -> Check[tuple[T, ...]]:
+def many[T](what: str, check_item: Check[T], low: int, high: int) -> Check[tuple[T, ...]]:
     """Return a check for an array of low..high items, each of which passes `check_item`."""
 
     def check(value: object) -> tuple[T, ...]:
@@ -195,7 +195,7 @@ def many(what: str, check_item: Check[T], low: int, high: int) -> Check[tuple[T,
     return check
 
 
-def pair(what: str, check_name: Check[str], check_value: Check[T]) -> Check[tuple[str, T]]:
+def pair[T](what: str, check_name: Check[str], check_value: Check[T]) -> Check[tuple[str, T]]:
     def check(value: object) -> tuple[str, T]:
         items = array(what, value)
         if len(items) != 2:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import MISSING, fields
 from itertools import groupby, repeat
 from operator import attrgetter, call
-from typing import Any, Final, NamedTuple, TypeAlias, TypeVar, get_type_hints
+from typing import Any, Final, NamedTuple, TypeAlias, get_type_hints
 
 from quorker_core import packing
 from quorker_core.frozen import new_tuple
@@ -18,7 +18,6 @@ from quorker_core.jobs.commands.bounds import FIRST_LEVEL, Check, array, decodin
 from quorker_core.packing import Decoded
 
 Wire: TypeAlias = list[Decoded]
-RecordT = TypeVar("RecordT")
 _call: Any = call
 _SCALARS: Final = frozenset({str, int, bytes, float, bool, type(None)})
 _FORMER_NAMES: Final = {
@@ -114,7 +113,7 @@ def _getter(names: list[str]) -> Callable[[Any], tuple[object, ...]]:
     return lambda record: tuple([getattr(record, name) for name in names])
 
 
-def from_wire(record_type: type[RecordT], values: Sequence[object]) -> RecordT:
+def from_wire[RecordT](record_type: type[RecordT], values: Sequence[object]) -> RecordT:
     """Return a record with these field values, or raise `BadCommand`."""
     shape = _shapes.get(record_type) or _shape_of(record_type)
     checks = shape.checks
@@ -125,7 +124,7 @@ def from_wire(record_type: type[RecordT], values: Sequence[object]) -> RecordT:
     return record_type(*map(_call, checks, values, strict=False))
 
 
-def all_from_wire(record_type: type[RecordT], rows: Sequence[Decoded]) -> tuple[RecordT, ...] | None:
+def all_from_wire[RecordT](record_type: type[RecordT], rows: Sequence[Decoded]) -> tuple[RecordT, ...] | None:
     """Decode many named tuples field by field, so that a value that is the same in all rows is
     checked only once.
 
@@ -165,7 +164,7 @@ def to_columns(records: Sequence[tuple[object, ...]]) -> list[tuple[object, ...]
     return [column[:1] if column.count(column[0]) == len(column) else column for column in columns]
 
 
-def from_columns(record_type: type[RecordT], wire: object) -> list[RecordT]:
+def from_columns[RecordT](record_type: type[RecordT], wire: object) -> list[RecordT]:
     """Return the named tuples that `to_columns` has encoded, or raise `BadCommand`."""
     shape = _shape_of(record_type)
     columns = [array(shape.name, column) for column in array(shape.name, wire)]
@@ -181,7 +180,7 @@ def from_columns(record_type: type[RecordT], wire: object) -> list[RecordT]:
     return [*map(new_tuple, repeat(record_type), zip(*checked, strict=True))]
 
 
-def from_numbered(what: str, wire: object, known: Mapping[int, type[RecordT]]) -> RecordT:
+def from_numbered[RecordT](what: str, wire: object, known: Mapping[int, type[RecordT]]) -> RecordT:
     """Return the record for `[number, *fields]`, or raise `BadCommand`."""
     items = array(what, wire)
     number = items[0] if items else None

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from typing import Generic, Protocol, Self, TypeVar
+from typing import Protocol, Self
 from weakref import ref
 
 
@@ -19,10 +19,7 @@ class Copyable(Protocol):
     def copy(self) -> Self: ...
 
 
-RecordT = TypeVar("RecordT", bound=Copyable)
-
-
-class View(Generic[RecordT]):
+class View[RecordT: Copyable]:
     """Holds the records of a dict as they were at one time."""
 
     def __init__(self, records: dict[str, RecordT]) -> None:
@@ -35,7 +32,7 @@ class View(Generic[RecordT]):
 
 
 @dataclass(slots=True)
-class Views(Generic[RecordT]):
+class Views[RecordT: Copyable]:
     """Tracks the views of one dict. They are not replicated state, so comparisons ignore them."""
 
     in_use: list[ref[View[RecordT]]] = field(default_factory=list[ref[View[RecordT]]], compare=False)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from itertools import islice
-from typing import Final, TypeVar
+from typing import Final
 
 from quorker_core.jobs.queries.form import PAGE_ROWS_MAX, AnyJobId, Count, Start, page_end, query
 from quorker_core.jobs.queries.rows import CountedPage, SignalRow, StepPage
@@ -13,10 +13,9 @@ from quorker_core.jobs.steps.table import Signal
 from quorker_core.jobs.tables import Tables
 
 PAGE_BYTES: Final = 1 << 20
-RowT = TypeVar("RowT", StepRecord, Signal)
 
 
-def _page(rows: Iterable[RowT], start: int, count: int) -> Iterator[RowT]:
+def _page[RowT: (StepRecord, Signal)](rows: Iterable[RowT], start: int, count: int) -> Iterator[RowT]:
     """Yield the rows of a page, which ends early after `PAGE_BYTES`."""
     size = 0
     for row in islice(rows, start, page_end(start, count)):

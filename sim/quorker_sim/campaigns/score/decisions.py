@@ -14,7 +14,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cache, partial
 from importlib import import_module
-from typing import Final, TypeVar
+from typing import Final
 
 from quorker_core.errors import InvalidInput
 from quorker_sim.campaigns.score.measure import RAFT_RUNS, in_forks
@@ -23,8 +23,6 @@ from quorker_sim.runner.any_case import run_case
 from quorker_sim.scenario_files.replay_tokens import seed_line
 from quorker_sim.verification.instrument import functions_in, parse
 from quorker_sim.workloads.profiles import PROFILES, expand
-
-T = TypeVar("T")
 
 JOB_STORE: Final = "jobs/"
 REST: Final = "the rest"
@@ -120,7 +118,7 @@ def by_floor(parts: Sequence[Reach]) -> list[Reach]:
     return [Reach(part, total[part], decided[part]) for part in FLOORS if total[part]]
 
 
-def fewest_reaching(decided: Mapping[T, Collection[str]]) -> list[T]:
+def fewest_reaching[T](decided: Mapping[T, Collection[str]]) -> list[T]:
     """Return a few runs in which all conditions decide that decide in any of the given runs. Each
     next run is the one that adds the most."""
     left = set[str]().union(*decided.values())

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from functools import partial
 from importlib import import_module
 from operator import itemgetter
-from typing import Final, TypeVar
+from typing import Final
 
 from quorker_core.errors import InvalidInput
 from quorker_sim.campaigns.score.mutations import Mutation, Switches, switchable
@@ -29,9 +29,6 @@ HANG_S: Final = 3.0
 """A run hangs if it needs `HANG_FACTOR` times its usual CPU time, and this much more."""
 CRASHES: Final = ("exception", "entries make sense", "event budget")
 """These oracles only report an exception, an exception that the store caught, or a livelock."""
-
-T = TypeVar("T")
-R = TypeVar("R")
 
 
 @dataclass(frozen=True, slots=True)
@@ -169,7 +166,7 @@ def _try(
     )
 
 
-def in_forks(work: Callable[[T], R], items: Sequence[T], jobs: int) -> Iterator[tuple[T, R | None]]:
+def in_forks[T, R](work: Callable[[T], R], items: Sequence[T], jobs: int) -> Iterator[tuple[T, R | None]]:
     """Call `work` for each item in a new forked process, `jobs` at a time.
 
     Yield each item with its result, or with None if its process died. No process is used again,

@@ -12,7 +12,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias
 
 from quorker_core.raft import effects as e
 from quorker_core.raft.config import RaftConfig
@@ -37,7 +37,6 @@ AT_SENDING: Final = frozenset({Point.BEFORE_SEND, Point.AFTER_SEND, Point.VOTED}
 
 Performers: TypeAlias = dict[type, Callable[[Any], None]]
 """Maps each class of effects to the function that performs an effect of that class."""
-HostT = TypeVar("HostT", bound="MemberHost")
 
 
 class MemberHost(ABC):
@@ -491,7 +490,7 @@ def _leader_must_apply(raft: Raft) -> bool:
     return raft.commit_index > raft.applying_index and raft.leader == raft.node_id
 
 
-def leader_of(nodes: Mapping[NodeId, HostT]) -> HostT | None:
+def leader_of[HostT: MemberHost](nodes: Mapping[NodeId, HostT]) -> HostT | None:
     """Return the running leader of the highest term."""
     leading = [
         (raft.term, node.id)

@@ -6,15 +6,12 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Iterable
 from itertools import chain
 from operator import attrgetter
-from typing import Generic, TypeVar
 
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.store import JobStore
 
-K = TypeVar("K", bound=Hashable)
 
-
-class JobGroups(Generic[K]):
+class JobGroups[K: Hashable]:
     """Holds the jobs of these states as of the last `update`: all of them in `jobs`, and by their
     key in `groups`. Only new and changed jobs are decoded."""
 

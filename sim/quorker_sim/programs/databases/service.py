@@ -12,7 +12,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from itertools import count
-from typing import Any, Final, Generic, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias
 
 from quorker_core.errors import InvalidInput
 from quorker_sim.harness.summary import harmless
@@ -93,10 +93,7 @@ class Session(Peer):
         return f"{self.client.name}#{self.number}"
 
 
-S = TypeVar("S", bound=Session)
-
-
-class Engine(ABC, Generic[S]):
+class Engine[S: Session](ABC):
     """Holds the state of a server during a run."""
 
     process: ProgramProcess  # of the newest start

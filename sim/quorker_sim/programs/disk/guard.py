@@ -17,7 +17,7 @@ from functools import partial
 from pathlib import Path
 from socket import gethostname
 from threading import get_ident
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from quorker.isolation.effects import (
     LOOPBACK,
@@ -34,7 +34,6 @@ from quorker_sim.programs.disk.turns import TURNS
 from quorker_sim.programs.processes.process import ProgramProcess, current, here, refuse
 from quorker_transport.machine import REAL, running_on
 
-T = TypeVar("T")
 REMEDY: Final = (
     "call open, sqlite3.connect or the function of os or socket by its name; a class such as "
     "sqlite3.Connection, or a function that was stored before the run, is not simulated"
@@ -181,7 +180,7 @@ def stop_unsimulated_code(target: str) -> None:
 # ---------------------------------------------------------------------- shared modules
 
 
-def outside(call: Callable[..., T], /, *args: Any, **named: Any) -> T:
+def outside[T](call: Callable[..., T], /, *args: Any, **named: Any) -> T:
     """Make a call for a program outside the simulation, where it may change no real file and use no
     network. It may make temporary files, and look up its own machine, as many libraries do."""
     process = here()

@@ -216,7 +216,8 @@ class ProgramLoop(asyncio.SelectorEventLoop):
                 break
         for task in asyncio.all_tasks(self):
             with running_on(self.process.machine), suppress(Exception, SystemExit):
-                task.get_coro().close()
+                if (coroutine := task.get_coro()) is not None:
+                    coroutine.close()
 
     async def run(self, start: Callable[[], Awaitable[T]]) -> T:
         """From trio, await `start()` in a task of this loop."""

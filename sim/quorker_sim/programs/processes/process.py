@@ -18,7 +18,7 @@ from functools import partial
 from itertools import count
 from random import Random
 from traceback import walk_stack
-from typing import Any, Final, NoReturn, TypeAlias, TypeVar
+from typing import Any, Final, NoReturn, TypeAlias
 from weakref import WeakKeyDictionary
 
 import trio
@@ -48,7 +48,6 @@ from quorker_sim.world.units import SECOND
 from quorker_sim.world.violation import Violation
 from quorker_transport.machine import running_on, this_machine
 
-T = TypeVar("T")
 ServerWait: TypeAlias = Callable[[str, int, float, Callable[[], bool]], Awaitable[None]]
 FIRST_DESCRIPTOR: Final = 1_000_000  # No real file descriptor is as high.
 GRACE_SECONDS: Final = 5  # how long a program may handle SIGTERM
@@ -320,7 +319,7 @@ def here() -> ProgramProcess:
 # ---------------------------------------------------------------------- threads
 
 
-def block(what: str, wait: Callable[[], Awaitable[T]], interrupt: Callable[[], None] | None = None) -> T:
+def block[T](what: str, wait: Callable[[], Awaitable[T]], interrupt: Callable[[], None] | None = None) -> T:
     """Let a simulated thread wait. The real main thread, which all processes share, cannot block.
     `interrupt` ends the wait early, so that the thread can run the handler of a signal."""
     if not is_simulated_thread():

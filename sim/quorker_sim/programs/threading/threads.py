@@ -12,7 +12,7 @@ from functools import partial
 from inspect import isawaitable
 from traceback import walk_stack
 from types import FrameType
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import trio
 
@@ -25,13 +25,12 @@ from quorker_sim.stack_engine.threads import PATIENCE_SECONDS, Nap, SimulatedThr
 from quorker_sim.world.violation import Violation
 from quorker_transport.machine import REAL, running_on
 
-T = TypeVar("T")
 OPTIONS_OF_POOLS: Final = (
     "_max_workers _thread_name_prefix _initializer _initargs _create_worker_context _shutdown _broken"
 )
 
 
-def in_thread(call: Callable[[], T]) -> Callable[[], Awaitable[T]]:
+def in_thread[T](call: Callable[[], T]) -> Callable[[], Awaitable[T]]:
     """Return an async function that runs `call` in a new thread of the process."""
     main = _from_this_line(call)
 
@@ -44,7 +43,7 @@ def in_thread(call: Callable[[], T]) -> Callable[[], Awaitable[T]]:
     return run
 
 
-def _from_this_line(call: Callable[[], T]) -> Callable[[], T]:
+def _from_this_line[T](call: Callable[[], T]) -> Callable[[], T]:
     """Let messages name the line that started a thread, if the thread runs no code of the user."""
     line = users_line(walk_stack(sys._getframe()))  # pyright: ignore[reportPrivateUsage]
 

@@ -16,19 +16,17 @@ import re
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from importlib.util import find_spec
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from quorker_core.errors import ConfigurationError, InvalidInput, QuorkerError
 from quorker_sim.search.processes import Died
 
 ADDRESS: Final = re.compile(r"(\w+://)?[^\s/]+:\d{1,5}")
 SEND_MORE: Final = "workers get no hidden files, and only the variables that you name with --env"
-TaskT = TypeVar("TaskT")
-AnswerT = TypeVar("AnswerT")
 
 
 @dataclass(frozen=True, slots=True)
-class Work(Generic[TaskT, AnswerT]):
+class Work[TaskT, AnswerT]:
     """Says how to run a slice. The workers import `run` and `prepare` by their names."""
 
     run: Callable[[Iterator[TaskT], Callable[[], bool]], Iterable[AnswerT]]

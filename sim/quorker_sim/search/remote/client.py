@@ -20,12 +20,12 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from importlib import import_module
 from itertools import islice
-from typing import Any, Final, Generic
+from typing import Any, Final
 from uuid import uuid4
 
 from quorker_core.errors import QuorkerError
 from quorker_sim.search.processes import SLOW_SECONDS, Died
-from quorker_sim.search.remote import AnswerT, Remote, TaskT, Work, versions
+from quorker_sim.search.remote import Remote, Work, versions
 from quorker_sim.search.remote.launcher import SLOW_TOPIC, START_TOPIC, Launch, Outcome, run_slice
 from quorker_sim.search.remote.project import Project, pack
 from quorker_sim.search.remote.slices import Setting, order_of, read_records
@@ -38,7 +38,7 @@ COUNT_SECONDS: Final = 1  # between two counts of the workers
 LOSSES_SETTING: Final = "distributed.scheduler.allowed-failures"
 
 
-def answers_on_cluster(
+def answers_on_cluster[TaskT, AnswerT](
     remote: Remote, work: Work[TaskT, AnswerT], tasks: Iterator[TaskT], is_over: Callable[[], bool]
 ) -> Generator[tuple[TaskT, AnswerT | Died]]:
     project = pack([*sys.modules.values()]) if work.has_users_code else Project(b"", {})
@@ -95,14 +95,14 @@ def _fetched(future: Any) -> Outcome | None:
 
 
 @dataclass(slots=True)
-class _Slice(Generic[TaskT]):
+class _Slice[TaskT]:
     tasks: list[TaskT]
     future: Any = None
     workers: frozenset[str] = frozenset()  # the addresses to which Dask may send it
     losses: int = 0  # the workers that have left with it
 
 
-class _Search(Generic[TaskT, AnswerT]):
+class _Search[TaskT, AnswerT]:
     def __init__(
         self,
         client: Any,

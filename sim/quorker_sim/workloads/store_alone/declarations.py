@@ -10,13 +10,11 @@ from collections.abc import Callable, Collection, Iterator
 from dataclasses import MISSING, fields
 from functools import cache
 from types import NoneType, UnionType
-from typing import NamedTuple, TypeVar, Union, get_args, get_origin, get_type_hints
+from typing import NamedTuple, Union, get_args, get_origin, get_type_hints
 
 from quorker_core.jobs.commands.new_job import NewJob
 from quorker_core.jobs.commands.wire_form import field_count
 from quorker_sim.scenario_files.case_codec import TypeHint
-
-RecordT = TypeVar("RecordT")
 
 
 class Field(NamedTuple):
@@ -84,7 +82,7 @@ def options_in(record: object) -> Iterator[str]:
             yield field.name
 
 
-def build(
+def build[RecordT](
     record_type: type[RecordT],
     options: Collection[str],
     value_of: Callable[[Field], object],

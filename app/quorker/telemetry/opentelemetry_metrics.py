@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 from time import monotonic
-from typing import Final, Protocol, TypeAlias
+from typing import Any, Final, Protocol, TypeAlias
 
 import trio
 
@@ -131,9 +131,7 @@ def _register(meter: Meter, metric: Metric, reader: _Reader) -> None:
             meter.create_observable_counter(f"{name}.{part}", [callback], of_unit, metric.help)
         return
     is_counter = metric.kind == "counter"
-    create: Callable[..., object] = (
-        meter.create_observable_counter if is_counter else meter.create_observable_gauge
-    )
+    create: Any = meter.create_observable_counter if is_counter else meter.create_observable_gauge
     create(name, [partial(reader.observe, metric, _value)], unit, metric.help)
 
 

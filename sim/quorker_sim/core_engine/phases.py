@@ -87,7 +87,7 @@ class Phases[HostT: MemberHost](ABC):
 
     # ------------------------------------------------------------------ for subclasses
 
-    def prepare(self) -> None:
+    def prepare(self) -> None:  # noqa: B027  # Most engines prepare nothing.
         """Create the objects that all nodes share, before the nodes are built."""
 
     @abstractmethod

@@ -230,7 +230,7 @@ _SIMULATED: Final[dict[str, Callable[..., Any]]] = {
 }
 
 
-REPLACEMENTS: Final[dict[str, Callable[..., Any]]] = {
+REPLACEMENTS: Final[Replacements] = {
     **ESCAPES,
     **LOGGING,
     **TLS_ANSWERS,

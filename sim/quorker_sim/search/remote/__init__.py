@@ -45,7 +45,7 @@ class Remote:
     scheduler: str
     variables: Mapping[str, str] = field(repr=False)
 
-    def answers(
+    def answers[TaskT, AnswerT](
         self, work: Work[TaskT, AnswerT], tasks: Iterator[TaskT], is_over: Callable[[], bool] = lambda: False
     ) -> Generator[tuple[TaskT, AnswerT | Died]]:
         """Yield the tasks in their order, each with its answer. Once `is_over` is true, the current

@@ -277,7 +277,7 @@ class Deployment:
 
 
 def _shared_memory(size: int, stack: ExitStack) -> int:
-    descriptor = os.memfd_create("bench")
+    descriptor = os.open("/dev/shm", os.O_TMPFILE | os.O_RDWR, 0o600)
     stack.callback(os.close, descriptor)
     os.ftruncate(descriptor, size)
     return descriptor

@@ -10,7 +10,6 @@ import random
 import socket
 import sys
 import tempfile
-import uuid
 from collections.abc import Callable, Generator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from functools import cache, partial
@@ -43,7 +42,7 @@ from quorker_sim.programs.threading.django_threads import number_threads
 from quorker_sim.programs.threading.locks import simulated_locks
 from quorker_sim.programs.threading.switching import switching_threads
 from quorker_sim.programs.threading.threads import OF_THREADS
-from quorker_sim.programs.time import dates
+from quorker_sim.programs.time import dates, uuids
 from quorker_sim.programs.time.timeouts import WAIT_SECONDS_MIN, duration_of
 from quorker_sim.programs.verdict.log_settings import kept_log_settings
 from quorker_sim.programs.verdict.logs import LOGGING
@@ -61,7 +60,6 @@ IMPORTERS: Final = (
     *("importlib.metadata:import_module", "logging.config:BaseConfigurator.importer"),  # unseen aliases
 )
 IMPORTING: Final = (__name__, outside.__module__)  # the modules between an import and Python's own code
-UUID_EPOCH: Final = 141_427 * 86_400 * 10**7  # from 15 October 1582 to 1970, in units of 100 ns
 
 
 class _Switch:
@@ -186,16 +184,6 @@ def _in_trio(real: Any, seconds: float, **named: Any) -> Any:
     return real(duration_of(seconds) if seconds < 1 / SECOND else seconds, **named)
 
 
-def _uuid1(node: int | None = None, clock_seq: int | None = None) -> uuid.UUID:
-    """Use the host's clock and address. The locks of redis-py take their tokens from `uuid1`."""
-    process = here()
-    process.uuid_time = ticks = max(process.time_ns() // 100 + UUID_EPOCH, process.uuid_time + 1)
-    sequence = process.machine.random.getrandbits(14) if clock_seq is None else clock_seq & 0x3FFF
-    node = int.from_bytes(socket.inet_aton(process.address)) if node is None else node
-    fields = (ticks & 0xFFFF_FFFF, ticks >> 32 & 0xFFFF, ticks >> 48, sequence >> 8, sequence & 0xFF, node)
-    return uuid.UUID(fields=fields, version=1)
-
-
 def _random_bytes(size: int) -> bytes:
     return here().machine.random.randbytes(size)
 
@@ -214,7 +202,9 @@ def _for_trio(sock: socket.socket) -> TrioSocket:
 
 _SIMULATED: Final[dict[str, Callable[..., Any]]] = {
     "time:sleep": _sleep,
-    "uuid:uuid1": _uuid1,
+    "uuid:uuid1": uuids.uuid1,
+    "uuid:uuid6": uuids.uuid6,
+    "uuid:uuid7": uuids.uuid7,
     "os:urandom": _random_bytes,
     "socket:getaddrinfo": sockets.getaddrinfo,
     "socket:socketpair": sockets.socket_pair,

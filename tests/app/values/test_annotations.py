@@ -70,6 +70,7 @@ def test_names_under_type_checking_are_converted_and_unknown_names_leave_the_oth
     assert read_call(["{}", '["free"]', "1" * 32], [], tasks.place.function)[0][2] == "1" * 32
 
 
+@pytest.mark.parametrize("guard", ["True", "TYPE_CHECKING"])
 def test_type_statements_and_generic_functions_are_resolved(load, guard, caplog):
     tasks, models = load(f"""
 from typing import TYPE_CHECKING

@@ -1,6 +1,7 @@
 """A search of programs begins with overlapping requests and few faults, and leads to a story."""
 
 import asyncio
+from contextlib import closing
 from itertools import count, pairwise
 
 import psycopg
@@ -20,8 +21,9 @@ ROUND_TRIPS = 300
 
 async def echo():
     async def answer(reader, writer):
-        while data := await reader.read(100):
-            writer.write(data)
+        with closing(writer):
+            while data := await reader.read(100):
+                writer.write(data)
 
     await (await asyncio.start_server(answer, "0.0.0.0", 80)).serve_forever()
 

@@ -312,3 +312,27 @@ def test_bugs_end_the_run_with_their_line_but_expected_errors_do_not():
 def test_wrong_library_gets_a_hint():
     assert "pass runs_in=" in str(run_call(lambda: trio.sleep(1)).violation)
     assert "pass runs_in=" in str(run_call(lambda: asyncio.sleep(1), runs_in="trio").violation)
+
+
+@pytest.mark.parametrize("version", [6, 7])
+def test_ordered_uuids_repeat_and_have_the_time_of_their_host(version):
+    def draw():
+        return [getattr(uuid, f"uuid{version}")() for _ in range(20)], time.time()
+
+    getattr(uuid, f"uuid{version}")()  # Python remembers the time of this one.
+    ids, now = value_of(draw)
+    assert value_of(draw) == (ids, now)
+    assert ids == sorted(set(ids))
+    assert {each.version for each in ids} == {version}
+    seconds = ids[0].time / 1000 if version == 7 else ids[0].time / 1e7 - 12_219_292_800
+    assert seconds == pytest.approx(now, abs=0.01)
+
+
+def test_readinto_fills_a_buffer_from_a_simulated_file():
+    def read():
+        number, name = tempfile.mkstemp()
+        Path(name).write_bytes(b"abcdef")
+        buffer = bytearray(4)
+        return os.readinto(number, buffer), os.readinto(number, buffer), bytes(buffer)
+
+    assert value_of(read) == (4, 2, b"efcd")

@@ -134,6 +134,12 @@ class Descriptor:
         self._position += len(data)
         return data
 
+    def readinto(self, buffer: Any) -> int:
+        view = memoryview(buffer).cast("B")
+        data = self.read(len(view))
+        view[: len(data)] = data
+        return len(data)
+
     def pwrite(self, data: Any, offset: int) -> int:
         process = self._process
         handle = self._file(os.O_RDONLY)
@@ -251,9 +257,7 @@ class _RawFile(io.RawIOBase):
     def readinto(self, buffer: Any, /) -> int:
         if not self.is_buffered:
             pause()
-        data = self._descriptor.read(len(buffer))
-        buffer[: len(data)] = data
-        return len(data)
+        return self._descriptor.readinto(buffer)
 
     def write(self, data: Any, /) -> int:
         if not self.is_buffered:
@@ -398,7 +402,7 @@ def _on_real_descriptor(method: str, real: Any, number: int, *args: Any) -> Any:
     if method == "write" and number in (STDOUT, STDERR) and here().memory is not None:
         here().on_print((data := bytes(memoryview(*args))).decode(errors="replace"))
         return len(data)
-    if method == "read":
+    if method in ("read", "readinto"):
         reads.report("os.read", (number,))
     if method == "ioctl" and terminal.is_real_terminal(number):
         terminal.fail_for_standard_stream(number)
@@ -690,7 +694,7 @@ def _readlink(name: str, **_: object) -> NoReturn:
 
 
 _OF_DESCRIPTORS: Final = (
-    "read write pread pwrite lseek ftruncate fstat fsync fdatasync close fchmod fchown posix_fallocate "
+    "read readinto write pread pwrite lseek ftruncate fstat fsync fdatasync close fchmod fchown posix_fallocate "
     "dup dup2 readv writev preadv pwritev fstatvfs fchdir"  # These are refused.
 )
 _READING: Final[dict[str, Any]] = {

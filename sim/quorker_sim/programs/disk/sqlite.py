@@ -496,7 +496,7 @@ _FUNCTIONS: Final[dict[str, Callable[..., Any]]] = {
     "register_adapter": partial(_register, sqlite3.adapters),
     "register_converter": partial(_register, sqlite3.converters),
 }
-OF_SQLITE: Final = {
+OF_SQLITE: Final[dict[str, Callable[..., Any]]] = {
     f"{module}:{name}": each for module in ("sqlite3", "sqlite3.dbapi2") for name, each in _FUNCTIONS.items()
 }
 """Holds the replacements by MODULE:NAME. Each gets the real function first."""

@@ -96,6 +96,7 @@ class ProgramProcess(Process):
         self.descriptors: dict[int, Any] = {}
         self.ports: dict[int, Any] = {}
         self.uuid_time = 0  # of the newest result of `uuid1`
+        self.uuid_count = 0  # the time and the counter of the newest result of `uuid7`
         self.handlers: dict[int, Any] = {}
         self.timers: dict[str, Any] = {}
         self.signal_waiters: dict[Callable[[int], None], frozenset[int]] = {}  # with the signals they accept

@@ -47,13 +47,15 @@ if ! $COMPOSE version > /dev/null 2>&1; then
   micromamba create -qy -p "$cache/programs" -c conda-forge docker-compose
 fi
 
-# In place of python:3.13-slim, which needs a registry.
-if ! buildah $BUILDAH inspect --type image localhost/python > /dev/null 2>&1; then
+# In place of python:3.15-slim, which needs a registry. Debian's Python is too old.
+if ! buildah $BUILDAH inspect --type image localhost/python:3.15 > /dev/null 2>&1; then
   base=$(mktemp -d)
-  debootstrap --variant=minbase --include=python3,python3-venv,ca-certificates bookworm "$base" > "$cache/debootstrap.log"
+  debootstrap --variant=minbase --include=ca-certificates bookworm "$base" > "$cache/debootstrap.log"
+  micromamba create -qy -p "$base/opt/python" --relocate-prefix /opt/python --override-channels -c conda-forge python=3.15
+  ln -s /opt/python/bin/python3 "$base/usr/local/bin/python3"
   container=$(buildah $BUILDAH from scratch)
   buildah $BUILDAH add -q "$container" "$base" /
-  buildah $BUILDAH commit -q --rm "$container" localhost/python
+  buildah $BUILDAH commit -q --rm "$container" localhost/python:3.15
   rm -r "$base"
 fi
 
@@ -63,7 +65,7 @@ build() {
 with_pip() {
   build -v /etc/ssl/certs:/etc/ssl/certs:ro "$@"
 }
-with_pip --build-arg PYTHON=localhost/python --tag quorker --file deploy/Dockerfile .
+with_pip --build-arg PYTHON=localhost/python:3.15 --tag quorker --file deploy/Dockerfile .
 with_pip --tag shop examples/shop
 with_pip --tag machine --file tests/deploy/machine/Dockerfile .
 build --tag postgres:17 tests/deploy/postgres

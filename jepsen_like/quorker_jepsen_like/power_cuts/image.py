@@ -1,7 +1,7 @@
-"""Builds the guest from Debian's packages and a wheel of the working tree.
+"""Builds the guest from Debian's packages, conda-forge's Python and a wheel of the working tree.
 
-This machine's apt configuration says where the packages come from. They are only unpacked into a
-folder, so nothing is installed on this machine, and none of their scripts runs.
+This machine's apt configuration says where Debian's packages come from. They are only unpacked into
+a folder, so nothing is installed on this machine, and none of their scripts runs.
 """
 
 from __future__ import annotations
@@ -30,16 +30,17 @@ GUEST_PACKAGES: Final = (
     "user-mode-linux",
     "base-files",
     "busybox-static",
-    "python3",
     "tzdata",
     "e2fsprogs",
     "xfsprogs",
     "btrfs-progs",
 )
 LIBRARIES: Final = "opt/quorker"
+PYTHON: Final = "opt/python"  # Debian's Python is too old.
+VERSION: Final = f"{sys.version_info.major}.{sys.version_info.minor}"
 INIT: Final = f"""\
 #!/bin/busybox sh
-export PATH=/usr/sbin:/usr/bin:/sbin:/bin PYTHONPATH=/{LIBRARIES} LANG=C.UTF-8 USER=root
+export PATH=/usr/sbin:/usr/bin:/sbin:/bin:/{PYTHON}/bin PYTHONPATH=/{LIBRARIES} LANG=C.UTF-8 USER=root
 busybox mount -t proc proc /proc
 busybox mount -t sysfs sys /sys
 busybox mount -t tmpfs tmp /tmp
@@ -69,6 +70,8 @@ def missing_requirements() -> list[str]:
     for program, package in HOST_PROGRAMS.items():
         if shutil.which(program) is None:
             missing.append(f"the program {program} on the PATH: install Debian's package {package}")
+    if shutil.which("micromamba") is None:
+        missing.append("the program micromamba on the PATH, which installs the Python of the guest")
     return missing
 
 
@@ -76,6 +79,8 @@ def build_image(folder: Path) -> Image:
     """Build the guest in an empty folder. Raises `ConfigurationError` if a step fails."""
     tree = folder / "tree"
     _unpack_debian(folder / "apt", tree)
+    create = ("micromamba", "create", "--yes", "--always-copy", "--override-channels", "-c", "conda-forge")
+    _run("install Python", *create, "--prefix", tree / PYTHON, f"python={VERSION}")
     _install_quorker(tree)
     for name in ("dev", "proc", "sys", "tmp", "mnt"):
         (tree / name).mkdir(exist_ok=True)
@@ -107,18 +112,19 @@ def _unpack_debian(state: Path, tree: Path) -> None:
 
 def _install_quorker(tree: Path) -> None:
     """Install a wheel of the working tree, and add this package, which no wheel contains."""
-    version = (tree / "usr/bin/python3").readlink().name.removeprefix("python")
     libraries = tree / LIBRARIES
     pip = (sys.executable, "-m", "pip")
     _run("build the wheel", *pip, "wheel", "--no-deps", "--wheel-dir", tree.parent, CHECKOUT)
     (wheel,) = tree.parent.glob("*.whl")
-    options = (f"--target={libraries}", f"--python-version={version}", "--only-binary=:all:", "--no-compile")
+    options = (f"--target={libraries}", f"--python-version={VERSION}", "--only-binary=:all:", "--no-compile")
     constraints = f"--constraint={CHECKOUT}/constraints.txt"
     _run("install the wheel", *pip, "install", *options, constraints, f"{wheel}[cli,large]")
     shutil.copytree(PACKAGE, libraries / "quorker_jepsen_like" / PACKAGE.name)
     # The guest cannot write to its root, so it would compile all modules at every boot.
-    compileall = ("/usr/bin/python3", "-m", "compileall", "-q", "-x", "quorker_sim")
-    _run("compile the modules", "chroot", tree, *compileall, f"/{LIBRARIES}", f"/usr/lib/python{version}")
+    compileall = (f"/{PYTHON}/bin/python3", "-m", "compileall", "-q", "-x", "quorker_sim")
+    _run(
+        "compile the modules", "chroot", tree, *compileall, f"/{LIBRARIES}", f"/{PYTHON}/lib/python{VERSION}"
+    )
 
 
 def _run(purpose: str, *command: str | Path) -> None:

@@ -220,6 +220,11 @@ _SIMULATED: Final[dict[str, Callable[..., Any]]] = {
 }
 
 
+_WRAPPED: Final[Replacements] = {
+    "dbm:open": files.open_dbm,
+    "socket:socket.__new__": _new_socket,
+    "random:Random.seed": _seed,
+}
 REPLACEMENTS: Final[Replacements] = {
     **ESCAPES,
     **LOGGING,
@@ -238,13 +243,11 @@ REPLACEMENTS: Final[Replacements] = {
     **dict.fromkeys(("builtins:open", "io:open"), files.open_file),
     **dict.fromkeys(IMPORTERS, _import),
     **{f"time:{name}": function for name, function in dates.OF_TIME.items()},
-    **sqlite.OF_SQLITE,
     **dict(zip(CLASSES, (files.open_raw, files.map_file), strict=True)),
-    "dbm:open": files.open_dbm,
     **dict.fromkeys(("dbm.gnu:open", "dbm.ndbm:open"), files.open_dbm_in_c),
-    "socket:socket.__new__": _new_socket,
     **dict.fromkeys(("trio:sleep", "trio:move_on_after", "trio:fail_after"), _in_trio),
-    "random:Random.seed": _seed,
+    **sqlite.OF_SQLITE,
+    **_WRAPPED,
 }
 
 

@@ -1,5 +1,5 @@
 # A Debian machine, set up with the commands of docs/operate/systemd.md. The app `load` is in place of the shop.
-FROM localhost/python
+FROM localhost/python:3.15
 RUN apt-get update -q && apt-get install --yes -q --no-install-recommends dbus openssl systemd
 WORKDIR /quorker
 COPY pyproject.toml README.md LICENSE NOTICE ./

@@ -45,6 +45,8 @@ def read_call(
         wanted = object if function is None or parameter is None else _annotation_of(parameter, function)
         try:
             return _read_word(word, wanted, name)
+        except RecursionError:
+            raise InvalidInput(f"argument {name} is nested too deeply") from None
         except InvalidInput as doubt:
             value = argument(word)
             print_note(f"{doubt}. The job gets a value of the type {type(value).__name__}")
@@ -143,8 +145,6 @@ def _read_word(word: str, wanted: object, name: str) -> object:
     except InvalidInput as error:
         if any(option is not str and option is not NoneType for option in plain_members(wanted)):
             raise InvalidInput(f"argument {name}: {error}") from None
-    except RecursionError:
-        raise InvalidInput(f"argument {name} is nested too deeply for JSON") from None
     except ValueError:
         if word in _CONSTANTS and _fits(_CONSTANTS[word], wanted):
             if not is_text:

@@ -409,7 +409,7 @@ def test_worker_is_paused_and_resumed(quorker: Quorker) -> None:
         (("job", "ls", "--limit", "0"), "--limit is 0: give at least 1"),
         (("job", "enqueue", "send", "x" * 70_000), "the arguments are 70008 bytes, at most 65536"),
         (("job", "enqueue", "send", "1" * 30), "args[0]: the int has more than 64 bits; pass str(value)"),
-        (("job", "enqueue", "send", "[" * 2000), "is nested too deeply"),
+        (("job", "enqueue", "send", "[" * 2000 + "]" * 2000), "nested more than 100 levels deep"),
         (("job", "enqueue", "send", "\udcff"), "args[0] is not UTF-8 at index 0"),
         (("job", "enqueue", "send", "--kw", "a=1", "--kw", "a=2"), "keyword argument 'a' is given twice"),
         (("job", "enqueue", "send", "--wait", "-1"), "--wait is -1.0"),

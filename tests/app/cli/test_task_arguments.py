@@ -1,7 +1,7 @@
 """`quorker job enqueue` reads each argument as the annotation of its parameter says."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, make_dataclass
 from decimal import Decimal
 from enum import IntEnum
 from typing import Annotated, Any, Literal, NewType, TypedDict
@@ -135,6 +135,16 @@ def test_last_value_of_a_duplicate_key_is_passed_with_a_note(capsys):
 def test_argument_that_is_nested_too_deeply_is_refused():
     with pytest.raises(InvalidInput, match="nested too deeply"):
         read_call(["[" * 100_000], [], None)
+
+
+def test_valid_json_that_is_too_deep_for_its_class_is_refused():
+    order = make_dataclass("Order", [("lines", list)])
+
+    def place(new): ...
+
+    place.__annotations__ = {"new": order}
+    with pytest.raises(InvalidInput, match="argument new is nested too deeply"):
+        read_call(['{"lines": ' + "[" * 2000 + "]" * 2000 + "}"], [], place)
 
 
 def test_annotations_convert_positional_keyword_and_variadic_arguments():

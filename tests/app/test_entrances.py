@@ -99,12 +99,14 @@ def at_outbox(task, given):
     """Return the job as a relay reads it, without the key that the outbox has added."""
     engine, used = sa.create_engine("sqlite://"), task.using(**given)
     outbox = Outbox(task.host, engine, metadata := sa.MetaData())
-    with engine.begin() as connection:
-        metadata.create_all(connection)
-        outbox.add(connection, used, 7)
-    with outbox.open_table() as table:
-        ((job,),) = [row.decode() for row in table.read(2, ())]
-    engine.dispose()
+    try:
+        with engine.begin() as connection:
+            metadata.create_all(connection)
+            outbox.add(connection, used, 7)
+        with outbox.open_table() as table:
+            ((job,),) = [row.decode() for row in table.read(2, ())]
+    finally:
+        engine.dispose()
     if job.unique_key.startswith(KEY_PREFIX):
         job = job._replace(unique_key="", unique_ms=used.options.unique_ms)
     return job, how_sent(used)

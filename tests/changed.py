@@ -69,7 +69,12 @@ ALSO = {
     "core/quorker_core/jobs/*": ["sim/workloads/store_alone/*", "sim/oracles/model/*"],
     "core/quorker_core/raft/*": ["sim/campaigns/exhaustive/*"],
     "transport/*": [*SIMULATED_CLUSTER, *REAL_CLUSTER, *ON_STACK, "platforms/*"],
-    "app/*": ["project/test_guide.py", "project/test_typing.py", "platforms/*"],
+    "app/*": [
+        "project/test_guide.py",
+        "project/test_shared_objects.py",
+        "project/test_typing.py",
+        "platforms/*",
+    ],
     "app/*outbox*": ["e2e/outbox/*", "e2e/examples/test_outbox*"],
     "*/pytest_quorker*.py": ["app/test_pytest*", "project/test_installed.py"],
     "app/quorker/cli/*": ["project/test_command_guide.py", "jepsen_like/test_rehearsal.py"],

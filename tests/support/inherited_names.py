@@ -13,6 +13,7 @@ from functools import cache
 from importlib import import_module
 from pathlib import Path
 from types import resolve_bases
+from typing import TypeVar
 
 
 def inherited_names(source, namespace):
@@ -20,7 +21,8 @@ def inherited_names(source, namespace):
     found = set()
     for node in ast.walk(ast.parse(source)):
         if isinstance(node, ast.ClassDef) and node.bases and (names := _private_names(node)):
-            bases = resolve_bases(tuple(eval(ast.unparse(each), namespace()) for each in node.bases))
+            known = namespace() | {each.name: TypeVar(each.name) for each in node.type_params}
+            bases = resolve_bases(tuple(eval(ast.unparse(each), known) for each in node.bases))
             kinds = {kind for base in bases for kind in base.__mro__ if "quorker" not in kind.__module__}
             found |= names & set().union(*map(_names_of, kinds))
     return found

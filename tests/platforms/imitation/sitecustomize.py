@@ -46,7 +46,12 @@ def show(module, values):
 
         return property(read, lambda _, value: vars(module).update({name: value}))
 
-    module.__class__ = type("Imitated", (type(module),), {name: switch(name) for name in values})
+    def missing(_, name):
+        raise AttributeError(f"module {module.__name__!r} has no attribute {name!r}")
+
+    # Without a `__getattr__`, Python's optimized lookup reads a module's globals directly.
+    members = {"__getattr__": missing} | {name: switch(name) for name in values}
+    module.__class__ = type("Imitated", (type(module),), members)
 
 
 def refuse(code, *path):

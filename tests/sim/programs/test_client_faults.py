@@ -199,7 +199,8 @@ def subscriptions(careful):
     subscribers = []
 
     async def feed():
-        subscribers.clear()
+        while subscribers:  # These belong to the process that has crashed.
+            subscribers.pop()[1].close()
         await (await asyncio.start_server(lambda *pair: subscribers.append(pair), port=7)).serve_forever()
 
     async def subscribe():

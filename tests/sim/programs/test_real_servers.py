@@ -227,13 +227,16 @@ def test_workload_may_use_a_real_server():
 
 
 def test_end_of_a_run_closes_the_streams_of_a_host_that_crashed_silently():
+    async def read(reader, writer):
+        await reader.read()
+        writer.close()
+
     async def serve():
-        async with await asyncio.start_server(lambda reader, _: reader.read(), "0.0.0.0", 7000) as server:
+        async with await asyncio.start_server(read, "0.0.0.0", 7000) as server:
             await server.serve_forever()
 
     async def hold():
-        reader, _writer = await asyncio.open_connection("server", 7000)
-        await reader.read()
+        await read(*await asyncio.open_connection("server", 7000))
 
     async def wait_and_hold():
         await asyncio.sleep(0.01)

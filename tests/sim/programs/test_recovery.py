@@ -186,8 +186,9 @@ async def locking_server(releases):
         except OSError, EOFError:
             if not releases:
                 return
+        finally:
+            writer.close()
         lock.release()
-        writer.close()
 
     await (await asyncio.start_server(handle, port=7)).serve_forever()
 

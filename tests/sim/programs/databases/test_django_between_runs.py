@@ -24,7 +24,7 @@ django.setup()
 
 def names():
     with transaction.atomic(), connection.chunked_cursor() as cursor:
-        found = transaction.savepoint(), cursor.name
+        found = transaction.savepoint_create(), cursor.name
     connection.close()
     return found
 

@@ -9,6 +9,7 @@ from copy import deepcopy
 from dataclasses import fields, is_dataclass
 from decimal import Decimal
 from typing import Any, Final, NamedTuple, cast
+from urllib.error import HTTPError
 
 from quorker.isolation.error_rule import leaves_of
 from quorker_sim.harness.user_lines import line_of
@@ -77,6 +78,8 @@ def _text_of(body: str) -> str:
 def _of_error(group: Exception) -> Answer:
     if isinstance(error := leaves_of(group)[0], Violation):
         raise error
+    if isinstance(error, HTTPError):  # It holds an open response, which nobody else can close.
+        error.close()
     status = _status_of(getattr(error, "response", error))
     return Answer(status or type(error).__name__, detail=f"{error_repr(error):.200} at {line_of(error)}")
 

@@ -255,7 +255,12 @@ def _user_traceback(error: BaseException) -> TracebackType | None:
 def _trace_of(error: BaseException) -> str:
     """Return the traceback, starting at the user's code. If it is too long, the middle is cut out.
     More of the end is kept, because the end says what was raised and where."""
-    text = without_surrogates("".join(traceback.format_exception(type(error), error, _user_traceback(error))))
+    frames = _user_traceback(error)
+    try:
+        lines = traceback.format_exception(type(error), error, frames)
+    except Exception:  # noqa: BLE001  # For a `ModuleNotFoundError`, Python imports the parent package.
+        lines = [*traceback.format_tb(frames), f"{type(error).__name__}: {_text_of(error)}\n"]
+    text = without_surrogates("".join(lines))
     data = text.encode()
     if len(data) <= TRACE_BYTES_MAX:
         return text

@@ -79,6 +79,12 @@ def test_failing_str_of_an_exception_is_described() -> None:
     assert "cannot be shown: RuntimeError" in describe(raised(Unprintable())).message
 
 
+def test_error_that_python_cannot_format_is_described() -> None:
+    failure = describe(raised(ModuleNotFoundError("install it", name="no_such_package.part")))
+    assert "in raised" in failure.trace
+    assert failure.trace.endswith("ModuleNotFoundError: install it\n")
+
+
 def test_lone_surrogates_are_made_storable() -> None:
     failure = describe(raised(OSError("file \udcff")))
     assert failure.message == "file \\udcff"

@@ -32,7 +32,10 @@ def installed() -> dict[str, str]:
     """Return the versions by name. An editable package is the user's source, and has none."""
     found: dict[str, str] = {}
     for package in distributions(path=[*map(str, library_folders())]):
-        metadata = package.metadata
+        try:
+            metadata = package.metadata
+        except FileNotFoundError:  # An interrupted installation can leave such a folder.
+            continue
         origin = package.read_text("direct_url.json") or ""
         if "Name" in metadata and not EDITABLE.search(origin):
             name = re.sub(r"[-_.]+", "-", metadata["Name"]).lower()

@@ -14,6 +14,7 @@ import psutil
 import pytest
 import trustme
 
+from quorker_sim.search.remote import versions
 from tests.support.dask_cluster import HOST, ONLY_LOOPBACK, WAIT_SECONDS, DaskCluster, is_running, wait_for
 
 pytestmark = [pytest.mark.slow, pytest.mark.linux]
@@ -307,6 +308,25 @@ def test_sent_files_win_over_a_copy_that_a_worker_has_installed(bare_cluster):
     assert json.loads(sim("test echo_sim.py --runs 1 -o json", bare_cluster).stdout)["seed"] == 60
 
 
+WITHOUT_QUORKER = """
+import sys
+
+class Lacking:
+    def find_spec(name, *_):
+        if name == "quorker_sim":
+            raise ModuleNotFoundError(name, name=name)
+
+sys.meta_path.insert(0, Lacking)
+"""
+
+
+def test_folder_of_a_package_without_metadata_is_left_out_of_the_versions(tmp_path, monkeypatch):
+    expected = versions.installed()
+    (tmp_path / "leftover-1.0.dist-info").mkdir()
+    monkeypatch.syspath_prepend(tmp_path)
+    assert versions.installed() == expected
+
+
 def other_trio(folder):
     (folder / "trio-0.1.dist-info").mkdir(parents=True)
     (folder / "trio-0.1.dist-info/METADATA").write_text("Name: trio\nVersion: 0.1\n")
@@ -316,7 +336,7 @@ def other_trio(folder):
 def test_worker_with_other_versions_is_refused_by_name(bare_cluster):
     bare_cluster.add_workers("good")
     bare_cluster.add_workers("python", setup="import platform; platform.python_version = lambda: '3.99.0'")
-    bare_cluster.add_workers("bare", setup="import sys; sys.modules['quorker_sim'] = None")
+    bare_cluster.add_workers("bare", setup=WITHOUT_QUORKER)
     bare_cluster.add_workers("library", variables={"PYTHONPATH": other_trio(bare_cluster.folder / "other")})
     done = sim("fuzz --seeds 1", bare_cluster)
     assert (done.returncode, done.stdout) == (2, "")
@@ -348,7 +368,7 @@ def test_late_workers_with_other_versions_are_named_and_get_no_slice(bare_cluste
     held = hold_seed_1(tmp_path_factory)
     search = start("test echo_sim.py --seeds 12 -o json", bare_cluster)
     wait_for(held.exists)
-    bare_cluster.add_workers("bare", setup="import sys; sys.modules['quorker_sim'] = None")
+    bare_cluster.add_workers("bare", setup=WITHOUT_QUORKER)
     bare_cluster.add_workers("library", variables={"PYTHONPATH": other_trio(bare_cluster.folder / "other")})
     held.with_name("go").touch()
     done = finish(search)
@@ -378,7 +398,7 @@ w.Workers.wait_for_one = note
     wait_for(held.exists)
     bare_cluster.workers["first"].kill()
     wait_for(withdrawn.exists)
-    bare_cluster.add_workers("bare", setup="import sys; sys.modules['quorker_sim'] = None", options=port)
+    bare_cluster.add_workers("bare", setup=WITHOUT_QUORKER, options=port)
     held.with_name("go").touch()
     bare_cluster.add_workers("second")
     done = finish(search)

@@ -230,7 +230,7 @@ def test_lock_shares_the_fate_of_its_process(kind, order):
 def test_real_processes_take_the_declarations_of_an_app_and_nothing_else(embedded, tmp_path, monkeypatch):
     shop = Path(__file__).parents[1] / "sim/deployment/scenario_shop.py"
     settings = "\nos.environ['QUORKER_SECRET_FILE'] = 'missing'\napp.outboxes.append(object())\n"
-    (tmp_path / "real_shop.py").write_text(shop.read_text() + settings)
+    (tmp_path / "shop_on_processes.py").write_text(shop.read_text() + settings)
     (tmp_path / "quorker.toml").write_text(
         '[worker]\nsecret_file = "missing"\n[node]\nsecret_file = "missing"'
     )
@@ -249,7 +249,7 @@ def test_real_processes_take_the_declarations_of_an_app_and_nothing_else(embedde
         enqueue("notify", "$n", using={"rate": "1/2s"}, every="100ms", times=2),
         enqueue("pay", 1, using={"retry": {"delays": ["1h"]}}),
         failing("pay"),
-        app="real_shop:app",
+        app="shop_on_processes:app",
         members=1,
         embedded=embedded,
         clock="2030-01-01T08:59:59.5Z",

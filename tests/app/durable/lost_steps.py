@@ -5,7 +5,7 @@ import queue
 import sqlite3
 import threading
 import time
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 
 from quorker import NO_RETRY, App, Retry, StepFailed, current_job
@@ -32,7 +32,8 @@ def misbehave(folder, how):
     while how == "swallow":
         with suppress(BaseException):
             time.sleep(3600)
-    sqlite3.connect(f"{folder}/db", timeout=0.3 if how == "give up" else 3600).execute("select * from stock")
+    with closing(sqlite3.connect(f"{folder}/db", timeout=0.3 if how == "give up" else 3600)) as db:
+        db.execute("select * from stock")
 
 
 def flow(folder, how):

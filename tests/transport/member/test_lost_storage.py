@@ -284,6 +284,7 @@ async def test_member_continues_without_its_history_and_its_own_old_segments(tmp
         monkeypatch.setattr(node, "on_check", checked := Mock())
         await wait_until(lambda: checked.called, "the files were checked")
         assert await enqueue(node)
+    database.close()
     assert "files_missing" not in caplog.text
 
 

@@ -20,7 +20,7 @@ def worker_command(queue):
     return command
 
 
-FLASK, DJANGO = "flask==3.1.3", "django==5.2.20 django-tasks==0.12.0"
+FLASK, DJANGO = "flask==3.1.3", "django==6.1.4"
 CERTIFICATES = ("-m trustme -q -k RSA -i api.test",)
 TABLE = ("""-c 'import sqlite3; sqlite3.connect("shop.db").execute("create table items (name)")'""",)
 SITE = (
@@ -32,10 +32,9 @@ SHOP = (
     "-m django migrate -v 0 --settings oscar_site",
     "-m django createsuperuser -v 0 --settings oscar_site --noinput --username ann --email ann@shop.test",
 )
-# These releases run on Python 3.11.
 HEALTHCHECKS = (
-    "healthchecks==3.13 django==5.2.20 psycopg[binary]==3.2.13 aiosmtpd==1.4.6 django-compressor==4.6 "
-    "django-stubs-ext==5.2.7 fido2==2.0.0 oncalendar==1.1 pycurl==7.45.7 pyjwt==2.10.1 pyotp==2.9.0 "
+    "healthchecks==3.13 django==5.2.20 psycopg[binary]==3.3.11 aiosmtpd==1.4.6 django-compressor==4.6 "
+    "django-stubs-ext==5.2.7 fido2==2.0.0 oncalendar==1.1 pycurl==7.49.1 pyjwt==2.10.1 pyotp==2.9.0 "
     "segno==1.6.6 statsd==4.0.1 whitenoise==6.11.0"
 )
 LINKDING = (
@@ -59,7 +58,7 @@ LISTED = (
     ),
     Application("django-oscar==4.2.1 django==5.2.20 sorl-thumbnail==12.11.0", "a shop's dashboard", SHOP),
     Application(
-        "sqlmodel==0.0.67 fastapi[standard]==0.170.9 psycopg[binary]==3.2.13", "`fastapi run`, on PostgreSQL"
+        "sqlmodel==0.0.67 fastapi[standard]==0.170.9 psycopg[binary]==3.3.11", "`fastapi run`, on PostgreSQL"
     ),
     Application("hypercorn==0.18.0 quart==0.22.0", "Quart, with `--workers 0`"),
     Application(f"huey==3.6.0 {FLASK}", "Flask and the consumer on one host"),

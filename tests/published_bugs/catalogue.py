@@ -13,7 +13,6 @@ BUGS = {  # a simulation with packages, the words of its failure, and the same f
     "half-open": ("half_open redis==4.5.5", "subscribed again", "with_keepalive redis==4.5.5"),
     "tinydb": ("tinydb tinydb==3.8.1", "issued twice", "tinydb tinydb==3.9.0"),
     "smtp": ("smtp aiosmtplib==3.0.1 aiosmtpd", "SMTP.connect", "smtp aiosmtplib==5.1.3 aiosmtpd"),
-    "httpcore-0.17": ("httpx_pool httpx==0.24.1 httpcore==0.17.3", "PoolTimeout", "httpx_pool httpx2"),
     "httpcore-1.0": ("httpx_pool httpx==0.28.1 httpcore==1.0.9", "PoolTimeout", "httpx_pool httpx2"),
     "aiohttp": ("aiohttp_pool aiohttp==3.10.10", HANGS, ""),  # Later versions lose a wake-up too.
 }

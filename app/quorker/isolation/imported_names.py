@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+import types
 from collections.abc import Callable, Iterator, Mapping
 from types import ModuleType
 
@@ -24,7 +25,14 @@ class ImportedNames:
             variables = vars(module)
             if key not in self._names or key == "__main__":  # which grows in a notebook
                 searched = variables.copy() if self._is_searched(key, module) else {}
-                self._names[key] = [name for name, value in searched.items() if id(value) in replacements]
+                self._names[key] = [
+                    name for name, value in searched.items() if id(value) in replacements or _is_lazy(value)
+                ]
             for name in self._names[key]:
                 if (function := id(variables.get(name))) in replacements:
                     yield module, name, replacements[function]
+
+
+def _is_lazy(value: object) -> bool:
+    """Return whether this is a lazy import, which may become a function before a later run."""
+    return type(value) is types.LazyImportType

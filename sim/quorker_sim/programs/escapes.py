@@ -29,7 +29,8 @@ REFUSED: Final = {
     (
         "waits for a real file descriptor",
         USE_A_FAKE,
-    ): "trio.lowlevel:wait_readable trio.lowlevel:wait_writable",
+    ): "trio.lowlevel:wait_readable trio.lowlevel:wait_writable os:timerfd_create",
+    ("starts another interpreter", "use threads, which are simulated"): "concurrent.interpreters:create",
     ("opens a socket that is not for TCP", USE_A_FAKE): "socket:fromfd",
     ("connects with a driver that is written in C", USE_A_FAKE): (
         "MySQLdb:connect grpc:insecure_channel grpc:secure_channel grpc.aio:insecure_channel "

@@ -7,6 +7,7 @@ Each function becomes a `_Switch`. A module that has imported a function by its 
 from __future__ import annotations
 
 import random
+import shutil
 import socket
 import sys
 import tempfile
@@ -156,6 +157,24 @@ def _import(real: Any, /, name: str, *args: Any, **named: Any) -> Any:
     return outside(real, name, *args, **named)
 
 
+@contextmanager
+def _claiming_lazy_imports() -> Generator[None]:
+    """If a module is loaded, `lazy from` binds its names at once, and does not call `__import__`.
+    So the shared copy of an own module must be hidden before that."""
+    other = sys.get_lazy_imports_filter()
+
+    def is_lazy(importer: Any, name: str, names: Any) -> bool:
+        if current() is not None and (memory := here().memory) is not None:
+            memory.claims(name)
+        return other is None or other(importer, name, names)
+
+    sys.set_lazy_imports_filter(is_lazy)
+    try:
+        yield
+    finally:
+        sys.set_lazy_imports_filter(other)
+
+
 def _absolute(
     name: str, base: Any = None, _: Any = None, __: Any = None, level: int = 0, **named: Any
 ) -> str:
@@ -206,6 +225,8 @@ _SIMULATED: Final[dict[str, Callable[..., Any]]] = {
     "uuid:uuid6": uuids.uuid6,
     "uuid:uuid7": uuids.uuid7,
     "os:urandom": _random_bytes,
+    "os:reload_environ": lambda: None,  # A process has no other environment than `os.environ`.
+    "pathlib._os:copyfileobj": shutil.copyfileobj,  # `Path.copy` would let the kernel copy the file.
     "socket:getaddrinfo": sockets.getaddrinfo,
     "socket:socketpair": sockets.socket_pair,
     "socket:gethostbyname": sockets.resolve,
@@ -290,6 +311,7 @@ def simulated_library(seed: int, more: Replacements) -> Generator[None]:
             setattr(owner, name, replacement)
         with (
             dates.simulated_dates(),
+            _claiming_lazy_imports(),
             switching_threads(),
             simulated_locks(),
             sqlite.guarded_classes(),

@@ -2,10 +2,14 @@
 
 import importlib
 import sys
+from collections.abc import Mapping
+from datetime import date, datetime
 from uuid import UUID
+from zoneinfo import ZoneInfo
 
 import pytest
 
+from quorker import App, BadPayload
 from quorker.cli.task_arguments import read_call
 
 MODELS = """
@@ -98,3 +102,43 @@ def test_annotation_that_releases_did_not_read_needs_no_msgspec(load, monkeypatc
         tasks.place.enqueue(None, [models.Plan.FREE], None, 1, 2).result()
     assert tasks.seen == [None, ["free"], None, 1, 2]
     assert "`quorker[typed]` is not installed" in caplog.text
+
+
+def test_alias_that_contains_itself_is_converted(load):
+    tasks, _ = load("""
+from dataclasses import dataclass
+from datetime import date
+from quorker import NO_RETRY, App
+
+app = App("shop")
+type Json = None | bool | int | float | str | list[Json] | dict[str, Json]
+type Tree = date | list[Tree]
+
+@dataclass
+class Event:
+    body: Json
+
+@app.task(retry=NO_RETRY)
+def place(event: Event, tree: Tree) -> tuple[Event, Tree]:
+    return event, tree
+""")
+    values = tasks.Event({"a": [1, None, {"b": 2.5}]}), [date(2027, 1, 8), [[date(2027, 1, 9)]]]
+    with tasks.app.testing() as quorker:
+        job = tasks.place.enqueue(*values)
+        quorker.drain()
+        assert job.result() == values
+
+
+def test_frozendict_arrives_as_annotated_or_is_refused():
+    app = App("shop")
+
+    @app.task
+    def freeze(days: frozendict[str, datetime], plain: Mapping[str, int]) -> frozendict[str, str]:
+        return frozendict(days=type(days).__name__, plain=type(plain).__name__)
+
+    with app.testing() as quorker:
+        jobs = [freeze.enqueue(kind(a=datetime(2027, 1, 8)), kind(b=1)) for kind in (dict, frozendict)]
+        quorker.drain()
+        assert [repr(job.result()) for job in jobs] == [repr(frozendict(days="frozendict", plain="dict"))] * 2
+        with pytest.raises(BadPayload, match="without its time zone"):
+            freeze.enqueue(frozendict(a=datetime(2027, 1, 8, tzinfo=ZoneInfo("Europe/Berlin"))), {})

@@ -2,8 +2,8 @@
 
 from django.contrib.auth.models import Group
 from django.http import HttpResponse
+from django.tasks import task
 from django.urls import path
-from django_tasks import task
 
 
 @task()

@@ -12,6 +12,7 @@ import subprocess
 import sys
 import threading
 import time
+from concurrent import interpreters
 from contextlib import suppress
 from datetime import date, datetime
 from os import system
@@ -69,6 +70,8 @@ ATTEMPTS = {
     ),
     "blocks its event loop in time.sleep": lambda real: time.sleep(1),
     "blocks its event loop in a lock": lambda real: threading.Event().wait(),
+    "another interpreter": lambda real: interpreters.create(),
+    "waits for a real file descriptor": lambda real: os.timerfd_create(time.CLOCK_MONOTONIC),
     "another event loop": lambda real: trio.run(trio.sleep, 0),
     "from a thread": lambda real: trio.from_thread.run_sync(int),
     "pass app=": lambda real: App("shop").connect("{}:{}".format(*real.address)).__enter__(),

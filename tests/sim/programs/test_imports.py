@@ -11,7 +11,7 @@ import pytest
 from prometheus_client import REGISTRY as METRICS
 
 from quorker import App, InvalidInput
-from tests.sim.programs.running import run_call, run_script
+from tests.sim.programs.running import run_call, run_script, value_of
 
 pytestmark = pytest.mark.slow
 
@@ -253,3 +253,28 @@ def test_the_remark_first_names_the_files_that_a_crash_has_damaged(write):
 
     detail = run_script(crashes, {"web": "web.py"}).violation.detail
     assert detail.index("lost unsynced data of config") < detail.index("`own_packages`")
+
+
+def test_lazy_import_gets_an_own_django_although_the_test_has_one(write):
+    settings = import_module("django.conf").settings
+    was_configured = settings.configured
+    write("web.py", "lazy from django.conf import settings\nsettings.configure()\n" + WAITS)
+    for _ in range(2):
+        run_call(int, {"web": "web.py"}).check()
+    assert settings.configured == was_configured
+
+
+def test_function_that_a_shared_module_imports_lazily_is_simulated(monkeypatch):
+    helper = ModuleType("lazy_helper")
+    monkeypatch.setitem(sys.modules, helper.__name__, helper)
+    with monkeypatch.context() as patch:  # A loaded module would be bound at once.
+        patch.delitem(sys.modules, "uuid")
+        exec("lazy from uuid import uuid7\ndef new_id(): return str(uuid7())", vars(helper))  # noqa: S102
+    run_call(int).check()
+    helper.new_id()
+    assert value_of(helper.new_id) == value_of(helper.new_id)
+
+
+def test_reloading_the_environment_keeps_the_variables_of_a_program(write):
+    write("web.py", "import os\nos.environ['OWN'] = '1'\nos.reload_environ()\nos.environ['OWN']\n" + WAITS)
+    run_call(int, {"web": "web.py"}).check()

@@ -16,9 +16,11 @@ import tempfile
 import time
 import uuid
 from contextlib import closing
+from contextvars import Context, ContextVar, copy_context
 from datetime import UTC, datetime
 from itertools import pairwise
 from pathlib import Path
+from threading import Thread
 from time import monotonic
 
 import pydantic
@@ -336,3 +338,27 @@ def test_readinto_fills_a_buffer_from_a_simulated_file():
         return os.readinto(number, buffer), os.readinto(number, buffer), bytes(buffer)
 
     assert value_of(read) == (4, 2, b"efcd")
+
+
+def test_path_copies_a_file_and_a_folder():
+    def copy():
+        Path("/data/a").mkdir()
+        Path("/data/a/note").write_text("text")
+        return Path("/data/a").copy("/data/b").joinpath("note").copy("/data/c").read_text()
+
+    assert value_of(copy) == "text"
+
+
+@pytest.mark.parametrize(("make", "expected"), [(copy_context, 3), (Context, 0), (lambda: None, 0)])
+def test_thread_has_the_variables_of_its_given_context(make, expected):
+    variable = ContextVar("variable", default=0)
+
+    def start():
+        found = []
+        variable.set(3)
+        thread = Thread(target=lambda: (time.sleep(1), found.append(variable.get())), context=make())
+        thread.start()
+        thread.join()
+        return found
+
+    assert value_of(start) == [expected]

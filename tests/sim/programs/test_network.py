@@ -14,6 +14,8 @@ import trio
 import trustme
 import uvicorn
 from fastapi import FastAPI, Request
+from hypercorn import Config
+from hypercorn.trio import serve as serve_on_trio
 
 from tests.sim.programs.running import run_call, run_script, value_of
 
@@ -165,9 +167,6 @@ async def ports():
 
 @pytest.mark.slow
 def test_httpx_keeps_its_connection_to_uvicorn_and_to_hypercorn_on_trio():
-    from hypercorn import Config  # The environment of the newest Python has no hypercorn.
-    from hypercorn.trio import serve as serve_on_trio
-
     hypercorn = partial(serve_on_trio, web, Config.from_mapping(bind="0.0.0.0:80", errorlog=None))
     for first, second in (
         value_of(ports, {"server": serve_web}),

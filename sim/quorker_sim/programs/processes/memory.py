@@ -226,7 +226,9 @@ def importers_of(library: str, packages: Iterable[str]) -> list[str]:
 
 @cache
 def _imports_any(place: str, packages: tuple[str, ...]) -> bool:
-    statement = re.compile(rf"^\s*(?:from|import) (?:{'|'.join(packages)})\b".encode(), re.MULTILINE)
+    statement = re.compile(
+        rf"^\s*(?:lazy )?(?:from|import) (?:{'|'.join(packages)})\b".encode(), re.MULTILINE
+    )
     words = [f" {package}".encode() for package in packages]  # Looking for them first is much faster.
     sources: Iterable[Path] = ()
     if os.path.isdir(place):

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import sys
 import threading
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
 from concurrent.futures import thread as pools_module
-from contextvars import Context
+from contextvars import Context, ContextVar
 from functools import partial
 from inspect import isawaitable
 from traceback import walk_stack
@@ -85,16 +85,19 @@ def _on_stuck(process: ProgramProcess, frame: FrameType, spins: bool) -> None:
 def _start(_: object, thread: threading.Thread) -> None:
     process = here()
     own = thread.run
+    given: Mapping[ContextVar[object], object] = vars(thread)["_context"] or {}
     if process.is_dead:
         die()
     if thread.ident is not None:
         raise RuntimeError("threads can only be started once")
 
     def main() -> None:
+        for variable, value in given.items():
+            variable.set(value)
         if not process.is_dead:
             own()
 
-    # Like a real thread, it inherits no context variables.
+    # Like a real thread, it has only the context variables of its argument `context`.
     Context().run(_begin, process, thread, _from_this_line(main), Nap(0, is_optional=True))
     in_loop(lambda: Context().run(process.spawn_even_if_dead, partial(_serve, process, thread)))
 

@@ -40,7 +40,7 @@ PYTHON: Final = "opt/python"  # Debian's Python is too old.
 VERSION: Final = f"{sys.version_info.major}.{sys.version_info.minor}"
 INIT: Final = f"""\
 #!/bin/busybox sh
-export PATH=/usr/sbin:/usr/bin:/sbin:/bin:/{PYTHON}/bin PYTHONPATH=/{LIBRARIES} LANG=C.UTF-8 USER=root
+export PATH=/{PYTHON}/bin:/usr/sbin:/usr/bin:/sbin:/bin PYTHONPATH=/{LIBRARIES} LANG=C.UTF-8 USER=root
 busybox mount -t proc proc /proc
 busybox mount -t sysfs sys /sys
 busybox mount -t tmpfs tmp /tmp

@@ -46,15 +46,18 @@ class Api:
         data = None if body is None else json.dumps(body).encode()
         headers = self._headers | {"Content-Type": kind}
         request = urllib.request.Request(self.url + path, data, headers, method=method)
-        with self._opener.open(request, timeout=60) as answer:
-            return answer.read()
+        try:
+            with self._opener.open(request, timeout=60) as answer:
+                return answer.read()
+        except HTTPError as error:
+            error.close()
+            raise
 
     def accepts(self, method, path, body, refusals):
         """Whether the request succeeds. Raises `HTTPError` for a status outside `refusals`."""
         try:
             self.request(method, path, body)
         except HTTPError as error:
-            error.close()
             if error.code not in refusals:
                 raise
             return False

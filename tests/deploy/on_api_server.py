@@ -201,7 +201,9 @@ def test_member_with_a_lost_volume_waits_until_the_other_members_are_back(cluste
     cluster.wait_rolled_out()
     with cluster.load(enqueue_timeout=PATIENCE_SECONDS):
         cluster.kubelet.held |= {"quorker-2", "quorker-3"}
-        cluster.kubectl("delete", "pod", "quorker-2", "quorker-3")
+        # kubectl can wait for ever if a pod of the same name replaces the deleted one.
+        cluster.kubectl("delete", "pod", "--wait=false", "quorker-2", "quorker-3")
+        cluster.wait(lambda: cluster.kubelet.held.isdisjoint([*cluster.pods]), "the pods to be gone")
         cluster.lose_volumes("quorker-1")
         cluster.wait_logged("quorker-1", f"{WAITS}: no answer from")
         assert not cluster.pods["quorker-1"].is_ready

@@ -53,6 +53,7 @@ if ! buildah $BUILDAH inspect --type image localhost/python:3.15 > /dev/null 2>&
   debootstrap --variant=minbase --include=ca-certificates bookworm "$base" > "$cache/debootstrap.log"
   micromamba create -qy -p "$base/opt/python" --relocate-prefix /opt/python --override-channels -c conda-forge python=3.15
   ln -s /opt/python/bin/python3 "$base/usr/local/bin/python3"
+  ln -sf /etc/ssl/certs/ca-certificates.crt "$base/opt/python/ssl/cert.pem"
   container=$(buildah $BUILDAH from scratch)
   buildah $BUILDAH add -q "$container" "$base" /
   buildah $BUILDAH commit -q --rm "$container" localhost/python:3.15

@@ -73,7 +73,7 @@ build --tag postgres:17 tests/deploy/postgres
 
 status=0
 unshare --net --mount sh -c 'mkdir -p /run/netns && mount -t tmpfs tmpfs /run/netns && ip link set lo up && exec "$@"' sh \
-  .venv/bin/python -m pytest -q -rP --durations=0 tests/deploy tests/deploy/use_*.py "$@" || status=$?
+  .venv/bin/python -m pytest -q -rP --durations=0 tests/deploy/test_*.py tests/deploy/use_*.py "$@" || status=$?
 buildah $BUILDAH rm --all > /dev/null
 buildah $BUILDAH rmi --prune > /dev/null
 exit $status

@@ -3,6 +3,7 @@
 import shutil
 import signal
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -130,6 +131,7 @@ def test_members_are_restored_from_a_backup(cluster, notes):
         del cluster.pods[pod.name]
     cluster.apply(KUBERNETES / "restoring")
     for pod in reversed(cluster.of("quorker")):
+        until(partial(pod.container.runs, "test", "-f", "/secret/secret"), f"{pod.name} to start")
         pod.container.execute(
             "sh", "-c", f"echo '{backup}' | base64 -d > /data/part && mv /data/part /data/backup"
         )

@@ -1,5 +1,6 @@
 """Backup and restore of running clusters."""
 
+import gc
 import os
 import tarfile
 from dataclasses import replace
@@ -8,6 +9,7 @@ from pathlib import Path
 import pytest
 import trio
 
+from quorker.admin.backups import back_up
 from quorker.cli.backup_streams import read_input
 from quorker.cli.backups import backup, restore
 from quorker.cli.options import ClientOptions
@@ -253,3 +255,16 @@ async def test_clusters_of_0_1_0_are_backed_up_and_restored(shape, count, level,
         await new.wait_equal()
         store = new[1].replica.store
         assert (store.jobs.keys(), store.level) == (kept.jobs.keys(), level)
+
+
+@pytest.mark.parametrize("stale", [False, True])
+async def test_backup_that_cannot_be_sent_closes_its_generators(stale, tmp_path, recwarn):
+    async def send(data):
+        raise BrokenPipeError
+
+    async with local_cluster(tmp_path, 1) as cluster, open_client([cluster[1].address]) as client:
+        await enqueue(cluster[1], 3)
+        with pytest.raises(BrokenPipeError):
+            await back_up(client, send, pytest.fail, stale=stale)
+        gc.collect()
+    assert [str(each.message) for each in recwarn] == []

@@ -194,7 +194,7 @@ def _items_with_marks(stored: list[Decoded], edited: list[Decoded], position: Po
     old_places = _places_of(before)
     new_places = _places_of(after)
     classes = sorted({mark.classes[0] for mark in marks_in(stored)})
-    is_single_change = len(before) == len(after) and sum(map(operator.ne, before, after, strict=False)) == 1
+    is_single_change = len(before) == len(after) and sum(map(operator.ne, before, after, strict=True)) == 1
 
     def origin(index: int, *, is_certain: bool) -> Decoded:
         each = stored[min(index, len(stored) - 1)]

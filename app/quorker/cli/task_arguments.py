@@ -188,7 +188,7 @@ def _fits_option(value: UserValue, wanted: object) -> bool:
         return given is dict and all(_fits(key, key_type) and _fits(value[key], item_type) for key in value)
     if kind is tuple:
         is_of_length = given is list and (not parts or Ellipsis in parts or len(parts) == len(value))
-        return is_of_length and all(map(_fits, value, item_types(parts, len(value)), strict=False))
+        return is_of_length and all(map(_fits, value, item_types(parts, len(value)), strict=True))
     if issubclass(kind, Iterable) and issubclass(list, kind):
         return given is list and all(_fits(item, parts[0] if parts else object) for item in value)
     return True

@@ -46,6 +46,11 @@ def annotations_of(owner: Any) -> Annotations:
     return Annotations(hints, is_complete=False)
 
 
+def is_alias(hint: Any) -> bool:
+    """Return whether this is a `type` alias, with or without type arguments."""
+    return type(get_origin(hint) or hint).__name__ == "TypeAliasType"  # typing_extensions has its own class.
+
+
 def resolved(hint: Any) -> Annotation:
     """Return the type that a `type` alias, a `NewType` or a qualifier such as `NotRequired` stands
     for. Only the outermost type is resolved, because an alias may contain itself."""
@@ -54,7 +59,7 @@ def resolved(hint: Any) -> Annotation:
     for _ in range(_ALIASES_MAX):
         origin = get_origin(hint)
         head = origin or hint
-        if type(head).__name__ == "TypeAliasType":  # typing_extensions has its own class.
+        if is_alias(head):
             hint = filled(_value_of(head), dict(zip(head.__type_params__, get_args(hint), strict=False)))
         elif type(head).__name__ == "NewType":
             hint = head.__supertype__

@@ -96,7 +96,7 @@ class _Walk:
             return data
         if any(split(each)[0] in (AbstractSet, MutableSet) for each in members(wanted)):
             return data  # Release 0.4.0 makes a list of such a set if its items have marks.
-        items = values if issubclass(kind, _SEQUENCES) else [*map(_in_order_of, data, values, strict=False)]
+        items = values if issubclass(kind, _SEQUENCES) else [*map(_in_order_of, data, values, strict=True)]
         is_whole = [len(one) == len(other) for one, other in zip(items, data, strict=True)]
         return map_groups(partial(self._of_lists, wanted), is_whole, items, data)
 
@@ -126,7 +126,7 @@ class _Walk:
         keys = to_data(flat(values), Any, "")
         hints = flat([item_hints(wanted, each) for each in values])
         parts = map_by_hint(
-            self.detailed, hints, items, [*map(dict[Any, Any].get, owners, keys, strict=False)]
+            self.detailed, hints, items, [*map(dict[Any, Any].get, owners, keys, strict=True)]
         )
         for owner, key, part in zip(owners, keys, parts, strict=True):
             if key in owner:

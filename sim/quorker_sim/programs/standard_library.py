@@ -241,7 +241,8 @@ _SIMULATED: Final[dict[str, Callable[..., Any]]] = {
 }
 
 
-_WRAPPED: Final[Replacements] = {
+# mypy accepts these differently typed functions only in a table of their own.
+_SINGLE_FUNCTIONS: Final[Replacements] = {
     "dbm:open": files.open_dbm,
     "socket:socket.__new__": _new_socket,
     "random:Random.seed": _seed,
@@ -268,7 +269,7 @@ REPLACEMENTS: Final[Replacements] = {
     **dict.fromkeys(("dbm.gnu:open", "dbm.ndbm:open"), files.open_dbm_in_c),
     **dict.fromkeys(("trio:sleep", "trio:move_on_after", "trio:fail_after"), _in_trio),
     **sqlite.OF_SQLITE,
-    **_WRAPPED,
+    **_SINGLE_FUNCTIONS,
 }
 
 

@@ -134,9 +134,8 @@ returns both the text and the number of converted rows."""
 
 async def _csv_rows(request: SiteRequest, rows: Sequence[JobSummaryRow]) -> tuple[str, int]:
     results = await request.run(reads.results([row.id for row in rows]))
-    return await request.sources.compute(lambda: _csv_text(map(_cells, rows, results, strict=False))), len(
-        results
-    )
+    text = await request.sources.compute(lambda: _csv_text(map(_cells, rows, results, strict=False)))
+    return text, len(results)
 
 
 async def _json_lines(request: SiteRequest, rows: Sequence[JobSummaryRow]) -> tuple[str, int]:

@@ -80,6 +80,22 @@ def test_only_a_test_relays_from_another_schema_to_which_it_wrote(app, engine):
         add("acme")
 
 
+@pytest.mark.parametrize(
+    ("schema", "of_outbox", "of_session"), [(None, {None: "acme"}, {}), ("acme", {}, {"acme": None})]
+)
+def test_row_in_the_default_schema_is_refused_if_workers_read_another(
+    app, engine, schema, of_outbox, of_session
+):
+    @app.task
+    def note(): ...
+
+    outbox = Outbox(app, engine.execution_options(schema_translate_map=of_outbox), sa.MetaData(schema=schema))
+    with engine.execution_options(schema_translate_map=of_session).begin() as connection:
+        outbox.table.create(connection)
+        with pytest.raises(InvalidInput, match="into the schema 'public', but workers read only 'acme'"):
+            outbox.add(connection, note)
+
+
 @pytest.mark.parametrize(("scope", "expected"), [("session", [("of the test",)]), ("local", [])])
 def test_a_test_with_its_own_search_path_leaves_the_real_rows(app, engine, scope, expected):
     @app.task

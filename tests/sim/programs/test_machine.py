@@ -362,3 +362,17 @@ def test_thread_has_the_variables_of_its_given_context(make, expected):
         return found
 
     assert value_of(start) == [expected]
+
+
+def test_threads_that_use_one_context_in_turn_see_each_other():
+    variable = ContextVar("variable", default=0)
+
+    def count():
+        context = Context()
+        for _ in range(3):
+            thread = Thread(target=lambda: variable.set(variable.get() + 1), context=context)
+            thread.start()
+            thread.join()
+        return context[variable]
+
+    assert value_of(count) == 3

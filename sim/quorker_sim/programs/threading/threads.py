@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import sys
 import threading
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from concurrent.futures import thread as pools_module
-from contextvars import Context, ContextVar
+from contextvars import Context, copy_context
 from functools import partial
 from inspect import isawaitable
 from traceback import walk_stack
@@ -85,19 +85,28 @@ def _on_stuck(process: ProgramProcess, frame: FrameType, spins: bool) -> None:
 def _start(_: object, thread: threading.Thread) -> None:
     process = here()
     own = thread.run
-    given: Mapping[ContextVar[object], object] = vars(thread)["_context"] or {}
     if process.is_dead:
         die()
     if thread.ident is not None:
         raise RuntimeError("threads can only be started once")
 
-    def main() -> None:
-        for variable, value in given.items():
-            variable.set(value)
-        if not process.is_dead:
-            own()
+    given: Context | None = vars(thread)["_context"]
+    vars(thread)["_context"] = None  # Otherwise the real thread would enter it before its turn.
 
-    # Like a real thread, it has only the context variables of its argument `context`.
+    def in_given_context(of_simulator: Context) -> None:
+        for variable, value in of_simulator.items():
+            variable.set(value)
+        own()
+
+    def main() -> None:
+        if process.is_dead:
+            return
+        if given is None:
+            own()
+        else:
+            given.run(in_given_context, copy_context())
+
+    # Like a real thread, it inherits no context variables.
     Context().run(_begin, process, thread, _from_this_line(main), Nap(0, is_optional=True))
     in_loop(lambda: Context().run(process.spawn_even_if_dead, partial(_serve, process, thread)))
 

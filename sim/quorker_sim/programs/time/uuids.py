@@ -27,7 +27,7 @@ def uuid1(node: int | None = None, clock_seq: int | None = None) -> uuid.UUID:
 
 def uuid6(node: int | None = None, clock_seq: int | None = None) -> uuid.UUID:
     """Return the fields of `uuid1`, with the time in an order that can be sorted."""
-    first = uuid1(node, clock_seq)
+    first = uuid1(None if node is None else node & 0xFFFF_FFFF_FFFF, clock_seq)
     high, low = divmod(first.time, 1 << 12)
     return uuid.UUID(int=high << 80 | low << 64 | first.clock_seq << 48 | first.node, version=6)
 

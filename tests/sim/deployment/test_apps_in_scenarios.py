@@ -19,6 +19,8 @@ from quorker_sim.scenario_files.replay_tokens import replay_line, token_of
 from quorker_sim.scenario_files.scenario import load, parse, save
 from tests.sim.scenario_files.test_deployments import file
 
+pytestmark = pytest.mark.slow
+
 SHOP = "tests.sim.deployment.scenario_shop:app"
 
 
@@ -60,7 +62,6 @@ def gaps_ms(starts):
 # ---------------------------------------------------------------------- an engineer's questions
 
 
-@pytest.mark.slow
 def test_schedule_fires_once_for_the_slots_that_an_outage_has_missed():
     result = shop(
         {"kind": "power-cut", "at": "5s", "for": "130s"}, clock="2030-01-01T08:59:58Z", until="140s"
@@ -86,7 +87,6 @@ def test_oracle_of_schedules_notices_a_slot_that_the_cron_expression_lacks(monke
     assert result.violation.oracle == schedules.REAL
 
 
-@pytest.mark.slow
 def test_outage_of_a_service_uses_up_the_retries_of_the_early_jobs():
     result = shop(enqueue("pay", "$n", every="10s", times=3), failing("pay", for_="70s"))
     assert ends(result, "pay") == [("Failed", 6), ("Succeeded", 6), ("Succeeded", 6)]
@@ -131,7 +131,6 @@ def test_rate_limit_has_no_burst_after_a_failover():
     assert ends(result, "mail") == [("Succeeded", 1)] * 12
 
 
-@pytest.mark.slow
 def test_story_waits_for_a_slow_rate_limit():
     result = shop(enqueue("notify", "$n", using={"rate": "1/70s"}, every="10ms", times=2))
     assert ends(result, "notify") == [("Succeeded", 1)] * 2

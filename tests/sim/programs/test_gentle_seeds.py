@@ -128,6 +128,7 @@ def test_chatty_call_ends_in_time_on_the_slowest_network_without_faults(hosts, c
     assert {each.ok for case in slowest for each in simulation.run(case).history} == {True}
 
 
+@pytest.mark.slow
 def test_lock_in_redis_expires_on_a_slow_network_without_faults():
     def work():
         with redis.Redis("cache") as cache:

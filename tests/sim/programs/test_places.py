@@ -59,6 +59,7 @@ def test_error(modules, line):
     assert f"KeyError in web at {line}: " in str(run_call(int, {"web": program}).violation)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("modules", "line"),
     [

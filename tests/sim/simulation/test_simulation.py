@@ -224,6 +224,7 @@ def test_mistake_in_a_request_is_reported(request_, verdict):
     assert verdict in str(requesting(request_).run(replace(planned((0, "Own")), calm_ns=500 * MS)).violation)
 
 
+@pytest.mark.slow
 def test_check_raises_if_no_client_call_ever_succeeds():
     with pytest.raises(NotTested, match="no call succeeded"):
         requesting(lambda self, client, draw: client.submit(["misspelled"])).check(seeds=1)

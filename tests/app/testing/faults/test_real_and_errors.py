@@ -180,6 +180,7 @@ def test_assert_of_a_task_fails_the_test_after_a_fault_unless_the_task_catches_i
     explore(catching, fake=list)
 
 
+@pytest.mark.slow
 def test_any_error_without_a_fault_fails_the_test_unless_it_is_declared():
     with pytest.raises(KeyError) as raised:
         explore(lambda _: {}["typo"])
@@ -230,6 +231,7 @@ def test_datetime_and_imported_functions_follow_the_simulated_clock():
     assert "jumps an hour back before datetime.now()" in raised.value.__notes__[-1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "error"), [("hang", TimeoutError), ("wait", TimeoutError), ("return_object", ResultNotStored)]
 )

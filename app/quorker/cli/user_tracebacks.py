@@ -14,6 +14,7 @@ from types import TracebackType
 from typing import Final, cast
 
 from quorker.values.printable import printable
+from quorker.values.remote_errors import formattable
 from quorker_core.errors import QuorkerError
 
 _NOT_OF_USERS: Final = {"quorker", "quorker_core", "quorker_sim", "quorker_transport", "importlib"}
@@ -28,7 +29,7 @@ _HOOK_CALLERS: Final = {
 def print_user_traceback(error: BaseException) -> None:
     """Print the traceback on stderr if an import or a hook of the user has raised the error."""
     if frames := _user_frames(error):
-        _print_lines("".join(format_exception(type(error), error, frames)).removesuffix("\n"))
+        _print_lines("".join(format_exception(None, formattable(error), frames)).removesuffix("\n"))
     elif isinstance(error, BaseExceptionGroup):
         for member in cast("BaseExceptionGroup[BaseException]", error).exceptions:
             print_user_traceback(member)

@@ -21,6 +21,7 @@ from quorker.context import JobLogHandler, current_job
 from quorker.telemetry import sentry
 from quorker.values.failure import Failure, exception_of, one_line
 from quorker.values.printable import printable_lines
+from quorker.values.remote_errors import formattable
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_transport.loggers import FORMAT, get_logger
 
@@ -95,7 +96,7 @@ def log_failure(grant: JobGrant, failure: Failure, level: int, what: str) -> Non
             level,
             "job %s (%s) failed in attempt %d %s: %s",
             *(grant.job_id, grant.task, grant.attempt, what, one_line(failure)),
-            exc_info=exception_of(failure) if failure.trace else None,
+            exc_info=formattable(exception_of(failure)) if failure.trace else None,
             extra=about(grant),
         )
 

@@ -8,7 +8,7 @@ from types import FrameType, TracebackType
 from typing import Final, NamedTuple, cast
 
 from quorker.values.printable import printable, without_surrogates
-from quorker.values.remote_errors import named_class, outline, stand_in
+from quorker.values.remote_errors import formattable, named_class, outline, stand_in
 from quorker_core.errors import QuorkerError
 from quorker_core.packing import Decoded
 
@@ -255,12 +255,8 @@ def _user_traceback(error: BaseException) -> TracebackType | None:
 def _trace_of(error: BaseException) -> str:
     """Return the traceback, starting at the user's code. If it is too long, the middle is cut out.
     More of the end is kept, because the end says what was raised and where."""
-    frames = _user_traceback(error)
-    try:
-        lines = traceback.format_exception(type(error), error, frames)
-    except Exception:  # noqa: BLE001  # For a `ModuleNotFoundError`, Python imports the parent package.
-        lines = [*traceback.format_tb(frames), f"{type(error).__name__}: {_text_of(error)}\n"]
-    text = without_surrogates("".join(lines))
+    shown = formattable(error)
+    text = without_surrogates("".join(traceback.format_exception(None, shown, _user_traceback(error))))
     data = text.encode()
     if len(data) <= TRACE_BYTES_MAX:
         return text

@@ -98,6 +98,15 @@ def stand_in(outlined: Sequence[Decoded]) -> Exception:
     return error
 
 
+def formattable(error: BaseException) -> BaseException:
+    """Return the error, or its stand-in if Python cannot format it. To format a
+    `ModuleNotFoundError`, Python imports the parent package, which may be missing too."""
+    with suppress(Exception):
+        traceback.TracebackException.from_exception(error, limit=0)
+        return error
+    return stand_in(outline(error))
+
+
 @lru_cache(maxsize=256)
 def named_class(module: str, name: str, base: type[Exception] = Exception) -> type[Exception]:
     """Return an exception class that has this name, without importing the module."""

@@ -15,6 +15,7 @@ from quorker.cli.output import print_json, print_note, print_result
 from quorker.cli.values import DurationOption, option
 from quorker.isolation.not_tested import NotTested, require_assertions
 from quorker.values.printable import printable
+from quorker.values.remote_errors import formattable
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_sim.cases.case import RunReport
 from quorker_sim.commands.failures import failure_lines
@@ -289,4 +290,4 @@ def _traceback_of(run: SimulationRun) -> list[str]:
         return []
     if run.report.fails_early:  # The story says little, and libraries wrap the errors of a start.
         return ["", *traceback_lines(error)]
-    return ["", *"".join(traceback.format_exception(error, limit=-3, chain=False)).splitlines()]
+    return ["", *"".join(traceback.format_exception(formattable(error), limit=-3, chain=False)).splitlines()]

@@ -7,6 +7,7 @@ from traceback import StackSummary, TracebackException
 from typing import Final
 
 import quorker.isolation
+from quorker.values.remote_errors import formattable
 from quorker_sim.world.violation import Violation
 
 FOLDERS: Final = (str(Path(__file__).parents[1]), *quorker.isolation.__path__)
@@ -17,7 +18,7 @@ OF_THREADS: Final = ("outcome", "_impl.py")  # It passes on the error of a simul
 def traceback_lines(error: BaseException) -> list[str]:
     """Return the lines that Python would print, without the frames of the simulator. Control
     characters are not escaped."""
-    pending = [whole := TracebackException.from_exception(error)]
+    pending = [whole := TracebackException.from_exception(formattable(error))]
     while pending:
         each = pending.pop()
         each.stack = StackSummary(frame for frame in each.stack if _is_shown(frame.filename))

@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine
 from functools import partial
+from importlib.metadata import PackageNotFoundError
 from typing import Any
 
 import pytest
 import trio
 
+from quorker import NO_RETRY, App
 from quorker.errors import JobFailed, ResultNotStored
 from quorker.values.failure import (
     KIND_CHARS_MAX,
@@ -83,6 +85,19 @@ def test_error_that_python_cannot_format_is_described() -> None:
     failure = describe(raised(ModuleNotFoundError("install it", name="no_such_package.part")))
     assert "in raised" in failure.trace
     assert failure.trace.endswith("ModuleNotFoundError: install it\n")
+
+
+def test_such_an_error_is_shown_as_a_cause_also_in_the_log(caplog) -> None:
+    app = App("shop")
+
+    @app.task(retry=NO_RETRY)
+    def check() -> None:
+        raise RuntimeError("no version") from PackageNotFoundError("no_such_package.part")
+
+    with app.testing() as quorker:
+        check.enqueue()
+        quorker.drain()
+    assert "No package metadata was found for no_such_package.part" in caplog.text
 
 
 def test_lone_surrogates_are_made_storable() -> None:

@@ -470,6 +470,8 @@ def in_fixed_order(value: UserValue, salt: str = "") -> UserValue:
         return kind(map(fixed, value))
     if kind in (set, frozenset):
         return _SortedSet(map(fixed, value))
+    if kind is frozendict:
+        return fixed(dict(value))
     if kind in _UNORDERED_DICTS:
         ordered = copy(value)
         ordered.clear()

@@ -24,11 +24,12 @@ from uuid import UUID
 from quorker.errors import BadPayload
 from quorker.jobs import JobHandle
 from quorker.values.aliases import Annotation, Args, Kwargs
+from quorker.values.hints import DICTS
 from quorker.values.payload import DEPTH_MAX, measure_depth
 from quorker_core.packing import UserValue
 
 SCALARS: Final = frozenset({str, bytes, int, float, bool, type(None)})
-_EMPTY_FACTORIES: Final[tuple[Annotation, ...]] = (list, dict, set, tuple, frozenset)
+_EMPTY_FACTORIES: Final[tuple[Annotation, ...]] = (list, *DICTS, set, tuple, frozenset)
 _AS_TEXT: Final = (str, int, float, date, time, timedelta, Decimal, UUID)
 _DIGEST_BYTES: Final = 8
 _NO_NOTES: Final[Mapping[str, AbstractSet[str]]] = MappingProxyType({})
@@ -105,7 +106,7 @@ class Digester:
             return ascii(value)
         if depth > DEPTH_MAX:
             raise BadPayload(f"the arguments are nested more than {DEPTH_MAX} levels deep")
-        if issubclass(kind, dict):
+        if issubclass(kind, DICTS):
             return self._dict_text({key: self._text(item, depth + 1) for key, item in value.items()}, depth)
         if kind is JobHandle:
             raise BadPayload("a job handle is not data: pass job.id, and call app.job(job_id) in the step")

@@ -31,6 +31,7 @@ from quorker.values.columns import (
 from quorker.values.conversion import to_field
 from quorker.values.differences import SCALARS, difference, without_warnings
 from quorker.values.hints import (
+    DICTS,
     FIELDS_SET,
     UNIONS,
     field_places,
@@ -53,7 +54,7 @@ from quorker_core.packing import Decoded, UserValue
 
 _CLASSES_MAX: Final = 4096
 _SEQUENCES: Final = (list, tuple)
-_CONTAINERS: Final[tuple[Annotation, ...]] = (dict, list, tuple, set, frozenset)
+_CONTAINERS: Final[tuple[Annotation, ...]] = (*DICTS, list, tuple, set, frozenset)
 
 
 def with_details(value: UserValue, data: Decoded, wanted: Annotation) -> tuple[Decoded, int | None]:
@@ -90,7 +91,7 @@ class _Walk:
             return map_groups(partial(self._of_records, wanted), keys, values, data)
         if issubclass(kind, _CONTAINERS) and kind not in _CONTAINERS:
             self.is_certain = False  # The receiver leaves a subclass, such as an OrderedDict, as it is.
-        if issubclass(kind, dict) and stored is dict:
+        if issubclass(kind, DICTS) and stored is dict:
             return self._of_dicts(values, data, wanted)
         if stored not in _SEQUENCES or not issubclass(kind, (*_SEQUENCES, set, frozenset)):
             return data
@@ -248,7 +249,7 @@ def own_annotation(value: UserValue) -> Annotation:
     def union(items: UserValue) -> Annotation:
         return Union[tuple(dict.fromkeys(map(own_annotation, items))) or Any]  # noqa: UP007
 
-    parts = (union(value), union(value.values())) if dict in bases else (union(value),)
+    parts = (union(value), union(value.values())) if issubclass(kind, DICTS) else (union(value),)
     return GenericAlias(bases[0], (*parts, ...) if tuple in bases else parts)
 
 

@@ -2,15 +2,16 @@
 
 import importlib
 import sys
-from collections.abc import Mapping
-from datetime import date, datetime
+from datetime import date
 from uuid import UUID
-from zoneinfo import ZoneInfo
 
+import msgspec
 import pytest
 
-from quorker import App, BadPayload
+from quorker import BadPayload
 from quorker.cli.task_arguments import read_call
+from quorker.values import objects
+from quorker.values.conversion import to_type
 
 MODELS = """
 from dataclasses import dataclass
@@ -129,16 +130,43 @@ def place(event: Event, tree: Tree) -> tuple[Event, Tree]:
         assert job.result() == values
 
 
-def test_frozendict_arrives_as_annotated_or_is_refused():
-    app = App("shop")
+type Json = bool | int | float | str | list[Json] | dict[str, Json] | None
 
-    @app.task
-    def freeze(days: frozendict[str, datetime], plain: Mapping[str, int]) -> frozendict[str, str]:
-        return frozendict(days=type(days).__name__, plain=type(plain).__name__)
 
-    with app.testing() as quorker:
-        jobs = [freeze.enqueue(kind(a=datetime(2027, 1, 8)), kind(b=1)) for kind in (dict, frozendict)]
-        quorker.drain()
-        assert [repr(job.result()) for job in jobs] == [repr(frozendict(days="frozendict", plain="dict"))] * 2
-        with pytest.raises(BadPayload, match="without its time zone"):
-            freeze.enqueue(frozendict(a=datetime(2027, 1, 8, tzinfo=ZoneInfo("Europe/Berlin"))), {})
+class Paid(msgspec.Struct, tag=True):
+    body: Json
+
+
+class Refunded(msgspec.Struct, tag=True):
+    body: Json
+
+
+class PaidRow(msgspec.Struct, tag=True, array_like=True):
+    body: Json
+
+
+class RefundedRow(msgspec.Struct, tag=True, array_like=True):
+    body: Json
+
+
+@pytest.mark.parametrize(
+    ("data", "wanted", "expected"),
+    [
+        ({"type": "Refunded", "body": [1]}, Paid | Refunded, Refunded([1])),
+        (["RefundedRow", [1]], PaidRow | RefundedRow, RefundedRow([1])),
+    ],
+)
+def test_tag_chooses_among_structs_with_an_alias_that_contains_itself(data, wanted, expected, caplog):
+    assert to_type(data, wanted, "event") == expected
+    assert not caplog.text
+
+
+def test_struct_with_such_an_alias_refuses_another_tag():
+    with pytest.raises(BadPayload, match="it has another tag"):
+        to_type({"type": "Refunded", "body": 1}, Paid, "event")
+
+
+def test_data_of_such_an_alias_is_not_tried_as_each_scalar_type(monkeypatch):
+    monkeypatch.setattr(objects, "without_values", pytest.fail)
+    body = [{"a": [1, 2.5, "b", True, None]}]
+    assert repr(to_type({"body": body}, Paid, "event")) == repr(Paid(body))

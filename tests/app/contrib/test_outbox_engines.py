@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import create_async_engine
+from sqlalchemy.orm import Session
 
 from quorker import InvalidInput
 from quorker.contrib.sqlalchemy import Outbox
@@ -92,8 +93,28 @@ def test_row_in_the_default_schema_is_refused_if_workers_read_another(
     outbox = Outbox(app, engine.execution_options(schema_translate_map=of_outbox), sa.MetaData(schema=schema))
     with engine.execution_options(schema_translate_map=of_session).begin() as connection:
         outbox.table.create(connection)
-        with pytest.raises(InvalidInput, match="into the schema 'public', but workers read only 'acme'"):
+        with pytest.raises(InvalidInput, match="without a schema, but workers read only 'acme'"):
             outbox.add(connection, note)
+
+
+def test_schema_that_a_session_gives_to_each_statement_counts(app, engine):
+    @app.task
+    def note(): ...
+
+    def add(outbox):
+        with Session(engine) as session:
+            sa.event.listen(session, "do_orm_execute", lambda each: each.update_execution_options(**in_acme))
+            outbox.add(session, note)
+            session.commit()
+
+    in_acme = {"schema_translate_map": {None: "acme"}}
+    outbox = Outbox(app, engine.execution_options(**in_acme), sa.MetaData())
+    sql(engine, "create schema acme")
+    outbox.table.create(engine.execution_options(**in_acme))
+    add(outbox)
+    with pytest.raises(InvalidInput, match="into the schema 'acme', but workers read only 'public'"):
+        add(Outbox(app, engine, sa.MetaData()))
+    assert sql(engine, "select count(*) from acme.quorker_outbox") == 1
 
 
 @pytest.mark.parametrize(("scope", "expected"), [("session", [("of the test",)]), ("local", [])])

@@ -459,6 +459,13 @@ class _SortedSet(frozenset[object]):
         return "{" + ", ".join(map(repr, self)) + "}" if self else "set()"
 
 
+class _SortedFrozenDict(frozendict[object, object]):
+    __slots__ = ()
+
+    def __repr__(self) -> str:
+        return repr(dict(self))
+
+
 def in_fixed_order(value: UserValue, salt: str = "") -> UserValue:
     """Return an equal value in which all dicts and sets are sorted. The original is unchanged. With
     a `salt`, secrets are formatted as digests, so that different secrets give different keys."""
@@ -471,7 +478,7 @@ def in_fixed_order(value: UserValue, salt: str = "") -> UserValue:
     if kind in (set, frozenset):
         return _SortedSet(map(fixed, value))
     if kind is frozendict:
-        return fixed(dict(value))
+        return _SortedFrozenDict(fixed(dict(value)))
     if kind in _UNORDERED_DICTS:
         ordered = copy(value)
         ordered.clear()

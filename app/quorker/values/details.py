@@ -34,6 +34,7 @@ from quorker.values.hints import (
     DICTS,
     FIELDS_SET,
     UNIONS,
+    content_types,
     field_places,
     fields_of,
     is_model,
@@ -160,6 +161,9 @@ class _Walk:
             else:
                 data = root
         may_wrap = is_marked or (data[0] == {} and mark.others and _ignores_other_keys(kind))
+        if data is not given and data[0].__class__ in _SEQUENCES:
+            # The receiver takes a bare row with details for a list, if the union has one.
+            may_wrap = may_wrap or any(content_types(each, data[0]) is not None for each in members(wanted))
         if not (may_wrap or has_room_for_mark(data[0])):
             return data
         if (private := _private(values[0], own)) or fields:

@@ -2,13 +2,15 @@
 
 import importlib
 import sys
+from dataclasses import dataclass
 from datetime import date
+from typing import NamedTuple
 from uuid import UUID
 
 import msgspec
 import pytest
 
-from quorker import BadPayload
+from quorker import App, BadPayload
 from quorker.cli.task_arguments import read_call
 from quorker.values import objects
 from quorker.values.conversion import to_type
@@ -170,3 +172,35 @@ def test_data_of_such_an_alias_is_not_tried_as_each_scalar_type(monkeypatch):
     monkeypatch.setattr(objects, "without_values", pytest.fail)
     body = [{"a": [1, 2.5, "b", True, None]}]
     assert repr(to_type({"body": body}, Paid, "event")) == repr(Paid(body))
+
+
+@dataclass
+class Item:
+    number: int
+
+
+class Row(msgspec.Struct, array_like=True):
+    item: Item
+
+
+class RowWithAlias(msgspec.Struct, array_like=True):
+    item: Item | Json
+
+
+class NamedRow(NamedTuple):
+    item: Item
+
+
+@pytest.mark.parametrize("kind", [Row, RowWithAlias, NamedRow])
+def test_record_that_is_stored_as_a_list_is_not_taken_for_the_list_of_its_union(kind):
+    app = App("shop")
+
+    @app.task
+    def echo(value: kind | list[Item]) -> kind | list[Item]:
+        return value
+
+    values = [kind(Item(1)), [Item(1)]]
+    with app.testing() as quorker:
+        jobs = [*map(echo.enqueue, values)]
+        quorker.drain()
+        assert repr([job.result() for job in jobs]) == repr(values)

@@ -89,6 +89,15 @@ def test_equal_values_give_one_key_and_other_secrets_give_another(app):
         assert log_in.enqueue(frozendict(a=two, b=one)).id != same
 
 
+def test_frozendict_in_a_set_makes_a_key(app):
+    @app.task(unique="{filters}")
+    def search(filters: frozenset[frozendict[str, int]]): ...
+
+    with app.testing():
+        jobs = [search.enqueue(frozenset({each})) for each in (frozendict(a=1, b=2), frozendict(b=2, a=1))]
+    assert jobs[0].id == jobs[1].id
+
+
 def test_step_takes_a_frozendict(app):
     @app.step
     def total(prices: frozendict[str, int]) -> int:

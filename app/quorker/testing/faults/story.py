@@ -90,7 +90,11 @@ def user_line() -> str:
     """Return the line of user code that led to this call, such as `shop.py:15`, or "" if there is
     none."""
     frame = _caller_outside(_NOT_OF_USERS)
-    return "" if frame is None else f"{Path(frame.f_code.co_filename).name}:{frame.f_lineno}"
+    if frame is None:
+        return ""
+    file = Path(frame.f_code.co_filename)
+    is_cell = file.parent.name.startswith("ipykernel_")  # Jupyter names each cell like a temporary file.
+    return f"{'cell' if is_cell else file.name}:{frame.f_lineno}"
 
 
 def _caller_outside(folders: tuple[str, ...]) -> FrameType | None:

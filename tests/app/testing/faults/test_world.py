@@ -19,6 +19,7 @@ from flask import Flask
 
 from quorker import NO_RETRY, App, Filter
 from quorker.testing import TestingStopped, faults
+from quorker.testing.faults.story import user_line
 from quorker_core.errors import ConfigurationError, InvalidInput
 from tests.app.testing.faults.corpus import Bank, charge, charge_with_key, charged_once
 from tests.app.testing.faults.corpus import app as corpus
@@ -516,3 +517,10 @@ def test_trio_code_in_a_task_without_runs_in_fails_as_in_a_worker(app):
 
     with pytest.raises(RuntimeError, match='pass runs_in="trio" to the task'):
         try_faults(app, scenario)
+
+
+@pytest.mark.parametrize(
+    ("file", "expected"), [("/tmp/ipykernel_71/3408217558.py", "cell:1"), ("/shop/tasks.py", "tasks.py:1")]
+)
+def test_line_of_a_notebook_is_not_named_after_its_temporary_file(file, expected):
+    assert eval(compile("user_line()", file, "eval"), {"user_line": user_line}) == expected

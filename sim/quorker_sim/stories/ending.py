@@ -9,7 +9,6 @@ from collections.abc import Callable, Container, Generator
 from contextlib import contextmanager
 from typing import Final
 
-from quorker.values.remote_errors import formattable
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.store import JobStore
 from quorker_core.raft.core import Raft
@@ -71,7 +70,7 @@ def raise_callers_error(error: BaseException) -> None:
 def traceback_of(violation: Violation | None) -> str:
     """Return the traceback of the error behind a violation, or ""."""
     cause = None if violation is None else violation.__cause__
-    return "" if cause is None else "".join(traceback.format_exception(formattable(cause)))
+    return "" if cause is None else "".join(traceback.format_exception(cause))
 
 
 def end_story(story: Story, violation: Violation, case: Case | None = None) -> None:

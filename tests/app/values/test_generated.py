@@ -161,7 +161,9 @@ def send_everywhere(value, hint):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("first", range(0, 200, 50))
-def test_generated_value_arrives_as_it_was_sent_on_every_way(first, caplog):
+def test_generated_value_arrives_as_it_was_sent_on_every_way(first, caplog, monkeypatch):
+    # Otherwise a machine that stalls would cause a warning.
+    monkeypatch.setattr("quorker.worker.loops.BLOCKING_SECONDS", float("inf"))
     for seed in range(first, first + 50):
         hint, make = Kinds(seed).any(3)
         value = make()

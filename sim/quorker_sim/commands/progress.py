@@ -43,6 +43,14 @@ def campaign_progress(plan: FuzzPlan, done_before: int) -> Generator[Callable[[T
         yield show
 
 
+class _Log:
+    """A file for tqdm that prints each text as a line, and drops the spaces that erase it."""
+
+    def write(self, text: str) -> None:
+        if words := text.split():
+            print(*words, file=sys.stderr, flush=True)
+
+
 def _line(template: str, initial: int = 0) -> Any:
     """Return a line that a terminal redraws, and erases at the end. A log gets a new line now and
     then instead."""
@@ -50,7 +58,8 @@ def _line(template: str, initial: int = 0) -> Any:
     tqdm.monitor_interval = 0  # Its thread would be running when a campaign forks.
     is_terminal = sys.stderr.isatty()
     return tqdm(
-        bar_format=template if is_terminal else f"{template}\n",
+        file=sys.stderr if is_terminal else _Log(),
+        bar_format=template,
         delay=QUIET_SECONDS if is_terminal else LOG_SECONDS,
         mininterval=REDRAW_SECONDS if is_terminal else LOG_SECONDS,
         miniters=0,

@@ -259,7 +259,4 @@ def test_progress_is_redrawn_on_a_terminal(monkeypatch, capsys):
 
 def test_progress_is_printed_every_ten_seconds_if_the_output_is_not_a_terminal(monkeypatch, capsys):
     shown = progress(monkeypatch, capsys, [15.0, 16.0, 30.0], is_terminal=False)
-    assert [" ".join(line.split()) for line in shown.strip().split("\n")] == [
-        "30 of 100 runs, 2.00 runs/s, 0 violations",
-        "90 of 100 runs, 3.00 runs/s, 0 violations",
-    ]
+    assert shown == "30 of 100 runs, 2.00 runs/s, 0 violations\n90 of 100 runs, 3.00 runs/s, 0 violations\n"

@@ -35,7 +35,7 @@ SETTINGS = {
 BROKEN = 'breaks the guarantee "News"'
 WITH_THE_BUG = {
     "quorker sim replay lost-news.toml": BROKEN,
-    "quorker sim shrink lost-news.toml --to 'Grüße/the smallest.toml'": "written: ",
+    "quorker sim shrink lost-news.toml --to 'Grüße/the smallest.toml'": "written: Grüße",
     "quorker sim explain 'Grüße/the smallest.toml'": BROKEN,
     "quorker sim html lost-news.toml": ".html",
     "quorker sim test test_broadcast.py --jobs 2": "seed 1 breaks News",
@@ -85,7 +85,7 @@ class Windows:
             input="",
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
-            encoding="cp1252",
+            encoding="utf-8",
             check=False,
         )
         print(ran.stdout, flush=True)

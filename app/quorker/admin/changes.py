@@ -118,12 +118,10 @@ def _cancel(job_id: str, expected: States) -> Operation[ChangeResult]:
     return ChangeResult(job_id, "skipped", why)
 
 
-def _with_continuations(
-    delete: Callable[[str, States], Operation[ChangeResult]], job_id: str, expected: States
-) -> Operation[ChangeResult]:
+def with_continuations(verb: JobVerb, job_id: str, expected: States) -> Operation[ChangeResult]:
     """Delete or cancel a job, and add to the result what that does to its continuations."""
     found = yield from continuations.of_jobs([job_id])
-    result = yield from delete(job_id, expected)
+    result = yield from verb.apply(job_id, expected)
     if result.ending != "changed":
         return result
     return replace(result, why=continuations.counted([found]).text(is_done=True), continuations=found)
@@ -158,8 +156,8 @@ def _why_unchanged(job_id: str, expected: States) -> Operation[ChangeResult]:
 
 REQUEUE: Final = JobVerb("requeue", "requeued", partial(_apply, RequeueJob))
 RUN_NOW: Final = JobVerb("run now", "enqueued", partial(_apply, RequeueJob), (SCHEDULED, AWAITING))
-DELETE: Final = JobVerb("delete", "deleted", partial(_with_continuations, partial(_apply, DeleteJob)))
-CANCEL: Final = JobVerb("cancel", "cancelled", partial(_with_continuations, _cancel), UNFINISHED)
+DELETE: Final = JobVerb("delete", "deleted", partial(_apply, DeleteJob))
+CANCEL: Final = JobVerb("cancel", "cancelled", _cancel, UNFINISHED)
 RESTORE: Final = JobVerb("restore", "restored", _restore, (DELETED,))
 NOT_RESTORABLE: Final = ("parent_deleted", "key_held", "not_restorable", "unknown_queue")
 
@@ -167,8 +165,9 @@ NOT_RESTORABLE: Final = ("parent_deleted", "key_held", "not_restorable", "unknow
 def change_job(actor: str, verb: JobVerb, job_id: str, expected: States = ()) -> Operation[ChangeResult]:
     """Change one job, if it is in an expected state. Raises `JobNotFound`."""
     kinds.JOB.checked([job_id])
+    apply = partial(with_continuations, verb) if verb.deletes else verb.apply
     return audited(
-        verb.apply(job_id, expected or verb.states),
+        apply(job_id, expected or verb.states),
         actor,
         f"{verb.title}: job {job_id}",
         f"/jobs/{job_id}",

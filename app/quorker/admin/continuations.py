@@ -11,11 +11,13 @@ import re
 from collections import deque
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
+from itertools import batched
 from typing import Final
 
 from quorker.admin import reads
 from quorker.admin.search import JobSearch, search_page
-from quorker.client.operations import Operation
+from quorker.client.gateway import QueryRequest
+from quorker.client.operations import PAGE_ROWS, Operation
 from quorker_core.jobs.records.lifecycle import AWAITING, CONDITIONS, DELETED
 
 EXAMINED_MAX: Final = 1000  # A member also lists at most this many continuations of a job.
@@ -102,23 +104,27 @@ def of_jobs(ids: Iterable[str]) -> Operation[Continuations]:
     return Continuations(frozenset(deleted), frozenset(started), is_complete and not pending)
 
 
+def awaited_among(ids: Iterable[str]) -> Operation[list[str]]:
+    """Return the jobs that have continuations. Call this before `of_jobs` if there are many jobs,
+    because reading each one takes several times as long as deleting it."""
+    awaited = list[str]()
+    for page in batched(ids, PAGE_ROWS, strict=False):
+        awaited += yield QueryRequest("awaited_jobs", {"job_ids": page}, "local")
+    return awaited
+
+
 def count_for_jobs(ids: Collection[str]) -> Operation[ContinuationCounts]:
     """Count the other jobs that change if these jobs are deleted."""
-    if not (yield from _has_awaiting_jobs()):
-        return ContinuationCounts()
-    return counted([(yield from of_jobs(ids))], ids)
+    awaited = yield from awaited_among(ids)
+    return counted([(yield from of_jobs(awaited))], ids)
 
 
 def count_for_search(search: JobSearch, total: int) -> Operation[ContinuationCounts]:
     """Count the other jobs that change if the `total` matches of a search are deleted."""
-    if not total or not (yield from _has_awaiting_jobs()):
+    if not total or not (yield from reads.state_counts()).get(AWAITING):
         return ContinuationCounts()
     rows, after = yield from search_page(search, min(total, EXAMINED_MAX))
     found = yield from count_for_jobs([row.id for row in rows])
     if after and AWAITING in search.states:  # The continuations may be among the unread matches.
         return ContinuationCounts(is_complete=False)
     return found + ContinuationCounts(is_complete=not after)
-
-
-def _has_awaiting_jobs() -> Operation[bool]:
-    return bool((yield from reads.state_counts()).get(AWAITING))

@@ -17,12 +17,13 @@ from typing import Final, TypeVar
 from zlib import crc32
 
 from quorker_core.jobs.batches.table import JobBatch
+from quorker_core.jobs.commands.bounds import JOBS_PER_COMMAND_MAX
 from quorker_core.jobs.commands.new_job import PLACEHOLDER_TASK, StartOptions
 from quorker_core.jobs.commands.wire_form import to_wire
 from quorker_core.jobs.history.failures import is_awaited_failed_batch, is_awaited_failure, stays_in_history
 from quorker_core.jobs.options.key_scopes import parts_of
 from quorker_core.jobs.records.jobs import Job, could_start_wt
-from quorker_core.jobs.records.lifecycle import RESTORED
+from quorker_core.jobs.records.lifecycle import AWAITING, RESTORED
 from quorker_core.jobs.store import JobStore
 from quorker_core.packing import Decoded
 from quorker_sim.cases.case import QUEUES
@@ -123,6 +124,7 @@ class Survey:
             self._expect(name, None, job_id=MISSING)
         for part in (
             self._totals,
+            self._awaited,
             self._schedules,
             self._sessions,
             self._locks,
@@ -184,6 +186,11 @@ class Survey:
     def _expiry(self, lt: int) -> dict[str, int | None]:
         left_ms = lt - self._store.lt
         return {"expires_in_ms": left_ms if lt else None, "expires_wt": self._store.wt + left_ms if lt else 0}
+
+    def _awaited(self) -> None:
+        parents = {job.spec.parent_id for job in self._jobs if job.state == AWAITING and not job.is_parked}
+        ids = [MISSING, *[job.id for job in self._jobs]][:JOBS_PER_COMMAND_MAX]
+        self._expect("awaited_jobs", [each for each in ids if each in parents], job_ids=ids)
 
     def _unique_keys(self) -> None:
         """Check that a key leads to its holder, and is ambiguous only if it has several."""

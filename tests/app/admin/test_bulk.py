@@ -19,7 +19,8 @@ from quorker.admin.bulk import (
     found_states,
     waiting_search,
 )
-from quorker.admin.changes import DELETE, RESTORE
+from quorker.admin.changes import CANCEL, DELETE, RESTORE
+from quorker.admin.continuations import ContinuationCounts, count_for_jobs
 from quorker.admin.reads import run
 from quorker.admin.search import search_page
 from quorker.admin.search_language import read_search
@@ -92,6 +93,22 @@ async def test_deleted_chain_is_restored_with_all_its_jobs(
     assert await restore(connection, read_search("state:deleted", 0)) == BulkStep(changed=7)
     assert [await run(connection, reads.job_state(each)) for each in ids] == ["Enqueued"] + ["Awaiting"] * 6
     assert (await trail(connection))[-1] == "ann: Restore: 7 jobs matching state:deleted"
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize("verb", [DELETE, CANCEL], ids=["delete", "cancel"])
+async def test_bulk_delete_reads_only_the_jobs_that_have_continuations(memory, monkeypatch, verb):
+    connection = memory.connect()
+    ids = []
+    for _ in range(3):
+        ids += await connection.submit(EnqueueJobs((NewJob("send", b""),) * 700))
+    (child,) = await connection.submit(EnqueueJobs((NewJob("send", b"", parent_id=ids[-1]),)))
+    find_job = Mock(wraps=reads.find_job)
+    monkeypatch.setattr(reads, "find_job", find_job)
+    assert await run(connection, count_for_jobs(ids)) == ContinuationCounts(deleted=1)
+    results = await change_jobs(connection, "ann", verb, dict.fromkeys(ids, ("Enqueued",)), "all", keys={})
+    assert BulkStep.of(results) == BulkStep(changed=2100, continuations=ContinuationCounts(deleted=1))
+    assert {call.args[0] for call in find_job.call_args_list} == {ids[-1], child}
 
 
 @pytest.mark.trio

@@ -23,13 +23,16 @@ from tests.support.lone_store import LoneStore
     [
         ("state_count", 2),
         ("job_details", None),
+        ("awaited_jobs", []),
         ("jobs_by_tag", {"rows": [], "total": 0, "next": None}),
         ("search_jobs", {"rows": [{"id": "another"}], "next": None, "by": "created"}),
     ],
 )
 def test_oracle_rejects_a_query_result_that_does_not_match_the_store(monkeypatch, name, wrong):
     lone = LoneStore(careful=False)
-    lone.entry((0, EnqueueJobs((NewJob("task", tags=("red",)),))))
+    lone.entry(
+        (0, EnqueueJobs((NewJob("task", tags=("red",)), NewJob("task", tags=("red",), parent_id="#0"))))
+    )
     Survey(lone.store, Stream(1)).check(None)
     monkeypatch.setitem(QUERIES, name, QUERIES[name]._replace(answer=lambda *_: wrong))
     with pytest.raises(Violation, match=f"queries match the records.*{name}"):

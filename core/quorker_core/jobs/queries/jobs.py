@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from functools import partial
 from itertools import chain, islice
-from typing import Annotated, Final
+from typing import Annotated, Final, TypeAlias
 
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import Key, Keys, Name, QueueNames, StateName, TaskName
@@ -62,6 +62,9 @@ from quorker_core.jobs.tenants.limiters import FairQueue
 ARGS_SHOWN_BYTES: Final = 1024
 RESULTS_BYTES_MAX: Final = 2 * 1024 * 1024
 SCHEDULE_SET: Final = "schedule"
+JobIds: TypeAlias = Annotated[
+    tuple[str, ...], bounds.many("job ids", bounds.JOB_ID, 1, bounds.JOBS_PER_COMMAND_MAX)
+]
 
 
 # One job
@@ -90,12 +93,7 @@ def state(tables: Tables, job_id: AnyJobId) -> StateRow | None:
     return None if found is None or found.current is None else _state_fields(found.current)
 
 
-def job_results(
-    tables: Tables,
-    job_ids: Annotated[
-        tuple[str, ...], bounds.many("job ids", bounds.JOB_ID, 1, bounds.JOBS_PER_COMMAND_MAX)
-    ],
-) -> list[ResultRow | None]:
+def job_results(tables: Tables, job_ids: JobIds) -> list[ResultRow | None]:
     """Return the state and the result or error of each job, and None for a missing job.
 
     The list ends early when its jobs are large. The client then asks for the rest.
@@ -115,6 +113,12 @@ def _result_fields(of: Job) -> ResultRow:
     if of.current is None or of.state == SUCCEEDED:
         return row
     return ResultRow(**row, reason=of.current.reason, data=dict(of.current.data))
+
+
+def awaited_jobs(tables: Tables, job_ids: JobIds) -> list[str]:
+    """Return those of the jobs for which a continuation waits. Such jobs stay in memory, so the
+    answer needs no history."""
+    return [job_id for job_id in job_ids if job_id in tables.continuations.children]
 
 
 def job_parameter(tables: Tables, job_id: AnyJobId, name: Name) -> str | None:
@@ -466,6 +470,6 @@ QUERIES: Final = {
     for each in (
         job, state, job_parameter, job_parameters, job_details, new_job, job_journal, jobs_by_state, jobs_by_task, jobs_by_tag,
         state_count, scheduled_jobs, scheduled_count, enqueued_jobs, fetched_jobs, queue_counts, has_waiting,
-        unique_key_holder, unique_key_holders, job_results,
+        unique_key_holder, unique_key_holders, job_results, awaited_jobs,
     )
 }  # fmt: skip

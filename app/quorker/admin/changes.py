@@ -13,7 +13,7 @@ from urllib.parse import urlencode
 
 from quorker import batches, jobs
 from quorker.admin import audit, continuations, kinds, reads
-from quorker.admin.continuations import Continuations
+from quorker.admin.continuations import Continuations, WaitingJobs
 from quorker.admin.kinds import Kind
 from quorker.admin.text import count_text
 from quorker.client.audit import audited
@@ -118,13 +118,20 @@ def _cancel(job_id: str, expected: States) -> Operation[ChangeResult]:
     return ChangeResult(job_id, "skipped", why)
 
 
-def with_continuations(verb: JobVerb, job_id: str, expected: States) -> Operation[ChangeResult]:
-    """Delete or cancel a job, and add to the result what that does to its continuations."""
-    found = yield from continuations.of_jobs([job_id])
+def delete_with(
+    waiting: WaitingJobs, verb: JobVerb, job_id: str, expected: States
+) -> Operation[ChangeResult]:
+    """Delete or cancel a job, and add to the result what that does to the `waiting` jobs."""
     result = yield from verb.apply(job_id, expected)
     if result.ending != "changed":
         return result
+    found = waiting.changed_with([job_id])
     return replace(result, why=continuations.counted([found]).text(is_done=True), continuations=found)
+
+
+def _delete_alone(verb: JobVerb, job_id: str, expected: States) -> Operation[ChangeResult]:
+    waiting = yield from continuations.waiting_below([job_id])
+    return (yield from delete_with(waiting, verb, job_id, expected))
 
 
 def _restore(job_id: str, expected: States) -> Operation[ChangeResult]:
@@ -165,7 +172,7 @@ NOT_RESTORABLE: Final = ("parent_deleted", "key_held", "not_restorable", "unknow
 def change_job(actor: str, verb: JobVerb, job_id: str, expected: States = ()) -> Operation[ChangeResult]:
     """Change one job, if it is in an expected state. Raises `JobNotFound`."""
     kinds.JOB.checked([job_id])
-    apply = partial(with_continuations, verb) if verb.deletes else verb.apply
+    apply = partial(_delete_alone, verb) if verb.deletes else verb.apply
     return audited(
         apply(job_id, expected or verb.states),
         actor,

@@ -8,8 +8,8 @@ to a delete mentions none of this, so the continuations are read before the dele
 from __future__ import annotations
 
 import re
-from collections import deque
-from collections.abc import Collection, Iterable
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import batched
 from typing import Final
@@ -18,9 +18,11 @@ from quorker.admin import reads
 from quorker.admin.search import JobSearch, search_page
 from quorker.client.gateway import QueryRequest
 from quorker.client.operations import PAGE_ROWS, Operation
-from quorker_core.jobs.records.lifecycle import AWAITING, CONDITIONS, DELETED
+from quorker_core.jobs.queries.rows import WaitingRow
+from quorker_core.jobs.records.lifecycle import AWAITING
 
 EXAMINED_MAX: Final = 1000  # A member also lists at most this many continuations of a job.
+WAITING_MAX: Final = 5000  # If a page of jobs has more continuations, their count says "at least".
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,42 +83,45 @@ def counted(found: Collection[Continuations], selected: Collection[str] = ()) ->
     return ContinuationCounts(len(deleted), len(started), all(each.is_complete for each in found))
 
 
-def of_jobs(ids: Iterable[str]) -> Operation[Continuations]:
-    """Return the continuations that change if these jobs are deleted."""
-    deleted = set[str]()
-    started = set[str]()
-    is_complete = True
-    pending = deque((job_id, False) for job_id in ids)
-    for _ in range(2 * EXAMINED_MAX):
-        if not pending:
-            break
-        job_id, is_continuation = pending.popleft()
-        job = yield from reads.find_job(job_id, "local")
-        if job is None:
-            continue
-        if is_continuation and DELETED in CONDITIONS.get(str(job.data.get("on")), ()):
-            started.add(job_id)
-            continue
-        if is_continuation:
-            deleted.add(job_id)
-        is_complete &= len(job.continuations) < EXAMINED_MAX
-        pending.extendleft((each, True) for each in job.continuations if each not in deleted)
-    return Continuations(frozenset(deleted), frozenset(started), is_complete and not pending)
+@dataclass(frozen=True, slots=True)
+class WaitingJobs:
+    """Holds the continuations below some jobs, by parent. If `is_complete` is false, some are
+    missing."""
+
+    children: Mapping[str, Sequence[WaitingRow]]
+    is_complete: bool
+
+    def changed_with(self, ids: Iterable[str]) -> Continuations:
+        """Return the continuations that change if these jobs are deleted."""
+        deleted = set[str]()
+        started = set[str]()
+        pending = list(ids)
+        while pending:
+            for child in self.children.get(pending.pop(), ()):
+                if child.is_started_by_delete:
+                    started.add(child.id)
+                elif child.id not in deleted:
+                    deleted.add(child.id)
+                    pending.append(child.id)
+        return Continuations(frozenset(deleted), frozenset(started), self.is_complete)
 
 
-def awaited_among(ids: Iterable[str]) -> Operation[list[str]]:
-    """Return the jobs that have continuations. Call this before `of_jobs` if there are many jobs,
-    because reading each one takes several times as long as deleting it."""
-    awaited = list[str]()
-    for page in batched(ids, PAGE_ROWS, strict=False):
-        awaited += yield QueryRequest("awaited_jobs", {"job_ids": page}, "local")
-    return awaited
+def waiting_below(ids: Sequence[str]) -> Operation[WaitingJobs]:
+    """Read the continuations below at most `PAGE_ROWS` jobs, with one query."""
+    rows = yield QueryRequest("waiting_below", {"job_ids": ids, "count": WAITING_MAX + 1}, "local")
+    children = defaultdict[str, list[WaitingRow]](list)
+    for row in map(WaitingRow.of, rows[:WAITING_MAX]):
+        children[row.parent_id].append(row)
+    return WaitingJobs(children, len(rows) <= WAITING_MAX)
 
 
 def count_for_jobs(ids: Collection[str]) -> Operation[ContinuationCounts]:
     """Count the other jobs that change if these jobs are deleted."""
-    awaited = yield from awaited_among(ids)
-    return counted([(yield from of_jobs(awaited))], ids)
+    found = list[Continuations]()
+    for page in batched(ids, PAGE_ROWS, strict=False):
+        waiting = yield from waiting_below(page)
+        found.append(waiting.changed_with(page))
+    return counted(found, ids)
 
 
 def count_for_search(search: JobSearch, total: int) -> Operation[ContinuationCounts]:

@@ -39,6 +39,7 @@ from quorker_sim.world.violation import Violation
 SURVEY: Final = "survey"
 """A query of this name makes a member check its answers to all kinds of queries (see `Survey`)."""
 MISSING: Final = "missing"  # Nothing has this name or id.
+STARTED_BY_DELETE: Final = ("deleted", "any")
 HALF: Final = 500_000
 T = TypeVar("T")
 
@@ -124,7 +125,7 @@ class Survey:
             self._expect(name, None, job_id=MISSING)
         for part in (
             self._totals,
-            self._awaited,
+            self._waiting,
             self._schedules,
             self._sessions,
             self._locks,
@@ -187,10 +188,23 @@ class Survey:
         left_ms = lt - self._store.lt
         return {"expires_in_ms": left_ms if lt else None, "expires_wt": self._store.wt + left_ms if lt else 0}
 
-    def _awaited(self) -> None:
-        parents = {job.spec.parent_id for job in self._jobs if job.state == AWAITING and not job.is_parked}
-        ids = [MISSING, *[job.id for job in self._jobs]][:JOBS_PER_COMMAND_MAX]
-        self._expect("awaited_jobs", [each for each in ids if each in parents], job_ids=ids)
+    def _waiting(self) -> None:
+        """Check the continuations below the jobs that wait for none, and below all jobs."""
+        waiting = [job for job in self._jobs if job.state == AWAITING and not job.is_parked]
+        dependent = [job for job in waiting if job.spec.on not in STARTED_BY_DELETE]
+        for jobs in ([job for job in self._jobs if job.state != AWAITING], self._jobs):
+            ids = [MISSING, *[job.id for job in jobs]][:JOBS_PER_COMMAND_MAX]
+            gone = {*ids}
+            while more := {job.id for job in dependent if job.spec.parent_id in gone} - gone:
+                gone |= more
+            rows = [
+                (job.id, job.spec.parent_id, job.spec.on in STARTED_BY_DELETE)
+                for job in waiting
+                if job.spec.parent_id in gone
+            ]
+            answer = self._ask("waiting_below", job_ids=ids)
+            found = [(row["id"], row["parent_id"], row["is_started_by_delete"]) for row in answer]
+            self._agree(f"waiting_below({ids})", sorted(found), sorted(rows))
 
     def _unique_keys(self) -> None:
         """Check that a key leads to its holder, and is ambiguous only if it has several."""

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from contextlib import nullcontext
-from unittest.mock import Mock
+from unittest.mock import DEFAULT, Mock
 
 import pytest
 import trio
 import trio.testing
 
 from quorker import JobNotFound, Rejected
-from quorker.admin import bulk, reads
+from quorker.admin import bulk, continuations, reads
 from quorker.admin.bulk import (
     BulkStep,
     change_jobs,
@@ -26,6 +26,7 @@ from quorker.admin.search import search_page
 from quorker.admin.search_language import read_search
 from quorker.cli.jobs import JOBS
 from quorker.cli.resources import change_and_report
+from quorker_core.errors import NotApplied
 from quorker_core.jobs.commands.catalogue import DeleteJob, DeleteJobs, EnqueueJobs, NewJob, RestoreJob
 from tests.app.admin.test_audit import refuse, trail
 
@@ -95,20 +96,82 @@ async def test_deleted_chain_is_restored_with_all_its_jobs(
     assert (await trail(connection))[-1] == "ann: Restore: 7 jobs matching state:deleted"
 
 
+async def child_of(connection, parent_id, on="success"):
+    (job_id,) = await connection.submit(EnqueueJobs((NewJob("send", b"", parent_id=parent_id, on=on),)))
+    return job_id
+
+
 @pytest.mark.trio
 @pytest.mark.parametrize("verb", [DELETE, CANCEL], ids=["delete", "cancel"])
-async def test_bulk_delete_reads_only_the_jobs_that_have_continuations(memory, monkeypatch, verb):
+async def test_bulk_delete_asks_for_continuations_once_per_page(memory, monkeypatch, verb):
+    monkeypatch.setattr(bulk, "PAGE_ROWS", 100)
     connection = memory.connect()
-    ids = []
-    for _ in range(3):
-        ids += await connection.submit(EnqueueJobs((NewJob("send", b""),) * 700))
-    (child,) = await connection.submit(EnqueueJobs((NewJob("send", b"", parent_id=ids[-1]),)))
-    find_job = Mock(wraps=reads.find_job)
-    monkeypatch.setattr(reads, "find_job", find_job)
-    assert await run(connection, count_for_jobs(ids)) == ContinuationCounts(deleted=1)
+    ids = await connection.submit(EnqueueJobs((NewJob("send", b""),) * 300))
+    await child_of(connection, await child_of(connection, ids[0]))
+    await child_of(connection, await child_of(connection, ids[-1], on="any"))
+    expected = ContinuationCounts(deleted=2, started=1)
+    assert await run(connection, count_for_jobs(ids)) == expected
+    monkeypatch.setattr(connection, "query", query := Mock(wraps=connection.query))
     results = await change_jobs(connection, "ann", verb, dict.fromkeys(ids, ("Enqueued",)), "all", keys={})
-    assert BulkStep.of(results) == BulkStep(changed=2100, continuations=ContinuationCounts(deleted=1))
-    assert {call.args[0] for call in find_job.call_args_list} == {ids[-1], child}
+    assert BulkStep.of(results) == BulkStep(changed=300, continuations=expected)
+    assert [call.args[0] for call in query.call_args_list] == ["waiting_below"] * 3
+
+
+@pytest.mark.trio
+async def test_bulk_delete_reports_a_continuation_that_is_added_meanwhile(memory, monkeypatch):
+    monkeypatch.setattr(bulk, "PAGE_ROWS", 2)
+    connection = memory.connect()
+    ids = await connection.submit(EnqueueJobs((NewJob("send", b""),) * 6))
+    submit = connection.submit
+
+    async def adding(command, **options):
+        if isinstance(command, DeleteJob) and command.job_id == ids[0]:
+            await child_of(connection, ids[-1])
+        return await submit(command, **options)
+
+    monkeypatch.setattr(connection, "submit", adding)
+    results = await change_jobs(connection, "ann", DELETE, dict.fromkeys(ids, ()), "all")
+    assert BulkStep.of(results) == BulkStep(changed=6, continuations=ContinuationCounts(deleted=1))
+
+
+@pytest.mark.trio
+async def test_bulk_delete_reports_each_job_if_the_continuations_cannot_be_read(memory, monkeypatch):
+    monkeypatch.setattr(bulk, "PAGE_ROWS", 2)
+    connection = memory.connect()
+    ids = await connection.submit(EnqueueJobs((NewJob("send", b""),) * 5))
+    query = Mock(wraps=connection.query, side_effect=[DEFAULT, NotApplied("no member answers")])
+    monkeypatch.setattr(connection, "query", query)
+    results = await change_jobs(connection, "ann", DELETE, dict.fromkeys(ids, ()), "all", keys={})
+    assert BulkStep.of(results) == BulkStep(
+        changed=2, failed=(*ids[2:],), error="not tried: no member answers"
+    )
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize("states", [(), ("Enqueued", "Awaiting")], ids=["any state", "expected states"])
+@pytest.mark.parametrize("page_rows", [3, 500])
+async def test_selected_jobs_that_are_deleted_with_their_parent_are_reported_as_changed(
+    memory, monkeypatch, page_rows, states
+):
+    monkeypatch.setattr(bulk, "PAGE_ROWS", page_rows)
+    connection = memory.connect()
+    ids = [*await connection.submit(EnqueueJobs((NewJob("send", b""),)))]
+    for _ in range(100):
+        ids.append(await child_of(connection, ids[-1]))
+    results = await change_jobs(connection, "ann", DELETE, dict.fromkeys(ids[:-1], states), "all")
+    assert [each.ending for each in results] == ["changed"] * 100
+    assert (await trail(connection))[-1] == "ann: Delete: 100 jobs (also deleted 1 continuation) matching all"
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize(("count", "is_complete"), [(3, True), (4, False)])
+async def test_count_of_continuations_admits_that_it_is_incomplete(memory, monkeypatch, count, is_complete):
+    monkeypatch.setattr(continuations, "WAITING_MAX", 3)
+    connection = memory.connect()
+    ids = await connection.submit(EnqueueJobs((NewJob("send", b""),)))
+    for _ in range(count):
+        await child_of(connection, ids[0])
+    assert await run(connection, count_for_jobs(ids)) == ContinuationCounts(3, 0, is_complete)
 
 
 @pytest.mark.trio

@@ -12,7 +12,7 @@ import trio.testing
 
 from quorker import Retry
 from quorker.admin import events
-from quorker.admin.bulk import change_all, change_one
+from quorker.admin.bulk import IN_FLIGHT_MAX, change_jobs, change_one
 from quorker.admin.changes import CANCEL, DELETE, REQUEUE, ChangeResult, JobVerb
 from quorker.admin.reads import run
 from quorker.admin.search import JobSearch, count_jobs, search_page
@@ -276,15 +276,17 @@ class SoonSilent(MemoryConnection):
         return await super().submit(command, timeout=timeout)
 
 
+@pytest.mark.parametrize("page_rows", [150, 500])
 async def test_bulk_change_reports_an_outcome_for_every_job_if_the_cluster_stops_answering(
-    memory: MemoryStore,
+    memory: MemoryStore, monkeypatch, page_rows
 ) -> None:
+    monkeypatch.setattr("quorker.admin.bulk.PAGE_ROWS", page_rows)
     connection = memory.connect()
     ids = await enqueue(memory, connection, *[NewJob("send", b"")] * 200)
     silent = SoonSilent(memory, "test", LATER_MS)
     silent.takes = 50
-    outcomes: list[ChangeResult] = []
-    await change_all(silent, partial(DELETE.apply, expected=()), ids, outcomes.append)
+    outcomes = await change_jobs(silent, "ann", DELETE, dict.fromkeys(ids, ()))
+    assert sum(each.why == "no leader" for each in outcomes) == IN_FLIGHT_MAX
     assert sorted(each.id for each in outcomes) == sorted(ids)
     assert sum(each.ending == "changed" for each in outcomes) == 50
     whys = [each.why for each in outcomes if each.ending == "failed"]

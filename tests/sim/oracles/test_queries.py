@@ -23,7 +23,7 @@ from tests.support.lone_store import LoneStore
     [
         ("state_count", 2),
         ("job_details", None),
-        ("awaited_jobs", []),
+        ("waiting_below", []),
         ("jobs_by_tag", {"rows": [], "total": 0, "next": None}),
         ("search_jobs", {"rows": [{"id": "another"}], "next": None, "by": "created"}),
     ],

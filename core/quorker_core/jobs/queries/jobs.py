@@ -6,7 +6,8 @@ Queue entries whose job is gone are shown as (id, None).
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections import deque
+from collections.abc import Iterable, Iterator
 from functools import partial
 from itertools import chain, islice
 from typing import Annotated, Final, TypeAlias
@@ -19,6 +20,7 @@ from quorker_core.jobs.commands.wire_form import Wire, to_wire
 from quorker_core.jobs.history.failures import is_awaited_failure, stays_in_history
 from quorker_core.jobs.options.key_scopes import KeyName, ScopedKey, tenant_of
 from quorker_core.jobs.queries.form import (
+    PAGE_ROWS_MAX,
     AnyJobId,
     AnyQueue,
     Count,
@@ -42,7 +44,9 @@ from quorker_core.jobs.queries.rows import (
     RetryRow,
     StateRow,
     StoredJobRow,
+    WaitingRow,
 )
+from quorker_core.jobs.records.job_map import as_outline
 from quorker_core.jobs.records.jobs import Job, QueueEntry, StateRecord
 from quorker_core.jobs.records.lifecycle import (
     AWAITING,
@@ -53,6 +57,7 @@ from quorker_core.jobs.records.lifecycle import (
     RETRY,
     SCHEDULED,
     SUCCEEDED,
+    is_met,
 )
 from quorker_core.jobs.records.ordered import OrderedIds, merged_page
 from quorker_core.jobs.records.sessions import Lease
@@ -115,10 +120,22 @@ def _result_fields(of: Job) -> ResultRow:
     return ResultRow(**row, reason=of.current.reason, data=dict(of.current.data))
 
 
-def awaited_jobs(tables: Tables, job_ids: JobIds) -> list[str]:
-    """Return those of the jobs for which a continuation waits. Such jobs stay in memory, so the
-    answer needs no history."""
-    return [job_id for job_id in job_ids if job_id in tables.continuations.children]
+def waiting_below(tables: Tables, job_ids: JobIds, count: Count = PAGE_ROWS_MAX) -> list[WaitingRow]:
+    """Return up to `count` continuations that wait for these jobs, or for a continuation that would
+    be deleted with one of them. Such jobs stay in memory, so the answer needs no history."""
+    return [*islice(_waiting_below(tables, job_ids), page_end(0, count))]
+
+
+def _waiting_below(tables: Tables, job_ids: Iterable[str]) -> Iterator[WaitingRow]:
+    pending = deque(dict.fromkeys(job_ids))
+    given = set(pending)
+    while pending:
+        parent_id = pending.popleft()
+        for child_id in tables.continuations.children.get(parent_id, ()):
+            is_started = is_met(as_outline(tables.jobs.stored(child_id)).spec.on, DELETED)
+            yield WaitingRow(id=child_id, parent_id=parent_id, is_started_by_delete=is_started)
+            if not is_started and child_id not in given:
+                pending.append(child_id)
 
 
 def job_parameter(tables: Tables, job_id: AnyJobId, name: Name) -> str | None:
@@ -470,6 +487,6 @@ QUERIES: Final = {
     for each in (
         job, state, job_parameter, job_parameters, job_details, new_job, job_journal, jobs_by_state, jobs_by_task, jobs_by_tag,
         state_count, scheduled_jobs, scheduled_count, enqueued_jobs, fetched_jobs, queue_counts, has_waiting,
-        unique_key_holder, unique_key_holders, job_results, awaited_jobs,
+        unique_key_holder, unique_key_holders, job_results, waiting_below,
     )
 }  # fmt: skip

@@ -115,6 +115,14 @@ class ParentRow(ReplyRow):
     state: str | None
 
 
+class WaitingRow(ReplyRow):
+    """A continuation that waits. A delete of its parent either starts it or deletes it too."""
+
+    id: str
+    parent_id: str
+    is_started_by_delete: bool
+
+
 class JobSummaryRow(CallRow):
     """A job in a list. `state` is None for a job that the storage API has created without one.
 

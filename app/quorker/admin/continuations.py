@@ -2,7 +2,8 @@
 
 When a job is deleted, the store deletes the jobs that wait for its success or failure, and the jobs
 that wait for those in turn. It starts the jobs that wait for its deletion or for any end. The reply
-to a delete mentions none of this, so the continuations are read before the delete.
+to a delete mentions none of this, so the continuations are read before the delete. The count can
+therefore be wrong about a continuation that someone adds or starts in between.
 """
 
 from __future__ import annotations

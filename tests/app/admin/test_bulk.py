@@ -27,7 +27,14 @@ from quorker.admin.search_language import read_search
 from quorker.cli.jobs import JOBS
 from quorker.cli.resources import change_and_report
 from quorker_core.errors import NotApplied
-from quorker_core.jobs.commands.catalogue import DeleteJob, DeleteJobs, EnqueueJobs, NewJob, RestoreJob
+from quorker_core.jobs.commands.catalogue import (
+    DeleteJob,
+    DeleteJobs,
+    EnqueueJobs,
+    NewJob,
+    RequeueJob,
+    RestoreJob,
+)
 from tests.app.admin.test_audit import refuse, trail
 
 
@@ -161,6 +168,32 @@ async def test_selected_jobs_that_are_deleted_with_their_parent_are_reported_as_
     results = await change_jobs(connection, "ann", DELETE, dict.fromkeys(ids[:-1], states), "all")
     assert [each.ending for each in results] == ["changed"] * 100
     assert (await trail(connection))[-1] == "ann: Delete: 100 jobs (also deleted 1 continuation) matching all"
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize("trouble", ["requeued", "no leader"])
+async def test_selected_continuation_counts_as_changed_only_if_it_is_seen_deleted(
+    memory, monkeypatch, trouble
+):
+    monkeypatch.setattr(bulk, "PAGE_ROWS", 1)
+    connection = memory.connect()
+    (parent,) = await connection.submit(EnqueueJobs((NewJob("send", b""),)))
+    child = await child_of(connection, parent)
+    submit = connection.submit
+
+    async def disturbed(command, **options):
+        if isinstance(command, DeleteJob) and (command.job_id, trouble) == (parent, "requeued"):
+            await submit(RequeueJob(child))
+        if isinstance(command, DeleteJob) and (command.job_id, trouble) == (child, "no leader"):
+            raise NotApplied(trouble)
+        return await submit(command, **options)
+
+    monkeypatch.setattr(connection, "submit", disturbed)
+    results = await change_jobs(connection, "ann", DELETE, {parent: (), child: ("Awaiting",)}, "all")
+    assert [each.why for each in results[1:]] == ["it is Enqueued" if trouble == "requeued" else trouble]
+    assert BulkStep.of(results).changed == 1
+    if trouble == "no leader":
+        assert "1 job (also deleted 1 continuation)" in (await trail(connection))[-1]
 
 
 @pytest.mark.trio

@@ -138,7 +138,7 @@ class RehearsalPlan:
         async with cluster.connect(observer=False) as connection:
             operator.past = await aging.age(operator.app, connection, self._settings.age)
             await aging.check_thresholds(connection)
-        await change_old_jobs(operator)
+        await change_old_jobs(operator, self._python)
         if aged is not None:
             (cluster.directory / PAST).write_text(json.dumps(asdict(operator.past)))
             await cluster.stop_all()

@@ -55,6 +55,7 @@ RESTART_SECONDS: Final = 0.05
 FINDS_DAMAGE: Final = (
     "has found a wrong checksum and dropped its log, and does not vote until it has caught up"
 )
+LEFT_BEHIND: Final = "stops, because its version is too old for the cluster, and is upgraded"
 CANNOT_REJOIN: Final = (
     "cannot start, because it has lost its data, and too few members are left for it to rejoin"
 )
@@ -236,6 +237,7 @@ class Stack:
             self.kill(name)
 
     async def _member(self, number: int, process: Process) -> None:
+        supports = process.computer.supports
         try:
             await self._run_member(number, process)
         except MemberRemoved:
@@ -257,9 +259,13 @@ class Stack:
                 raise
             self.site.tell(process.name, EventKind.NOTE, "cannot start, because its disk is full")
         except ConfigurationError:
-            if not process.computer.cannot_rejoin:
+            if process.computer.cannot_rejoin:
+                self.site.tell(process.name, EventKind.NOTE, CANNOT_REJOIN)
+            elif supports >= min(self.knobs.serves_from, self.level_in_logs()):
                 raise
-            self.site.tell(process.name, EventKind.NOTE, CANNOT_REJOIN)
+            elif not process.is_dead:  # Upgraded members raise such a level without waiting for it.
+                self.site.tell(process.name, EventKind.NOTE, LEFT_BEHIND)
+                self.install(process.name, self.knobs.upgrades_to)
         except DiskFull as error:
             problem = f"{process.name} exits instead of waiting for disk space: {error}"
             raise Violation("a full disk is not fatal [D5]", problem, file=process.name) from error

@@ -2,6 +2,7 @@
 
 import socket
 from dataclasses import replace
+from unittest.mock import patch
 
 import pytest
 
@@ -9,6 +10,7 @@ from quorker.task_options import TaskOptions, UsingOptions
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.kernel import leases
 from quorker_core.jobs.levels import NEWEST
+from quorker_core.member.upgrade import Upgrade
 from quorker_sim import NotTested, run
 from quorker_sim.cases.case import (
     ACTIONS,
@@ -24,6 +26,8 @@ from quorker_sim.generators.on_stack import with_troubled_clients
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.scenario_files.replay_tokens import case_of, token_of
 from quorker_sim.scenario_files.scenario import Scenario, dump, parse
+from quorker_sim.stack_engine.devices import Site
+from quorker_sim.stack_engine.stack import LEFT_BEHIND
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.mutant import around, bug, planted
 from quorker_sim.workloads.an_app.actions import Actions
@@ -99,6 +103,28 @@ def test_operator_upgrades_and_replaces_members_while_snapshots_fail_and_a_disk_
     report = run_case(case)
     assert report.violation is None
     assert {"member added", "member removed", "snapshot failed"} <= {*report.sometimes}
+
+
+def upgrade_without_member_1(serves_from):
+    plan = [Fault((900 + 100 * node) * MS, FaultKind.UPGRADE, MS, node=node) for node in (2, 3)]
+    return using(
+        "enqueue", voters=3, chaos_ns=5_000 * MS,
+        jobs=JobsKnobs(clients=1, colocated=0, supports=NEWEST - 1, serves_from=serves_from),
+        plan=(Fault(1_000 * MS, FaultKind.CRASH, 3_000 * MS, node=1), *plan),
+    )  # fmt: skip
+
+
+def test_operator_upgrades_a_member_that_stops_because_the_level_was_raised_at_once():
+    with patch.object(Site, "tell", autospec=True, side_effect=Site.tell) as tell:
+        assert run_case(upgrade_without_member_1(serves_from=NEWEST)).violation is None
+    assert [str(call.args[1]) for call in tell.call_args_list if LEFT_BEHIND in call.args] == ["n1"]
+
+
+def test_member_that_is_left_behind_by_an_upgrade_that_must_wait_is_a_failure(monkeypatch):
+    case = upgrade_without_member_1(serves_from=NEWEST - 1)
+    assert run_case(case).violation is None
+    monkeypatch.setattr(Upgrade, "_known", property(lambda upgrade: {0: upgrade.supports}))
+    assert "node 1 supports level" in str(run_case(case).violation)
 
 
 def test_real_stack_runs_thorough_checks_and_calls_promptness_not_tested(monkeypatch):

@@ -127,7 +127,7 @@ async def test_log_says_why_a_client_is_not_connected(address, app, caplog):
 
 
 @pytest.mark.trio
-async def test_client_with_warnings_switched_off_logs_no_connection_warning(address, caplog):
+async def test_client_with_warnings_switched_off_logs_no_connection_warning(address, caplog, autojump_clock):
     """`quorker worker` logs itself why it is not connected."""
     async with open_client([address], default_timeout=0.05, wait=False, warns=False) as client:
         for _ in range(2):

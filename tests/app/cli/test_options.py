@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import subprocess
+from functools import partial
 from pathlib import Path
 
-import cyclopts
 import pytest
+import trio
+from trio.testing import MockClock
 
 from quorker.cli import main
 from quorker_core.errors import EXIT_NO_QUORUM, EXIT_OK, EXIT_USAGE
@@ -149,14 +151,14 @@ def test_wrong_value_in_the_environment_names_the_variable(
     assert (ran.code, "QUORKER_TIMEOUT" in ran.err, "soon" in ran.err) == (EXIT_USAGE, True, True)
 
 
-def test_address_variable_can_name_several_members(quorker: Quorker, monkeypatch: pytest.MonkeyPatch) -> None:
-    # We document commas. cyclopts 5 also splits a variable at spaces.
-    for separator in (",", ", ") if cyclopts.__version__.startswith("4.") else (",", ", ", " "):
-        monkeypatch.setenv("QUORKER_ADDRESS", f"127.0.0.1:1{separator}127.0.0.1:2")
-        ran = quorker("status", "--timeout", "0.2")
-        assert ran.code == EXIT_NO_QUORUM, ran
-        assert "127.0.0.1:1: connection refused" in ran.err
-        assert "127.0.0.1:2: connection refused" in ran.err
+@pytest.mark.parametrize("separator", [",", ", ", " "])  # The manual shows commas.
+def test_address_variable_can_name_several_members(quorker, monkeypatch, separator):
+    monkeypatch.setenv("QUORKER_ADDRESS", f"127.0.0.1:1{separator}127.0.0.1:2")
+    monkeypatch.setattr("trio.run", partial(trio.run, clock=MockClock(autojump_threshold=0)))
+    ran = quorker("status", "--timeout", "0.2")
+    assert ran.code == EXIT_NO_QUORUM, ran
+    assert "127.0.0.1:1: connection refused" in ran.err
+    assert "127.0.0.1:2: connection refused" in ran.err
 
 
 def test_node_command_reads_the_node_table_of_the_configuration_file(

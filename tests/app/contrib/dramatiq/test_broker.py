@@ -77,10 +77,7 @@ def test_message_of_an_unknown_actor_is_a_failed_job_and_can_be_requeued(broker,
         broker.join("default", timeout=MS)
         (job,) = jobs_of(broker, "greet")
         assert job["state"] == "Failed"
-        if dramatiq.__version__.startswith("1."):  # it may not tell the broker why
-            assert job["error"][0] in ("Rejected", "dramatiq.errors.ActorNotFound")
-        else:
-            assert job["error"] == ["dramatiq.errors.ActorNotFound", "greet"]
+        assert job["error"] == ["dramatiq.errors.ActorNotFound", "greet"]
 
         dramatiq.actor(lambda name: f"hello {name}", actor_name="greet")
         app = App("shop")

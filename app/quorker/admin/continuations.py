@@ -22,7 +22,7 @@ from quorker.client.operations import PAGE_ROWS, Operation
 from quorker_core.jobs.queries.rows import WaitingRow
 from quorker_core.jobs.records.lifecycle import AWAITING
 
-EXAMINED_MAX: Final = 1000  # A member also lists at most this many continuations of a job.
+EXAMINED_MAX: Final = 1000  # A confirmation examines at most this many matches or children.
 WAITING_MAX: Final = 5000  # If a page of jobs has more continuations, their count says "at least".
 
 

@@ -26,7 +26,7 @@ from quorker.admin.search import search_page
 from quorker.admin.search_language import read_search
 from quorker.cli.jobs import JOBS
 from quorker.cli.resources import change_and_report
-from quorker_core.errors import NotApplied
+from quorker_core.errors import NotApplied, Unknown
 from quorker_core.jobs.commands.catalogue import (
     DeleteJob,
     DeleteJobs,
@@ -171,7 +171,7 @@ async def test_selected_jobs_that_are_deleted_with_their_parent_are_reported_as_
 
 
 @pytest.mark.trio
-@pytest.mark.parametrize("trouble", ["requeued", "no leader"])
+@pytest.mark.parametrize("trouble", ["requeued", "no leader", "no answer"])
 async def test_selected_continuation_counts_as_changed_only_if_it_is_seen_deleted(
     memory, monkeypatch, trouble
 ):
@@ -186,6 +186,8 @@ async def test_selected_continuation_counts_as_changed_only_if_it_is_seen_delete
             await submit(RequeueJob(child))
         if isinstance(command, DeleteJob) and (command.job_id, trouble) == (child, "no leader"):
             raise NotApplied(trouble)
+        if isinstance(command, DeleteJob) and (command.job_id, trouble) == (child, "no answer"):
+            raise Unknown(trouble)
         return await submit(command, **options)
 
     monkeypatch.setattr(connection, "submit", disturbed)
@@ -194,6 +196,8 @@ async def test_selected_continuation_counts_as_changed_only_if_it_is_seen_delete
     assert BulkStep.of(results).changed == 1
     if trouble == "no leader":
         assert "1 job (also deleted 1 continuation)" in (await trail(connection))[-1]
+    if trouble == "no answer":
+        assert "2 jobs (outcome unknown for 1) matching" in (await trail(connection))[-1]
 
 
 @pytest.mark.trio

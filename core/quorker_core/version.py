@@ -6,4 +6,4 @@ also costs each process more than 1 MiB of memory.
 
 from typing import Final
 
-VERSION: Final = "0.12.0"
+VERSION: Final = "0.13.0"

@@ -11,7 +11,7 @@ from quorker_jepsen_like.released import python_with
 from quorker_jepsen_like.waiting import PROCESS_PATIENCE_SECONDS, poll
 from tests.e2e.upgrades.corpus import WHEELS
 
-PREVIOUS = "0.11.0"
+PREVIOUS = "0.12.0"
 
 
 def python_of(release):

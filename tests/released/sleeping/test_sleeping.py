@@ -14,8 +14,8 @@ from tests.support.value_kinds import EQUAL, WARNED
 pytestmark = pytest.mark.slow
 HERE = Path(__file__).parent
 RELEASES = sorted(path.stem for path in HERE.glob("*.steps"))
-PREVIOUS = "0.11.0"
-WITH_WHEELS = ("0.3.0", "0.4.0", "0.5.0", "0.6.0", PREVIOUS)
+PREVIOUS = "0.12.0"
+WITH_WHEELS = ("0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.11.0", PREVIOUS)
 CHANGED = [
     name for name in EQUAL if re.search("union|subclass|changes|convert|alias|set fields|zone in", name)
 ]

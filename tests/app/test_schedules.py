@@ -49,7 +49,7 @@ def test_declared_interval_counts_from_its_start_date(app, quorker, report):
 @pytest.mark.parametrize("when", [{"cron": "* * * * *", "every_ms": 0}, {"cron": "", "every_ms": 60_000}])
 def test_upcoming_run_times_of_a_new_schedule_begin_at_its_start_date(when):
     dates = {"start_wt": 600_000, "anchor_wt": 600_000, "end_wt": 660_000}
-    row = RecurringRow(zone="UTC", paused=False, error="", next_wt=None, **when, **dates)
+    row = RecurringRow(zone="UTC", paused=False, suspended=False, error="", next_wt=None, **when, **dates)
     assert [slot.timestamp() for slot in coming_slots(row, 5, 0)] == [600, 660]
 
 

@@ -14,8 +14,7 @@ in parts.
 Other notices do not wait for grants. A cancellation replaces a grant that waits, and follows one
 that is partly sent.
 
-The client's first confirmation, of 0 bytes, says that it takes part. Without that, it gets whole
-messages and has no window.
+The client's first confirmation, of 0 bytes, precedes all grants, and measures the round trip.
 """
 
 from __future__ import annotations
@@ -37,7 +36,6 @@ CONFIRM_BYTES: Final = WINDOW_BYTES_MIN // PARTS_PER_WINDOW
 GROWTH_MAX: Final = 4  # the largest factor by which the window grows in one round trip
 WAIT_MS_MIN: Final = 50  # A shorter wait may be a burst that a slow link lets through.
 WAIT_MS_MAX: Final = 500  # After a longer wait, the link is full, however long its round trip is.
-_NO_WINDOW: Final = 1 << 62
 
 
 class _Window:
@@ -55,8 +53,6 @@ class _Window:
 
     def next_part_bytes(self, now_ms: int) -> int:
         """Return the largest size of the next message, or 0 if the window is full."""
-        if self._round_trip_ms is None:
-            return _NO_WINDOW
         self._forget_old(now_ms)
         window_bytes = WINDOW_BYTES_MIN
         if self._recent:
@@ -68,8 +64,7 @@ class _Window:
 
     def on_sent(self, size: int, now_ms: int) -> None:
         self._sent_bytes += size
-        if self._round_trip_ms is not None:
-            self._unconfirmed.append((self._sent_bytes, now_ms, self._sent_bytes - self._confirmed_bytes))
+        self._unconfirmed.append((self._sent_bytes, now_ms, self._sent_bytes - self._confirmed_bytes))
 
     def on_confirmed(self, total_bytes: int, now_ms: int) -> None:
         if self._round_trip_ms is None:  # The first confirmation answers the end of the handshake.

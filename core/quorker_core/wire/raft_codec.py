@@ -57,7 +57,6 @@ _APPEND: Final = 1
 _PROPOSAL: Final = 2
 _SNAPSHOT: Final = 3
 _APPEND_ONE: Final = 15
-_PROTO_OF_APPEND_ONE: Final = 4
 _PLAIN: Final[dict[int, type[Message]]] = {
     4: AppendResponse,
     5: Heartbeat,
@@ -99,11 +98,10 @@ class RaftEncoder:
         self._entries: tuple[Entry, ...] = ()
         self._packed = _NO_ENTRIES
 
-    def encode(self, message: Message, proto: int = 0) -> bytes:
-        """Encode a message for a connection with this protocol version, or by default for any."""
+    def encode(self, message: Message) -> bytes:
         if type(message) is AppendEntries:  # a `match` would take longer than the encoding
             head = packing.new_packer().pack(_APPEND_FIELDS(message))
-            if proto >= _PROTO_OF_APPEND_ONE and _has_one_plain_entry(message):
+            if _has_one_plain_entry(message):
                 kind = _APPEND_ONE
                 rest = message.entries[0].data
             else:

@@ -116,11 +116,10 @@ def test_grants_of_an_ended_session_do_not_delay_those_of_the_next():
     assert [each.token for each in link.grants] == [1, 4]
 
 
-def test_client_that_confirms_nothing_gets_whole_messages():
+def test_client_that_confirms_nothing_gets_only_the_smallest_window():
     sender = NoticeSender(0)
     sender.add([grant(token, 10 * WINDOW_BYTES_MIN) for token in (1, 2, 3)])
-    kinds = [message.kind for message in iter(lambda: sender.take(0), None)]
-    assert kinds == ["job", "job", "job"]
+    assert sum(len(each.payload) for each in iter(lambda: sender.take(0), None)) == WINDOW_BYTES_MIN
 
 
 def test_confirmation_of_more_than_was_sent_opens_no_window():

@@ -22,7 +22,6 @@ from quorker_core.raft.messages import (
     SnapshotMeta,
 )
 from quorker_core.wire import raft_codec
-from quorker_core.wire.handshake import PROTO_MAX, PROTO_MIN
 from quorker_core.wire.raft_codec import RaftEncoder, decode
 from quorker_core.wire.records import INT_MAX, pack
 from tests.support.wire_corpus import BOMBS
@@ -70,9 +69,9 @@ ENTRIES = tuple(Entry(3, 11 + place, b"data%d" % place) for place in range(4))
 APPEND = AppendEntries(1, 2, 3, 10, 3, ENTRIES, 9, 5)
 
 
-@given(MESSAGES, st.integers(PROTO_MIN, PROTO_MAX))
-def test_every_message_survives_encoding_and_decoding(message: Message, proto: int) -> None:
-    data = RaftEncoder().encode(message, proto)
+@given(MESSAGES)
+def test_every_message_survives_encoding_and_decoding(message: Message) -> None:
+    data = RaftEncoder().encode(message)
     assert decode(data) == message
     assert decode(memoryview(data)) == message
 
@@ -81,10 +80,9 @@ def test_every_message_survives_encoding_and_decoding(message: Message, proto: i
 @pytest.mark.parametrize("kind", EntryKind)
 def test_only_a_plain_entry_of_the_leaders_term_is_sent_as_bare_data(term: int, kind: EntryKind) -> None:
     message = AppendEntries(1, 2, 3, 10, 2, (Entry(term, 11, b"data", kind),), 9, 5)
-    short, long = RaftEncoder().encode(message, 4), RaftEncoder().encode(message, 3)
-    assert decode(memoryview(short)) == decode(long) == message
-    assert long[0] == 1  # the only kind of append that 0.11.0 knows
-    assert len(long) - len(short) == (6 if term == 3 and kind is EntryKind.NORMAL else 0)
+    data = RaftEncoder().encode(message)
+    assert decode(memoryview(data)) == message
+    assert (data[2 + data[1] :] == b"data") == (term == 3 and kind is EntryKind.NORMAL)
 
 
 def test_bare_entry_beyond_the_last_index_is_refused() -> None:

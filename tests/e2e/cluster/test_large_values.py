@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from quorker import App, JobFailed, Rejected
+from quorker import App
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob, SetRangeInHash
 from quorker_transport.client.client import open_client
 from tests.support.local_cluster import local_cluster
@@ -59,16 +59,3 @@ async def test_many_large_commands_job_grants_and_query_results_do_not_break_the
 
         await at_once(client.query, "hash_entries", {"key": "large"})
         assert client.route.connections == 1
-
-
-async def test_cluster_at_level_3_refuses_large_values_and_does_not_retry_a_job_with_a_large_result(tmp_path):
-    hint = "the cluster is at a level without this: `quorker upgrade status`"
-    async with local_cluster(tmp_path, 1, supports=3, **PATIENT) as cluster:
-        await cluster.wait_leader()
-        async with app.connect(cluster[1].address, workers=1):
-            with pytest.raises(Rejected, match=f"args: must be at most 262144 bytes; {hint}"):
-                await grow.aenqueue(bytes(300_000), 0)
-            job = await grow.aenqueue(b"", 100_000)
-            with pytest.raises(JobFailed, match=f"did its work.* at most 65536 bytes; {hint}"):
-                await job.aresult(timeout=60)
-        assert cluster[1].replica.store.jobs[job.id].deliveries == 1

@@ -45,10 +45,10 @@ class MixedCluster(ProcessCluster):
         self.releases[node] = release
         await self.start(node)
 
-    async def replace_together(self):
-        """Stop all members, and then start this version on their directories."""
+    async def replace_together(self, release=None):
+        """Stop all members, and then start another version on their directories."""
         await self.stop_all()
-        self.releases = dict.fromkeys(self.addresses)
+        self.releases = dict.fromkeys(self.addresses, release)
         await self.start_all()
 
     async def levels(self):

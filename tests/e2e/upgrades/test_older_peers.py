@@ -18,7 +18,7 @@ from tests.support.calls import enqueue
 
 pytestmark = [pytest.mark.slow, pytest.mark.trio]
 
-OLDER = "0.6.0"
+OLDER = "0.11.0"
 REMEDY = f"to {PREVIOUS} first, or stop all of them and upgrade them together"
 
 

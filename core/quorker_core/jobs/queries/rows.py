@@ -418,7 +418,7 @@ class RecurringRow(CallRow):
     end_wt: int | None = None
     ended: bool = False
     skipping: SkippingRow | None = None
-    suspended: bool = False
+    suspended: bool
 
 
 # Queues, sessions and locks ---------------------------------------------------------------------
@@ -521,7 +521,7 @@ class LimitRow(ReplyRow):
     next_wt: int
     paused: bool = False
     held_by: str = ""
-    is_hidden: bool = False
+    is_hidden: bool
 
 
 class LimitRuleRow(ReplyRow):
@@ -587,7 +587,7 @@ class HeldKeyRow(ReplyRow):
     state: str
     since_wt: int
     waiting: int
-    is_hidden: bool = False
+    is_hidden: bool
 
 
 class BorrowerRow(ReplyRow):

@@ -1,4 +1,4 @@
-"""A cluster of 0.11.0 rises to level 9 while programs of both versions use its new rules."""
+"""A cluster of the previous release rises to the newest level while both versions work."""
 
 import sqlite3
 import subprocess
@@ -16,6 +16,7 @@ from quorker_jepsen_like.enqueues import read_jobs
 from quorker_jepsen_like.processes import running
 from quorker_jepsen_like.waiting import PROCESS_PATIENCE_SECONDS, poll, wait_until
 from quorker_transport.client.client import open_client
+from tests.e2e.upgrades.corpus import LAST_RELEASED
 from tests.e2e.upgrades.releases import PREVIOUS, MixedCluster, python_of, quorker
 
 pytestmark = [pytest.mark.slow, pytest.mark.trio]
@@ -76,15 +77,14 @@ async def test_keys_failed_chains_and_outbox_rows_each_run_once_across_the_raise
     async with running(MixedCluster(tmp_path, 3, PREVIOUS)) as cluster:
         addresses = list(cluster.addresses.values())
         shops = Shops(tmp_path, addresses)
-        await cluster.wait_level(8)
+        await cluster.wait_level(LAST_RELEASED)
         async with shops.running("old", PREVIOUS), open_client(addresses) as client:
             for node in cluster.addresses:
                 await cluster.replace(node)
                 await cluster.wait_leader()
                 await shops.wait_progress()
-            shops.execute("ALTER TABLE quorker_outbox ADD COLUMN app TEXT")  # the upgrade step
             async with shops.running("new", None):
-                await cluster.wait_level(8)
+                await cluster.wait_level(LAST_RELEASED)
                 await quorker(None, "upgrade", "finish", "--address", addresses[0])
                 await cluster.wait_level(NEWEST)
                 await shops.wait_progress()

@@ -32,7 +32,6 @@ WEBSOCKET = (
     "Sec-WebSocket-Version: 13",
     "Sec-WebSocket-Key: a2V5",
 )
-BREAKS_HYPERCORN = http2("/ü")
 REQUESTS = (
     *(http1(f"GET {path}") for path in ("/", "/login", "/metrics", "/static/live.js", "/static/%00", "//[")),
     http1("GET /login") * 3,
@@ -47,7 +46,7 @@ REQUESTS = (
     http1("GET /", "Connection: Upgrade", "Upgrade: h2c", "HTTP2-Settings: A"),
     http2("/login"),
     http2("/api/v1/jobs", "POST", b"{}"),
-    BREAKS_HYPERCORN,
+    http2("/ü"),
 )
 
 

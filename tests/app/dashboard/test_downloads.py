@@ -1,6 +1,7 @@
 """A slow reader gets its whole export. A download that is cut off is logged, and its reader gets an
 error. The reader is `urllib`, whose loop over lines overlooks a missing last chunk."""
 
+import math
 import random
 from urllib.request import ProxyHandler, Request, build_opener
 
@@ -10,8 +11,9 @@ from trio.to_thread import run_sync
 from quorker.dashboard import web_server
 from quorker.dashboard.api import streams
 from quorker.dashboard.pages import backups
+from quorker.dashboard.routing import Quota
 from quorker_core.errors import NotApplied
-from quorker_jepsen_like.waiting import wait_until
+from quorker_jepsen_like.waiting import poll, wait_until
 
 pytestmark = [pytest.mark.trio, pytest.mark.slow]
 
@@ -54,6 +56,27 @@ async def test_download_that_nobody_reads_is_cut(
     async with open_dashboard(workers=0) as browser:
         await assert_is_cut(await begin(shop, browser, path, data), caplog, "stalled for 1 s")
     assert f"/api/v1{path}" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("path", "data"), [("/jobs.jsonl", None), ("/cluster/backup", b""), ("/events", None)]
+)
+async def test_reader_that_leaves_frees_its_place_and_is_not_logged(
+    shop, open_dashboard, monkeypatch, caplog, path, data
+):
+    for module, name in ((streams, "EXPORTS"), (streams, "EVENT_STREAMS"), (backups, "BACKUPS")):
+        monkeypatch.setattr(module, name, Quota(name, 1))
+    monkeypatch.setattr(streams, "SILENT_SECONDS", math.inf)
+    async with open_dashboard(workers=0) as browser:
+        with await begin(shop, browser, path, data) as response:
+            await run_sync(response.readline)
+
+        async def has_place():
+            async with browser.stream("GET" if data is None else "POST", f"/api/v1{path}") as again:
+                return again.status_code == 200 or None
+
+        await poll(has_place, "the free place")
+    assert not [each for each in caplog.records if each.name == "quorker.dashboard"]
 
 
 async def test_export_is_cut_when_the_cluster_fails(shop, open_dashboard, monkeypatch, caplog):

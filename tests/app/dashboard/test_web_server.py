@@ -10,9 +10,10 @@ from starlette.responses import PlainTextResponse, StreamingResponse
 
 from quorker.dashboard import web_server
 from quorker.dashboard.routing import DOWNLOAD
+from quorker_core.errors import ConfigurationError
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport import side_work
-from tests.support.http_corpus import BREAKS_HYPERCORN, bad_requests, http1, send_and_leave
+from tests.support.http_corpus import bad_requests, http1, send_and_leave
 
 pytestmark = pytest.mark.trio
 
@@ -38,6 +39,8 @@ class Site:
             response = StreamingResponse(self._events())
         elif scope["path"] == "/file":
             response = self._download
+        elif scope["path"] == "/unfinished":
+            response = self._unfinished_download
         elif scope["path"] == "/bug":
             raise KeyError(scope["query_string"])
         await response(scope, receive, send)
@@ -49,6 +52,13 @@ class Site:
             await send({"type": "http.response.body"})
         finally:
             self.ended.set()
+
+    async def _unfinished_download(self, scope, receive, send):
+        await send({"type": "http.response.start", "status": 200, DOWNLOAD: 3600})
+        await send({"type": "http.response.body", "body": b"a part", "more_body": True})
+        self.begun.set()
+        while (await receive())["type"] != "http.disconnect":
+            pass
 
     async def _events(self):
         self.begun.set()
@@ -202,9 +212,33 @@ async def test_long_bound_of_a_download_ends_with_it(monkeypatch):
         await site.wait_open(0)
 
 
-async def test_unknown_version_of_hypercorn_is_restarted_on_the_same_port(monkeypatch, caplog):
+async def test_hypercorn_cannot_end_an_unfinished_download_normally():
+    async with serving() as site, site.request(b"GET /unfinished HTTP/1.0\r\n\r\n") as stream:
+        await site.begun.wait()
+        await stream.send_all(b"surplus")  # This makes Hypercorn close the connection.
+        with pytest.raises(trio.BrokenResourceError):
+            _ = [data async for data in stream]
+
+
+async def test_download_whose_reader_stops_sending_is_reset(caplog):
+    async with serving() as site, site.request(b"GET /unfinished HTTP/1.0\r\n\r\n") as stream:
+        await site.begun.wait()
+        await stream.send_eof()
+        with pytest.raises(trio.BrokenResourceError):
+            _ = [data async for data in stream]
+    assert not caplog.records
+
+
+async def test_repeated_error_of_hypercorn_is_one_warning(monkeypatch, caplog):
+    monkeypatch.setattr("h11.Connection.next_event", lambda _: 1 / 0)
+    async with serving() as site:
+        for _ in range(3):
+            async with site.request(http1("GET /")) as stream:
+                assert await stream.receive_some() == b""
+    assert [(each.levelname, each.exc_info) for each in caplog.records] == [("WARNING", None)]
+
+
+async def test_dashboard_refuses_a_hypercorn_that_works_differently(monkeypatch):
     monkeypatch.setattr(web_server, "_can_serve_one_connection", lambda: False)
-    monkeypatch.setattr(side_work, "RESTART_SECONDS", 0)
-    async with serving() as site, site.request(BREAKS_HYPERCORN):
-        await wait_until(lambda: "the server failed" in caplog.text, "the failure")
-        assert await site.status_of("/") == 200
+    with pytest.raises(ConfigurationError, match=r"cannot run with Hypercorn .*: upgrade quorker"):
+        Site()

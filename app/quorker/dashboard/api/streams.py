@@ -60,8 +60,11 @@ class _Stream(StreamingResponse):
         async with aclosing(self._chunks):
             if scope["method"] == "HEAD":
                 await self._chunks.aclose()
+            # From ASGI 2.4 on, Starlette notices a disconnect only when it sends, and a silent
+            # stream would keep its place until then.
+            watching = {**scope, "asgi": {"spec_version": "2.3"}}
             with self._quota.held_by(Request(scope)):
-                await super().__call__(scope, receive, send)
+                await super().__call__(watching, receive, send)
 
 
 # Events -----------------------------------------------------------------------------------------

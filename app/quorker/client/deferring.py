@@ -1,11 +1,11 @@
-"""Defers an enqueue until Django's open database transactions have committed.
+"""Defers an enqueue or a change of jobs until Django's open database transactions have committed.
 
 The operation begins at once, and is paused before its first request. So the checks and the
 `enqueuing` hooks of filters see the caller's state, and their errors can still roll the transaction
 back. The commit resumes the operation, and a rollback abandons it.
 
-The body of a durable task is never deferred, because its enqueue is stored together with its step
-record (guarantee W2).
+The body of a durable task is never deferred, because its calls are stored together with their step
+records (guarantee W2).
 """
 
 from __future__ import annotations
@@ -14,26 +14,24 @@ import sys
 from collections.abc import Callable, Sequence
 from contextvars import copy_context
 from functools import partial
-from typing import Any, ClassVar
+from typing import Any, ClassVar, NamedTuple, cast
 
 from quorker.body_scope import current_body
-from quorker.client.gateway import Gateway, LoopGateway, async_library
-from quorker.client.operations import (
-    Operation,
-    OperationHost,
-    OperationRequest,
-    run_async,
-    run_operation,
-    run_operation_sync,
-    run_sync,
-)
-from quorker.filters import CallHooks
-from quorker.runtime.django_transactions import (
+from quorker.client.deferred_calls import DeferredCall
+from quorker.client.deferred_outcome import DeferredOutcome
+from quorker.client.django_transactions import (
     after_commits,
     databases_in_transaction,
     is_called_by_sync_code,
 )
+from quorker.client.gateway import async_library
+from quorker.client.operations import Operation, OperationHost, run_async, run_sync
+from quorker.errors import BatchNotFound, JobNotFound
+from quorker.filters import CallHooks, call_hooks
 from quorker_core.errors import InvalidInput
+from quorker_transport.loggers import get_logger
+
+logger = get_logger("quorker.django")
 
 
 def transactions_to_await() -> Sequence[str]:
@@ -59,45 +57,69 @@ async def in_transaction_thread[T](function: Callable[[], T]) -> T:
     return value
 
 
-def defer[T](
-    databases: Sequence[str],
-    host: OperationHost,
-    instead: str,
-    operation: Operation[T],
-    done: Callable[[T], object],
-) -> None:
-    """Finish the operation when the databases have committed, and give its value to `done`."""
-    rest = run_sync(host, instead, _until_first_request(operation))
-    gateway = host.gateway()
-    context = copy_context()
-
-    def finish() -> T:
-        return run_operation_sync(rest, _gateway_at_commit(host, gateway))
-
-    after_commits(databases, lambda: done(context.run(finish)), gateway)
+def defer(databases: Sequence[str], call: DeferredCall, instead: str) -> None:
+    """Begin a call, and finish it when the databases have committed. `instead` names the method for
+    async code."""
+    call.begin(instead)
+    call.context = copy_context()
+    after_commits(databases, call)
 
 
-async def adefer[T](
-    databases: Sequence[str], host: OperationHost, operation: Operation[T], done: Callable[[T], object]
-) -> None:
-    """Like `defer`, for async code. The rest runs on an event loop too, as async hooks need."""
-    rest = await run_async(host, _until_first_request(operation))
-    gateway = host.gateway()
-    async_to_sync = sys.modules["asgiref.sync"].async_to_sync
-
-    async def finish() -> T:
-        return await run_operation(rest, _gateway_at_commit(host, gateway))
-
-    await in_transaction_thread(
-        lambda: after_commits(databases, lambda: done(async_to_sync(finish)()), gateway)
-    )
+async def adefer(databases: Sequence[str], call: DeferredCall) -> None:
+    """Like `defer`, for async code. The later hooks run on an event loop too."""
+    await call.abegin()
+    call.call_hooks = _call_hooks_on_a_loop
+    await in_transaction_thread(partial(after_commits, databases, call))
 
 
-def _gateway_at_commit(host: OperationHost, of_call: Gateway) -> Gateway:
-    """Return the gateway of the call, because the App may use another cluster by now. A client that
-    has failed meanwhile may have a replacement."""
-    has_failed = isinstance(of_call, LoopGateway) and of_call.failure is not None
-    return host.gateway() if has_failed else of_call
+def _call_hooks_on_a_loop(hooks: CallHooks) -> None:
+    sys.modules["asgiref.sync"].async_to_sync(call_hooks)(hooks)
+
+
+class JobChange[T: int](NamedTuple):
+    """Changes existing jobs, at once or at the commit of the open transactions.
+
+    `method` is the name of the public method, such as "cancel", and `owner` is how users call its
+    object, such as "job". `target` names what is changed, such as "job 7".
+    """
+
+    host: OperationHost
+    owner: str
+    method: str
+    target: str
+    operation: Operation[T]
+
+    def make(self, on_commit: bool) -> T:
+        instead = f"{self.owner}.a{self.method}(...)"
+        if not (on_commit and (databases := transactions_to_await())):
+            return run_sync(self.host, instead, self.operation)
+        call, outcome = self._deferred(self.method)
+        defer(databases, call, instead)
+        return outcome
+
+    async def amake(self, on_commit: bool) -> T:
+        if not (on_commit and (databases := await atransactions_to_await())):
+            return await run_async(self.host, self.operation)
+        call, outcome = self._deferred(f"a{self.method}")
+        await adefer(databases, call)
+        return outcome
+
+    def _deferred(self, method: str) -> tuple[DeferredCall, T]:
+        text = f"{self.method} {self.target}"
+        outcome = DeferredOutcome(text, method)
+        removes = self.method in ("cancel", "delete")
+        operation = _unless_gone(self.operation, text) if removes else self.operation
+        return DeferredCall(self.host, operation, text, outcome.settle), cast("T", outcome)
+
+
+def _unless_gone[T](removal: Operation[T], text: str) -> Operation[T | JobNotFound | BatchNotFound]:
+    """Return the error for a missing job instead of raising it. The job will not run, as the caller
+    wanted, and the caller can no longer catch the error around its call."""
+    try:
+        return (yield from removal)
+    except (JobNotFound, BatchNotFound) as error:
+        logger.warning("a committed transaction could not %s: %s", text, error)
+        return error
 
 
 class Uncommitted:
@@ -129,33 +151,3 @@ def not_committed(what: str) -> InvalidInput:
         f"first.call(...).then(second).enqueue(). A task with enqueue_on_commit=False is enqueued at once, even if "
         f"the transaction then rolls back"
     )
-
-
-def _until_first_request[T](operation: Operation[T]) -> Operation[Operation[T]]:
-    """Run the first hooks of an operation that makes a request, and return the rest of it."""
-    request = next(operation)
-    while isinstance(request, CallHooks):
-        request = (yield from _passed_on(operation, request))()
-    return _resumed(operation, request)
-
-
-def _resumed[T](operation: Operation[T], request: OperationRequest) -> Operation[T]:
-    while True:
-        step = yield from _passed_on(operation, request)
-        try:
-            request = step()
-        except StopIteration as end:
-            value: T = end.value
-            return value
-
-
-def _passed_on[T](
-    operation: Operation[T], request: OperationRequest
-) -> Operation[Callable[[], OperationRequest]]:
-    """Yield a request, and return a function that gives its answer or error to the operation."""
-    try:
-        return partial(operation.send, (yield request))
-    except GeneratorExit:
-        raise
-    except BaseException as error:  # noqa: BLE001  # raised again inside the operation
-        return partial(operation.throw, error)

@@ -393,6 +393,11 @@ class LoopGateway:
     def why_lost(self, resource: str, held: GrantedLock) -> str:
         return why_lost(self.connection, held)
 
+    @property
+    def enqueue_seconds(self) -> float:
+        """Return how long new jobs wait for the cluster unless their call has a timeout."""
+        return self._enqueue_seconds or self.connection.default_timeout
+
     def _timeout_of(self, request: SubmitOne) -> float | None:
         uses_default = request.timeout is None and type(request.command) in ENQUEUING
         return self._enqueue_seconds if uses_default else request.timeout

@@ -2,27 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from dataclasses import replace
 from functools import partial
 from typing import Any, cast
 
-from quorker.client.enqueueing import require_whole_chain
-from quorker.jobs import Call, jobs_of
+from quorker.client.deferred_calls import Work
+from quorker.jobs import Call
 from quorker.tasks import RegisteredTask, Task
 from quorker.values.aliases import Args, Kwargs
 from quorker_core.errors import InvalidInput
 
 
-def capture(task: RegisteredTask | Call[Any], args: Args, kwargs: Kwargs) -> Callable[[], object]:
-    """Return a function that enqueues `task` later, with the values that the arguments have now.
+def capture(task: RegisteredTask | Call[Any], args: Args, kwargs: Kwargs) -> Work:
+    """Return the work that enqueues `task` later, with the values that the arguments have now.
     `task` may also be a call or a chain of calls. Invalid input raises at once, while the database
     transaction can still roll back."""
-    if isinstance(task, Task):
-        return partial(task.using(enqueue_on_commit=False).enqueue_job, task.new_job(*args, **kwargs))
-    call = as_call(task, args, kwargs)
-    require_whole_chain(jobs_of([call], call.host).jobs)
-    return replace(call, on_commit=False).enqueue
+    if not isinstance(task, Task):
+        return as_call(task, args, kwargs).deferred()
+    job = task.new_job(*args, **kwargs)
+    batch = task.options.batch
+    if batch is not None and batch.is_open:  # The batch collects the job if it is still open then.
+        return partial(task.using(enqueue_on_commit=False).enqueue_job, job)
+    return task.deferred(job)
 
 
 def as_call(task: RegisteredTask | Call[Any], args: Args, kwargs: Kwargs) -> Call[Any]:
@@ -36,20 +36,3 @@ def as_call(task: RegisteredTask | Call[Any], args: Args, kwargs: Kwargs) -> Cal
             f"the call of {task.job.task} has its arguments already: give them all to task.call(...)"
         )
     return task
-
-
-class AfterCommits:
-    """Calls `enqueue` after the last of several transactions has committed.
-
-    A transaction that rolls back is never counted, so `enqueue` is never called in that case.
-    """
-
-    def __init__(self, transactions: int, enqueue: Callable[[], object]) -> None:
-        self._missing = transactions
-        self._enqueue = enqueue
-
-    def count_one(self) -> None:
-        """Record that one of the transactions has committed."""
-        self._missing -= 1
-        if self._missing == 0:
-            self._enqueue()

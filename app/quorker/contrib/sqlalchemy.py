@@ -10,13 +10,15 @@ A process that dies between the commit and the enqueue loses the job. `Outbox` p
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Iterator
-from functools import cache, partial
-from typing import Any, Final, TypeAlias, overload
+from collections.abc import Iterator
+from functools import cache
+from typing import Any, Final, overload
 from weakref import WeakKeyDictionary
 
+from quorker.client.commit import commit_all
+from quorker.client.deferred_calls import AfterCommits, Work
 from quorker.client.gateway import refuse_blocking
-from quorker.contrib.commits import AfterCommits, capture
+from quorker.contrib.commits import capture
 from quorker.contrib.sqlalchemy_outbox import Outbox
 from quorker.jobs import Call
 from quorker.tasks import Task
@@ -31,7 +33,6 @@ with installed_by("sqlalchemy"):
 __all__ = ["Outbox", "enqueue_on_commit"]
 
 _SESSION_JOBS: Final = "quorker jobs"
-OnCommit: TypeAlias = Callable[[], object]
 
 
 @overload
@@ -52,7 +53,8 @@ def enqueue_on_commit[**P](
 
     The job gets the values that the arguments have now. Raises `BadPayload` for wrong arguments at
     once, and `InvalidInput` for an `AsyncSession`. If the cluster is unreachable, the commit raises
-    `NotApplied` or `Unknown`; your data is stored then, and the session can be used again.
+    `NotApplied` or `Unknown` with the jobs that were not stored; your data is stored then, and the
+    session can be used again.
     """
     found: Any = session() if isinstance(session, scoped_session) else session
     if not isinstance(found, Session):
@@ -61,29 +63,29 @@ def enqueue_on_commit[**P](
             f"or use an Outbox"
         )
     refuse_blocking(f"await {getattr(task, 'name', 'call')}.aenqueue(...) after the commit")
-    enqueue = capture(task, args, kwargs)
+    work = capture(task, args, kwargs)
     jobs = _SessionJobs.of(found)
     binds = {found.bind, *getattr(found, "binds", {}).values()} - {None}
     joined = [bind for bind in binds if isinstance(bind, Connection) and bind.in_transaction()]
     follows_session = len(joined) < len(binds) or not joined
-    committed = AfterCommits(len(joined) + follows_session, partial(jobs.call_when_free, enqueue))
+    waiting = AfterCommits(len(joined) + follows_session, work)
     if follows_session:
-        jobs.add(found, committed.count_one)
+        jobs.add(found, waiting)
     for connection in joined:
         # Ask for the connection, so that the session creates its savepoints now.
         found.connection(bind_arguments={"bind": connection})
-        _ConnectionJobs.of(connection).callbacks.append(committed.count_one)
+        _ConnectionJobs.of(connection).waiting.append((jobs, waiting))
 
 
 # ---------------------------------------- the transaction of a session
 
 
 class _SessionJobs:
-    """Holds the callbacks that wait for the commit of one session."""
+    """Holds the jobs that wait for the commit of one session."""
 
     def __init__(self) -> None:
-        self._waiting: list[tuple[SessionTransaction, OnCommit]] = []
-        self._committed: list[OnCommit] = []
+        self._waiting: list[tuple[SessionTransaction, AfterCommits]] = []
+        self._committed: list[Work] = []
         self._is_committing = False
 
     @classmethod
@@ -97,27 +99,26 @@ class _SessionJobs:
         found: _SessionJobs = session.info[_SESSION_JOBS]
         return found
 
-    def add(self, session: Session, callback: OnCommit) -> None:
-        """Call the callback if the innermost transaction and all transactions around it commit."""
+    def add(self, session: Session, waiting: AfterCommits) -> None:
+        """Count a commit for the job if the innermost transaction and all around it commit."""
         innermost = session.get_nested_transaction() or session.get_transaction() or session.begin()
-        self._waiting.append((innermost, callback))
+        self._waiting.append((innermost, waiting))
 
-    def call_when_free(self, callback: OnCommit) -> None:
-        """Call the callback now, or after the commit if the session is committing. If the callback
-        raised during the commit, the session would become unusable."""
+    def postpones(self, work: Work) -> bool:
+        """Return whether the session is committing, and if so keep the work for the end of that
+        commit. If the work raised during the commit, the session would become unusable."""
         if self._is_committing:
-            self._committed.append(callback)
-        else:
-            callback()
+            self._committed.append(work)
+        return self._is_committing
 
     def _before_commit(self, session: Session) -> None:
         self._is_committing = True
 
     def _after_commit(self, session: Session) -> None:
-        """Mark the waiting callbacks as committed if the outermost transaction has committed.
+        """Mark the waiting jobs as committed if the outermost transaction has committed.
         SQLAlchemy also sends this event when a savepoint is released."""
         if not session.in_nested_transaction():
-            self._committed += [callback for _, callback in self._waiting]
+            self._committed += [each.work for _, each in self._waiting if each.count_one()]
             self._waiting = []
 
     def _after_rollback(self, session: Session, ended: SessionTransaction) -> None:
@@ -137,8 +138,7 @@ class _SessionJobs:
             committed, self._committed = self._committed, []
             self._waiting = []
             self._is_committing = False
-            for callback in committed:
-                callback()
+            commit_all(committed)
 
 
 def _with_outer(transaction: SessionTransaction | None) -> Iterator[SessionTransaction]:
@@ -151,14 +151,14 @@ def _with_outer(transaction: SessionTransaction | None) -> Iterator[SessionTrans
 
 
 class _ConnectionJobs:
-    """Holds the callbacks that wait for the outermost transaction of a connection.
+    """Holds the jobs that wait for the outermost transaction of a connection, with their sessions.
 
-    `savepoints` has the number of callbacks that existed when each open savepoint began. Savepoints
-    that began before the first callback are not listed: they contain all callbacks.
+    `savepoints` has the number of jobs that existed when each open savepoint began. Savepoints that
+    began before the first job are not listed: they contain all jobs.
     """
 
     def __init__(self) -> None:
-        self.callbacks: list[OnCommit] = []
+        self.waiting: list[tuple[_SessionJobs, AfterCommits]] = []
         self.savepoints: list[int] = []
 
     @classmethod
@@ -182,7 +182,7 @@ _connection_jobs: Final[WeakKeyDictionary[RootTransaction, _ConnectionJobs]] = W
 
 @cache
 def _reporting_commits(kind: type[RootTransaction]) -> type[RootTransaction]:
-    """Return a subclass whose `commit` calls the callbacks after the database has committed.
+    """Return a subclass whose `commit` enqueues the jobs after the database has committed.
 
     SQLAlchemy sends a connection's `commit` event before the commit, which can still fail. So the
     class of a transaction that has jobs is replaced with this subclass.
@@ -190,10 +190,15 @@ def _reporting_commits(kind: type[RootTransaction]) -> type[RootTransaction]:
 
     def commit(transaction: RootTransaction) -> None:
         kind.commit(transaction)
-        for callback in _connection_jobs.pop(transaction, _ConnectionJobs()).callbacks:
-            callback()
+        waiting = _connection_jobs.pop(transaction, _ConnectionJobs()).waiting
+        ready = [(session, each.work) for session, each in waiting if each.count_one()]
+        commit_all([work for session, work in ready if not session.postpones(work)])
 
-    return type(kind.__name__, (kind,), {"__slots__": (), "commit": commit})
+    def rollback(transaction: RootTransaction) -> None:
+        if transaction in _connection_jobs:  # A `with` block also rolls back if only a job has failed.
+            kind.rollback(transaction)
+
+    return type(kind.__name__, (kind,), {"__slots__": (), "commit": commit, "rollback": rollback})
 
 
 @assumption(
@@ -213,7 +218,7 @@ def _current_jobs(connection: Connection) -> _ConnectionJobs:
 
 def _on_savepoint(connection: Connection, *_: object) -> None:
     jobs = _current_jobs(connection)
-    jobs.savepoints.append(len(jobs.callbacks))
+    jobs.savepoints.append(len(jobs.waiting))
 
 
 def _on_release(connection: Connection, *_: object) -> None:
@@ -223,4 +228,4 @@ def _on_release(connection: Connection, *_: object) -> None:
 def _on_rollback(connection: Connection, *_: object) -> None:
     jobs = _current_jobs(connection)
     first = jobs.savepoints.pop() if jobs.savepoints else 0
-    del jobs.callbacks[first:]
+    del jobs.waiting[first:]

@@ -7,7 +7,7 @@ belongs to the whole process, so it is kept in this module and not in the backen
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from functools import cached_property
 from typing import Any, Final, ParamSpec, TypeVar, cast
 
@@ -20,6 +20,7 @@ from django.tasks.signals import task_enqueued
 
 from quorker.application import App
 from quorker.client.app_connections import close_before_tests
+from quorker.client.deferred_calls import DeferredCall
 from quorker.client.deferring import adefer, atransactions_to_await, defer, transactions_to_await
 from quorker.client.gateway import Gateway
 from quorker.client.operations import run_async, run_operation_sync
@@ -35,7 +36,7 @@ from quorker.contrib.django.results import (
     return_values_can_be_set,
 )
 from quorker.contrib.per_process_connection import PerProcessConnection
-from quorker.jobs import AnyHandle, enqueueing
+from quorker.jobs import AnyHandle
 from quorker.options import read_options
 from quorker.retry import NO_RETRY, Retry
 from quorker.runtime.frameworks import is_django_test
@@ -176,13 +177,11 @@ class QuorkerBackend(BaseTaskBackend):
             "enqueue_on_commit": self.options.get("enqueue_on_commit", True),
         }
 
-    def capture(self, task: AnyTask, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Callable[[], object]:
-        """Return a function that enqueues the call with the current arguments. Raises at once what
-        `enqueue` would raise for the arguments."""
+    def capture(self, task: AnyTask, args: Sequence[Any], kwargs: Mapping[str, Any]) -> DeferredCall:
+        """Return the enqueue of the call with the current arguments, for a commit to make. Raises
+        at once what `enqueue` would raise for the arguments."""
         result = self._prepare(task, args, kwargs)
-        at_once = self.app_task(task).using(enqueue_on_commit=False)
-        job = at_once.new_job(*args, **kwargs)
-        return lambda: self._enqueued(result, at_once.enqueue_job(job))
+        return self._deferred(result, self.app_task(task), args, kwargs)
 
     def enqueue(self, task: Task[P, R], args: Any, kwargs: Any) -> TaskResult[P, R]:
         """Enqueue a job. Raises what `Task.enqueue` of quorker raises.
@@ -197,8 +196,7 @@ class QuorkerBackend(BaseTaskBackend):
         registered = self.app_task(task)
         if not (registered.options.enqueue_on_commit and (databases := transactions_to_await())):
             return self._enqueued(result, registered.enqueue(*args, **kwargs))
-        operation = enqueueing(registered.call(*args, **kwargs), self.app)
-        defer(databases, self.app, f"{task.name}.aenqueue(...)", operation, self._await_commit(result))
+        defer(databases, self._deferred(result, registered, args, kwargs), f"{task.name}.aenqueue(...)")
         return result
 
     async def aenqueue(self, task: Task[P, R], args: Any, kwargs: Any) -> TaskResult[P, R]:
@@ -208,14 +206,15 @@ class QuorkerBackend(BaseTaskBackend):
         registered = self.app_task(task)
         if not (registered.options.enqueue_on_commit and (databases := await atransactions_to_await())):
             return self._enqueued(result, await registered.aenqueue(*args, **kwargs))
-        operation = enqueueing(registered.call(*args, **kwargs), self.app)
-        await adefer(databases, self.app, operation, self._await_commit(result))
+        await adefer(databases, self._deferred(result, registered, args, kwargs))
         return result
 
-    def _await_commit(self, result: AnyResult) -> Callable[[AnyHandle], object]:
-        """Make the result refuse to be used until the returned function has got its job."""
+    def _deferred(self, result: AnyResult, task: RegisteredTask, args: Any, kwargs: Any) -> DeferredCall:
+        """Return the enqueue for a commit to make. Until then, the result refuses to be used."""
+        call = task.deferred(task.new_job(*args, **kwargs))
+        call.done = lambda job: self._enqueued(result, job)
         change(result, __class__=UncommittedResult)
-        return lambda job: self._enqueued(result, job)
+        return call
 
     def _prepare(self, task: Task[P, R], args: Any, kwargs: Any) -> TaskResult[P, R]:
         """Create the result before the job is stored, because Django refuses arguments that are

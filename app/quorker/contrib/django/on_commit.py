@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from copy import deepcopy
 from functools import partial
 from typing import Any, cast, overload
@@ -10,12 +9,13 @@ from typing import Any, cast, overload
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
 from django.tasks.base import Task
 
+from quorker.client.deferred_calls import DeferredCall, Work
+from quorker.client.django_transactions import after_commits, databases_in_transaction
 from quorker.client.gateway import refuse_blocking
 from quorker.contrib.commits import capture
 from quorker.contrib.django.aliases import AnyTask
 from quorker.contrib.django.backend import QuorkerBackend
 from quorker.jobs import Call
-from quorker.runtime.django_transactions import after_commits, databases_in_transaction
 from quorker.tasks import RegisteredTask
 from quorker.tasks import Task as AppTask
 from quorker.values.aliases import Args, Kwargs
@@ -41,7 +41,7 @@ def enqueue_on_commit[**P, R](
     If several databases have an open transaction, the job waits until all of them have committed.
     The job gets the values that the arguments have now. Raises `BadPayload` for wrong arguments at
     once. If the cluster is unreachable, the end of the `atomic` block raises `NotApplied` or
-    `Unknown`; your data is stored then.
+    `Unknown` with the jobs that were not stored; your data is stored then.
     """
     _after(databases_in_transaction(), DEFAULT_DB_ALIAS, _capture(task, args, kwargs))
 
@@ -66,17 +66,24 @@ def enqueue_on_commit_of[**P, R](
     _after([database] if waits else [], database, _capture(task, args, kwargs))
 
 
-def _after(open_databases: list[str], database: str, enqueue: Callable[[], object]) -> None:
+def _after(open_databases: list[str], database: str, work: Work) -> None:
     if open_databases:
-        after_commits(open_databases, enqueue)
+        after_commits(open_databases, work)
     elif connections[database].in_atomic_block:  # This is the transaction of a `TestCase`.
-        enqueue()
+        _at_once(work)
     else:  # Django calls it at once, or raises if the program manages its transactions by hand.
-        transaction.on_commit(enqueue, using=database)
+        transaction.on_commit(partial(_at_once, work), using=database)
 
 
-def _capture(task: AnyTask | RegisteredTask | Call[Any], args: Args, kwargs: Kwargs) -> Callable[[], object]:
-    """Check the call, and return a function that enqueues it with the current arguments."""
+def _at_once(work: Work) -> None:
+    if isinstance(work, DeferredCall):
+        work.run_at_once()
+    else:
+        work()
+
+
+def _capture(task: AnyTask | RegisteredTask | Call[Any], args: Args, kwargs: Kwargs) -> Work:
+    """Check the call, and return the work that enqueues it with the current arguments."""
     given = cast("object", task)  # Callers without a type checker can pass anything.
     if not isinstance(given, Task | AppTask | Call):
         raise InvalidInput(f"{task!r} is not a task: give a function that has @task or @app.task")

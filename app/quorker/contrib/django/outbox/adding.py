@@ -12,13 +12,13 @@ from django.db import DEFAULT_DB_ALIAS, connections
 from django.tasks.base import Task
 
 from quorker.application import App
+from quorker.client.django_transactions import databases_in_transaction
 from quorker.contrib.commits import as_call
 from quorker.contrib.django.backend import register_with
 from quorker.contrib.django.results import new_result
 from quorker.jobs import Call
 from quorker.outbox import POLL_SECONDS, REMEMBER_SECONDS, BaseOutbox
 from quorker.runtime.django_connections import without_pool
-from quorker.runtime.django_transactions import databases_in_transaction
 from quorker.tasks import Task as AppTask
 from quorker.values.checks import Duration
 from quorker_core.errors import ConfigurationError, InvalidInput

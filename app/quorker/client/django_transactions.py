@@ -1,13 +1,13 @@
-"""Finds Django's open database transactions, and enqueues jobs when they have committed.
+"""Finds Django's open database transactions, and makes their calls when they have committed.
 
-A job waits as an ordinary callback of `on_commit`, so Django drops it when the transaction or a
+A call waits as an ordinary callback of `on_commit`, so Django drops it when the transaction or a
 savepoint rolls back. Two rules go beyond what Django does. For them, methods are wrapped on the
-connection objects on which a job has waited:
+connection objects on which a call has waited:
 
-* Django skips the remaining callbacks when one raises. The data is committed by then, so every job
-  is tried all the same, and the error of a job is raised only after the other callbacks.
+* All calls of a transaction belong to one `Commit`. They are all tried, although Django skips the
+  remaining callbacks when one raises, and their error is raised only after the other callbacks.
 * A `TestCase` wraps the test in transactions that never commit. The program's outermost block is
-  then a savepoint, and its release counts as the commit of the jobs.
+  then a savepoint, and its release counts as the commit of the calls.
 
 This module does not import Django.
 """
@@ -15,17 +15,18 @@ This module does not import Django.
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import partial
 from importlib import import_module
+from itertools import groupby
 from typing import Any, Final
 
+from quorker.client.commit import Commit, commit_all
+from quorker.client.deferred_calls import AfterCommits, DeferredCall, Work
 from quorker.runtime.django_connections import open_django_connections
 from quorker_core.errors import ConfigurationError
 from quorker_transport.assumptions import assumption
-from quorker_transport.loggers import get_logger
 
-logger = get_logger("quorker.django")
 _NO_SAVEPOINT: Final = ""
 
 
@@ -42,30 +43,22 @@ def is_called_by_sync_code() -> bool:
     return getattr(executors, "current", None) is not None
 
 
-def after_commits(
-    aliases: Sequence[str], enqueue: Callable[[], object], gateway: object = None
-) -> list[CommitCallback]:
-    """Call `enqueue` when the open transactions of these databases have all committed. `gateway` is
-    the connection to the cluster that it needs. Returns the callback for each database."""
-    missing = set(aliases)
+def after_commits(aliases: Sequence[str], work: Work) -> list[CommitCallback]:
+    """Do the work when the open transactions of these databases have all committed. Returns the
+    callback for each database, by which `dropped_among` finds a rollback."""
+    waiting = AfterCommits(len(aliases), work)
     callbacks: list[CommitCallback] = []
-
-    def on_commit(alias: str) -> None:
-        missing.remove(alias)
-        if not missing:
-            enqueue()
-
     for alias in aliases:
         connection = sys.modules["django.db"].connections[alias]
         if not connection.settings_dict["AUTOCOMMIT"] and not connection.commit_on_exit:
             raise ConfigurationError(
                 f"a job cannot wait for the commit of the database {alias!r}, because Django runs no commit "
-                f"callbacks if AUTOCOMMIT is False: enqueue the job after your commit, use an Outbox, or give "
-                f"the task enqueue_on_commit=False"
+                f"callbacks if AUTOCOMMIT is False: make the call after your commit, use an Outbox, give "
+                f"the task enqueue_on_commit=False, or change a job with on_commit=False"
             )
         if _transactions_are_known():
             _watch(connection)
-        callbacks.append(CommitCallback(partial(on_commit, alias), connection, gateway))
+        callbacks.append(CommitCallback(waiting, connection))
         connection.on_commit(callbacks[-1])
     return callbacks
 
@@ -74,57 +67,76 @@ def dropped_among(callbacks: Collection[CommitCallback]) -> set[CommitCallback]:
     """Return the callbacks whose transaction or savepoint has rolled back."""
     connections = {each.connection for each in callbacks}
     kept = {each for connection in connections for each in _waiting_on(connection)}
-    return {each for each in callbacks if each.function is not None and each not in kept}
+    return {each for each in callbacks if each.waiting is not None and each not in kept}
 
 
 def is_needed_at_commit(gateway: object) -> bool:
-    """Return whether a job of this thread waits for a commit to be sent through this gateway."""
-    return any(job.gateway is gateway for each in open_django_connections() for job in _waiting_on(each))
+    """Return whether a call of this thread waits for a commit to be sent through this gateway."""
+    return any(call.needs(gateway) for each in open_django_connections() for call in _waiting_on(each))
 
 
 def _waiting_on(connection: Any) -> list[CommitCallback]:
-    callbacks = [each[1] for each in connection.run_on_commit]
-    return [each for each in callbacks if isinstance(each, CommitCallback) and each.function is not None]
+    return [each[1] for each in connection.run_on_commit if _is_waiting(each[1])]
+
+
+def _is_waiting(callback: object) -> bool:
+    return isinstance(callback, CommitCallback) and callback.waiting is not None
 
 
 class CommitCallback:
-    """Calls a function at most once. If `errors` is a list, it gets the function's error."""
+    """Counts the commit of one database for a piece of work, at most once. If `with_neighbours` is
+    set, the callback calls it instead, and that function counts the commit."""
 
-    def __init__(self, function: Callable[[], object], connection: object, gateway: object) -> None:
-        self.function: Callable[[], object] | None = function
+    def __init__(self, waiting: AfterCommits, connection: object) -> None:
+        self.waiting: AfterCommits | None = waiting
         self.connection = connection
-        self.gateway = gateway
-        self.errors: list[Exception] | None = None
+        self.with_neighbours: Callable[[], None] | None = None
 
     def __call__(self) -> None:
-        function = self.function
-        self.function = None
-        try:
-            if function is not None:
-                function()
-        except Exception as error:
-            error.add_note("The database transaction has committed, and enqueuing its job has failed.")
-            if self.errors is None:
-                raise
-            self.errors.append(error)
+        if self.waiting is None:
+            return
+        if self.with_neighbours is None:  # A test calls the callbacks itself.
+            commit_all(_counted([self]))
+        else:
+            self.with_neighbours()
+
+    def needs(self, gateway: object) -> bool:
+        work = self.waiting and self.waiting.work
+        return isinstance(work, DeferredCall) and work.gateway is gateway
+
+
+def _counted(callbacks: Iterable[CommitCallback]) -> list[Work]:
+    """Count the commit for these callbacks, and return the work that waits for no other."""
+    ready: list[Work] = []
+    for callback in callbacks:
+        waiting = callback.waiting
+        callback.waiting = None
+        callback.with_neighbours = None
+        if waiting is not None and waiting.count_one():
+            ready.append(waiting.work)
+    return ready
 
 
 def _commit(connection: Any, run_callbacks: Callable[[], object]) -> None:
-    """Run Django's callbacks and all jobs among them. Raise the first error, and log others."""
-    errors: list[Exception] = []
-    jobs = _waiting_on(connection)
-    for job in jobs:
-        job.errors = errors
-    try:
+    """Run Django's callbacks. The first of several consecutive calls makes them all."""
+    ours = _waiting_on(connection)
+    if not ours:
         run_callbacks()
-    except Exception as error:  # noqa: BLE001  # It is raised or logged below.
-        errors.append(error)
-    for job in jobs:
-        job()
-    for later in errors[1:]:
-        logger.error("a further job or callback of a committed transaction has failed", exc_info=later)
-    if errors:
-        raise errors[0]
+        return
+    commit = Commit()
+
+    def do(neighbours: list[CommitCallback]) -> None:
+        commit.do(_counted(neighbours))
+
+    callbacks = [each[1] for each in connection.run_on_commit]
+    for is_ours, group in groupby(callbacks, _is_waiting):
+        if is_ours:
+            neighbours = list(group)
+            for each in neighbours:
+                each.with_neighbours = partial(do, neighbours)
+    commit.attempt(run_callbacks)
+    do(ours)  # Django has skipped these if a callback has raised.
+    commit.finish()
 
 
 def _watch(connection: Any) -> None:

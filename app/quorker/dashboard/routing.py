@@ -8,9 +8,11 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Final, TypeAlias, TypeVar
 
-from starlette.requests import Request
+import trio
+from starlette.requests import Request, empty_receive
 from starlette.responses import Response
 from starlette.routing import Route
+from starlette.types import Receive, Scope
 
 from quorker.client.operations import Operation
 from quorker.dashboard.guard import user_of
@@ -25,7 +27,7 @@ from quorker.errors import (
     WorkerNotFound,
 )
 from quorker_core.errors import InvalidInput, Rejected
-from quorker_transport.connection import Connection
+from quorker_transport.connection import Connection, Status
 
 T = TypeVar("T")
 
@@ -44,7 +46,13 @@ value is the seconds that the reader has for each part. Other servers ignore the
 
 
 class SiteRequest(Request):
-    """A request with access to the cluster."""
+    """A request with access to the cluster. If it `accepts_older_data`, a member without a leader
+    answers even if it is behind (see `survivor`)."""
+
+    def __init__(self, scope: Scope, receive: Receive = empty_receive) -> None:
+        super().__init__(scope, receive)
+        self.accepts_older_data = self.method in ("GET", "HEAD")
+        self.began_at = trio.current_time()
 
     @property
     def sources(self) -> Sources:
@@ -53,7 +61,7 @@ class SiteRequest(Request):
 
     @property
     def connection(self) -> Connection:
-        return self.sources.connection
+        return self.sources.viewing if self.accepts_older_data else self.sources.connection
 
     @property
     def actor(self) -> str:
@@ -73,7 +81,15 @@ class SiteRequest(Request):
 
     async def run(self, operation: Operation[T]) -> T:
         """Run an operation of `quorker.admin`."""
-        return await self.sources.run(operation)
+        return await self.sources.run(operation, self.connection)
+
+    async def run_in_thread(self, operation: Operation[T]) -> T:
+        """Like `run`, for an operation that would block the event loop."""
+        return await self.sources.run_in_thread(operation, self.connection)
+
+    def staleness(self, status: Status) -> str:
+        """Return why the data that this request has read so far may be out of date, or ""."""
+        return self.sources.staleness(status, self.began_at)
 
 
 View: TypeAlias = Callable[[SiteRequest], Awaitable[Response]]

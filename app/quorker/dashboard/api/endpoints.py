@@ -15,12 +15,12 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import Response
 
-from quorker.admin import kinds, reads, rules
+from quorker.admin import kinds, rules
 from quorker.admin.changes import CANCEL, DELETE, RESTORE
 from quorker.admin.kinds import Kind
 from quorker.admin.search_language import NAMES
 from quorker.dashboard.api import jobs, resources, schemas, streams
-from quorker.dashboard.api.responses import error_response, json_response, to_json
+from quorker.dashboard.api.responses import STALE_HEADER, error_response, json_response, to_json
 from quorker.dashboard.api.schemas import FLAG, SCHEMAS, TEXT, WHOLE, Schema
 from quorker.dashboard.guard import ROLE
 from quorker.dashboard.job_actions import ACTIONS
@@ -38,7 +38,6 @@ from quorker_transport.loggers import get_logger
 logger = get_logger("quorker.dashboard")
 
 CACHE_BUSTER: Final = "_"  # jQuery and other clients add this parameter to bypass caches.
-STALE_HEADER: Final = "Quorker-Stale"
 WARNING_HEADER: Final = "Quorker-Warning"
 DRY_RUN: Final = re.compile(r"dry[-_]?run|preview|simulate", re.IGNORECASE)
 
@@ -280,7 +279,7 @@ async def _respond(endpoint: ApiRoute, request: SiteRequest) -> Response:
         response = result
     else:
         response = await request.sources.compute(partial(json_response, result, endpoint.status))
-    if request.method == "GET" and (why := reads.staleness(await request.sources.status.get(None))):
+    if request.method == "GET" and (why := request.staleness(await request.sources.status.get(None))):
         response.headers[STALE_HEADER] = why
     if warning:
         response.headers[WARNING_HEADER] = warning

@@ -79,7 +79,7 @@ async def enqueue_many(request: SiteRequest) -> object:
         with naming_job(index):
             fields_of(item, schemas.JOB_CALL, "a job", "the item")
             jobs.append(_job_request(item, key and key_of_item(key, index)))
-    prepared = await request.sources.run_in_thread(prepare_jobs(jobs, _remedy(fields)))
+    prepared = await request.run_in_thread(prepare_jobs(jobs, _remedy(fields)))
     ids, notes = await _submit(request, prepared)
     return responses.EnqueuedManyResponse(ids=ids, **notes)
 
@@ -182,7 +182,7 @@ async def edit(request: SiteRequest) -> object:
     job_id = request.path_params["job_id"]
     args = field_value(fields, "args", list, "a list") if "args" in fields else None
     kwargs = field_value(fields, "kwargs", dict, "an object") if "kwargs" in fields else None
-    await request.sources.run_in_thread(edit_job(request.actor, job_id, args, kwargs))
+    await request.run_in_thread(edit_job(request.actor, job_id, args, kwargs))
     return ChangedResponse(id=job_id, changed=True)
 
 
@@ -235,7 +235,7 @@ async def _check_at_most(request: SiteRequest, fields: Mapping[str, Json], wante
 async def read_steps(request: SiteRequest) -> object:
     job_id = request.path_params["job_id"]
     limit = read_limit(request) or ROWS
-    found = await request.sources.run_in_thread(steps.recorded(job_id, limit, request.parameter("after")))
+    found = await request.run_in_thread(steps.recorded(job_id, limit, request.parameter("after")))
     rows = [*map(document, found.steps)]
     return {"steps": rows, "unread_signals": found.unread, "next": found.steps.after}
 
@@ -245,9 +245,7 @@ async def signal(request: SiteRequest) -> object:
     name = request.path_params["name"]
     value = await read_json(request, if_empty=b"null")
     key = request.headers.get("idempotency-key")
-    await request.sources.run_in_thread(
-        steps.signal(request.actor, job_id, name, value, key, is_routine=True)
-    )
+    await request.run_in_thread(steps.signal(request.actor, job_id, name, value, key, is_routine=True))
     return responses.SignalledResponse(id=job_id, signal=name)
 
 

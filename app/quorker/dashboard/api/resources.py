@@ -72,7 +72,7 @@ async def queues(request: SiteRequest) -> object:
 
 async def recurring(request: SiteRequest) -> object:
     read = reads.recurring_jobs(read_limit(request), request.parameter("after"))
-    rows = await request.sources.run_in_thread(read)
+    rows = await request.run_in_thread(read)
     return await _listed(
         request, "recurring", rows, lambda row: {**document(row), "when": schedule_words(row)}
     )

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping, Sequence
-from typing import Annotated, Literal, TypeAlias
+from typing import Annotated, Final, Literal, TypeAlias
 
 from starlette.responses import Response
 
@@ -18,6 +18,7 @@ from quorker.admin.text import iso_text, jsonable
 from quorker_core.jobs.queries.rows import ReplyRow
 from quorker_core.member.findings import Finding
 
+STALE_HEADER: Final = "Quorker-Stale"
 Ending: TypeAlias = Literal["succeeded", "failed", "deleted", "pending"]
 
 

@@ -19,7 +19,7 @@ from quorker.admin.events import JobChanges
 from quorker.admin.search import JobSearch, walk_page
 from quorker.admin.search_language import current_search, search_of
 from quorker.admin.text import instant_text
-from quorker.dashboard.api.responses import document, to_json
+from quorker.dashboard.api.responses import STALE_HEADER, document, to_json
 from quorker.dashboard.api.spreadsheets import json_cell, text_cell
 from quorker.dashboard.guard import has_login_ended
 from quorker.dashboard.routing import DOWNLOAD, Quota, SiteRequest
@@ -151,6 +151,11 @@ async def _export(request: SiteRequest, media: str, head: str, encode: Encoder) 
     search = await current_search(request.connection, request.parameter("q"))
     # Read the first page before the response begins, while an error can still set the HTTP status.
     first_page = await request.run(walk_page(search, ROWS_AT_A_TIME))
+    headers = {"Content-Disposition": "attachment"}
+    if why := request.staleness(await request.sources.status.get(None)):
+        headers[STALE_HEADER] = why
+    else:  # The header cannot say later that the rest of the file is out of date.
+        request.accepts_older_data = False
 
     async def chunks() -> AsyncGenerator[str]:
         yield head
@@ -163,7 +168,7 @@ async def _export(request: SiteRequest, media: str, head: str, encode: Encoder) 
                 return
             rows, after = await request.run(walk_page(search, ROWS_AT_A_TIME, after))
 
-    return _Export(EXPORTS, chunks(), media, {"Content-Disposition": "attachment"})
+    return _Export(EXPORTS, chunks(), media, headers)
 
 
 async def _encoded(

@@ -155,7 +155,7 @@ async def edit(request: SiteRequest) -> Response:
     try:
         args = _parse(form.get("args"), list)
         kwargs = _parse(form.get("kwargs"), dict)
-        await request.sources.run_in_thread(edit_job(request.actor, job_id, args, kwargs))
+        await request.run_in_thread(edit_job(request.actor, job_id, args, kwargs))
     except (InvalidInput, Rejected) as error:
         return await show_editor(request, form, error)
     done = "edit"

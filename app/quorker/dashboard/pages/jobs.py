@@ -163,7 +163,7 @@ async def show(request: SiteRequest) -> Response:
     """Show a job with its steps, attempts, progress and log. Raises `JobNotFound`."""
     job = await request.run(reads.job(request.path_params["job_id"]))
     alike, others = await _same_failures(request, job)
-    recorded = await request.sources.run_in_thread(steps.recorded(job.id, ROWS, request.parameter("start")))
+    recorded = await request.run_in_thread(steps.recorded(job.id, ROWS, request.parameter("start")))
     # Hide the buttons that cannot work for this durable job. For example, "Run now" would not end
     # its wait.
     useless = {

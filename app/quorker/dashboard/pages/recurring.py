@@ -66,7 +66,7 @@ async def show(request: SiteRequest) -> Response:
     now_wt = wall_ms()
     name = request.parameter("name")
     found = sorted(
-        await request.sources.run_in_thread(reads.recurring_jobs()),
+        await request.run_in_thread(reads.recurring_jobs()),
         key=lambda row: (row.next_wt or math.inf, row.id),
     )
     rows = one_page(request, found)

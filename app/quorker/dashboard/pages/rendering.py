@@ -133,7 +133,6 @@ async def page(request: SiteRequest, template: str, status_code: int = 200, **co
     status = await request.connection.status()
     frame = {
         "status": status,
-        "stale": reads.staleness(status),
         "counts": await request.run(reads.statistics()),
         "sizes": await request.run(reads.store_sizes()),
         "internal_locks": await request.sources.internal_locks.get(None),
@@ -141,7 +140,7 @@ async def page(request: SiteRequest, template: str, status_code: int = 200, **co
         "up": quorum_of(status).voters_up,
         "survives": survives(status),
     }
-    return await bare_page(request, template, status_code, **frame | context)
+    return await bare_page(request, template, status_code, stale=request.staleness(status), **frame | context)
 
 
 async def bare_page(

@@ -110,7 +110,7 @@ async def show_signal(
 
 
 async def _read_signal_state(request: SiteRequest, _: Form) -> object:
-    return signal_state(await request.sources.run_in_thread(steps.recorded(request.path_params["job_id"])))
+    return signal_state(await request.run_in_thread(steps.recorded(request.path_params["job_id"])))
 
 
 async def send_signal(request: SiteRequest) -> Response:
@@ -134,7 +134,7 @@ def _parse(text: str) -> object:
 async def confirm_requeue(request: SiteRequest) -> Response:
     """List the steps that a requeue from the parameter `step` would run again."""
     job = await request.run(reads.job(request.path_params["job_id"]))
-    rows = await request.sources.run_in_thread(steps.steps_from(job.id, request.parameter("step")))
+    rows = await request.run_in_thread(steps.steps_from(job.id, request.parameter("step")))
     return await page(request, "requeue_from.html", job=job, rows=rows, reused=steps.reused_signals(rows))
 
 

@@ -147,7 +147,7 @@ async def time_reads(client: Client, title: str, name: str, args: Callable[[], d
         began = time.perf_counter()
         value = (await client.query(name, args())).value
         times.append(1000 * (time.perf_counter() - began))
-        assert value["id"] if name == "job_details" else len(value["rows"]) == 50
+        assert len(value["rows"]) == 50 if name == "search_jobs" else value
     print(f"{title}: median {sorted(times)[49]:.1f} ms, p99 {sorted(times)[98]:.1f} ms")
 
 
@@ -169,6 +169,13 @@ async def measure_reads(client: Client, jobs: int) -> None:
         "50 jobs of a state (goal 50 ms)",
         "search_jobs",
         lambda: page("changed", states=["Succeeded"]),
+    )
+    await time_reads(client, "counts of all jobs (goal 5 ms)", "statistics", dict)
+    await time_reads(
+        client,
+        "failure rate of a task (goal 50 ms)",
+        "task_figures",
+        lambda: {"task": "task3", "sample": 200},
     )
 
 

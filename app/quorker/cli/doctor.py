@@ -35,6 +35,7 @@ from quorker.cli.options import (
     client_program,
 )
 from quorker.cli.recovery_plan import MemberState, Plan, make_plan
+from quorker.cli.status import uncertain_text
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, NotApplied, QuorkerError
 from quorker_core.member.findings import (
     MEMBER_UNREACHABLE,
@@ -161,10 +162,11 @@ async def _failures_text(connection: Connection) -> str:
     answer, which the other checks report."""
     with trio.move_on_after(ANSWER_SECONDS), suppress(QuorkerError):
         if (await connection.status()).leader:
-            failed = (await reads.run(connection, reads.statistics()))["failed"]
+            counts = await reads.run(connection, reads.statistics())
             retries = retries_text(await reads.run(connection, retry_groups()))
-            if failed or retries:
-                return f"{failed} failed, {retries or 'none waiting for a retry'}"
+            if counts["failed"] or counts["uncertain"] or retries:
+                failed = f"{counts['failed']} failed{uncertain_text(counts['uncertain'])}"
+                return f"{failed}, {retries or 'none waiting for a retry'}"
     return ""
 
 

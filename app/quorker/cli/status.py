@@ -73,7 +73,7 @@ async def status(*, client: ClientOptions = ClientOptions()) -> int:
         }
         print_json(document, client.output)
     else:
-        print_status(found, stored, queues, findings, backup, retries)
+        print_status(found, stored, queues, findings, backup, retries, counts["uncertain"])
     if counts["queues"] > QUEUES_SHOWN:
         print_note(
             f"{QUEUES_SHOWN} of {counts['queues']:,} queues are shown: `quorker queue ls` lists the others"
@@ -94,6 +94,11 @@ def _require_restored_state(found: Status) -> None:
 def jobs_text(stored: Mapping[str, int]) -> str:
     """Describe how many jobs are stored in each state, given the answer to `state_counts`."""
     return ", ".join(f"{count} {name}" for name, count in _counts_shown(stored).items() if count) or "none"
+
+
+def uncertain_text(uncertain: int) -> str:
+    """Return the remark that follows a count of finished jobs, or "" if the count is exact."""
+    return f" (not exact: the member could not count up to {uncertain:,} finished jobs)" if uncertain else ""
 
 
 def _counts_shown(stored: Mapping[str, int]) -> dict[str, int]:
@@ -127,6 +132,7 @@ def print_status(
     findings: Sequence[Finding],
     backup: LastBackup,
     retries: str = "",
+    uncertain: int = 0,
 ) -> None:
     age_ms = found.leader_contact_age_ms
     spare = _spare_voters(found, findings)
@@ -153,7 +159,9 @@ def print_status(
                 f"{node} behind by {'unknown' if lacks is None else lacks}"
                 for node, lacks in entries_behind(found).items()
             ),
-            "jobs": jobs_text(stored) + ("" if found.leader else " (may be out of date)"),
+            "jobs": jobs_text(stored)
+            + uncertain_text(uncertain)
+            + ("" if found.leader else " (may be out of date)"),
             "retries": retries and f"{retries}: `quorker job retries` has their errors",
             "backup": f"{age_text(backup.made_wt)} ago" if backup.made_wt else "none recorded",
         }

@@ -107,7 +107,7 @@ OLDEST_WAITING: Final = _gauge(
 WAITING: Final = _gauge("queue_waiting_jobs", "Jobs in the queue.", "queue")
 RUNNING: Final = _gauge("queue_running_jobs", "Jobs of the queue that workers have.", "queue")
 PAUSED: Final = _gauge("queue_paused", "1 while the queue is paused.", "queue")
-JOBS: Final = _gauge("jobs", "Stored jobs.", "state")
+JOBS: Final = _gauge("jobs", "Stored jobs, also those in the history.", "state")
 STORE_USAGE: Final = _gauge("store_usage_ratio", "Share of a limit of the store that is used.", "limit")
 LAST_BACKUP: Final = _gauge(
     "last_backup_timestamp_seconds", "When the last complete backup began; 0 if none is recorded."

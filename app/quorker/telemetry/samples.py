@@ -62,7 +62,7 @@ def member_samples(node: Node) -> Iterator[Sample | None]:
     yield from sent_samples(node.own.sent)
     if node.is_leader:
         yield from queue_samples(node.replica.store)
-        yield from _store(node.replica.store)
+        yield from _store(node.replica.store, node.job_history.counts_now().states)
 
 
 def _raft(node: Node) -> Iterator[Sample]:
@@ -151,9 +151,9 @@ def _queue_group(tables: Tables, label: str, names: Sequence[str]) -> Iterator[S
     yield Sample(m.PAUSED, is_paused, (label,))
 
 
-def _store(tables: Tables) -> Iterator[Sample]:
+def _store(tables: Tables, on_disk: Counter[str]) -> Iterator[Sample]:
     for state in STATES:
-        yield Sample(m.JOBS, tables.index.count(state), (state,))
+        yield Sample(m.JOBS, tables.index.count(state) + on_disk[state], (state,))
     limits = tables.limits
     shares = {
         "jobs": len(tables.jobs) / limits.max_jobs,

@@ -3,34 +3,38 @@
 A read has two steps. `plan` takes what it needs from the store, on the event loop. The function
 that it returns reads the disk, in a thread. A job that moves to disk in between is seen twice and
 listed once. The jobs from both places go into temporary tables, on which the usual query runs, so
-an answer looks the same wherever its jobs were.
+an answer looks the same wherever its jobs were. The simulator checks that for every query, in
+`oracles/history_answers.py`.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
-from itertools import islice
+from itertools import chain, islice
 from typing import Final, TypeAlias
 
+from quorker_core.history import counts
 from quorker_core.history.archive import Archive, up_to_bytes
 from quorker_core.history.database import Group, Hit, RecordScan
+from quorker_core.jobs.batches.queries import graph_rows
 from quorker_core.jobs.commands.bounds import INT64_MAX
+from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_core.jobs.history.moving import decode_record, load_record
 from quorker_core.jobs.queries import catalogue, search
 from quorker_core.jobs.queries.form import EXAMINED_BYTES_MAX, checked_arguments, page_end
-from quorker_core.jobs.queries.jobs import RESULTS_BYTES_MAX, summary
-from quorker_core.jobs.queries.rows import Fields, JobPage, TaskRow
+from quorker_core.jobs.queries.jobs import RESULTS_BYTES_MAX, key_names, summary
+from quorker_core.jobs.queries.rows import Fields, JobPage, ParentRow, TaskRow
 from quorker_core.jobs.queries.search import CHANGED, CREATED
 from quorker_core.jobs.records.finished import Record, batch_label, tag_label
 from quorker_core.jobs.records.jobs import Job
+from quorker_core.jobs.records.lifecycle import AWAITING
 from quorker_core.jobs.records.ordered import OrderedIds
 from quorker_core.jobs.tables import Tables
 
 Read: TypeAlias = Callable[[Archive], object]
 
 EXAMINED_MAX: Final = 1000
-COUNTS: Final = ("state_count", "state_counts")
 _INDEXED: Final = frozenset({"count", "examine", "after", "states", "task", "tag"})
 
 
@@ -40,7 +44,7 @@ def plan(tables: Tables, name: str, given: Fields) -> Read | None:
     declared = catalogue.QUERIES.get(name)
     if declared is None or not tables.history.last:
         return None
-    planner = _one_job if "job_id" in declared.arguments else _PLANNERS.get(name)
+    planner = _PLANNERS.get(name, _one_job if "job_id" in declared.arguments else None)
     if planner is None:
         return None
     return planner(
@@ -77,9 +81,73 @@ def _one_job(tables: Tables, name: str, args: Fields) -> Read | None:
     loaded = _empty_like(tables)
 
     def read(archive: Archive) -> object:
-        job = _load(archive, loaded, args["job_id"])
-        if job and job.spec.parent_id:
-            _load(archive, loaded, job.spec.parent_id)
+        _load(archive, loaded, args["job_id"])
+        return catalogue.run(loaded, name, args)
+
+    return read
+
+
+def _details(tables: Tables, name: str, args: Fields) -> Read | None:
+    """Return the function that reads a job with the state of its parent. Either may be on disk."""
+    if args["job_id"] in tables.jobs:
+        return _with_parents(tables, details := catalogue.run(tables, name, args), [details])
+    loaded = _empty_like(tables)
+    jobs = tables.jobs.frozen_map()
+    batches = tables.batches.copy()
+
+    def state_of(archive: Archive, parent_id: str) -> str | None:
+        if parent_id.startswith(BATCH_REFERENCE):
+            found = batches.get(parent_id.removeprefix(BATCH_REFERENCE))
+            return found and found.state
+        return jobs.state_of(parent_id) or _state_on_disk(archive, parent_id, loaded.lt)
+
+    def read(archive: Archive) -> object:
+        _load(archive, loaded, args["job_id"])
+        details = catalogue.run(loaded, name, args)
+        if details and details.parent:
+            details.parent["state"] = state_of(archive, details.parent.id)
+        return details
+
+    return read
+
+
+def _with_parents(tables: Tables, answer: object, rows: Iterable[Fields]) -> Read | None:
+    """Return the function that completes an answer from memory with the states of those parents of
+    its `rows` that may be on disk, or None if there are no such parents."""
+    parents: list[ParentRow] = [row["parent"] for row in rows if row["parent"]]
+    absent = [each for each in parents if each.state is None and not each.id.startswith(BATCH_REFERENCE)]
+    lt = tables.lt
+
+    def read(archive: Archive) -> object:
+        for parent in absent:
+            parent["state"] = _state_on_disk(archive, parent.id, lt)
+        return answer
+
+    return read if absent else None
+
+
+def _state_on_disk(archive: Archive, job_id: str, lt: int) -> str | None:
+    record = newest_record(archive, job_id, lt)
+    return record.state if record else None
+
+
+def _key_holders(tables: Tables, name: str, args: Fields) -> Read | None:
+    """Return the function that finds the holders of unique keys, if the answer depends on the task
+    or the tenant of a holder that has left the memory."""
+    is_filtered = args.get("task") is not None or args.get("tenant") is not None
+    texts = args["keys"] if "keys" in args else [args["key"]]
+    by_text = [[*islice(key_names(tables, text, args.get("tenant")), EXAMINED_MAX)] for text in texts]
+    held = {each: tables.unique_keys[each] for each in chain.from_iterable(by_text)}
+    has_choice = is_filtered or any(len(names) > 1 for names in by_text)
+    if not has_choice or len(held) >= EXAMINED_MAX or all(key.job_id in tables.jobs for key in held.values()):
+        return None
+    loaded = _empty_like(tables)
+    _add(loaded, filter(None, (tables.jobs.get(key.job_id) for key in held.values())))
+
+    def read(archive: Archive) -> object:
+        for key_name, key in held.items():
+            _load(archive, loaded, key.job_id)
+            loaded.unique_keys.add(key_name, key.job_id, key.expires_lt)
         return catalogue.run(loaded, name, args)
 
     return read
@@ -118,27 +186,48 @@ def _batch(tables: Tables, name: str, args: Fields) -> Read | None:
     return read
 
 
-def _counts(tables: Tables, name: str, args: Fields) -> Read:
-    counts = Counter[str](catalogue.run(tables, "state_counts", {}))
+def _batch_graph(tables: Tables, name: str, args: Fields) -> Read:
+    count = args["count"]
+    listing = tables.index.batches.get(args["batch_id"]) or OrderedIds()
+    known = {position: tables.jobs[job_id] for position, job_id in islice(listing.after(0), count)}
+    # A job for which others wait is in memory. Up to `count` of those others are members.
+    children = (
+        (job.id, each) for job in known.values() for each in tables.continuations.children.get(job.id, ())
+    )
+    waiting = [(parent_id, tables.jobs[child]) for parent_id, child in islice(children, 2 * count)]
+    batch = tables.batches.get(args["batch_id"])
+    callbacks = {job_id: tables.jobs.get(job_id) for job_id in (batch.callbacks if batch else ())}
+    loaded = _empty_like(tables)
 
     def read(archive: Archive) -> object:
-        for group in _groups(archive):
-            counts[group.state] += group.jobs
-        return counts[args["state"]] if args else dict(sorted(counts.items()))
+        hits = _newest_hits(archive, RecordScan(CREATED, count, label=batch_label(args["batch_id"])))
+        positions = sorted({*known, *(hit.position for hit in hits)})[:count]
+        members = _jobs_at(archive, positions, known, hits, CREATED)
+        ids = {job.id for job in members}
+        others = [job for parent_id, job in waiting if parent_id in ids and job.id not in ids]
+        called = [job or _load(archive, loaded, job_id) for job_id, job in callbacks.items()]
+        return graph_rows(members, others[:count], called)
 
     return read
 
 
+def _counts(tables: Tables, name: str, args: Fields) -> Read:
+    answer = catalogue.run(tables, name, args)
+    forgotten = tables.history.forgotten
+    last = tables.history.last
+    return lambda archive: counts.DiskCounts.read(archive, forgotten, last).added_to(answer, name, args)
+
+
 def _tasks(tables: Tables, name: str, args: Fields) -> Read:
     stop = page_end(args["start"], args["count"])
-    counts = Counter(
+    sizes = Counter(
         {task: tables.index.tasks[task].size for (task,) in tables.index.task_names.page(0, stop)}
     )
 
     def read(archive: Archive) -> object:
         for group in _groups(archive):
-            counts[group.task] += group.jobs
-        return [TaskRow(task=task, jobs=jobs) for task, jobs in sorted(counts.items())[args["start"] : stop]]
+            sizes[group.task] += group.jobs
+        return [TaskRow(task=task, jobs=jobs) for task, jobs in sorted(sizes.items())[args["start"] : stop]]
 
     return read
 
@@ -181,6 +270,8 @@ def _page(tables: Tables, name: str, args: Fields) -> Read | None:
     page, so the function gets a copy of the in-memory jobs."""
     field, value = next(iter(args.items()))
     index = tables.index
+    if field == "state" and value == AWAITING:
+        return _with_parents(tables, page := catalogue.run(tables, name, args), page.rows)
     if field == "state" and value not in tables.history.states:
         return None
     listings = {"state": index.states, "task": index.tasks, "tag": index.tags, "batch_id": index.batches}
@@ -220,7 +311,8 @@ def _search(tables: Tables, name: str, args: Fields) -> Read | None:
     wanted = search.Wanted(**{field: args[field] for field in search.Wanted._fields})
     if wanted.states and tables.history.states.isdisjoint(wanted.states):
         return None
-    by, below = args["after"] or (CREATED if search.has_index(tables, wanted) else CHANGED, INT64_MAX)
+    # The disk finds a task's jobs in one state in either order, so the lists in memory decide.
+    by, below = args["after"] or (CREATED if wanted.tag else search.sort_order(tables, wanted), INT64_MAX)
     is_indexed = all(field in _INDEXED for field, value in args.items() if value)
     is_exact = is_indexed and sum(map(bool, (wanted.states, wanted.task, wanted.tag))) <= 1
     limit = min(args["examine"], args["count"] if is_exact else EXAMINED_MAX)
@@ -233,17 +325,11 @@ def _search(tables: Tables, name: str, args: Fields) -> Read | None:
 
     def read(archive: Archive) -> object:
         groups = [group.id for group in _groups(archive) if _may_match(wanted, group)]
-        found = _newest_hits(archive, scan._replace(groups=groups))
-        hits = up_to_bytes(found, EXAMINED_BYTES_MAX)
-        lowest = max(floor, hits[-1].position if len(hits) < len(found) else 0)
-        positions = sorted(
-            (at for at in {*known, *(hit.position for hit in hits)} if at >= lowest), reverse=True
-        )[:limit]
-        jobs = _jobs_at(archive, positions, known, hits, by)
+        positions, jobs, is_cut = _newest_jobs(archive, scan._replace(groups=groups), known, floor)
         _add(loaded, reversed(jobs))
         page = catalogue.run(loaded, name, {**args, "after": (by, below)})
         is_past = jobs and wanted.wants_only_newer_than(jobs[-1], by)
-        if page["next"] is None and (lowest or len(positions) == limit) and not is_past:
+        if page["next"] is None and (is_cut or len(positions) == limit) and not is_past:
             page["next"] = by, positions[-1]
         return page
 
@@ -263,6 +349,19 @@ def _candidates(tables: Tables, rows: Iterable[tuple[int, str]]) -> tuple[dict[i
     return jobs, 0
 
 
+def _newest_jobs(
+    archive: Archive, scan: RecordScan, known: dict[int, Job], floor: int
+) -> tuple[list[int], list[Job], bool]:
+    """Merge the result of `_candidates` with the records of a descending scan. Return the newest
+    positions, their jobs, and whether a limit of bytes has left older jobs out."""
+    found = _newest_hits(archive, scan)
+    hits = up_to_bytes(found, EXAMINED_BYTES_MAX)
+    lowest = max(floor, hits[-1].position if len(hits) < len(found) else 0)
+    merged = {*known, *(hit.position for hit in hits)}
+    positions = sorted((at for at in merged if at >= lowest), reverse=True)[: scan.limit]
+    return positions, _jobs_at(archive, positions, known, hits, scan.by), lowest > 0
+
+
 def _may_match(wanted: search.Wanted, group: Group) -> bool:
     has_state = not wanted.states or group.state in wanted.states
     return has_state and wanted.queue in ("", group.queue) and search.is_like(group.task, wanted.task or "*")
@@ -270,28 +369,29 @@ def _may_match(wanted: search.Wanted, group: Group) -> bool:
 
 def _task_figures(tables: Tables, name: str, args: Fields) -> Read:
     listing = tables.index.tasks.get(args["task"]) or OrderedIds()
-    known, _ = _candidates(tables, islice(listing.before(INT64_MAX), args["sample"]))
-    loaded = _empty_like(tables)
+    known, floor = _candidates(tables, islice(listing.before(INT64_MAX), args["sample"]))
     in_memory = len(listing)
 
     def read(archive: Archive) -> object:
         groups = [group for group in _groups(archive) if group.task == args["task"]]
-        scan = RecordScan(CREATED, args["sample"] - len(known), True, groups=[group.id for group in groups])
-        hits = up_to_bytes(_newest_hits(archive, scan), EXAMINED_BYTES_MAX)
-        _add(
-            loaded, _jobs_at(archive, sorted({*known, *(hit.position for hit in hits)}), known, hits, CREATED)
-        )
-        return catalogue.run(loaded, name, args) | {"total": in_memory + sum(group.jobs for group in groups)}
+        scan = RecordScan(CREATED, args["sample"], True, groups=[group.id for group in groups])
+        _, jobs, _ = _newest_jobs(archive, scan, known, floor)
+        total = in_memory + sum(group.jobs for group in groups)
+        return search.figures_of(tables, args["task"], total, jobs)
 
     return read
 
 
-_PLANNERS: Final[dict[str, Callable[[Tables, str, Fields], Read | None]]] = {
+_PLANNERS: Final[dict[str, Callable[[Tables, str, Fields], Read | None] | None]] = {
+    "borrower": None,  # It names a job, but reads only the leases.
+    "job_details": _details,
     "job_results": _results,
     "batch": _batch,
+    "batch_graph": _batch_graph,
     "tasks": _tasks,
     "task_figures": _task_figures,
     "search_jobs": _search,
-    **dict.fromkeys(COUNTS, _counts),
+    **dict.fromkeys(counts.QUERIES, _counts),
+    **dict.fromkeys(("unique_key_holder", "unique_key_holders"), _key_holders),
     **dict.fromkeys(("jobs_by_state", "jobs_by_task", "jobs_by_tag", "jobs_by_batch"), _page),
 }

@@ -142,7 +142,7 @@ OF_JOBS: Final = {
     "every time to live ends": "without clients, every record with a time to live is deleted, and then maintenance stops",
     # for any feature
     "a loaded store continues identically": "a store that is loaded from a snapshot decides as the running one",
-    "jobs on disk get the same answers": "moving finished jobs to the history changes no reply and no notice",
+    "jobs on disk get the same answers": "moving finished jobs to the history changes no reply, notice or query",
     "acknowledged calls are accounted for": "each acknowledged call runs with its arguments, or ends for a reason",
     "calls keep their order [F3]": "no call of an ordered key starts while an earlier call is unfinished",
     "a drained store holds nothing": "when all jobs have gone, every table is empty and every count is zero",

@@ -9,13 +9,15 @@ from dataclasses import replace
 import pytest
 
 from quorker import NO_RETRY, JobFailed, Limit, Retry, current_job
-from quorker.admin import history, reads
+from quorker.admin import changes, history, reads
 from quorker.admin.members import MemberReport, change_member, member_rows, unused_id
 from quorker.cli.options import ClientOptions
+from quorker.dashboard import sources
 from quorker.dashboard.pages import batches, rendering
 from quorker.dashboard.pages.members import bars, end_of, leaderships
 from quorker.dashboard.sources import Sources
 from quorker_core.errors import NotApplied
+from quorker_core.jobs.commands.catalogue import ExpireRecords
 from quorker_core.jobs.queries import search
 from quorker_core.member.membership_changes import Action, MemberChange
 from quorker_jepsen_like.waiting import poll
@@ -116,6 +118,43 @@ async def test_state_counts_follow_the_search(shop, parse, open_embedded, read, 
         assert all(each in shown for each in ("Succeeded 1+", "Failed 1+", "Enqueued ?"))
 
 
+@pytest.mark.trio
+async def test_failure_rate_comes_from_the_newest_jobs_on_disk(shop, parse, open_embedded, read, monkeypatch):
+    monkeypatch.setattr(sources, "TASK_SAMPLE", 10)
+    async with open_embedded(workers=4) as (browser, connection):
+        await run_all(shop, map(parse.call, "x" * 10 + "x123456789"))
+        await move_to_disk(shop, connection)
+        assert " 20 10.0 % " in await read(browser, "/tasks")
+
+
+@pytest.mark.trio
+async def test_failure_rate_leaves_out_failures_that_have_outlived_the_successes(
+    shop, parse, open_embedded, read
+):
+    async with open_embedded(workers=2) as (browser, connection):
+        await run_all(shop, map(parse.using(retention=0.001).call, "xy"))
+        await run_all(shop, map(parse.call, "x123"))
+
+        async def are_old():
+            await connection.submit(ExpireRecords())  # The store learns the time from an entry.
+            return (await reads.run(connection, reads.task_stats("parse"))).old_failures == 2 or None
+
+        await poll(are_old, "a success of that time would have expired")
+        assert " 6 25.0 % " in await read(browser, "/tasks")
+
+
+@pytest.mark.trio
+async def test_overview_has_the_number_of_all_failed_jobs_if_a_search_counts_only_some(
+    shop, parse, open_embedded, read, monkeypatch
+):
+    async with open_embedded(workers=2) as (browser, _):
+        await run_all(shop, map(parse.call, "vwxyz"))
+        monkeypatch.setattr(search, "EXAMINED_MAX", 2)
+        shown = await read(browser, "/")
+        assert "At least 2 jobs failed with ValueError" in shown
+        assert re.search(r"(?<!least )5 jobs failed in all", shown)
+
+
 # Batches
 
 
@@ -130,14 +169,14 @@ def job_links(seen):
 
 
 @pytest.mark.trio
-async def test_batch_lists_its_jobs_on_disk(shop, parse, open_embedded, see):
+async def test_batch_draws_and_lists_its_jobs_on_disk(shop, parse, open_embedded, see):
     async with open_embedded(workers=4) as (browser, connection):
         path, jobs = await run_batch(shop, parse, "12345")
         await move_to_disk(shop, connection)
-        assert not await reads.run(connection, reads.batch_graph(path.rpartition("/")[2], 10))
-        shown = see((await browser.get(path)).text)
-        assert job_links(shown) == jobs
-        assert "no longer keeps" not in shown.text
+        for query in ("", "?state=all"):
+            shown = see((await browser.get(path + query)).text)
+            assert job_links(shown) == jobs
+            assert "no longer keeps" not in shown.text
 
 
 @pytest.mark.trio
@@ -162,6 +201,34 @@ async def test_all_jobs_of_a_large_batch_can_be_reached(
 
 
 # A job
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize(
+    ("texts", "expected"),
+    [
+        ("x12345", None),
+        ("xy12345", "1 more job failed with it"),
+        ("vwxyz", "At least 2 more jobs failed with it"),
+    ],
+)
+async def test_job_page_counts_the_other_failures_of_a_busy_task_beside_a_history(
+    shop, parse, open_embedded, read, monkeypatch, texts, expected
+):
+    async with open_embedded(workers=4) as (browser, connection):
+        await reads.run(connection, changes.set_store_limits("test", {"failed_ttl_ms": 1}))
+        await run_all(shop, [shop.tasks["receipt"].call(1)])
+
+        async def has_moved():
+            return (await reads.run(connection, history.status())).jobs or None
+
+        await poll(has_moved, "a failed job is on disk")
+        await reads.run(connection, changes.set_store_limits("test", {"failed_ttl_ms": 3_600_000}))
+        jobs = await run_all(shop, map(parse.call, texts))
+        monkeypatch.setattr("quorker_core.history.reads.EXAMINED_MAX", 3)
+        shown = await read(browser, f"/jobs/{jobs[0].id}")
+        found = re.search(r"(At least |Search for )?\S+ (more )?jobs? (that )?failed with it", shown)
+        assert (found and found[0]) == expected
 
 
 @pytest.mark.trio

@@ -35,7 +35,8 @@ class MonitoringApi:
         states, `queued` the entries of all queues, and `fetched` the leases. `jobs`, `queues` and
         `servers` are totals. `succeeded`, `deleted`, `scheduled`, `retries` and `recurring` come
         from counters and sets that your program must write. `limits` and `limited` concern only the
-        limits of tasks.
+        limits of tasks. While the member has gaps in its history or cannot read it, the further
+        count `uncertain` says by about how many jobs `failed` and `jobs` may be wrong.
         """
         return dict(await self._read("statistics"))
 

@@ -44,8 +44,8 @@ async def show_all(request: SiteRequest) -> Response:
 
 
 async def show(request: SiteRequest) -> Response:
-    """Show the progress of a batch and a graph of its first jobs in memory. If the parameter
-    `state` is given, or the graph has none of the batch's jobs, list the jobs instead."""
+    """Show the progress of a batch and a graph of its first jobs. If the parameter `state` is
+    given, or the graph has none of the batch's jobs, list the jobs instead."""
     batch = await _read(request)
     deleted = whole_number(request.parameter("done"))
     jobs = await request.run(reads.batch_graph(batch.id, JOBS_SHOWN))

@@ -162,7 +162,7 @@ async def retries(request: SiteRequest) -> Response:
 async def show(request: SiteRequest) -> Response:
     """Show a job with its steps, attempts, progress and log. Raises `JobNotFound`."""
     job = await request.run(reads.job(request.path_params["job_id"]))
-    alike, others = await _same_failures(request, job)
+    alike, others, has_counted_all = await _same_failures(request, job)
     recorded = await request.run_in_thread(steps.recorded(job.id, ROWS, request.parameter("start")))
     # Hide the buttons that cannot work for this durable job. For example, "Run now" would not end
     # its wait.
@@ -192,6 +192,7 @@ async def show(request: SiteRequest) -> Response:
         continuations_max=CONTINUATIONS_MAX,
         alike=alike,
         others=others,
+        has_counted_all=has_counted_all,
     )
 
 
@@ -207,19 +208,18 @@ def is_searchable(error_type: str) -> bool:
     return 0 < len(error_type) <= ERROR_TYPE_CHARS_MAX
 
 
-async def _same_failures(request: SiteRequest, job: JobSummaryRow) -> tuple[str, int | None]:
-    """Return a search and a count. The search finds the jobs of the same task that failed with the
-    same type of error. The count leaves out this job, and is None if there are too many to
-    count."""
+async def _same_failures(request: SiteRequest, job: JobSummaryRow) -> tuple[str, int, bool]:
+    """Return a search for the jobs of the same task that failed with the same type of error, their
+    number without this job, and whether all failed jobs of the task were counted."""
     if not job.error or not is_searchable(job.error[0]):
-        return "", None
+        return "", 0, True
     of_task = f"state:failed task:{job.task}"
     alike = with_term(of_task, "exception", job.error[0])
     found = await request.sources.counts.get(of_task)
     others = found.by["error"][job.error[0]]
     if job.state == FAILED:
         others = max(0, others - 1)  # The cached count may not include this job.
-    return alike, others if found.is_complete else None
+    return alike, others, found.is_complete
 
 
 # The attempts of a job, and their tracebacks ----------------------------------------------------

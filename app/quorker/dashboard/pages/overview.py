@@ -26,6 +26,7 @@ from quorker_core.member.findings import TASK_KEEPS_FAILING, Finding
 
 QUEUES_SHOWN: Final = 10
 FINDINGS_SHOWN: Final = 3  # The overview shows this many health warnings of each kind.
+ALL_FAILED: Final = "state:failed"
 FAILURES_SHOWN: Final = 5
 JOBS_SHOWN: Final = 10
 WORKERS_SHOWN: Final = 20
@@ -50,7 +51,7 @@ async def overview(request: SiteRequest) -> Response:
         request,
         "overview.html",
         findings=_finding_groups(await request.sources.findings.get(None)),
-        failures=await _failure_groups(request, "state:failed"),
+        failures=await _failure_groups(request, ALL_FAILED),
         retries=await request.sources.retries.get(None),
         charts=await read_charts(request, ALL_JOBS),
         queues=queues,
@@ -160,8 +161,12 @@ async def _failure_groups(request: SiteRequest, search: str) -> list[FailureGrou
         ]
     groups = sorted(groups, key=lambda group: -group.jobs)[:FAILURES_SHOWN]
     found = await counts.get(search)
-    if found.total > sum(group.jobs for group in groups):
-        groups.append(FailureGroup("", "", found.total, found.is_complete, search))
+    total = FailureGroup("", "", found.total, found.is_complete, search)
+    if search == ALL_FAILED and not found.is_complete:
+        stored = await request.run(reads.statistics())
+        total = FailureGroup("", "", stored["failed"], not stored["uncertain"], search)
+    if total.jobs > sum(group.jobs for group in groups):
+        groups.append(total)
     return groups
 
 

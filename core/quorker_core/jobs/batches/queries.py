@@ -12,6 +12,7 @@ from quorker_core.jobs.history.failures import is_awaited_failed_batch
 from quorker_core.jobs.queries.form import PageChoice, query
 from quorker_core.jobs.queries.jobs import page_by_creation, summary
 from quorker_core.jobs.queries.rows import BatchJobRow, BatchPage, BatchPart, BatchRow, CallbackRow, JobPage
+from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.ordered import OrderedIds
 from quorker_core.jobs.tables import Tables
 
@@ -85,11 +86,20 @@ def batch_graph(
     others = islice((child for child in children if child not in known), count)
     found = tables.batches.get(batch_id)
     callbacks = found.callbacks if found else ()
-    parts: dict[BatchPart, Iterable[str]] = {"member": members, "continuation": others, "callback": callbacks}
+    get = tables.jobs.get
+    return graph_rows(map(get, members), map(get, others), map(get, callbacks))
+
+
+def graph_rows(
+    members: Iterable[Job | None], continuations: Iterable[Job | None], callbacks: Iterable[Job | None]
+) -> list[BatchJobRow]:
+    """Return the answer to `batch_graph`. None stands for a job that has expired."""
+    parts: dict[BatchPart, Iterable[Job | None]]
+    parts = {"member": members, "continuation": continuations, "callback": callbacks}
     return [
         BatchJobRow(**summary(job), parent_id=job.spec.parent_id, part=part)
-        for part, ids in parts.items()
-        for job in map(tables.jobs.get, ids)
+        for part, jobs in parts.items()
+        for job in jobs
         if job is not None
     ]
 

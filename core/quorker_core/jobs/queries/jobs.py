@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Iterator
 from functools import partial
-from itertools import chain, islice
+from itertools import islice
 from typing import Annotated, Final, TypeAlias
 
 from quorker_core.jobs.commands import bounds
@@ -449,8 +449,7 @@ def unique_key_holder(
     group, and the tenant "" means none. Raises `QueryError` if holders differ in task or tenant."""
     keys = tables.unique_keys
     found: dict[tuple[str, str], str] = {}
-    names: Iterable[KeyName] = chain(keys.scopes_of(key, tenant), [key] if key in keys else [])
-    for name in names:
+    for name in key_names(tables, key, tenant):
         if 0 < keys[name].expires_lt <= tables.lt:
             continue
         job_id = keys[name].job_id
@@ -467,6 +466,13 @@ def unique_key_holder(
         if len(found) > 1:
             raise QueryError(_ambiguity(*found))
     return next(iter(found.values()), None)
+
+
+def key_names(tables: Tables, key: str, tenant: str | None) -> Iterator[KeyName]:
+    """Yield the names under which a unique key is held, by one tenant or by all."""
+    yield from tables.unique_keys.scopes_of(key, tenant)
+    if key in tables.unique_keys:
+        yield key
 
 
 def unique_key_holders(tables: Tables, keys: Keys) -> list[str | None]:

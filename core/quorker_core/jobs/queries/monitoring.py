@@ -50,7 +50,7 @@ LANES_EXAMINED_MAX: Final = 32
 
 def statistics(tables: Tables) -> dict[str, int]:
     """Return the store's counts. `succeeded` and `deleted` are all-time totals, and the other
-    fields count what is stored.
+    fields count what is in memory. A member adds its history (`history/counts.py`).
 
     `servers` counts the sessions that take jobs and the workers announced through the storage API.
     `limits` counts the limit keys in use, and `limited` the jobs that are enqueued under a limit

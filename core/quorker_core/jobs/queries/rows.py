@@ -612,7 +612,10 @@ class TaskRow(ReplyRow):
 
 class TaskStatsRow(ReplyRow):
     """Counts the newest jobs of a task by state. `latency_ms` and `duration_ms` are percentiles of
-    how long the succeeded jobs waited and ran, and are None if there are no such jobs."""
+    how long the succeeded jobs waited and ran, and are None if there are no such jobs.
+
+    `old_failures` counts the failed jobs that have outlived the succeeded jobs of their time. A
+    failure rate must leave them out."""
 
     task: str
     total: int
@@ -620,6 +623,7 @@ class TaskStatsRow(ReplyRow):
     states: Mapping[str, int]
     latency_ms: Mapping[str, int] | None
     duration_ms: Mapping[str, int] | None
+    old_failures: int = 0
 
 
 class ActivityPage(ReplyRow):

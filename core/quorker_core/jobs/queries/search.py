@@ -16,11 +16,12 @@ from typing import Annotated, Final, Literal, NamedTuple, TypeAlias
 
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import MaybeInstant, StateNames, refuse
+from quorker_core.jobs.kernel.transitions import own_ttl_ms
 from quorker_core.jobs.queries.form import EXAMINED_BYTES_MAX, Count, Start, page_end, query
 from quorker_core.jobs.queries.jobs import last_error, summary
 from quorker_core.jobs.queries.rows import JobSummaryRow, SearchPage, TaskRow, TaskStatsRow
 from quorker_core.jobs.records.jobs import Job
-from quorker_core.jobs.records.lifecycle import STATES, SUCCEEDED
+from quorker_core.jobs.records.lifecycle import FAILED, STATES, SUCCEEDED
 from quorker_core.jobs.records.ordered import OrderedIds
 from quorker_core.jobs.tables import Tables
 
@@ -205,7 +206,12 @@ def candidates(tables: Tables, wanted: Wanted, by: str, below: int) -> Iterator[
     return _newest_first(_leading(tables, wanted, by)[1], below)
 
 
-def has_index(tables: Tables, wanted: Wanted) -> bool:
+def sort_order(tables: Tables, wanted: Wanted) -> str:
+    """Return the order in which a new search examines the fewest jobs."""
+    return _leading(tables, wanted, None)[0]
+
+
+def _has_index(tables: Tables, wanted: Wanted) -> bool:
     """Return whether a new search can go through the lists of a tag or of tasks."""
     if wanted.tag or not _is_pattern(wanted.task):
         return bool(wanted.tag or wanted.task)
@@ -216,7 +222,7 @@ def _leading(tables: Tables, wanted: Wanted, by: str | None) -> tuple[str, list[
     """Return the sort order and the lists of jobs that a search must scan. A new search uses the
     index with fewer jobs, and a continued search keeps its order `by`. The lists of states lack the
     jobs without a state, so they replace a task's or tag's list only if the search names states."""
-    if by is None and not has_index(tables, wanted):
+    if by is None and not _has_index(tables, wanted):
         by = CHANGED
     elif by is None and not wanted.states:
         by = CREATED
@@ -271,11 +277,17 @@ def task_figures(
     percentiles are computed with the nearest-rank method."""
     listing = tables.index.tasks.get(task)
     ids = listing.page(0, sample, newest_first=True) if listing else []
+    return figures_of(tables, task, listing.size if listing else 0, map(tables.jobs.__getitem__, ids))
+
+
+def figures_of(tables: Tables, task: str, total: int, newest_first: Iterable[Job]) -> TaskStatsRow:
+    """Return the answer to `task_figures` for these jobs. This reads only the clock and the
+    settings of the tables, so any thread may call it."""
     jobs = list[Job]()
     bytes_left = EXAMINED_BYTES_MAX
-    for job_id in ids:
-        jobs.append(tables.jobs[job_id])
-        bytes_left -= jobs[-1].size
+    for job in newest_first:
+        jobs.append(job)
+        bytes_left -= job.size
         if bytes_left <= 0:
             break
     states: dict[str, int] = dict.fromkeys(STATES, 0)
@@ -284,12 +296,22 @@ def task_figures(
     done = [dict(job.current.data) for job in jobs if job.current and job.current.name == SUCCEEDED]
     return TaskStatsRow(
         task=task,
-        total=listing.size if listing else 0,
+        total=total,
         sampled=len(jobs),
         states={name: number for name, number in states.items() if name and number},
         latency_ms=_percentiles(data.get("latency_ms") for data in done),
         duration_ms=_percentiles(data.get("duration_ms") for data in done),
+        old_failures=sum(_is_old_failure(tables, job) for job in jobs),
     )
+
+
+def _is_old_failure(tables: Tables, job: Job) -> bool:
+    """Return whether a job failed so long ago that it would have expired if it had succeeded."""
+    if job.current is None or job.current.name != FAILED:
+        return False
+    own_ms = own_ttl_ms(job.spec.retention_ms, SUCCEEDED)
+    kept_ms = tables.keep_ms(job.spec, SUCCEEDED, own_ms, tables.limits.succeeded_ttl_ms)
+    return kept_ms is not None and job.current.at_wt + kept_ms <= tables.wt
 
 
 def _percentiles(values: Iterable[object]) -> dict[str, int] | None:

@@ -144,13 +144,13 @@ class MovingStore(JobStore):
         self.late_reports: set[tuple[int, int]] = set()  # by session and sequence number
         self._is_recalling = False
 
-    def move_all(self) -> dict[str, Record]:
-        """Move all jobs that may move, and return the records of this entry's moves by job id."""
+    def move(self, most: int, *, moves_failures: bool = True) -> dict[str, Record]:
+        """Move up to `most` succeeded and deleted jobs, and the failed jobs that may move. Return
+        the records of this entry's moves by job id."""
         self.history.memory_jobs = self.history.cursor = 0
-        move_surplus(self, len(self.jobs))
-        failed = sorted(
-            map(self.jobs.__getitem__, self.index.states[FAILED].values()), key=attrgetter("created")
-        )
+        move_surplus(self, most)
+        failed_ids = self.index.states[FAILED].values() if moves_failures else ()
+        failed = sorted(map(self.jobs.__getitem__, failed_ids), key=attrgetter("created"))
         for job in [*filter(self._is_movable_failure, failed)]:
             record_evicted(self, [job])
             self.evict(job)
@@ -268,7 +268,7 @@ class OnDisk:
     def _move_all(self) -> None:
         """Move jobs to the history, and check that each history record has all that clients can
         read of its job."""
-        if not (records := self._store.move_all()):
+        if not (records := self._store.move(len(self._store.jobs))):
             return
         for reader, job_id in self._still_read():
             if job_id in records:

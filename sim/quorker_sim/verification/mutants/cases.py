@@ -13,12 +13,14 @@ from itertools import count
 from typing import Any, Final
 
 from quorker_sim.cases.case import (
+    DRAW_MAX,
     Case,
     DiskKnobs,
     Fault,
     FaultKind,
     JobsKnobs,
     MachineKnobs,
+    Move,
     NetworkKnobs,
     Op,
     OpKind,
@@ -34,7 +36,7 @@ from quorker_sim.cases.case import (
 from quorker_sim.cases.fault_rules import mask_of_all, obstacle, why_idle
 from quorker_sim.cases.fault_table import HOUR_MS, YEAR_MS
 from quorker_sim.cases.numbered_ops import op_from_number
-from quorker_sim.cases.subjects import BareRaft, JobsOnCore, OnCore
+from quorker_sim.cases.subjects import BareRaft, JobsOnCore, OnCore, StoreAlone
 from quorker_sim.generators.cases import Profile
 from quorker_sim.workloads.profiles import (
     CHURN,
@@ -133,6 +135,14 @@ def store_alone(focus: str) -> Callable[[int], Case]:
 
     store.__name__ = f"store with {focus}"
     return store
+
+
+def reads_with_a_history(seed: int) -> Case:
+    """Return a case of the store's fuzzer in which related jobs end, and which often compares the
+    queries with and without a history. Random commands come late, because they may turn it off."""
+    draw = Stream(seed, "reads with a history")
+    names = (*4 * ("end-relatives", "read"), "work", "follow", "EnqueueBatch", "DeleteJob", "read")
+    return Case(StoreAlone(moves=tuple(Move(name, draw.below(DRAW_MAX)) for name in names)), seed)
 
 
 def steps_with_tenants(seed: int) -> Case:

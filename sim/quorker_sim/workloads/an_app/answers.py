@@ -353,7 +353,7 @@ def _without_history(use: Use, query: str, **args: object) -> Any:
 
 def _statistics(use: Use) -> object:
     counts = _without_history(use, "statistics")
-    return {**counts, "workers": counts["servers"]}
+    return {**counts, "workers": counts["servers"], "uncertain": 0}
 
 
 def _outcomes(use: Use) -> object:

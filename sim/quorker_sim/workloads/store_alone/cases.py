@@ -70,7 +70,8 @@ def store_case(seed: int, moves_max: int, focus: str = "") -> Case[StoreAlone]:
     level = draw.choice((NEWEST, draw.choice([each for each in LEVELS if each >= needed])))
     has_model = draw.chance(750_000) and {focus, partner_of(seed, focus)}.isdisjoint(WITHOUT_MODEL)
     knobs = StoreKnobs(level, has_model, not has_model and draw.chance(600_000), focus)
-    placed = sorted(each for name in (*COMMANDS, *OTHER_MOVES) for each in _placed(seed, name, focus))
+    names = (*COMMANDS, *filter(OTHER_MOVES.__getitem__, OTHER_MOVES))
+    placed = sorted(each for name in names for each in _placed(seed, name, focus))
     moves = tuple(Move(name, number) for _, name, number in placed[:moves_max])
     return Case(StoreAlone(sizes=small_sizes(seed), store=knobs, moves=moves), seed)
 

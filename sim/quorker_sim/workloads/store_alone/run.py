@@ -36,6 +36,7 @@ from quorker_sim.stories.words import format_record, format_result
 from quorker_sim.workloads.store_alone.caps import OF_RULES, lowered
 from quorker_sim.workloads.store_alone.commands import DrawnCommands
 from quorker_sim.workloads.store_alone.health import check_findings
+from quorker_sim.workloads.store_alone.history_reads import check_with_history
 from quorker_sim.workloads.store_alone.mistakes import check_spoiled_entries, check_spoiled_snapshot
 from quorker_sim.workloads.store_alone.reads import check_drawn_queries
 from quorker_sim.workloads.store_alone.traffic import LogItem, Raise, Traffic
@@ -163,6 +164,8 @@ class StoreRun:
         loaded = JobStore.restore([content])
         copy_miscounts(self.store, loaded)
         check_findings(self.store, loaded, Stream(self.case.seed, "health", self.store.applied_index))
+        moves = Stream(self.case.seed, "history", self.store.applied_index)
+        check_with_history(self.store, content, moves, self._note)
         # These draws must not change the later moves, which the released versions replay too.
         drawn = DrawnCommands(loaded, draw.below(DRAW_MAX), has_model=False)
         drawn.wt = self.traffic.drawn.wt

@@ -25,6 +25,7 @@ from quorker_sim.cases.case import Case, Move
 from quorker_sim.cases.store_moves import COMMANDS, FEATURE_OF
 from quorker_sim.cases.subjects import StoreAlone
 from quorker_sim.oracles.model.reference_model import ReferenceModel
+from quorker_sim.workloads.store_alone import relatives
 from quorker_sim.workloads.store_alone.cases import weight_of
 from quorker_sim.workloads.store_alone.commands import OF_DURABLE_JOBS, DrawnCommands, needs_lease
 from quorker_sim.workloads.store_alone.fitting import is_well_formed
@@ -124,6 +125,8 @@ class Traffic:
             yield from self._crash(draw.choice((1, 2, 6)))
         elif move.name == "deploy":
             yield from self._deploy(draw.choice((1, 2, 4)))
+        elif move.name == "end-relatives":
+            yield from self._end_relatives()
         elif move.name == "wait":
             yield from self._pass(draw.choice(WAITS_MS))
         elif move.name == "deadline":
@@ -323,6 +326,28 @@ class Traffic:
             for kind in draw.sample(WITH_REPORTS, 1):
                 self._send(kind, session_id)
             yield from self.flush()
+
+    def _end_relatives(self) -> Iterator[LogItem]:
+        """Let a new worker enqueue related jobs and run them all. Some of them fail."""
+        store = self._store
+        draw = self.drawn.draw
+        known = {*store.sessions}
+        self._add(0, c.encode(c.OpenSession(relatives.QUEUE, 60_000)))
+        yield from self.flush()
+        for worker in sorted(store.sessions.keys() - known):
+            for command in (c.Subscribe((relatives.QUEUE,), 4), *relatives.draw_relatives(draw)):
+                self._add(worker, c.encode(command))
+            yield from self.flush()
+            for _ in range(relatives.JOBS_MAX):
+                lease = next((each for each in store.leases.values() if each.session == worker), None)
+                if lease is None:
+                    break
+                job_id = lease.job_id
+                token = lease.token
+                failure = c.FailJob(job_id, token, "Error", "it happens", "", final=True)
+                self._add(worker, c.encode(c.CompleteJob(job_id, token) if draw.below(3) else failure))
+                yield from self.flush()
+            self._add(worker, c.encode(c.CloseSession()))
 
     def _some_kinds(self) -> list[type[c.Command]]:
         """Return most kinds of commands about a job. Those of the storage API are often left out,

@@ -1,8 +1,9 @@
 """Reads the settings that a Celery project made for its former broker.
 
 A project changes only its URL, so these settings are still there. Each is applied, or is named in a
-warning once in each process. Only a setting that asks for encryption is refused if the URL has no
-TLS files, because the messages would travel in plain text.
+warning once in each process. Two kinds are refused instead. Without a setting that separates two
+projects, their workers would take each other's tasks. And if a setting asks for encryption but the
+URL has no TLS files, the messages would travel in plain text.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from functools import cache
-from typing import Final
+from typing import Final, NoReturn
 
 import click
 
@@ -32,6 +33,11 @@ APPLIED_BY_KOMBU: Final = frozenset(
 """kombu applies these transport options itself. They include the retry policy of each publish,
 which kombu copies into the transport options."""
 ENCRYPTION_OPTION: Final = re.compile(r"(ssl|tls|use_ssl|is_secure)(_.*)?")
+SEPARATING_OPTION: Final = re.compile(
+    r".*(prefix|namespace|vhost|virtual_host|database|_collection|tablename)|db|predefined_.*|.*_folder(_in|_out)?"
+)
+"""Matches the options with which other transports choose where the queues are, and their usual
+misspellings."""
 QUEUE_ORDERS: Final = ("round_robin", "priority", "sorted")
 NOT_NEEDED: Final = frozenset(
     {
@@ -54,10 +60,9 @@ def name_prefix(options: Mapping[str, Untyped]) -> str:
     """Return the text that precedes the names of queues and exchanges."""
     prefix = ""
     for name in PREFIXES:
-        if isinstance(given := options.get(name) or "", str):
-            prefix += given
-        else:
-            _warn_once(f"the {name} {given!r}", "give a str, such as 'staging:'")
+        if not isinstance(given := options.get(name) or "", str):
+            _refuse_separation(f"broker_transport_options[{name!r}] = {given!r}, which is no str")
+        prefix += given
     return prefix
 
 
@@ -72,7 +77,7 @@ def queue_order(options: Mapping[str, Untyped]) -> str:
 
 def check_broker_settings(connection: Untyped, settings: ClientSettings) -> None:
     """Warn about the settings of a kombu connection that have no effect. Raises
-    `UnsupportedSetting` if one asks for encryption that the URL does not provide."""
+    `UnsupportedSetting` if one separates projects, or asks for encryption that the URL lacks."""
     options = {
         name: value for name, value in connection.transport_options.items() if name not in APPLIED_BY_KOMBU
     }
@@ -80,11 +85,7 @@ def check_broker_settings(connection: Untyped, settings: ClientSettings) -> None
     if connection.ssl:
         _check_encryption("broker_use_ssl", settings)
     if connection.virtual_host not in (None, "", "/"):
-        _warn_once(
-            f"the broker_vhost {connection.virtual_host!r}",
-            "there are no virtual hosts, so all projects on this cluster share their queues. Keep them "
-            "apart with broker_transport_options['global_keyprefix']",
-        )
+        _refuse_separation(f"the broker_vhost {connection.virtual_host!r}")
     if connection.password:
         _warn_once("broker_password", "add secret_file to the URL")
 
@@ -93,6 +94,8 @@ def check_backend_settings(conf: Mapping[str, Untyped], settings: ClientSettings
     """Check the options of the result backend in the same way as those of the broker."""
     options: Mapping[str, Untyped] = conf.get("result_backend_transport_options") or {}
     _check_options("result_backend_transport_options", options, ("global_keyprefix",), settings)
+    if conf.get("redis_db") not in (None, "", 0, "0"):
+        _refuse_separation(f"the redis_db {conf['redis_db']!r}")
 
 
 def _check_options(
@@ -102,12 +105,23 @@ def _check_options(
         written = f"{setting}[{name!r}]"
         if options[name] and ENCRYPTION_OPTION.fullmatch(str(name)):
             _check_encryption(written, settings)
+        elif options[name] and options[name] is not True and SEPARATING_OPTION.fullmatch(str(name)):
+            _refuse_separation(written)
         elif name == "visibility_timeout":
             _warn_once(written, "a worker keeps its tasks for as long as it renews its lease, so remove it")
         elif name in NOT_NEEDED | APPLIED_BY_KOMBU:
             _warn_once(written, "it is not needed, so remove it")
         else:
             _warn_once(written, f"the supported options are {', '.join(applied)}")
+
+
+def _refuse_separation(setting: str) -> NoReturn:
+    raise UnsupportedSetting(
+        f"quorker:// cannot honour {setting}, so projects on this cluster would share their queues or results. "
+        "Remove it, and give each project its own prefix: "
+        "broker_transport_options = {'global_keyprefix': 'staging:'} and "
+        "result_backend_transport_options = {'global_keyprefix': 'staging:'}"
+    )
 
 
 def _check_encryption(setting: str, settings: ClientSettings) -> None:

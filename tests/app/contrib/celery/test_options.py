@@ -1,5 +1,8 @@
 """Settings that a project made for its former broker are applied, refused or named in a warning."""
 
+import ast
+import re
+
 import pytest
 from celery import Celery
 from kombu import Connection, Queue
@@ -71,12 +74,11 @@ def test_usual_settings_cause_no_warning(app, caplog):
 @pytest.mark.parametrize(
     ("settings", "warning"),
     [
-        ({"broker_vhost": "shop"}, "no virtual hosts"),
-        ({"broker_transport_options": {"global_key_prefix": "a"}}, "options are global_keyprefix"),
-        ({"broker_transport_options": {"global_keyprefix": 7}}, "give a str"),
+        ({"broker_transport_options": {"heartbeats": 1}}, "options are global_keyprefix"),
+        ({"broker_transport_options": {"fanout_prefix": True}}, "it is not needed"),
         ({"broker_transport_options": {"queue_order_strategy": "random"}}, "use round_robin"),
         ({"broker_transport_options": {"is_secure": False}}, "['is_secure'] has no effect"),
-        ({"result_backend_transport_options": {"prefix": "a"}}, "['prefix'] has no effect"),
+        ({"result_backend_transport_options": {"compress": "a"}}, "['compress'] has no effect"),
     ],
 )
 def test_task_is_sent_despite_an_unsupported_setting(app, url, caplog, settings, warning):
@@ -100,6 +102,37 @@ def test_encryption_without_tls_files_is_refused(app, settings):
     app.conf.update(settings)
     with pytest.raises(options.UnsupportedSetting, match="does not encrypt"):
         app.backend.get(app.connection().transport.driver_name)
+
+
+@pytest.mark.parametrize(
+    ("setting", "value"),
+    [
+        ("broker_vhost", "staging"),
+        ("redis_db", 2),
+        ("broker_transport_options", {"global_keyprefix": b"staging"}),
+        ("broker_transport_options", {"queue_name_prefix": 7}),
+        ("broker_transport_options", {"global_key_prefix": "staging"}),
+        ("broker_transport_options", {"fanout_prefix": "staging"}),
+        ("broker_transport_options", {"predefined_queues": {"celery": {"url": "staging"}}}),
+        ("broker_transport_options", {"default_database": "staging"}),
+        ("broker_transport_options", {"message_tablename": "staging"}),
+        ("broker_transport_options", {"data_folder_in": "staging"}),
+        ("result_backend_transport_options", {"queue_name_prefix": "staging"}),
+    ],
+    ids=str,
+)
+def test_setting_that_would_separate_projects_is_refused_and_the_remedy_separates_them(url, setting, value):
+    def send(**settings):
+        with Celery("shop", broker=url, backend=url, set_as_current=False) as app:
+            app.conf.update(settings)
+            return app.send_task("charge", queue="separated", retry=False)
+
+    with pytest.raises(options.UnsupportedSetting, match=setting) as refused:
+        send(**{setting: value})
+    remedy = dict(re.findall(r"(\w+) = (\{.*?\})", str(refused.value)))
+    send(**{name: ast.literal_eval(text) for name, text in remedy.items()})
+    with Connection(url) as other:
+        assert other.default_channel.queue_declare("separated").message_count == 0
 
 
 @pytest.mark.parametrize(("strategy", "expected"), [("priority", "bbbaa"), ("sorted", "baabb")])

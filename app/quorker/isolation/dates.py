@@ -13,6 +13,7 @@ from contextlib import ExitStack, contextmanager
 from contextvars import ContextVar
 from datetime import UTC, date, datetime, tzinfo
 from functools import partial
+from types import FrameType
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from quorker.isolation import is_of_simulator
@@ -126,9 +127,16 @@ def _sleep(real: Any, seconds: float) -> None:
     sleep(seconds)
 
 
+def _waits_for_process(caller: FrameType) -> bool:
+    """`multiprocessing` waits for real processes, and would spin on a clock that stands still."""
+    return str(caller.f_globals.get("__name__")).startswith("multiprocessing.")
+
+
 def _switch(real: Any, simulated: Replacement) -> object:
     def call(*args: Any) -> Any:
-        return real(*args) if _clock() is None else simulated(real, *args)
+        if _clock() is None or _waits_for_process(sys._getframe(1)):  # pyright: ignore[reportPrivateUsage]
+            return real(*args)
+        return simulated(real, *args)
 
     return staticmethod(call)  # Like the real function, it is not bound if a class stores it.
 

@@ -25,6 +25,7 @@ from quorker.durable.threads import follow_threads
 from quorker.isolation import is_of_simulator
 from quorker.isolation.immutable_types import methods_can_be_replaced
 from quorker.isolation.imported_names import ImportedNames
+from quorker.worker.process_pools import follow_process_starts
 from quorker_sim.programs.disk import files, sqlite
 from quorker_sim.programs.disk.guard import CHECKS, outside
 from quorker_sim.programs.disk.leftovers import OF_LEFTOVERS
@@ -300,7 +301,7 @@ def simulated_library(seed: int, more: Replacements) -> Generator[None]:
         undo.callback(random.setstate, random.getstate())
         random.seed(seed)
         undo.callback(_restore_new_modules, {*sys.modules})
-        for install in (note_threads_of_jobs, follow_threads):
+        for install in (note_threads_of_jobs, follow_threads, follow_process_starts):
             if not install.cache_info().currsize:  # If a worker wraps a switch, both end with the run.
                 undo.callback(install.cache_clear)
         aliases = [*_IMPORTED.find({id(real): switch for _, _, real, switch in places})]

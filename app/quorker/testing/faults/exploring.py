@@ -21,7 +21,7 @@ from quorker.isolation.not_tested import require_assertions
 from quorker.tasks import AppHost
 from quorker.testing.draining import TestingStopped
 from quorker.testing.faults.plan import FAULTS, FaultPoint, Plan, from_replay, to_replay
-from quorker.testing.faults.servers import guard_of_servers
+from quorker.testing.faults.servers import run_guarded
 from quorker.testing.faults.simulation import FaultSimulation
 from quorker.testing.faults.story import usual_cure
 from quorker.testing.faults.world import World, open_world
@@ -175,7 +175,7 @@ class Explorer:
         # Hide the caller's event loop, because a notebook always has one running.
         with seeming(NO_LOOP), opening as (world, simulation), same_randomness():
             try:
-                guard_of_servers(self._allowed, self._expected).run(functools.partial(self._scenario, world))
+                run_guarded(functools.partial(self._scenario, world), self._allowed, self._expected)
             except KeyboardInterrupt, SystemExit:
                 raise
             except BaseException as raised:  # noqa: BLE001  # pytest.fail raises no `Exception`

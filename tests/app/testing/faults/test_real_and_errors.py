@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import multiprocessing
 import os
 import re
 import socket
@@ -9,7 +10,7 @@ import sqlite3
 import subprocess
 import sys
 import time
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from contextlib import closing, suppress
 from datetime import UTC, datetime
 from logging.handlers import SMTPHandler
@@ -315,3 +316,21 @@ def test_log_handler_that_is_stopped_in_the_last_run_does_not_hide_the_failure(s
         explore(act)
     with pytest.raises(BlockingIOError):
         server.accept()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("method", multiprocessing.get_all_start_methods())
+@pytest.mark.filterwarnings("ignore:.*is multi-threaded:DeprecationWarning")
+def test_task_uses_a_process_pool_and_a_manager_with_each_start_method(method):
+    context = multiprocessing.get_context(method)
+    began = datetime.now(UTC)  # The simulated clock is earlier.
+    results = []
+
+    def compute(_):
+        with ProcessPoolExecutor(1, context) as pool, context.Manager() as manager:
+            assert all(each.is_alive() for each in multiprocessing.active_children())
+            pool.submit(exec, "import time; time.sleep(0.001)").result()
+            results.extend(manager.list([pool.submit(datetime.now, UTC).result() >= began]))
+
+    explore(compute)
+    assert {*results} == {True}

@@ -100,3 +100,36 @@ def test_error_names_the_app_if_the_quorker_app_setting_points_to_none(tmp_path:
     ran = run_pytest(tmp_path, TESTS, OPTION.replace("tasks:app", "tasks:shop"))
     assert "quorker_app: module 'tasks'" in ran.stdout
     assert "has no 'shop'" in ran.stdout
+
+
+def test_unread_error_fails_the_test_itself_unless_a_fixture_declares_it(tmp_path: Path) -> None:
+    tests = """
+import pytest
+from tasks import app
+
+@app.task
+def typo():
+    return misspelled
+
+@pytest.fixture
+def own():
+    with app.testing() as quorker:
+        yield quorker
+
+def test_hides(quorker):
+    typo.enqueue()
+    quorker.drain()
+
+def test_hides_with_own_fixture(own):
+    test_hides(own)
+
+def test_fails_anyway(quorker):
+    test_hides(quorker)
+    assert False
+
+@pytest.mark.parametrize("quorker_expected_errors", [[NameError]])
+def test_declares(quorker):
+    test_hides(quorker)
+"""
+    ran = run_pytest(tmp_path, tests, OPTION)
+    assert "3 failed, 1 passed in" in ran.stdout, ran.stdout + ran.stderr

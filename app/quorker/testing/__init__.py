@@ -6,7 +6,7 @@ processes of a test die and freeze.
 
 from typing import TYPE_CHECKING
 
-from quorker.testing.app_under_test import AppUnderTest, JobRow, open_memory
+from quorker.testing.app_under_test import AppUnderTest, JobRow
 from quorker.testing.draining import TestingStopped
 from quorker_core.errors import ConfigurationError
 
@@ -34,7 +34,6 @@ __all__ = [
     "each_once",
     "in_order",
     "no_orphans",
-    "open_memory",
     "survives",
     "try_faults",
 ]

@@ -2,21 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator, Mapping, Sequence
+from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
-from typing import Final, Self, TypedDict, Unpack
+from typing import TYPE_CHECKING, Final, Self, TypedDict, Unpack
 
 import trio
 from trio.testing import MockClock
 
 from quorker.client.gateway import async_library, refuse_blocking
+from quorker.isolation.error_rule import ExpectedErrors, expected_classes
 from quorker.options import known_options
 from quorker.records import instant
 from quorker.retry import own_headers
 from quorker.tasks import AppHost, result_limit
-from quorker.testing.draining import Draining, DrainPlan, relay_added_rows
+from quorker.testing.draining import Draining, DrainPlan, TestingStopped, relay_added_rows
 from quorker.testing.memory_gateway import MemoryGateway
+from quorker.testing.unread_errors import UnreadErrors
 from quorker.values.checks import Duration, JobState, checked_states, milliseconds
 from quorker.values.failure import sole_member
 from quorker.values.folders import load
@@ -24,21 +26,18 @@ from quorker.values.payload import decode_call, stored_result
 from quorker_core.errors import ConfigurationError, InvalidInput
 from quorker_core.frozen import record
 from quorker_core.jobs.queries.rows import Fields, JobDetailRow
-from quorker_core.jobs.records.lifecycle import SCHEDULED, SUCCEEDED
+from quorker_core.jobs.records.jobs import Job
+from quorker_core.jobs.records.lifecycle import FAILURES, SCHEDULED, SUCCEEDED
 from quorker_core.jobs.schedules.commands import SetRecurring
 from quorker_core.packing import UserValue
 from quorker_transport.clock import wall_ms
-from quorker_transport.loggers import get_logger
 from quorker_transport.member.memory import FIRST_WT, MemoryConnection, MemoryStore
 
-logger = get_logger("quorker.testing")
 ATTEMPTS_MAX: Final = 10_000
-
-
-def open_memory(start_wt: int | None) -> MemoryStore:
-    """Return an empty store. Its wall clock starts at `start_wt`, by default at the same instant in
-    every test."""
-    return MemoryStore() if start_wt is None else MemoryStore(wt=start_wt)
+NOTES_MAX: Final = 5
+SAME_TIME_MS: Final = 60_000
+"""A real clock that is no further ahead of the test's clock was frozen at that time."""
+FAILURE_FIELDS: Final = frozenset({"failures", "error_type", "message", "trace", "reason"})
 
 
 class Span(TypedDict, total=False):
@@ -62,22 +61,31 @@ class AppUnderTest:
     that it does not wait for a socket or a subprocess on trio.
 
     If jobs wait for something that never happens, or enqueue each other endlessly, the test raises
-    `TestingStopped`. If a job has not run because its `at` was computed from the real date, the
-    test logs a warning at its end.
+    `TestingStopped`. So does the end of a test without `start`, if a job still waits for a time
+    that is not before the real date. The end also raises an `AssertionError`, `AttributeError` or
+    `NameError` of a task or a step, unless the test expects it or has read that job's failure.
 
     Each drain has its own asyncio event loop, even in an asyncio test, so a task cannot use a
     connection that the test opened on the test's loop. The test itself cannot wait for a lock, and
     gets `LockTimeout` immediately.
     """
 
-    def __init__(self, app: AppHost, memory: MemoryStore, queues: tuple[str, ...] | None) -> None:
+    def __init__(
+        self,
+        app: AppHost,
+        start_wt: int | None = None,
+        queues: tuple[str, ...] | None = None,
+        expected_errors: ExpectedErrors = (),
+    ) -> None:
         self._app = app
-        self._memory = memory
+        self._memory = MemoryStore(wt=FIRST_WT if start_wt is None else start_wt)
+        self._errors = UnreadErrors(expected_classes(expected_errors))
         self._queues = queues
         self._gateway: MemoryGateway | None = None
         self._declared: dict[str, SetRecurring] = {}
         self._is_draining = self._was_under_test = False
-        self._real_start_wt = wall_ms() if memory.wt == FIRST_WT else None  # None with `start=`
+        self._real_start_wt = wall_ms() if start_wt is None else None
+        self._reported: set[str] = set()  # the ids of jobs that wait for a real date
 
     def __enter__(self) -> Self:
         if self._gateway is not None:
@@ -94,29 +102,54 @@ class AppUnderTest:
 
     def _connect(self) -> MemoryGateway:
         self._gateway = MemoryGateway(
-            self._memory, self._memory.connect("testing"), self, self._served_queues
+            self._memory, self._memory.connect("testing"), self, self._served_queues, self._errors.on_answer
         )
         return self._gateway
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        __tracebackhide__ = True
         assert self._gateway is not None
         self._app.remove_gateway(self._gateway)
         self._app.on_declared = None
         self._app.is_under_test = self._was_under_test
         self._gateway = None
-        if self._real_start_wt is not None:
-            self._warn_of_real_dates(max(self._real_start_wt, self._memory.wt))
+        self._judge(error)
 
-    def _warn_of_real_dates(self, from_wt: int) -> None:
+    def _judge(self, error: BaseException | None) -> None:
+        """Raise what the test has overlooked. If it has failed with `error`, add notes instead."""
+        __tracebackhide__ = True
+        found = [*self._errors.take(), *self._jobs_for_real_dates()]
+        if not found:
+            return
+        failure = found.pop(0) if error is None else error
+        for each in found[:NOTES_MAX]:
+            failure.add_note(
+                " ".join([f"Also, {type(each).__name__}: {each}.", *getattr(each, "__notes__", ())])
+            )
+        if error is None:
+            raise failure
+
+    def _jobs_for_real_dates(self) -> list[TestingStopped]:
         """Explain why a job for "an hour from now" has not run, although hours have passed."""
-        for job in self._memory.store.jobs.values():
-            if job.state == SCHEDULED and (job.spec.at_wt or 0) >= from_wt:
-                logger.warning(
-                    "a job of %s has not run, because it is due at %s, and the test's clock shows %s: to use "
-                    "today's date, write app.testing(start=datetime.now(UTC))",
-                    *(job.spec.task, instant(job.spec.at_wt), self.now),
-                )
-                return
+        if (real_wt := self._real_start_wt) is None:
+            return []
+        jobs = [
+            job
+            for job in self._memory.store.jobs.values()
+            if job.state == SCHEDULED
+            and job.created_wt + SAME_TIME_MS < real_wt <= job.due_wt
+            and _waits_for_instant(job)
+            and job.id not in self._reported
+        ]
+        self._reported.update(job.id for job in jobs)
+        return [
+            TestingStopped(
+                f"a job of {job.spec.task} has not run, because it is due at {instant(job.due_wt)}, and the "
+                f"test's clock shows {self.now}: write app.testing(start=datetime.now(UTC)), or choose another "
+                "start. For the fixture `quorker`, return that time from a fixture `quorker_start`"
+            )
+            for job in jobs[:1]
+        ]
 
     def _declare_at_once(self) -> None:
         if not self._is_draining:  # A job's thread must not change the store.
@@ -197,7 +230,8 @@ class AppUnderTest:
         until_lt = None if ms is None else self._memory.lt + ms
         self._is_draining = True
         try:
-            yield Draining(self._memory, gateway, DrainPlan(queues, result_bytes_max, limit, until_lt), clock)
+            plan = DrainPlan(queues, result_bytes_max, limit, until_lt)
+            yield Draining(self._memory, gateway, plan, clock, self._errors)
         except BaseExceptionGroup as group:
             raise sole_member(group) from None
         finally:
@@ -232,12 +266,29 @@ class AppUnderTest:
             tag: Only jobs with this tag.
         """
         self._relay()
-        return job_rows(self._memory, self._open_gateway().connection, state, task, queue, tag)
+        rows = job_rows(self._memory, self._open_gateway().connection, state, task, queue, tag)
+        for row in () if self._is_draining else rows:
+            on_failure_read = self._errors.reader_of(row.id)
+            if state and row.state in FAILURES:
+                on_failure_read()
+            row._on_failure_read = on_failure_read  # pyright: ignore[reportPrivateUsage]  # This module owns the class.
+        return rows
+
+
+def _waits_for_instant(job: Job) -> bool:
+    """Return whether a scheduled job was given its time. A delay also has a log time."""
+    return job.current is not None and "due_lt" not in dict(job.current.data)
+
+
+def judge_test(under_test: AppUnderTest, error: BaseException | None) -> None:
+    """Give the verdict that the end of the `with` block would give, before a fixture leaves it."""
+    __tracebackhide__ = True
+    under_test._judge(error)  # pyright: ignore[reportPrivateUsage]  # This module owns the class.
 
 
 def standby_gateway(app: AppHost) -> MemoryGateway:
     """Return the gateway to an empty store, without making it a connection of the app."""
-    return AppUnderTest(app, MemoryStore(), None)._connect()  # pyright: ignore[reportPrivateUsage]  # This module owns the class.
+    return AppUnderTest(app)._connect()  # pyright: ignore[reportPrivateUsage]  # This module owns the class.
 
 
 def job_rows(
@@ -276,8 +327,24 @@ def span_ms(method: str, duration: Duration, span: Span) -> int:
     return sum(milliseconds(part, "the time to pass") for part in (duration, timedelta(**given)))
 
 
+class _NoticesReading:
+    """Calls `_on_failure_read` when a test looks at the failure in a `JobRow`."""
+
+    __slots__ = ("_on_failure_read",)
+    _on_failure_read: Callable[[], None]
+
+    if not TYPE_CHECKING:  # Type checkers would accept any attribute.
+
+        def __getattribute__(self, name: str) -> object:
+            value = object.__getattribute__(self, name)
+            is_failure = name in FAILURE_FIELDS or (name == "state" and value in FAILURES)
+            if is_failure and hasattr(self, "_on_failure_read"):
+                self._on_failure_read()
+            return value
+
+
 @record
-class JobRow:
+class JobRow(_NoticesReading):
     """Describes a job as it was when `jobs()` was called. `state` is what `job.state()` returns,
     and `history` lists the job's states, oldest first.
 

@@ -69,7 +69,8 @@ class Drains(Protocol):
 
 class MemoryGateway:
     """Sends the requests of a test to the in-memory store. Async jobs share a thread, and can wait
-    for each other. `served` returns the queues whose jobs the test runs."""
+    for each other. `served` returns the queues whose jobs the test runs. `on_answer` learns what
+    the test itself reads."""
 
     lending_helpers = ("task",)  # No other job runs while sync code waits.
 
@@ -79,12 +80,14 @@ class MemoryGateway:
         connection: MemoryConnection,
         drains: Drains,
         served: Callable[[], tuple[str, ...]] = tuple,
+        on_answer: Callable[[QueryRequest, Decoded], None] = lambda _query, _answer: None,
     ) -> None:
         self.cluster = f"test store at {id(memory):#x}"
         self._memory = memory
         self.connection = connection
         self._drains = drains
         self._served = served
+        self._on_answer = on_answer
 
     async def request(self, request: Request) -> Decoded:
         request = as_received(request)
@@ -143,7 +146,10 @@ class MemoryGateway:
             case SubmitEach(commands):
                 return [self._submit_or_none(command) for command in commands]
             case QueryRequest(name, args):
-                return self.connection.query_now(name, args)
+                answer = self.connection.query_now(name, args)
+                if not self._drains.is_draining:
+                    self._on_answer(request, answer)
+                return answer
             case ReadStatus():
                 return self.connection.status_now()
             case TakeLock(lock):

@@ -81,7 +81,8 @@ def test_replays_repeat_no_progress_log_line_or_span(app, store, caplog):
     def upload(part):
         say(f"part {part}")
         current_job.progress(part, 2)
-        assert caplog.messages.count("part 2") != 1
+        if caplog.messages.count("part 2") == 1:
+            raise ConnectionError
 
     def quick_branch():
         upload(1)

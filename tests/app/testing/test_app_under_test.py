@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 import time
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from typing import Any
 from zoneinfo import ZoneInfo
 
@@ -608,16 +608,3 @@ def test_invalid_arguments_raise_errors_that_name_the_problem(app: App, quorker:
         quorker.drain(limit=0)
     with pytest.raises(InvalidInput, match="no time zone"):
         app.testing(start=datetime(2027, 1, 1))  # wrong on purpose
-
-
-@pytest.mark.parametrize("has_start", [False, True])
-def test_job_for_the_real_date_runs_or_gives_a_warning(app, caplog, monkeypatch, has_start):
-    @app.task
-    def remind(): ...
-
-    today = datetime(2030, 5, 1, tzinfo=UTC)
-    monkeypatch.setattr("quorker.testing.app_under_test.wall_ms", lambda: today.timestamp() * 1000)
-    with app.testing(start=today if has_start else None) as quorker:
-        remind.using(at=today + timedelta(hours=1)).enqueue()
-        assert quorker.run(hours=2) == has_start
-    assert ("app.testing(start=" in caplog.text) != has_start

@@ -217,6 +217,7 @@ POOLS: Final[Mapping[str, Callable[[Arguments], Any]]] = {
     "timeout": lambda a: a.duration(0, 40, 40, 150, 700),
     "return_exceptions": _FLAG,
     "lend": _FLAG,
+    "on_commit": _FLAG,
     "expected": Arguments.states,
     "from_step": _among("any"),  # see `fit_requeue`
     "delay": lambda a: a.duration(0, 50, 400),

@@ -16,6 +16,8 @@ import json
 import operator
 from bisect import bisect_left
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from datetime import datetime
 from typing import Final, cast
 
 from quorker.admin import kinds, reads
@@ -32,9 +34,10 @@ from quorker.admin.edited_secrets import (
 from quorker.admin.text import jsonable
 from quorker.client.operations import Operation
 from quorker.errors import BadPayload
+from quorker.values.checks import shortened
 from quorker.values.hidden import SHOWN, hidden_in, shown_values, without_hidden
-from quorker.values.marks import Marked, has_extras, marks_in, storable, with_mark
-from quorker.values.objects import SHOWN_SECRET, is_secret
+from quorker.values.marks import Marked, Zoned, has_extras, marks_in, storable, with_mark, with_zone
+from quorker.values.objects import SHOWN_SECRET, in_zone, is_secret
 from quorker.values.payload import (
     PAYLOAD_BYTES_MAX,
     encode_call,
@@ -42,6 +45,7 @@ from quorker.values.payload import (
     readable_call,
     with_strict_keys,
 )
+from quorker.values.printable import printable
 from quorker.values.references import reference_in
 from quorker.values.secret_places import UNDECLARED, Position, SecretPlaces, argument_name
 from quorker.values.tables import with_table
@@ -51,9 +55,24 @@ from quorker_core.jobs.queries.rows import JobDetailRow
 from quorker_core.jobs.records.lifecycle import FAILED, QUARANTINED, WAITING
 from quorker_core.packing import Decoded
 
+EDITED_STATES: Final = (*WAITING, FAILED, QUARANTINED)
+HAS_STEPS: Final = "it has recorded steps with its arguments. Enqueue a new job instead"
+_KINDS: Final[Mapping[type, str]] = {
+    bool: "a boolean",
+    int: "a number",
+    float: "a number",
+    str: "text",
+    list: "a list",
+    dict: "an object",
+}
+DOUBTS_CHARS_MAX: Final = 500
 MESSAGE_FIELDS: Final = frozenset({"args", "kwargs", "message"})
 """The names of the keyword arguments of a job that stores a Celery or Dramatiq message. The real
 arguments are inside `message`; `args` and `kwargs` are only text for display."""
+
+
+class DoubtfulEdit(InvalidInput):
+    """An edit is valid, but the task may not accept it. The text lists the doubts."""
 
 
 class StoredArguments:
@@ -73,6 +92,18 @@ class StoredArguments:
     def inexact_names(self) -> list[str]:
         """Return the names of the arguments that JSON cannot express."""
         return [argument_name(position) for position in self._inexact]
+
+    def doubts(self, args: list[object] | None, kwargs: dict[str, object] | None) -> str:
+        """Describe the changes that the task may not accept, or return "". Only its code can
+        tell."""
+        shown = _by_position(self.shown_args, self.shown_kwargs)
+        doubts = [
+            doubt
+            for position, value in _by_position(args or [], kwargs or {}).items()
+            if position not in self._inexact
+            for doubt in _doubts(shown.get(position), value, argument_name(position))
+        ]
+        return printable(shortened("; ".join(doubts), DOUBTS_CHARS_MAX))
 
     def edited(
         self, args: list[object] | None, kwargs: dict[str, object] | None, declared: SecretPlaces
@@ -156,11 +187,32 @@ class StoredArguments:
         return SecretFields([stored], name).hiding(value)
 
 
+def _doubts(shown: Decoded, edited: Decoded, name: str) -> Iterator[str]:
+    """Yield each value that has changed its type, and each field that an object has lost."""
+    if shown is SHOWN or is_secret(shown):
+        return
+    before = next((text for kind, text in _KINDS.items() if isinstance(shown, kind)), "")
+    after = _KINDS.get(edited.__class__, "")
+    if before and after and before != after:
+        yield f"{name} was {before} and would become {after}"
+    elif before and edited.__class__ is list and len(shown) == len(edited):
+        for index, item in enumerate(edited):
+            yield from _doubts(shown[index], item, f"{name}[{index}]")
+    elif before and edited.__class__ is dict:
+        for key, field in shown.items():
+            if key in edited:
+                yield from _doubts(field, edited[key], f"{name}.{key}")
+            elif shown.__class__ is Marked:
+                yield f"{name} would lack its field {key}"
+
+
 def _with_marks_of(stored: Decoded, edited: Decoded, position: Position) -> Decoded:
     """Return an edited value whose objects keep the classes that they have in the stored value.
     Raises `InvalidInput` where that would give other objects than the JSON shows."""
     if not has_extras(stored) or _text(jsonable(stored)) == _text(edited):
         return stored if has_extras(stored) else edited
+    if stored.__class__ is Zoned and edited.__class__ is str:
+        return _in_zone_of(stored, edited)
     if stored.__class__ is list and edited.__class__ is list:
         return _items_with_marks(stored, edited, position)
     if stored.__class__ not in (dict, Marked) or edited.__class__ is not dict or is_secret(stored):
@@ -178,6 +230,17 @@ def _with_marks_of(stored: Decoded, edited: Decoded, position: Position) -> Deco
         raise _class_error(position, mark.classes[0])
     unset = [name for name in mark.unset if _without_case(name) not in map(_without_case, changed)]
     return with_mark(entries, mark._replace(unset=unset))
+
+
+def _in_zone_of(stored: Zoned, edited: str) -> Decoded:
+    """Return an edited datetime in the zone of the stored one, unless it has a foreign offset."""
+    with suppress(ValueError, LookupError, OverflowError):
+        moment = datetime.fromisoformat(edited)
+        offset = moment.utcoffset()
+        is_unchanged = offset == datetime.fromisoformat(stored).utcoffset()
+        if is_unchanged or (offset is not None and offset == in_zone(moment, stored.zone).utcoffset()):
+            return with_zone(moment.isoformat(), stored.zone)
+    return edited
 
 
 def _without_case(name: object) -> str:
@@ -258,7 +321,7 @@ def _inexact_error(position: Position) -> InvalidInput:
 
 def why_not(found: JobDetailRow) -> str:
     """Return why a job cannot be edited, or "" if it can."""
-    if found.state not in (*WAITING, FAILED, QUARANTINED):
+    if found.state not in EDITED_STATES:
         return f"it is {found.state}"
     if reference_in(found.args):
         return "its arguments are a large value in a file. Cancel the job and enqueue a new one"
@@ -278,11 +341,16 @@ def not_editable(job_id: str, why: str) -> Rejected:
 
 
 def edit_job(
-    actor: str, job_id: str, args: list[object] | None, kwargs: dict[str, object] | None
+    actor: str,
+    job_id: str,
+    args: list[object] | None,
+    kwargs: dict[str, object] | None,
+    known_doubts: str | None = None,
 ) -> Operation[None]:
     """Replace the arguments of a job. None stands for a field that the request does not have.
 
-    Raises `JobNotFound`, `InvalidInput`, and `Rejected` if the job cannot be edited.
+    Raises `JobNotFound`, `InvalidInput`, and `Rejected` if the job cannot be edited. If
+    `known_doubts` is given, raises `DoubtfulEdit` unless there are no doubts or exactly these.
     """
     job = yield from reads.find_job(job_id)
     if job is None:
@@ -292,7 +360,8 @@ def edit_job(
     # This raises if the arguments are nested too deeply.
     encode_call(args or [], kwargs or {}, bytes_max=8 * PAYLOAD_BYTES_MAX)
     task = yield from find_task(job.task)
-    call = StoredArguments(job).edited(args, kwargs, task.secrets if task else UNDECLARED)
+    stored = StoredArguments(job)
+    call = stored.edited(args, kwargs, task.secrets if task else UNDECLARED)
     try:
         packed = encode_call(*map(storable, call), bytes_max=PAYLOAD_BYTES_MAX)
     except BadPayload:
@@ -302,6 +371,8 @@ def edit_job(
         packed = with_strict_keys(packed, PAYLOAD_BYTES_MAX)
     if task:
         task.check_edit(readable_call(job.args), call)
+    if known_doubts is not None and (doubts := stored.doubts(args, kwargs)) not in ("", known_doubts):
+        raise DoubtfulEdit(doubts)
     try:
         yield from submit_audited(actor, EditJob(job_id, packed), f"Edit: job {job_id}", f"/jobs/{job_id}")
     except Rejected as refused:

@@ -12,6 +12,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, time, timedelta, tzinfo
+from itertools import starmap
 from typing import Any, Final
 from zoneinfo import ZoneInfo
 
@@ -49,6 +50,8 @@ LISTS: Final = ("task", "queue")
 """These search terms take several values, separated by commas. In other terms, such as a tag or an
 error, a comma is ordinary text."""
 NAMED: Final = re.compile(rf"(?<!\S)-?(?:{'|'.join(NAMES)}|args[.\[]\S*?):\S")
+_CONSTANT: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][-+]?[0-9]+)?|true|false|null")
+_QUOTED_CONSTANT: Final = re.compile(rf"""(["'])(?:{_CONSTANT.pattern})\1""")
 _NEEDS_QUOTES: Final = r'[\s"]|^$'
 SEARCH_CHARS_MAX: Final = 1000
 OPERATORS: Final = ("not", "and", "or")
@@ -233,7 +236,8 @@ def states_text(text: str) -> str:
 
 
 def terms_of(text: str) -> Iterator[tuple[str, str]]:
-    """Yield the name and value of each term. A bare word stands for a part of a task's name."""
+    """Yield the name and value of each term. A bare word stands for a part of a task's name. The
+    value of an argument is read as JSON later, so a number in quotes keeps them, and is text."""
     if len(text) > SEARCH_CHARS_MAX:
         raise InvalidInput(f"the search has {len(text)} characters: at most {SEARCH_CHARS_MAX} are allowed")
     at = 0
@@ -261,6 +265,8 @@ def terms_of(text: str) -> Iterator[tuple[str, str]]:
             raise InvalidInput(
                 f"jobs have no {name!r} to search by. {suggestion(name, (*NAMES, 'args.NAME'))}"
             )
+        elif name.startswith("args") and _QUOTED_CONSTANT.fullmatch(found[2]):
+            value = f'"{found[2][1:-1]}"'
         yield name, value
         at = found.end()
 
@@ -286,7 +292,33 @@ def search_in_errors(text: str) -> str:
     return "" if not text or NAMED.search(text) else _written("error", text)
 
 
+def other_types(text: str) -> list[tuple[str, str]]:
+    """Return searches for an argument that looks the same but has another type, such as "5" or 5.0
+    for 5. Each comes after the term that differs."""
+    terms = [*terms_of(text)]
+    return [
+        (
+            _written(name, other),
+            " ".join(starmap(_written, [*terms[:index], (name, other), *terms[index + 1 :]])),
+        )
+        for index, (name, value) in enumerate(terms)
+        if name.startswith("args")
+        for other in _other_spellings(value)
+    ]
+
+
+def _other_spellings(value: str) -> list[str]:
+    bare = value.strip('"')
+    if not _CONSTANT.fullmatch(bare):
+        return []
+    whole = re.fullmatch(r"(-?[0-9]+)(\.0)?", bare)
+    numbers = [whole[1], f"{whole[1]}.0"] if whole else [bare]
+    return [each for each in (f'"{bare}"', *numbers) if each != value]
+
+
 def _written(name: str, value: str) -> str:
     """Return a term as it is typed. Within double quotes, a double quote is written twice."""
+    if name.startswith("args") and value.startswith('"') and _QUOTED_CONSTANT.fullmatch(value):
+        return f"{name}:{value}"
     quoted = '"' + value.replace('"', '""') + '"'
     return f"{name}:{quoted if re.search(_NEEDS_QUOTES, value) else value}"

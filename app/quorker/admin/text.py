@@ -16,6 +16,7 @@ from quorker.values.checks import shortened
 from quorker.values.hidden import shown_keys, shown_values
 from quorker.values.printable import with_joiners
 from quorker_core.jobs.queries.rows import CallRow, LockRow, ProgressRow, RecurringRow, ReplyRow, RetryRow
+from quorker_core.jobs.records.lifecycle import FAILED
 from quorker_core.jobs.schedules.commands import RECURRING_HEADER, SLOT_HEADER
 from quorker_core.jobs.schedules.cron import BadSchedule, explain, slots
 from quorker_transport.clock import wall_ms
@@ -109,6 +110,14 @@ def call_text(row: CallRow) -> str:
     return f"{row.task}({', '.join(shown)})"
 
 
+def _attempts_text(job: JobView) -> str:
+    """A requeue resets the count of failures, but not the job's earlier states."""
+    is_requeued = any(each.reason == "requeued by hand" for each in job.history)
+    has_earlier = sum(each.name == FAILED for each in job.history) > job.failures
+    since = " since the requeue" if is_requeued and has_earlier else ""
+    return f"{job.failures} failed{since}, {job.deliveries} started"
+
+
 def detail_fields(job: JobView) -> dict[str, str]:
     """Return what is known about a job besides its states and its log, as text."""
     lease = job.lease
@@ -120,7 +129,7 @@ def detail_fields(job: JobView) -> dict[str, str]:
         "state": (job.state or "none") + (reason and f" ({reason})"),
         "result": "" if job.result is None else value_text(result_value(job.result)),
         "queue": f"{job.queue}, priority {job.priority}",
-        "attempts": f"{job.failures} failed, {job.deliveries} started",
+        "attempts": _attempts_text(job),
         "retries": retries_text(job.retry),
         "timeout": duration_text(job.timeout_ms) if job.timeout_ms else "",
         "created": instant_text(job.created_wt, " UTC"),

@@ -48,6 +48,7 @@ ReadState: TypeAlias = Callable[[SiteRequest, Form], Awaitable[object]]
 
 KEY_PREFIX: Final = "quorker:form:"
 FORM_ID: Final = re.compile("([0-9]{1,15})-[0-9a-f]{32}")
+_FORM_ID_FIELD: Final = re.compile(b'(name="form_id" value="[0-9]+-)[0-9a-f]{32}')
 FORM_LIFETIME_MS: Final = DAY_MS
 REMEMBERED_MS: Final = 2 * FORM_LIFETIME_MS  # It is longer, because the clocks of dashboards may differ.
 PROBE_SECONDS: Final = 1.0
@@ -66,6 +67,11 @@ class StaleForm(Exception):
 def new_form_id() -> str:
     """Return the id for a form that is shown now."""
     return f"{wall_ms()}-{secrets.token_hex(16)}"
+
+
+def with_new_form_ids(html: bytes) -> bytes:
+    """Return a copy of a page for another viewer. It has the same length."""
+    return _FORM_ID_FIELD.sub(lambda found: found[1] + secrets.token_hex(16).encode(), html)
 
 
 def once(view: View, page_of: PageOf, read_state: ReadState | None, bytes_max: int = FORM_BYTES_MAX) -> View:

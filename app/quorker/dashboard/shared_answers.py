@@ -10,6 +10,7 @@ from starlette.requests import Request
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from quorker.dashboard.guard import ROLE
+from quorker.dashboard.once import with_new_form_ids
 from quorker.dashboard.proxies import route_path
 
 LIVE: Final = "x-live"
@@ -52,7 +53,7 @@ class SharedAnswers:
         if not answer.messages:
             return await self._app(scope, receive, send)
         for message in answer.messages:
-            await send(_with_pause(message, pause))
+            await send(_for_one_viewer(message, pause))
         return None
 
     def _next_pause(self) -> float:
@@ -82,9 +83,11 @@ class SharedAnswers:
         return answer
 
 
-def _with_pause(message: Message, seconds: float) -> Message:
+def _for_one_viewer(message: Message, seconds: float) -> Message:
+    """Add the pause to a shared response. Its forms get ids of their own, because the form of one
+    user must not count as sent by another."""
     if message["type"] != "http.response.start":
-        return dict(message)
+        return {**message, "body": with_new_form_ids(message.get("body", b""))}
     return {**message, "headers": [*message["headers"], (LIVE.encode(), f"{seconds:.2f}".encode())]}
 
 

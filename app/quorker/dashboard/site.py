@@ -73,7 +73,6 @@ def make_site(clients: OpensClients, connection: Connection, access: Access | No
         exception_handlers={QuorkerError: _error_page, HTTPException: _error_page},
     )
     site.state.sources = sources
-    site.state.has_login = access is not None
     return site
 
 

@@ -130,3 +130,22 @@ def test_times_are_read_in_the_zone_of_the_search(text, zone, at):
         round(datetime.fromisoformat(f"{each}Z").timestamp() * 1000) for each in ("2026-11-02T01:00", at)
     )
     assert read_search(text, now_wt, read_zone(zone)).created_from == at_wt
+
+
+@pytest.mark.parametrize(
+    ("written", "value"),
+    [
+        ("5", 5),
+        ('"5"', "5"),
+        ("'-5.0'", "-5.0"),
+        ('"true"', "true"),
+        ("007", "007"),
+        ('"[1, 2]"', [1, 2]),
+        ("'a'", "'a'"),
+        ('''"""5"""''', "5"),
+    ],
+)
+def test_number_in_quotes_is_text_also_after_the_search_was_rewritten(written, value):
+    search = f"args.x:{written}"
+    for text in (search, with_term(search, "queue", "mail"), read_search(search, NOW).text):
+        assert [repr(each.value) for each in read_search(text, NOW).where] == [repr(value)]

@@ -10,7 +10,7 @@ from urllib.parse import parse_qs, urlsplit
 import pytest
 import trio
 
-from quorker import JobFailed, Retry
+from quorker import JobFailed, Limit, Retry
 from quorker.dashboard.pages import rendering
 
 AXE = Path(sys.prefix) / "node_modules/axe-core/axe.min.js"
@@ -140,3 +140,41 @@ async def test_menus_on_a_phone_are_scrolled_to_their_current_item(open_dashboar
         )
         assert 0 <= box["left"] < box["right"] <= 390
         assert await page.run(f"document.querySelector('{row}').scrollLeft") > 0
+
+
+@pytest.mark.slow
+@pytest.mark.trio
+async def test_long_names_push_no_column_out_of_view(shop, open_dashboard, open_chromium):
+    name = "W" * 60
+    started = trio.Event()
+
+    @shop.task(name=name * 2, queue=name.lower(), tenant=name * 3, concurrency=Limit(1, key=name * 3))
+    async def long():
+        async with shop.lock(name * 3):
+            started.set()
+            await trio.sleep_forever()
+
+    async with open_dashboard() as browser, open_chromium(width=1280) as page:
+        async with shop.batch(name * 3) as batch:
+            job = await long.using(batch=batch).aenqueue()
+        await started.wait()
+        await shop.limits.aset(name * 3, rate="1/s")
+        await shop.schedules.aset(name * 2, long.call(), cron="0 3 * * *")
+        for path in (
+            "",
+            "tenants",
+            "limits",
+            "locks",
+            "queues",
+            "tasks",
+            "batches",
+            "recurring",
+            "workers",
+            "audit",
+        ):
+            await page.visit(f"{browser.base_url}/{path}")
+            wide = (
+                "[...document.querySelectorAll('html, .wide')].filter(it => it.scrollWidth > it.clientWidth)"
+            )
+            assert await page.run(f"{wide}.length") == 0, path
+        await job.acancel()

@@ -95,6 +95,8 @@ def test_only_administrators_change_the_members(mount, see):
             headers = {"x-role": role, **OWN}
             shown = see(browser.get("/jobs-of-shop/cluster", headers=headers).text).links()
             assert any("/cluster/add" in link for link in shown) is (role == "administer")
+            form = browser.get("/jobs-of-shop/cluster/add", headers=headers).text
+            assert ('class="warning read-only">Only administrators' in form) is (role == "act")
             removed = send_form(browser, "/jobs-of-shop/cluster/remove", headers, member="1")
             assert (removed.status_code, text in see(removed.text).text) == (status, True)
             removed = browser.delete("/jobs-of-shop/api/v1/cluster/members/1", headers=headers)

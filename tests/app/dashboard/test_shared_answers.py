@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 import trio
 
@@ -56,3 +58,14 @@ async def test_cached_response_goes_only_to_users_who_may_see_it(open_dashboard)
         assert (await browser.get("/", headers=LIVE)).status_code == 200
         browser.cookies.clear()
         assert (await browser.get("/", headers=LIVE)).status_code == 303
+
+
+@pytest.mark.trio
+async def test_viewers_of_one_cached_response_get_forms_of_their_own(shop, open_dashboard, monkeypatch):
+    monkeypatch.setattr(shared_answers, "FRESH_SHARE", 3600)
+    async with open_dashboard(workers=0) as browser:
+        await shop.schedules.aset("nightly", shop.tasks["welcome"].call(1), cron="0 3 * * *")
+        pages = [await browser.get("/recurring?name=nightly", headers=LIVE) for _ in range(2)]
+    first, second = [re.search('name="form_id" value="([0-9]+)-(.*?)"', each.text).groups() for each in pages]
+    assert first[0] == second[0]
+    assert first[1] != second[1]

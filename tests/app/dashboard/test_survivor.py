@@ -10,10 +10,12 @@ from quorker import App, NotApplied
 from quorker.dashboard import asgi, sources
 from quorker.dashboard.api import streams
 from quorker.dashboard.api.endpoints import ENDPOINTS
+from quorker.dashboard.pages import rendering
 from quorker.dashboard.site import ROUTES
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
 from quorker_jepsen_like.processes import process_cluster
 from quorker_jepsen_like.waiting import poll
+from quorker_transport.clock import wall_ms
 from tests.support.dashboard_login import Browser
 from tests.support.local_cluster import local_cluster
 
@@ -209,3 +211,38 @@ async def test_charts_count_no_job_twice_after_older_data(
             assert await read_chart() == (True, "1")
             await cluster.start(1, 2)
             assert await poll(read_current_chart, "the end of the banner") == "2"
+
+
+async def test_error_page_has_the_menu_and_logs_out_without_any_member(tmp_path, open_dashboard_of, see):
+    async with local_cluster(tmp_path, 1) as cluster, open_dashboard_of(cluster[1].address) as browser:
+        await cluster.stop(1)
+        answer = await browser.get("/queues")
+        assert answer.status_code == 503
+        assert {"/", "/jobs", "/cluster"} <= set(see(answer.text).links())
+        assert ("form", {"method": "post", "action": "/logout"}) in see(answer.text).tags
+        await browser.post("/logout", headers={"Sec-Fetch-Site": "same-origin"})
+        assert (await browser.get("/queues")).status_code == 303
+        for path in ("/login", "/static/missing.js"):
+            assert "Log out" not in (await browser.get(path)).text
+
+
+async def test_pages_do_not_promise_that_jobs_start_without_a_majority(
+    tmp_path, shop, open_dashboard_of, see, monkeypatch
+):
+    async def read_workers():
+        text = see((await browser.get("/workers")).text).text
+        return text if BANNER in text else None
+
+    async with local_cluster(tmp_path, cluster="shop") as cluster:
+        leader = await cluster.elect(1)
+        async with shop.connect(leader.address, workers=1), open_dashboard_of(leader.address) as browser:
+            await shop.schedules.aset("daily", shop.tasks["welcome"].call(1), every="1d")
+            await (await shop.tasks["welcome"].aenqueue(1)).aresult(60)
+            assert "Takes jobs" in (await browser.get("/workers")).text
+            await cluster.stop(2, 3)
+            workers = await poll(read_workers, "the banner")
+            assert "1 worker" in workers
+            assert "Takes jobs" not in workers
+            monkeypatch.setattr(rendering, "wall_ms", lambda: wall_ms() + 27 * 3_600_000)
+            assert "due for 3 h" in (await browser.get("/recurring")).text
+            await cluster.start(2, 3)

@@ -17,7 +17,7 @@ from starlette.responses import Response
 from quorker.admin import bulk, changes, continuations, kinds, reads, relatives
 from quorker.admin.changes import REQUEUE, RESTORE
 from quorker.admin.continuations import ContinuationCounts
-from quorker.admin.editing import StoredArguments, edit_job, not_editable, why_not
+from quorker.admin.editing import DoubtfulEdit, StoredArguments, edit_job, not_editable, why_not
 from quorker.admin.parsing import Json, exact_json
 from quorker.admin.search import JobSearch, count_jobs, time_limit
 from quorker.admin.search_language import SearchMoment, current_moment, read_moment, read_search
@@ -143,6 +143,7 @@ async def show_editor(
         job=job,
         texts=texts,
         inexact=inexact,
+        is_doubt=isinstance(error, DoubtfulEdit),
         error=message_of(error) if error else "",
         has_ended=job.state in ENDED,
     )
@@ -155,7 +156,7 @@ async def edit(request: SiteRequest) -> Response:
     try:
         args = _parse(form.get("args"), list)
         kwargs = _parse(form.get("kwargs"), dict)
-        await request.run_in_thread(edit_job(request.actor, job_id, args, kwargs))
+        await request.run_in_thread(edit_job(request.actor, job_id, args, kwargs, form.get("warned", "")))
     except (InvalidInput, Rejected) as error:
         return await show_editor(request, form, error)
     done = "edit"

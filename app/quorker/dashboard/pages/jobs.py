@@ -15,11 +15,12 @@ from starlette.responses import Response
 
 from quorker.admin import kinds, reads, steps
 from quorker.admin.continuations import ContinuationCounts
-from quorker.admin.editing import why_not
+from quorker.admin.editing import EDITED_STATES, HAS_STEPS, why_not
 from quorker.admin.retries import retry_page
 from quorker.admin.search import MatchCounts, reached_wt, search_page, time_limit
 from quorker.admin.search_language import (
     current_moment,
+    other_types,
     read_search,
     search_in_errors,
     states_text,
@@ -103,6 +104,7 @@ async def search(request: SiteRequest) -> Response:
             sides=(),
             by_state=await _state_counts(request, ""),
             total=None,
+            other_types=(),
         )
     has_stopped_early = bool(following) and len(rows) < JOBS_PER_PAGE
     return await render(
@@ -115,6 +117,7 @@ async def search(request: SiteRequest) -> Response:
         state=states_text(text).capitalize(),
         by_state=by_state,
         actions=actions_for(*[row.state for row in rows]),
+        other_types=() if rows else other_types(text),
         sides=[facet for facet in facets if facet.values],
         total=counts.total if counts.is_complete else None,
     )
@@ -171,6 +174,7 @@ async def show(request: SiteRequest) -> Response:
         "cancel": recorded.committed or recorded.closing,
         "restore": recorded.closing == "cancel",
     }
+    why_not_editable = HAS_STEPS if recorded.total else await request.sources.compute(partial(why_not, job))
     actions = dict(actions_for(job.state))
     # Offer to cancel the job, because deleting it would not undo its steps.
     if recorded.version and job.state == QUARANTINED:
@@ -185,7 +189,8 @@ async def show(request: SiteRequest) -> Response:
         last_try_wt=last_try_wt,
         skipped=skipped_signals(recorded.steps.items),
         has_ended=job.state in ENDED,
-        is_editable=not recorded.total and not await request.sources.compute(partial(why_not, job)),
+        is_editable=not why_not_editable,
+        why_not_editable=why_not_editable if job.state in EDITED_STATES else "",
         result=_result(request),
         steps=phases_of(job.history, job.deliveries),
         parts_of=parts_of,

@@ -16,7 +16,7 @@ from quorker.admin import text as texts
 from quorker.admin.retries import is_rough
 from quorker.admin.rows import QueueView
 from quorker.dashboard import shown_states
-from quorker.dashboard.guard import may_act, may_administer
+from quorker.dashboard.guard import IS_LOGGED_IN, ROLE, may_act, may_administer, may_submit_here
 from quorker.dashboard.once import NOTICES, new_form_id
 from quorker.dashboard.pages.quorum import quorum_of, survives
 from quorker.dashboard.proxies import root_of, route_path
@@ -50,7 +50,8 @@ def _count(count: int, noun: str) -> str:
 
 
 def _until(at_wt: int) -> str:
-    return texts.duration_text(max(0, at_wt - wall_ms()))
+    left_ms = at_wt - wall_ms()
+    return f"in {texts.duration_text(left_ms)}" if left_ms > 0 else f"due for {texts.duration_text(-left_ms)}"
 
 
 def _sentence(text: str) -> Markup:
@@ -151,9 +152,11 @@ async def bare_page(
         "link": partial(address, root_of(request)),
         "path": route_path(request.scope),
         "notice": NOTICES.get(request.parameter("unchanged"), ""),
-        "has_login": request.app.state.has_login,
+        "is_logged_in": IS_LOGGED_IN in request.scope,
+        "has_menu": IS_LOGGED_IN in request.scope or ROLE in request.scope,
         "may_act": may_act(request),
         "may_administer": may_administer(request),
+        "may_submit_here": may_submit_here(request),
     }
     text = await request.sources.compute(lambda: TEMPLATES.get_template(template).render(context))
     return HTMLResponse(text, status_code)

@@ -14,7 +14,7 @@ from quorker.admin.changes import page_of
 from quorker.admin.kinds import Kind
 from quorker.admin.parsing import argument
 from quorker.admin.search_language import with_term
-from quorker.dashboard.forms import Form, read_form
+from quorker.dashboard.forms import Form, read_form, without_grouping
 from quorker.dashboard.once import once
 from quorker.dashboard.pages.rendering import ROWS, page, redirect
 from quorker.dashboard.routing import SiteRequest, View, route
@@ -72,6 +72,8 @@ async def change(kind: Kind, request: SiteRequest) -> Response:
     form = await read_form(request)
     name = _name(request, form)
     try:
+        if not name:
+            raise InvalidInput(f"the name is blank: enter the name of a {kind.noun}")
         current = await request.run(rules.own_settings(kind, name))
         if current and _is_new(request):
             raise InvalidInput(
@@ -79,20 +81,22 @@ async def change(kind: Kind, request: SiteRequest) -> Response:
                 "list, or enter another name"
             )
         texts = _changed_texts(kind, form, current)
-        settings = {each: argument(text) for each, text in texts.items() if text}
+        settings = {each: argument(without_grouping(text)) for each, text in texts.items() if text}
         removed = [each for each in rules.REMOVABLE[kind] if texts.get(each) == ""]
         await request.run(rules.set_rule(request.actor, kind, name, settings, removed))
     except InvalidInput as error:
         return await show_form(kind, request, form, _with_label(str(error)))
-    return redirect(request, kind.path, name=name, done="set")
+    is_left = await request.run(rules.own_settings(kind, name))
+    return redirect(request, kind.path, name=name, done="set" if is_left else "reset")
 
 
 def _with_label(message: str) -> str:
     """Replace the name of a setting at the start of an error with the label of its field."""
     found = re.fullmatch(r"(\w+)=(.*?): (?:\w+: )?(.*)", message)
-    if not found or found[1] not in LABELS:
+    labels = LABELS | {kind.noun: "Name" for kind in rules.SETTINGS}
+    if not found or found[1] not in labels:
         return message
-    return f'"{LABELS[found[1]]}" is {found[2]}: {found[3]}'
+    return f'"{labels[found[1]]}" is {found[2]}: {found[3]}'
 
 
 def _changed_texts(kind: Kind, form: Form, current: Mapping[str, object]) -> dict[str, str]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final, Literal
@@ -11,7 +10,7 @@ from starlette.responses import Response
 
 from quorker.admin import changes, history, reads
 from quorker.admin.text import exact_duration_text
-from quorker.dashboard.forms import Form, read_form, whole_number
+from quorker.dashboard.forms import Form, read_form, whole_number, without_grouping
 from quorker.dashboard.once import once
 from quorker.dashboard.pages.rendering import ROWS, page, redirect
 from quorker.dashboard.routing import SiteRequest, View, route
@@ -21,7 +20,6 @@ from quorker_core.errors import InvalidInput
 from quorker_core.member.findings import HISTORY_GAP
 
 MIB: Final = 2**20
-GROUPED_DIGITS: Final = re.compile("[0-9]{1,3}(,[0-9]{3})+")
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,7 +41,7 @@ class LimitField:
         Raises `InvalidInput`."""
         if self.unit == "duration":
             return self._parse_duration(text)
-        number = whole_number(text.replace(",", "") if GROUPED_DIGITS.fullmatch(text) else text, 9)
+        number = whole_number(without_grouping(text), 9)
         if number is None or number < self.lowest:
             raise InvalidInput(f"{self.label!r} is {shortened(text, 40)!r}: give {self.lowest} to 999999999")
         return number * MIB if self.unit == "MiB" else number

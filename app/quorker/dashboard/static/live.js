@@ -190,7 +190,7 @@ if (document.querySelector(".done")) { // another load does not say it again
   shown.searchParams.delete("unchanged");
   history.replaceState(null, "", shown);
 }
-if (document.querySelector("nav a")) {
+if (document.querySelector("nav .health")) {
   live.hidden = false;
   if (!keepsContent || document.querySelector("[data-live=usage]")) {
     follow();

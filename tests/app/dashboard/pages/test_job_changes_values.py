@@ -2,9 +2,11 @@
 
 import html
 import re
+from dataclasses import dataclass
 from datetime import UTC, datetime
 from decimal import Decimal
 from urllib.parse import urlencode
+from zoneinfo import ZoneInfo
 
 import msgpack
 import pytest
@@ -191,3 +193,62 @@ async def test_messages_of_celery_and_dramatiq_cannot_be_edited(shop, open_dashb
             ):
                 assert (answer.status_code, "Celery or Dramatiq" in answer.text) == (409, True)
             assert await stored(shop, job) == before
+
+
+@dataclass
+class Visit:
+    at: datetime
+    guests: int
+
+
+@pytest.mark.parametrize(
+    ("entered", "arrives"),
+    [
+        ("2027-01-05T10:00:00+01:00", "2027-01-05 10:00 CET"),
+        ("2027-07-05 10:00+02:00", "2027-07-05 10:00 CEST"),
+        ("2027-07-05T10:00:00+01:00", "2027-07-05 11:00 CEST"),
+        ("2027-01-05T10:00:00Z", "2027-01-05 10:00 UTC"),
+    ],
+)
+async def test_edited_datetime_keeps_its_zone_unless_it_gets_a_foreign_offset(
+    shop, open_dashboard, entered, arrives
+):
+    @shop.task
+    async def book(at: datetime, times: list[datetime], visit: Visit) -> list[str]:
+        return [f"{each:%F %R %Z}" for each in (at, *times, visit.at)]
+
+    at = datetime(2027, 1, 2, 10, tzinfo=ZoneInfo("Europe/Berlin"))
+    async with open_dashboard() as browser:
+        job = await book.using(delay=3600).aenqueue(at, [at], Visit(at, 2))
+        form = await form_of(browser, job)
+        form["args"] = form["args"].replace(at.isoformat(), entered)
+        await browser.post(f"/jobs/{job.id}/edit", data=form, headers=OWN)
+        await job.arequeue()
+        assert await job.aresult(timeout=20) == [arrives] * 3
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "doubt"),
+    [
+        ("41", '"41"', "args[0] was a number and would become text"),
+        ("42", "[]", "args[1].guests was a number and would become a list"),
+        ('"guests"', '"people"', "args[1] would lack its field guests"),
+    ],
+)
+async def test_edit_that_the_task_may_not_accept_is_saved_only_after_a_warning(
+    shop, open_dashboard, see, old, new, doubt
+):
+    @shop.task
+    async def book(table: int, visit: Visit) -> None: ...
+
+    async with open_dashboard() as browser:
+        job = await book.using(delay=3600).aenqueue(41, Visit(datetime(2027, 1, 2, tzinfo=UTC), 42))
+        before = await stored(shop, job)
+        form = await form_of(browser, job)
+        form["args"] = form["args"].replace(old, new)
+        page = see((await browser.post(f"/jobs/{job.id}/edit", data=form, headers=OWN)).text)
+        assert doubt in page.text
+        assert await stored(shop, job) == before
+        (form["warned"],) = [it["value"] for _, it in page.tags if it.get("name") == "warned"]
+        assert (await browser.post(f"/jobs/{job.id}/edit", data=form, headers=OWN)).status_code == 303
+        assert await stored(shop, job) != before

@@ -211,3 +211,34 @@ async def test_tenant_with_an_odd_name_has_a_link_to_its_jobs_and_is_exported_wi
     assert [(row["tenant"], row["result"]) for row in csv.DictReader(exported.splitlines())] == [
         (tenant, f'"{name}"')
     ]
+
+
+@pytest.mark.trio
+async def test_search_finds_text_of_digits_and_offers_the_other_types(shop, open_dashboard, see):
+    async def links(search):
+        return see((await browser.get("/jobs", params={"q": search})).text).links()
+
+    async with open_dashboard(workers=0) as browser:
+        text = await shop.tasks["welcome"].aenqueue(user_id="12345")
+        amount = await shop.tasks["welcome"].aenqueue(user_id=12345.0)
+        for search in ('args.user_id:"12345"', "args.user_id:'12345'", 'args.user_id:"""12345"""'):
+            assert {f"/jobs/{text.id}", f"/jobs/{amount.id}"} & set(await links(search)) == {
+                f"/jobs/{text.id}"
+            }
+        page = (await browser.get("/jobs?q=args.user_id:12345")).text
+        offers = [it["href"] for _, it in see(page).tags if it.get("class") == "inline"]
+        for job, offer in zip((text, amount), offers, strict=True):
+            assert f"/jobs/{job.id}" in see((await browser.get(offer)).text).links()
+
+
+@pytest.mark.trio
+async def test_requeued_job_says_since_when_its_failures_are_counted(shop, open_dashboard, see):
+    async with open_dashboard() as browser:
+        job = await shop.tasks["receipt"].aenqueue(1)
+        await finished(job)
+        assert "1 failed, 1 started" in see((await browser.get(f"/jobs/{job.id}")).text).text
+        await job.arequeue()
+        await finished(job)
+        assert (
+            "1 failed since the requeue, 2 started" in see((await browser.get(f"/jobs/{job.id}")).text).text
+        )

@@ -2,6 +2,8 @@
 
 import pytest
 
+from quorker.dashboard.shown_states import digest
+
 pytestmark = pytest.mark.trio
 HOSTILE = "<img src=x>/a b&c"
 
@@ -61,3 +63,15 @@ async def test_browser_changes_a_tenant_and_pauses_a_limit(shop, open_dashboard,
         await page.wait_for("document.body?.innerText.includes('The rule is set.')")
         assert [(each.name, each.paused) for each in await shop.limits.alist()] == [("welcome", True)]
         assert page.errors == []
+
+
+async def test_form_takes_numbers_as_pages_show_them_and_says_what_it_did(open_embedded, press, see):
+    async with open_embedded() as (browser, _):
+        assert "0 of 50,000" in await press(browser, "/tenants/rule", name="ada", waiting_max="50,000")
+        assert "The rule is removed." in await press(browser, "/tenants/rule?name=ada", waiting_max="")
+        for path, fields, text in (
+            ("/tenants/rule", {"name": " ", "weight": "2"}, "The name is blank: enter the name of a tenant"),
+            ("/tenants/rule", {"name": "ada", "weight": "1,5"}, "\"Weight\" is '1,5'"),
+            ("/limits/rule", {"name": "a*", "concurrency": "1"}, "\"Name\" is 'a*': cannot be a pattern"),
+        ):
+            assert text in see((await browser.post(path, data=fields | {"shown": digest({})})).text).text

@@ -213,3 +213,28 @@ async def test_browser_shows_the_steps_of_a_durable_job_and_can_requeue_and_sign
             await page.run(f"document.getElementById('value').value = {value!r}")
             await click(".ask button", answer)
         assert (await job.aresult(), saga.effects) == ({"by": "ada"}, ["charge"] * 3)
+
+
+@pytest.mark.slow
+@pytest.mark.trio
+async def test_failed_job_with_steps_counts_its_runs_and_says_why_it_cannot_be_edited(
+    shop, open_dashboard, see
+):
+    @shop.task(durable=True, retry=NO_RETRY)
+    async def refuse():
+        await current_job.areceive("decision", timeout="1d")
+        raise ValueError("refused")
+
+    async def waits():
+        return await job.astate() == "Awaiting" or None
+
+    async with open_dashboard() as browser:
+        job = await refuse.aenqueue()
+        await poll(waits, "the wait")
+        await job.asignal("decision")
+        with pytest.raises(JobFailed):
+            await job.aresult(60)
+        text = see((await browser.get(f"/jobs/{job.id}")).text).text
+    assert "newest first Run 3" in text  # The last run undoes the steps.
+    assert "after 3 runs" in text
+    assert "cannot be edited, because it has recorded steps" in text

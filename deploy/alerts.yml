@@ -279,7 +279,7 @@ groups:
         expr: |
           max by (job, code) (
             quorker_findings{code=~"queue_without_worker|task_without_worker|schedule_broken|restore_paused"}
-            or quorker_findings{code=~"failed_jobs_evicted|history_gap|overloaded|snapshot_failing"}
+            or quorker_findings{code=~"failed_jobs_evicted|failed_jobs_removed|history_gap|overloaded|snapshot_failing"}
             or quorker_findings{code=~"migration_failed|state_large|schedule_skipping|schedule_suspended"}
           ) > 0
         for: 5m

@@ -49,8 +49,9 @@ def limit_loss(max_bytes: int | None, subject: str = "") -> Operation[str]:
     held = f"the history has {count_text(found.jobs, 'finished job')} in {found.bytes / 2**20:.1f} MiB"
     if not max_bytes:
         return f"{held}. All of them are deleted at once, and cannot be restored"
-    oldest = f"oldest jobs of {subject}" if subject else "oldest jobs"
-    return f"{held}. The {oldest} that exceed {max_bytes / 2**20:g} MiB are deleted at once, and cannot be restored"
+    oldest = f"oldest succeeded and deleted jobs of {subject}" if subject else "oldest jobs"
+    loss = f"The {oldest} that exceed {max_bytes / 2**20:g} MiB are deleted at once, and cannot be restored"
+    return f"{held}. {loss}" if subject else f"{held}. {loss}. Failed jobs go last"
 
 
 def set_limits(actor: str, memory_jobs: int | None = None, max_bytes: int | None = None) -> Operation[None]:

@@ -80,7 +80,10 @@ CHECK_OF_FINDING: Final = {
         "members",
     ),
     **dict.fromkeys(("disk_full", "disk_low", "snapshot_failing"), "disk space"),
-    **dict.fromkeys(("store_full", "store_nearly_full", "failed_jobs_evicted", "history_gap"), "store"),
+    **dict.fromkeys(
+        ("store_full", "store_nearly_full", "failed_jobs_evicted", "failed_jobs_removed", "history_gap"),
+        "store",
+    ),
     "disk_slow": "fsync",
     "clock_skew": "clocks",
     **dict.fromkeys(("certificate_expired", "certificate_expiring"), "certificates"),

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Annotated, Final, Literal
 
 from quorker.admin import history
-from quorker.admin.text import duration_text
+from quorker.admin.text import duration_text, instant_text
 from quorker.cli.options import ClientOptions, command_group
 from quorker.cli.output import Fields, print_one
 from quorker.cli.resources import confirm_loss, read, write_and_show
@@ -27,8 +27,17 @@ def _fields(found: HistoryStatusRow) -> Fields:
         "size": f"{found.bytes / 2**20:.1f} of {found.max_bytes >> 20} MiB",
         "finished jobs in memory": f"up to {found.memory_jobs}",
         "gaps": f"up to {found.missing} jobs are missing" if found.missing else "none",
+        "failed jobs removed": _removals_text(found),
         **{f"rule {number}": _rule_text(rule) for number, rule in enumerate(found.rules, 1)},
     }
+
+
+def _removals_text(found: HistoryStatusRow) -> str:
+    if not found.failed_removed:
+        return "none"
+    return (
+        f"{found.failed_removed} by the size limit, last at {instant_text(found.failed_removed_wt, ' UTC')}"
+    )
 
 
 def _rule_text(rule: RetentionRow) -> str:
@@ -39,7 +48,7 @@ def _rule_text(rule: RetentionRow) -> str:
 
 @history_program.command
 async def show(*, client: ClientOptions = ClientOptions()) -> None:
-    """Show the size and the gaps of one member's history, and the limits."""
+    """Show one member's history: its size, limits, gaps and removed failed jobs."""
     print_one(client.output, await read(client, history.status()), _fields)
 
 
@@ -82,12 +91,15 @@ async def retain(
     keep: Annotated[
         DurationOption, option("Keep its succeeded and deleted jobs this long: 12h, 30d.")
     ] = None,
-    max_mib: Annotated[int | None, option("Disk space for its jobs on each member, in MiB.")] = None,
+    max_mib: Annotated[
+        int | None, option("Disk space for its succeeded and deleted jobs on each member, in MiB.")
+    ] = None,
     client: ClientOptions = ClientOptions(),
 ) -> None:
     """Set the retention of one queue or task. With 0, the cluster's limit applies again.
 
     The `retention=` of a task or job takes precedence. Jobs that have finished keep their expiry.
+    Neither limit counts or removes failed jobs.
     """
     if keep is None and max_mib is None:
         raise InvalidInput("no limit was given: give --keep or --max-mib")

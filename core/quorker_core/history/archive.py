@@ -1,9 +1,9 @@
-"""Manages one member's history: writes records, enforces retention, and tracks the gaps."""
+"""Manages one member's history: writes and removes records, and tracks the gaps."""
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from itertools import islice
 from typing import Final, NamedTuple, TypeVar
@@ -14,12 +14,12 @@ from quorker_core.history.database import (
     HistoryUnavailable,
     Hit,
     RecordScan,
+    Removals,
     size_of,
 )
 from quorker_core.history.queries import GAPS_MAX
 from quorker_core.history.ranges import Ranges, contains, outside, union, within, without
 from quorker_core.jobs.commands.bounds import INT64_MAX
-from quorker_core.jobs.history.table import RetentionRule
 from quorker_core.jobs.records.finished import Record
 from quorker_core.packing import Decoded
 
@@ -82,6 +82,7 @@ class Archive:
     def __init__(self, database: Database) -> None:
         self.database = database
         self.covered: Ranges = ()  # the records that are stored, or were removed on purpose
+        self.removals = Removals()
         self.has_space = True
         self.trouble = ""  # the message of the last failure
         self.has_removed = True  # whether records were removed since the last `sync` (or before a crash)
@@ -149,6 +150,7 @@ class Archive:
         try:
             if not self._is_open:
                 self.covered = self.database.covered()
+                self.removals = self.database.removals()
                 self._is_open = True
             if deleted > self.deleted:
                 self._delete(deleted)
@@ -163,6 +165,7 @@ class Archive:
         if not has_later or self.database.scan(RecordScan("number", 1, below=last + 1)):
             self.database.clear()
             self.covered = ()
+            self.removals = Removals()
             self.has_removed = True
         if without(((1, last + 1),), self.covered):
             self._write((), (), union([(1, last + 1), *self.covered]))
@@ -214,9 +217,20 @@ class Archive:
         replaced = [record.replaces for record in records if record.replaces]
         self._write(records, replaced, union([*self.covered, *wanted, *ranges_of(replaced)]))
 
-    def _write(self, records: Sequence[Record], removed: Sequence[int], covered: Ranges) -> None:
-        self.database.write(records, removed, covered)
+    def remove(self, numbers: Sequence[int], covered: Ranges, removals: Removals | None = None) -> None:
+        """Remove these records. Those whose numbers are not in `covered` become a gap."""
+        self._write((), numbers, covered, removals)
+
+    def _write(
+        self,
+        records: Sequence[Record],
+        removed: Sequence[int],
+        covered: Ranges,
+        removals: Removals | None = None,
+    ) -> None:
+        self.database.write(records, removed, covered, removals)
         self.covered = covered
+        self.removals = removals or self.removals
         self.has_removed |= bool(removed)
 
     def sync(self) -> None:
@@ -238,7 +252,7 @@ class Archive:
     def uncover(self, numbers: Sequence[int]) -> None:
         """Remove these records and mark their numbers as missing, so that they are copied again
         from another member."""
-        self._write((), numbers, without(self.covered, ranges_of(numbers)))
+        self.remove(numbers, without(self.covered, ranges_of(numbers)))
 
     def find(self, job_ids: Sequence[str]) -> Found:
         """Return as many records of these jobs as fit into one message, in order of number."""
@@ -269,40 +283,6 @@ class Archive:
         records = self.read(hits)
         intact = within(within(available, ((start, stop),)), self.covered)
         return Copy(records, intact) if intact else self.copy(wanted)
-
-    def remove_before(self, number: int) -> bool:
-        """Remove some of the records before this number, and return whether more may be left."""
-        hits = self.database.scan(RecordScan("number", REMOVED_MAX, below=number))
-        if hits:
-            self._write((), [hit.number for hit in hits], self.covered)
-        return len(hits) == REMOVED_MAX
-
-    def trim(self, lt: int, max_bytes: int, rules: Mapping[tuple[str, str], RetentionRule]) -> bool:
-        """Remove some records that have expired or exceed a limit, the oldest first. Return whether
-        more may be left."""
-        database = self.database
-        if expired := database.scan(RecordScan("expires_lt", REMOVED_MAX, below=lt + 1)):
-            self._write((), [hit.number for hit in expired], self.covered)
-        groups = database.groups()
-        has_more = len(expired) == REMOVED_MAX
-        for (scope, name), rule in rules.items():
-            own = [group for group in groups if rule.max_bytes and getattr(group, scope) == name]
-            if (surplus := sum(group.size for group in own) - rule.max_bytes) > 0:
-                oldest = database.scan(RecordScan("changed", REMOVED_MAX, groups=[group.id for group in own]))
-                self._write((), [hit.number for hit in up_to_bytes(oldest, surplus)], self.covered)
-                groups = database.groups()
-                has_more = has_more or 0 < sum(hit.size for hit in oldest) < surplus
-        surplus = sum(group.size for group in groups) - max_bytes
-        if surplus > 0 and (hits := up_to_bytes(database.scan(RecordScan("number", REMOVED_MAX)), surplus)):
-            # Stop counting older records as missing. Otherwise this member would copy them from
-            # other members, only to remove them again because of the size limit.
-            older = 1, hits[-1].number
-            self._write((), [hit.number for hit in hits], union([older, *self.covered]))
-            has_more |= len(hits) == REMOVED_MAX
-        self.next_expiry_lt = next(
-            (hit.position for hit in database.scan(RecordScan("expires_lt", 1))), INT64_MAX
-        )
-        return has_more
 
 
 def up_to_bytes(hits: Sequence[Hit], size: int) -> Sequence[Hit]:

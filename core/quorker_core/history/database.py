@@ -7,9 +7,11 @@ from typing import Final, NamedTuple, Protocol
 
 from quorker_core.history.ranges import Ranges
 from quorker_core.jobs.commands.bounds import INT64_MAX
+from quorker_core.jobs.queries.rows import HistoryStatusRow
 from quorker_core.jobs.records.finished import Record
 
 RECORD_BYTES: Final = 200  # overhead of a record beyond its data, mostly in indexes
+REPORTED_MS: Final = 24 * 3600 * 1000  # how long the removal of a failed job is reported
 
 
 class HistoryUnavailable(Exception):
@@ -55,6 +57,23 @@ class Hit(NamedTuple):
     size: int
 
 
+class Removals(NamedTuple):
+    """Counts the failed jobs that the size limit has removed from a history. It last removed one at
+    wall time `last_wt`, when the limit was `max_bytes`."""
+
+    jobs: int = 0
+    last_wt: int = 0
+    max_bytes: int = 0
+
+    @classmethod
+    def of(cls, status: HistoryStatusRow) -> Removals:
+        return cls(status.failed_removed, status.failed_removed_wt, status.failed_removed_limit)
+
+    def is_reported(self, now_wt: int, max_bytes: int) -> bool:
+        """Return whether a removal is recent, and nobody has raised the limit since."""
+        return self.jobs > 0 and now_wt - self.last_wt < REPORTED_MS and max_bytes <= self.max_bytes
+
+
 class Database(Protocol):
     """Stores records. Every method may block, and may raise `HistoryUnavailable`."""
 
@@ -62,8 +81,19 @@ class Database(Protocol):
         """Return the ranges of record numbers that were passed to the last `write`."""
         ...
 
-    def write(self, records: Sequence[Record], removed: Sequence[int], covered: Ranges) -> None:
-        """Atomically add records, then remove records by number, and store the ranges."""
+    def removals(self) -> Removals:
+        """Return the last `removals` that were passed to `write`."""
+        ...
+
+    def write(
+        self,
+        records: Sequence[Record],
+        removed: Sequence[int],
+        covered: Ranges,
+        removals: Removals | None = None,
+    ) -> None:
+        """Atomically add records, then remove records by number, and store the ranges, and any
+        `removals`."""
         ...
 
     def scan(self, scan: RecordScan) -> list[Hit]: ...

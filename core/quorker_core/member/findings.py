@@ -168,6 +168,12 @@ FAILED_JOBS_EVICTED: Final = FindingKind(
     "warning",
     "raise the limit with `quorker store set --max-jobs NUMBER` or --max-mib, or delete the jobs that fill the store",
 )
+FAILED_JOBS_REMOVED: Final = FindingKind(
+    "failed_jobs_removed",
+    "warning",
+    "raise the limit with `quorker history set --max-mib NUMBER`, or requeue or delete failed jobs so that "
+    "no more are removed",
+)
 HISTORY_GAP: Final = FindingKind(
     "history_gap",
     "warning",

@@ -22,6 +22,7 @@ FROZEN_SECONDS: Final = 15.0  # This is longer than a lease.
     "runbook.md#runbook",
     "runbook.md#disk_slow",
     "runbook.md#history_gap",
+    "runbook.md#failed_jobs_removed",
     "operate/plan.md#hardware-requirements-of-a-member",
     short=True,
 )
@@ -32,6 +33,7 @@ async def look_at_health(operator: Operator) -> None:
     data = operator.cluster.data_path(1)
     await operator.follow("quorker doctor --data", says="fsync", code=None, DIRECTORY=data)
     await operator.follow("quorker history forget-gaps")
+    await operator.follow("quorker history set", says="of 10240 MiB", NUMBER=10240)
 
 
 @procedure("runbook.md#member_unreachable")

@@ -14,7 +14,7 @@ from pathlib import Path
 import trio
 
 from quorker_core.history.archive import UNWRITTEN_BYTES_MAX, Archive, ranges_of
-from quorker_core.history.database import HistoryUnavailable
+from quorker_core.history.database import HistoryUnavailable, Removals
 from quorker_core.history.ranges import Ranges, without
 from quorker_core.jobs.records.finished import Record
 from quorker_transport.history.sqlite import FILE, SqliteDatabase
@@ -53,10 +53,18 @@ class HistoryDisk(SqliteDatabase):
             # differs between runs.
             raise type(error)(str(error).replace(str(self._directory), "")) from None
 
-    def write(self, records: Sequence[Record], removed: Sequence[int], covered: Ranges) -> None:
+    def write(
+        self,
+        records: Sequence[Record],
+        removed: Sequence[int],
+        covered: Ranges,
+        removals: Removals | None = None,
+    ) -> None:
         if self.is_full and records:
             raise HistoryUnavailable("database or disk is full")
-        super().write(records, removed, covered)
+        # Records that are given up must be copied back, so the member's log does not have them.
+        self._was_damaged |= bool(removed and without(self.covered(), covered))
+        super().write(records, removed, covered, removals)
 
     async def fill_for(self, seconds: float) -> None:
         self.is_full = True

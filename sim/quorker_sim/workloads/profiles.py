@@ -158,6 +158,7 @@ PROFILES: Final = {
     )
 }
 SMALL_OF: Final = 5  # Of this many runs of an App, one is large.
+FAILED_OF: Final = 6  # Of this many runs with a history, one fills disks beside failed jobs.
 
 
 def expand(seed: int, profile: Profile = SHORT) -> Case:
@@ -181,6 +182,8 @@ def _focused(seed: int, profile: Profile) -> Case:
     case = expand_plain(seed, profile)
     if any(op.action == "fill" for op in case.subject.ops):
         return case
+    if profile.actions == application.HISTORY and not Stream(seed, "with failed jobs").below(FAILED_OF):
+        return application.with_failed_jobs(seed)
     if profile.actions and draw.below(SMALL_OF):
         sizes = profile.sizes if profile.actions == application.HISTORY else (1, 1, *profile.sizes[-2:])
         small = replace(profile, sizes=sizes, chaos_ms=(1_600, 2_200), faults_max=2, ops_max=8)

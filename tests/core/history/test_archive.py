@@ -5,7 +5,7 @@ from contextlib import closing
 import pytest
 
 from quorker_core.history import archive as archives
-from quorker_core.history import reads
+from quorker_core.history import limits, reads
 from quorker_core.history.archive import Archive
 from quorker_core.history.database import RecordScan
 from quorker_core.jobs.commands import catalogue as c
@@ -104,16 +104,18 @@ def test_deep_page_decodes_no_job_on_the_event_loop(monkeypatch, new_database):
 
 def test_history_limits_remove_the_oldest_jobs_and_leave_no_gap(database):
     lone = Stored(database)
-    lone.archive.perform(lambda archive: archive.trim(0, 10**9, {("queue", "q0"): RetentionRule(0, 5000)}))
+    lone.archive.perform(
+        lambda archive: limits.trim(archive, 0, 10**9, {("queue", "q0"): RetentionRule(0, 5000)})
+    )
     sizes = {
         queue: sum(each.size for each in database.groups() if each.queue == queue) for queue in ("q0", "q1")
     }
     assert 4000 < sizes["q0"] <= 5000 < sizes["q1"]
     assert lone.query("job", job_id=lone.ids[0]) is None
     assert lone.query("job", job_id=lone.ids[7])
-    lone.archive.trim(0, 3000, {})
+    limits.trim(lone.archive, 0, 3000, {})
     assert 2000 < sum(each.size for each in database.groups()) <= 3000
-    lone.archive.trim(StoreLimits().succeeded_ttl_ms, 10**9, {})
+    limits.trim(lone.archive, StoreLimits().succeeded_ttl_ms, 10**9, {})
     assert (database.groups(), database.count("tag:tag1"), lone.gaps) == ([], 0, ())
 
 

@@ -4,6 +4,7 @@ from functools import partial
 
 import pytest
 
+from quorker_core.history import limits
 from quorker_core.history.archive import Archive
 from quorker_core.history.recalls import Recall
 from quorker_core.jobs.commands import catalogue as c
@@ -42,7 +43,7 @@ class Member(ArchivedStore):
         return replies[0]
 
     def shown(self, job_id):
-        self.archive.perform(lambda archive: archive.trim(self.lt, 1 << 30, {}))
+        self.archive.perform(lambda archive: limits.trim(archive, self.lt, 1 << 30, {}))
         row = self.query("job", job_id=job_id)
         return row and row["state"]
 

@@ -19,6 +19,7 @@ from quorker.machines import MachineConnection, StateMachine
 from quorker.telemetry.monitor import Monitor
 from quorker_core.errors import Busy, OutOfSpace, Rejected
 from quorker_core.history.database import HistoryUnavailable
+from quorker_core.history.ranges import count_of
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.member import clocks, disk_trouble, silent_members, store_health
@@ -36,6 +37,7 @@ from quorker_transport.member import health, job_history
 from quorker_transport.member.request_handler import RequestHandler
 from tests.app.dashboard.conftest import dashboard_of
 from tests.support.calls import count_up, enqueue, ignore_cancel, receive
+from tests.support.failed_history import fail_jobs, failed_at
 from tests.support.local_cluster import local_cluster
 from tests.transport.network.test_certificates import issue
 
@@ -764,6 +766,59 @@ async def test_damaged_history_is_logged_and_its_gap_is_not_forgotten_while_a_me
         monkeypatch.setattr(node.job_history.archive, "gaps", lambda *_, **__: ((1, 2),))
     assert "member 3 does not answer" in (await operator.run("history forget-gaps", (1,))).err
     await operator.run("history forget-gaps --force")
+
+
+async def test_failed_jobs_that_the_full_history_removes_are_reported_until_its_limit_is_raised(
+    operator, node, tmp_path
+):
+    await operator.run("history set --max-mib 1")
+    await fail_jobs(node, 12, size=100_000)
+    await wait_until(lambda: node.job_history.archive.removals.jobs == 2, "the limit holds")
+    assert "failed jobs removed  2 by the size limit" in re.sub(
+        " {2,}", "  ", (await operator.run("history show")).out
+    )
+    warning = "warning: the backup lacks 2 failed jobs"
+    assert warning in (await operator.run(f"backup {tmp_path}/running --verify")).err
+    await operator.cluster.stop(1)
+    stopped = f"backup {tmp_path}/stopped --verify --data {node.config.data_dir}"
+    assert warning in (await operator.run(stopped, connects=False)).err
+    await operator.cluster.start(1)
+    node = await operator.cluster.wait_leader()
+    finding = await operator.sees("failed_jobs_removed")
+    assert "has removed 2 failed jobs" in finding["summary"]
+    await operator.carries_out(
+        finding, "`quorker history set --max-mib NUMBER`", {"history": "changed"}, values={"NUMBER": 2}
+    )
+    await operator.sees_end("failed_jobs_removed")
+    await fail_jobs(node, 2, size=100_000)
+    assert len(await failed_at(node)) == 12
+    assert "warning" not in (await operator.run(f"backup {tmp_path}/running --verify")).err
+
+
+async def test_gap_of_a_member_without_room_for_its_failed_jobs_is_reported_until_space_is_freed(
+    operator, three, monkeypatch, tmp_path
+):
+    monkeypatch.setattr(job_history, "UNTRIMMED_BYTES", 0)
+    monkeypatch.setattr(job_history, "CROWDED_SECONDS", 0)
+    monkeypatch.setattr("quorker_core.history.archive.COPY_RECORDS", 2)
+    failed = await fail_jobs(await three.elect(1), 10)
+    assert await three[1].submit(c.RequeueJob(failed.pop()))  # Its tombstone alone crowds the disk.
+    crowded = three[3]
+    at_crowded = f"--address {crowded.address}"
+    with monkeypatch.context() as patch:
+        patch.setattr(crowded.job_history, "_free_bytes", lambda: 0)
+        await wait_until(lambda: count_of(crowded.job_history.gaps) == 9, "it has given up the jobs")
+        finding = await operator.sees("history_gap")
+        assert "no room" in finding["summary"]
+        assert finding["remedy"].startswith("free space on that disk")
+        assert (
+            "up to 9 jobs are missing"
+            in (await operator.run(f"history show {at_crowded}", connects=False)).out
+        )
+        backup = await operator.run(f"backup {tmp_path}/file --verify {at_crowded}", connects=False)
+        assert "lacks up to 9 finished jobs" in backup.err
+    await operator.sees_end("history_gap")
+    assert await failed_at(crowded) == {*failed}
 
 
 async def test_old_backup_is_reported_until_a_new_one_is_complete(operator, node, tmp_path):

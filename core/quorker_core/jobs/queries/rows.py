@@ -689,7 +689,8 @@ class RetentionRow(ReplyRow):
 class HistoryStatusRow(ReplyRow):
     """Describes the history of one member, and the limits of the cluster. History records are
     numbered up to `last`. `gaps` has the ranges of record numbers above `forgotten` that this
-    member lacks."""
+    member lacks. The size limit has removed `failed_removed` failed jobs from this history, the
+    last one at `failed_removed_wt` under a limit of `failed_removed_limit` bytes."""
 
     member: int
     members: Sequence[int]
@@ -701,6 +702,9 @@ class HistoryStatusRow(ReplyRow):
     forgotten: int
     gaps: Sequence[Sequence[int]]
     rules: Sequence[RetentionRow]
+    failed_removed: int = 0
+    failed_removed_wt: int = 0
+    failed_removed_limit: int = 0
 
     @property
     def missing(self) -> int:

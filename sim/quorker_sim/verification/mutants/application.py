@@ -3,17 +3,20 @@ seeds of the profiles `product`, `workflows`, `history`, `store` and `steps` mus
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
 from importlib import import_module
 from typing import TYPE_CHECKING, Final
 
-from quorker_core.history.archive import Archive, Copy
+from quorker_core.history import limits
+from quorker_core.history.archive import Archive, Copy, up_to_bytes
 from quorker_core.history.backups import HistoryCopy
+from quorker_core.history.database import Group, RecordScan, Removals
 from quorker_core.history.ranges import Ranges
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.history import recall
+from quorker_core.jobs.history.table import RetentionRule
 from quorker_core.jobs.kernel import leases
 from quorker_core.jobs.records.finished import Record
 from quorker_core.jobs.steps import handlers as steps
@@ -28,6 +31,7 @@ from quorker_sim.cases.subjects import BuiltInApp, JobsOnCore
 from quorker_sim.oracles.general.steps import CANCELLED, RECEIVED, RECORDED, UNDONE, WOKEN
 from quorker_sim.verification.mutants.cases import store_alone
 from quorker_sim.verification.mutants.mutant import Original, always, around, before, bug, instead
+from quorker_sim.workloads.an_app.cases import with_failed_jobs
 from quorker_sim.workloads.profiles import API, HISTORY, PRODUCT, STEPS, WORKFLOWS, expand_plain
 from quorker_sim.world.units import MS
 
@@ -80,10 +84,14 @@ def of_bodies(seed: int) -> Case:
 
 
 def _cover_before_writing(
-    archive: Archive, records: Sequence[Record], removed: Sequence[int], covered: Ranges
+    archive: Archive,
+    records: Sequence[Record],
+    removed: Sequence[int],
+    covered: Ranges,
+    removals: Removals | None = None,
 ) -> None:
     archive.covered = covered
-    archive.database.write(records, removed, covered)
+    archive.database.write(records, removed, covered, removals)
 
 
 def _ignore_tombstones(store_copy: Original, archive: Archive, copy: Copy) -> None:
@@ -92,6 +100,41 @@ def _ignore_tombstones(store_copy: Original, archive: Archive, copy: Copy) -> No
 
 def _claim_everything(copy: Callable[..., Copy], archive: Archive, wanted: Ranges) -> Copy:
     return copy(archive, wanted)._replace(covered=wanted)
+
+
+def _remove_oldest(archive: Archive, groups: Sequence[Group], max_bytes: int) -> None:
+    """Remove the oldest records of these groups beyond `max_bytes`, whatever their state."""
+    if (surplus := sum(group.size for group in groups) - max_bytes) > 0:
+        oldest = archive.database.scan(RecordScan("number", 1000, groups=[group.id for group in groups]))
+        archive.remove([hit.number for hit in up_to_bytes(oldest, surplus)], archive.covered)
+
+
+def _trim_all_for_the_disk(
+    archive: Archive, *_: object, routine_bytes: int = bounds.INT64_MAX, **_options: object
+) -> None:
+    _remove_oldest(archive, archive.database.groups(), routine_bytes)
+
+
+def _trim_all_for_rules(
+    archive: Archive, _lt: int, _max_bytes: int, rules: Mapping[tuple[str, str], RetentionRule], **_: object
+) -> None:
+    for (scope, name), rule in rules.items():
+        own = [
+            group for group in archive.database.groups() if rule.max_bytes and getattr(group, scope) == name
+        ]
+        _remove_oldest(archive, own, rule.max_bytes)
+
+
+def _trim_all_for_the_limit(
+    archive: Archive, _lt: int, max_bytes: int, *_: object, **_options: object
+) -> None:
+    _remove_oldest(archive, archive.database.groups(), max_bytes)
+
+
+def _give_up_for_good(give_up: Original, archive: Archive, elsewhere: Copy) -> None:
+    covered = archive.covered
+    give_up(archive, elsewhere)
+    archive.remove((), covered)
 
 
 def _one_more_attempt(policy: Original, retry: Retry) -> object:
@@ -139,6 +182,16 @@ HISTORY_ON_DISK: Final = (
         oracles=MISREAD, case=of_bodies),
     bug("commands-ignore-the-history", "A requeue does not look for its job on disk.",
         instead(recall, "CHECKED_FIRST", ()), oracles=(KEPT, "jobs on disk get the same answers"), case=of_history),
+    bug("full-disk-removes-failed-jobs", "A passing lack of disk space removes the oldest jobs, also failed ones.",
+        before(limits, "trim", _trim_all_for_the_disk), oracles=(KEPT,), case=with_failed_jobs),
+    bug("retention-rule-removes-failed-jobs", "The size limit of a queue or task also removes its failed jobs.",
+        before(limits, "trim", _trim_all_for_rules), oracles=(KEPT,), case=with_failed_jobs),
+    bug("history-limit-ignores-the-state", "A full history removes failed jobs while it keeps succeeded ones.",
+        before(limits, "trim", _trim_all_for_the_limit), oracles=(KEPT,), case=with_failed_jobs),
+    bug("history-removes-failed-jobs-silently", "A full history removes failed jobs without a finding.",
+        instead(Removals, "is_reported", always(answer=False)), oracles=(KEPT,), case=with_failed_jobs),
+    bug("crowded-member-hides-its-gap", "The failed jobs that a member gives up for lack of room are no gap.",
+        around(limits, "give_up", _give_up_for_good), oracles=(KEPT,), case=with_failed_jobs),
 )
 OF_THE_APP: Final = (
     bug("app-child-forgets-its-tenant", "A job that another job enqueues does not inherit its tenant.",

@@ -17,6 +17,7 @@ from quorker_sim.cases.case import (
     MachineKnobs,
     Op,
     OpKind,
+    Target,
     by_time,
 )
 from quorker_sim.cases.fault_rules import without_idle_faults
@@ -143,6 +144,30 @@ def _filled(draw: Stream, case: Case[BuiltInApp], ops: list[Op]) -> Case[BuiltIn
     plan = [Fault(late_ns, F.SNAPSHOT, MS, node=node) for node in case.nodes]
     plan.append(Fault(late_ns + 200 * MS, F.WIPE if case.subject.voters >= 3 else F.CRASH, 100 * MS, node=1))
     return replace(case, plan=by_time(plan)) if draw.below(3) else case
+
+
+def with_failed_jobs(seed: int) -> Case[BuiltInApp]:
+    """Return a case in which failed jobs gather in the history, while disks fill up for a while:
+    that of one member for seconds, and all others briefly. In some cases, a member also misses a
+    part of the log."""
+    draw = Stream(seed, "failed jobs")
+    voters = draw.choice((3, 3, 3, 3, 3, 1))
+    times_ms = (1_100, 1_500, 2_000, 2_600, 6_400)
+    ops = tuple(Op(at * MS, K.USE, 1, action="fail-jobs", draw=draw.below(DRAW_MAX)) for at in times_ms)
+    jobs = JobsKnobs(clients=1, colocated=0, slots=4)
+    machine = MachineKnobs(snapshot_every=draw.choice((0, 25)), keep_entries=0)
+    subject = BuiltInApp(voters=voters, ops=ops, jobs=jobs, machine=machine)
+    case = Case(subject, seed, chaos_ns=7_000 * MS, calm_ns=30_000 * MS, events_max=EVENTS_MAX)
+    smallest = draw.choice(case.nodes)
+    plan = list[Fault]()
+    for node in case.nodes:
+        for_ms = draw.between(3_400, 4_000) if node == smallest else draw.between(400, 900)
+        at_ms = draw.between(1_900, 2_100)
+        plan.append(Fault(at_ms * MS, F.FILE_FULL, for_ms * MS, node=node, amount=draw.below(2_000)))
+    if voters > 1 and not draw.below(3):
+        kind = draw.choice((F.CRASH, F.ISOLATE))
+        plan.append(Fault(draw.between(1_700, 3_000) * MS, kind, 2_000 * MS, Target.FOLLOWER))
+    return case.changed(plan=by_time(plan), disk=replace(case.disk, files=True))
 
 
 def _without_faults(case: Case[BuiltInApp], ops: list[Op]) -> Case[BuiltInApp]:

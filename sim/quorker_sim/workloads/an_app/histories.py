@@ -2,12 +2,12 @@
 
 The database must have exactly the records of the log that are kept. Queries over memory and disk
 must answer as those of a store that has all these jobs in memory. A size limit must remove the
-oldest records, and no more than it needs to.
+oldest jobs, and no more than it needs to. `failed_jobs` checks what it does to failed jobs.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 import trio
@@ -20,10 +20,13 @@ from quorker_core.history.database import RecordScan, size_of
 from quorker_core.jobs.commands.catalogue import JobInState, Transaction
 from quorker_core.jobs.history.moving import load_record
 from quorker_core.jobs.records.finished import Record
+from quorker_core.jobs.records.lifecycle import FAILED
 from quorker_core.jobs.store import JobStore
 from quorker_sim.oracles.history_answers import check_answers
+from quorker_sim.workloads.an_app import failed_jobs
 from quorker_sim.workloads.an_app.program import Program
 from quorker_sim.workloads.an_app.timeline import KEPT, JobTimeline, require
+from quorker_sim.world.phrases import listed
 from quorker_sim.world.randomness import Stream
 from quorker_transport.member.node import Node
 
@@ -82,20 +85,21 @@ async def recall_many(program: Program, draw: Stream) -> None:
             require(not is_kept, KEPT, f"a transaction does not find {job.id} as {job.state}", job=job.id)
 
 
-async def check_size_limit(program: Program, nodes: Sequence[Node], draw: Stream) -> None:
-    """Limit the history, or one queue or task of it, to about half its size."""
+async def check_size_limit(program: Program, nodes: Sequence[Node], scope: str, draw: Stream) -> None:
+    """Limit one queue or task of the history, or all of it if `scope` is empty, to about half its
+    size."""
     lt = max(node.replica.store.lt for node in nodes)
     before = {node: [each for each in _records(node) if each.expires_lt > lt] for node in nodes}
     jobs = [each for each in before[nodes[0]] if each.job_id]
     if not jobs or any(each.expires_lt < lt + 10_000 for records in before.values() for each in records):
         return
-    scope = draw.choice(("", "queue", "task"))
     name = getattr(draw.choice(jobs), scope) if scope else ""
 
     def is_limited(record: Record) -> bool:
-        return not scope or getattr(record, scope) == name
+        return not scope or (getattr(record, scope) == name and record.state != FAILED)
 
     most = 1 + sum(map(size_of, filter(is_limited, jobs))) // 2
+    failed = {node: await failed_jobs.listed_jobs(node, FAILED) for node in nodes}
     last = program.timeline.last_record
     await run(
         program.connection,
@@ -110,15 +114,36 @@ async def check_size_limit(program: Program, nodes: Sequence[Node], draw: Stream
     if last != program.timeline.last_record:
         return
     for node, records in before.items():
-        limited = sorted(filter(is_limited, records), key=lambda each: each.changed if scope else each.number)
-        excess = sum(map(size_of, limited)) - most
-        removed = set[int]()
-        while excess > 0:
-            removed.add((oldest := limited.pop(0)).number)
-            excess -= size_of(oldest)
-        left = [each.number for each in _records(node)]
-        expected = [each.number for each in records if each.number not in removed]
-        problem = f"n{node.node_id} keeps the records {left} under a limit of {most} bytes, not {expected}"
-        require(left == expected, KEPT, problem, file=f"n{node.node_id}")
+        on_disk = {each.job_id for each in records}
+        await failed_jobs.check_left(node, failed[node] & on_disk, on_disk, scope)
+        _check_removed(node, records, is_limited, most)
         problem = f"n{node.node_id} reports a gap in its history for records that a size limit has removed"
         require(not node.job_history.gaps, KEPT, problem, file=f"n{node.node_id}")
+
+
+def _check_removed(
+    node: Node, before: Sequence[Record], is_limited: Callable[[Record], bool], most: int
+) -> None:
+    """Check that a limit of `most` bytes holds, that it has removed no more than it had to, and
+    that it has removed the oldest jobs of each state."""
+    member = f"n{node.node_id}"
+    left = {each.number for each in _records(node)}
+    kept = [each for each in before if each.number in left and is_limited(each)]
+    removed = [each for each in before if each.number not in left]
+    size = sum(map(size_of, kept))
+    require(size <= most, KEPT, f"{member} keeps {size} bytes under a limit of {most}", file=member)
+    if not removed:
+        return
+    is_needed = all(map(is_limited, removed)) and size + max(map(size_of, removed)) > most
+    numbers = listed([each.number for each in removed])
+    problem = f"{member} removes the records {numbers}, more than a limit of {most} bytes needs"
+    require(is_needed, KEPT, problem, file=member)
+    for state in sorted({each.state for each in removed} & {each.state for each in kept}):
+        newest = max(each for each in removed if each.state == state)
+        older = [
+            each.job_id
+            for each in kept
+            if each.state == state and each.number < newest.number and each.changed < newest.changed
+        ]
+        problem = f"{member} removes {newest.job_id} for a size limit, but keeps the older {listed(older)}"
+        require(not older, KEPT, problem, file=member)

@@ -15,7 +15,7 @@ from quorker_core.jobs.history.moving import decode_record
 from quorker_core.jobs.kernel.state import INDEX_MAX
 from quorker_core.jobs.levels import LEVEL_3
 from quorker_core.jobs.records.jobs import Job
-from quorker_core.jobs.records.lifecycle import ENQUEUED, PROCESSING
+from quorker_core.jobs.records.lifecycle import ENQUEUED, FAILED, PROCESSING
 from quorker_core.jobs.store import JobStore
 from quorker_sim.cases.case import OpKind
 from quorker_sim.cases.lease_situations import DISTURBING
@@ -86,6 +86,7 @@ class Ledger:
         self.returned_at: dict[int, float] = {}  # the true time at which a task returned, by token
         # True if all members may lack the same records of the history.
         self.may_have_gaps = bool(case.subject.spares and case.plan)
+        self.has_small_disks = any(op.action == "fail-jobs" for op in case.subject.ops)
         self._is_limited = False  # A size limit may remove jobs from the history.
         self._prefetches = Prefetches(
             {f"{host}{op.node}" for op in case.subject.ops if op.kind is OpKind.CLOSE for host in "cn"}
@@ -140,6 +141,9 @@ class Ledger:
         was_limited, self._is_limited = self._is_limited, store.history.max_bytes < UNLIMITED_BYTES
         if was_limited or self._is_limited:
             self.record(lambda timeline: timeline.excuse([*timeline.on_disk]))
+        if self.has_small_disks:  # A lack of space may remove any job that has not failed.
+            routine = [each.job_id for each in outcome.records if each.state != FAILED]
+            self.record(lambda timeline: timeline.excuse(routine))
         if not store.history.max_bytes and (purged := [*self.timeline.on_disk.values()]):
             self.record(lambda timeline: timeline.purged.update(each.number for each in purged))
         self.changed_at |= dict.fromkeys((job.id for job in changed), self.site.seconds())

@@ -41,7 +41,7 @@ from quorker_sim.stack_engine.violation_words import Phrase, gaps_words
 from quorker_sim.stack_engine.worker import RESTART_SECONDS
 from quorker_sim.stack_engine.workload import BackupContents, RealWorkload, TakenBackup
 from quorker_sim.stories.holders import fetch_of
-from quorker_sim.workloads.an_app import audit, histories
+from quorker_sim.workloads.an_app import audit, failed_jobs, histories
 from quorker_sim.workloads.an_app.actions import ACTOR, STORE_LIMITS, Actions
 from quorker_sim.workloads.an_app.bodies import APPROVAL
 from quorker_sim.workloads.an_app.calls import IDLE
@@ -74,6 +74,8 @@ def open_workload(stack: Stack, operator: TrialOperator) -> Generator[AppWorkloa
         patches = replacements() | {"quorker.worker.prefetch_backlog.STREAK_MIN": STREAK_MIN}
         patches["quorker.client.operations._answer_blocking"] = answer_in_thread
         patches |= small_sizes(stack.site.case.seed)
+        if workload.has_small_disks:
+            patches |= failed_jobs.SMALL_DISKS
         for target, replacement in patches.items():
             if not (workload.has_default_sizes and isinstance(replacement, int)):
                 undo.enter_context(patch(target, replacement))
@@ -126,6 +128,7 @@ class AppWorkload(RealWorkload):
         self._ledger = Ledger(self._site)
         self._ledger.may_have_gaps |= _harms_disks(self._site.case)
         self.has_default_sizes = self._ledger.has_default_sizes
+        self.has_small_disks = self._ledger.has_small_disks
         self._clients: dict[int, _Served] = {}
         # This maps each backup to the number of earlier restores, and to the ledger's facts and the
         # store as they were at the backup's log index.
@@ -181,6 +184,7 @@ class AppWorkload(RealWorkload):
         others: dict[str, Work] = {
             "recipe": partial(self._recipes.enqueue, program, draw),
             "recall-many": partial(histories.recall_many, program, draw),
+            "fail-jobs": partial(failed_jobs.fail_jobs, program, name, draw),
             "broadcast": partial(broadcast, program, name, draw),
             "end-session": partial(end_session, program, name, choice),
             "eventful-fetch": partial(hold_eventful_fetch, program, choice, draw),
@@ -482,6 +486,8 @@ class AppWorkload(RealWorkload):
         if ledger.may_have_gaps:
             await self._uncover_damage()
         self._excuse_gaps()
+        if self.has_small_disks:
+            await self._audit_failed_jobs()
         reader = self._draw.choice(members)
         for name in members:
             async with (
@@ -497,6 +503,17 @@ class AppWorkload(RealWorkload):
                     await audit.check_drained(program, self._stack.knobs.slots)
         check_copied_files(self._stack, reader)
         await self._audit_histories(reader)
+
+    async def _audit_failed_jobs(self) -> None:
+        """Check the failed jobs at each member, unless the run has also changed the limits."""
+        case = self._site.case
+        if any(op.action != "fail-jobs" for op in case.subject.ops):
+            return
+        may_lose = any(fault.kind is not FaultKind.FILE_FULL for fault in case.plan)
+        for name in self._stack.members:
+            node = self._stack.nodes[name]
+            await node.query("clock", {}, consistency="linearizable")
+            await failed_jobs.check_kept(node, self._ledger.timeline, may_lose=may_lose)
 
     async def _audit_histories(self, reader: ProcessId) -> None:
         """Check the history database of each up-to-date member. The last audit of a run also brings
@@ -515,8 +532,15 @@ class AppWorkload(RealWorkload):
                 with suppress(OperationError):
                     await histories.recall_many(program, self._draw)
                 await trio.sleep(2 * histories.APPLY_SECONDS)
-                if nodes := self._settled_nodes():
-                    await histories.check_size_limit(program, nodes, self._draw)
+                for scope in self._scopes_to_limit():
+                    if nodes := self._settled_nodes():
+                        await histories.check_size_limit(program, nodes, scope, self._draw)
+
+    def _scopes_to_limit(self) -> Sequence[str]:
+        """Return what the audit limits, one after the other. "" is the whole history."""
+        if self.has_small_disks:
+            return self._draw.choice(("queue", "task")), ""
+        return (self._draw.choice(("", "queue", "task")),)
 
     def _settled_nodes(self) -> list[Node]:
         """Return the members that have written all records, or none if any history has a gap."""

@@ -32,6 +32,7 @@ from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.mutant import around, bug, planted
 from quorker_sim.workloads.an_app.actions import Actions
 from quorker_sim.workloads.an_app.calls import DURABLE_TASKS, PLAIN_TASKS, Features, TaskCall
+from quorker_sim.workloads.an_app.cases import with_failed_jobs
 from quorker_sim.workloads.an_app.ledger import position_of
 from quorker_sim.workloads.an_app.tasks import declarations
 from quorker_sim.workloads.an_app.timeline import name_of
@@ -71,6 +72,7 @@ def test_seeds_generate_every_client_action_membership_change_and_upgrade():
         ended_sessions(0),
         healthy_fetches(0),
         short_outage(0),
+        with_failed_jobs(0),
     ]
     assert {op.action for case in cases for op in case.subject.ops} == {*ACTIONS} - {"fill"}
     assert {op.kind for case in cases for op in case.subject.ops} >= {
@@ -172,6 +174,10 @@ def first_violation(bug, case, seeds=30):
 )
 def test_run_with_a_planted_bug_is_rejected(bug, actions, oracle):
     assert first_violation(bug, using(*actions)) == oracle
+
+
+def test_some_seeds_fill_disks_beside_failed_jobs():
+    assert any(expand(seed, HISTORY) == with_failed_jobs(seed) for seed in range(30))
 
 
 def test_oracle_notices_a_job_that_is_not_retried():

@@ -194,7 +194,12 @@ def test_annotations_flags_and_schema_have_the_options_of_the_table():
     for entrance, names in found.items():
         declared = {SPELLING.get(entrance, {}).get(name, name) for name in options_at(entrance)}
         assert names - no_options_of_jobs.get(entrance, set()) == declared, entrance
-    assert DjangoTaskOptions.__optional_keys__ ^ {*options_at("task")} == {"filters", "queue", "priority"}
+    assert DjangoTaskOptions.__optional_keys__ ^ {*options_at("task")} == {
+        "name",
+        "filters",
+        "queue",
+        "priority",
+    }
 
 
 @pytest.mark.parametrize("entrance", ["using", "filter", "schedule", "http"])

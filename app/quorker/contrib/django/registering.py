@@ -1,7 +1,8 @@
 """Registers Django's tasks with an App, so that they have the same options as `@app.task`.
 
-A Django task is registered under its path, such as `shop.tasks.send_receipt`, when it is defined.
-Workers run only registered tasks, so a job cannot name other code.
+A Django task is registered under its path, such as `shop.tasks.send_receipt`, when it is defined,
+unless `task_options` gives it a name. Workers run only registered tasks, so a job cannot name
+other code.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
+from functools import wraps
 from typing import Final, TypedDict, TypeVar, Unpack
 
 from django.tasks.base import Task
@@ -16,7 +18,7 @@ from django.utils.timezone import is_naive, make_aware
 
 from quorker.application import App
 from quorker.contrib.django.aliases import AnyTask
-from quorker.contrib.django.results import runner_with
+from quorker.contrib.django.results import TASK_PATHS, run_django_task, runner_with
 from quorker.filters import Filter
 from quorker.limits import ArgumentKey, Debounce, Limit, Ordered, Rate
 from quorker.options import Retention, UniqueWhile, known_options, read_options
@@ -24,8 +26,9 @@ from quorker.retry import Retry
 from quorker.tasks import RegisteredTask
 from quorker.tasks import Task as AppTask
 from quorker.values.aliases import UserFunction
-from quorker.values.checks import Duration
+from quorker.values.checks import Duration, checked_option
 from quorker_core.errors import ConfigurationError
+from quorker_core.jobs.commands import bounds
 from quorker_core.packing import UserValue
 from quorker_core.signatures import signature_of
 
@@ -38,6 +41,7 @@ _OPTIONS_OF_DJANGO: Final = {"queue": "queue_name", "queue_name": "queue_name", 
 class DjangoTaskOptions(TypedDict, total=False):
     """The options of `@app.task` that Django's `@task` does not have."""
 
+    name: str | None
     timeout: Duration | None
     retry: Retry | None
     retention: Retention | None
@@ -66,6 +70,10 @@ def task_options(**options: Unpack[DjangoTaskOptions]) -> Callable[[Function], F
     `enqueue_on_commit`, `hide` and `filters`. They override the options of the backend. Other
     backends, such as those for Django's tests, do not use them.
 
+    `name` is what stored jobs call the task, by default its dotted path. If you rename or move the
+    function, give its old path as `name`. `get_result` finds the jobs of such a task only in a
+    process that has imported it.
+
     Raises `TypeError` for an unknown option and `InvalidInput` for a wrong value.
     """
     for name in options.keys() & _OPTIONS_OF_DJANGO.keys():
@@ -76,7 +84,7 @@ def task_options(**options: Unpack[DjangoTaskOptions]) -> Callable[[Function], F
     if "durable" in options:
         raise TypeError("a Django task cannot be durable: declare the function with @app.task(durable=True)")
     given = known_options("task_options", options, DjangoTaskOptions)
-    read_options({name: value for name, value in given.items() if name not in ("unique", "filters")})
+    read_options({name: value for name, value in given.items() if name not in ("name", "unique", "filters")})
 
     def attach(function: Function) -> Function:
         target: object = function
@@ -100,21 +108,50 @@ def register(app: App, task: AnyTask, defaults: Mapping[str, UserValue]) -> Regi
 
     `defaults` are the options of the backend. Raises `InvalidInput` and `ConfigurationError`.
     """
-    path = task.module_path
     own = _own_options(task.func)
-    if path not in app.tasks:
+    task_name = _claim_name(app, task)
+    if task_name not in app.tasks:
         options: dict[str, UserValue] = {**defaults, **own}
-        options.update(name=path, queue=task.queue_name, priority=task.priority)
-        app.task(**options)(runner_with(_caller_signature(task)))
+        options.update(name=task_name, queue=task.queue_name, priority=task.priority)
+        runner = runner_with(_caller_signature(task))
+        app.task(**options)(runner if task_name == task.module_path else _found_in_app(runner))
     # Apply this task's own options, because it may be a copy from Django's `using` with another
     # queue, priority, start time or backend than the registered task.
     start = task.run_after
-    return app.tasks[path].using(
+    return app.tasks[task_name].using(
         queue=task.queue_name,
         priority=task.priority,
         at=make_aware(start) if start is not None and is_naive(start) else start,
         **{name: value for name, value in defaults.items() if name not in own},
     )
+
+
+def _claim_name(app: App, task: AnyTask) -> str:
+    """Return the name that the task's jobs have. Raises `ConfigurationError` if another task has
+    that name, and `InvalidInput`."""
+    path = task.module_path
+    given = _own_options(task.func).get("name")
+    name = path if given is None else checked_option("name", given, bounds.TASK)
+    other = app.tasks.get(name)
+    is_app_task = name != path and other is not None and inspect.unwrap(other.function) is not run_django_task
+    owner = f"the task {name} of the App" if is_app_task else TASK_PATHS.setdefault(name, path)
+    if owner != path:
+        raise ConfigurationError(
+            f"{path} and {owner} both have the name {name!r}: give one of them another name, for a Django task "
+            f"with @task_options(name=...)"
+        )
+    return name
+
+
+def _found_in_app(runner: UserFunction) -> UserFunction:
+    """Wrap the function of a task whose name is not its path. A worker process cannot import the
+    wrapper, so it imports the module that has registered the task."""
+
+    @wraps(runner)
+    def run(*args: object, **kwargs: object) -> object:
+        return runner(*args, **kwargs)
+
+    return run
 
 
 def _own_options(function: UserFunction) -> Mapping[str, UserValue]:
@@ -128,7 +165,7 @@ def _caller_signature(task: AnyTask) -> inspect.Signature:
     valid. But `task_options` can refer to arguments by name, so for a task with these options the
     parameters of the inner function are returned.
     """
-    signature = signature_of(task.func, follow_wrapped=bool(_own_options(task.func)))
+    signature = signature_of(task.func, follow_wrapped=bool(_own_options(task.func).keys() - {"name"}))
     parameters = list(signature.parameters.values())
     if task.takes_context and parameters and parameters[0].kind is not inspect.Parameter.VAR_POSITIONAL:
         return signature.replace(parameters=parameters[1:])

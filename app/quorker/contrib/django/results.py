@@ -44,6 +44,8 @@ logger = get_logger("quorker.django")
 
 
 OTHER_ERRORS: Final = "quorker_core.errors.QuorkerError"
+TASK_PATHS: Final[dict[str, str]] = {}
+"""Has the dotted path of each registered Django task, by the name that its jobs have."""
 
 
 def runner_with(signature: inspect.Signature) -> UserFunction:
@@ -70,8 +72,9 @@ def read_details(job_id: str) -> Operation[JobDetailRow]:
     return JobDetailRow.of(job, args=(yield from load(job.args)), result=(yield from load(job.result)))
 
 
-def task_at(path: str) -> AnyTask:
-    """Return the Django task at a dotted path. Raises `TaskResultDoesNotExist`."""
+def task_at(name: str) -> AnyTask:
+    """Return the Django task that has this name or dotted path. Raises `TaskResultDoesNotExist`."""
+    path = TASK_PATHS.get(name, name)
     try:
         found: object = import_string(path)
     except ImportError:
@@ -236,7 +239,7 @@ def _instant(seconds: float) -> datetime:
 
 
 def run_django_task(*args: object, **kwargs: object) -> object:
-    """Run the Django task of the current job. The job's task name is the task's dotted path."""
+    """Run the Django task of the current job."""
     if not apps.ready:
         django.setup()
     job = current_job.get()

@@ -281,6 +281,7 @@ groups:
             quorker_findings{code=~"queue_without_worker|task_without_worker|schedule_broken|restore_paused"}
             or quorker_findings{code=~"failed_jobs_evicted|failed_jobs_removed|history_gap|overloaded|snapshot_failing"}
             or quorker_findings{code=~"migration_failed|state_large|schedule_skipping|schedule_suspended"}
+            or quorker_findings{code=~"results_evicted|jobs_left_by_workers"}
           ) > 0
         for: 5m
         labels: {severity: warning}

@@ -321,7 +321,8 @@ class DurableCalls:
 
         Args:
             name: The name that the sender passes to `job.signal`.
-            kind: The type of the value. A signal that does not fit is logged and skipped.
+            kind: The type of the value. A signal that does not fit is skipped, and frees its
+                `unique` key. If the wait then times out, the job is quarantined.
             timeout: How long to wait before `WaitTimeout` is raised. By default there is no limit.
             until: The aware datetime at which the wait ends, instead of a `timeout`.
         """

@@ -24,6 +24,8 @@ from typing import Final
 
 UNDO: Final = "undo/"
 GATHER: Final = "gather"
+RECEIVE_AGAIN: Final = "receive again:"
+"""A wait whose name begins like this says that its branch has skipped its last signal."""
 _ESCAPES: Final = {ord(each): f"%{ord(each):X}" for each in "%/#@"}
 
 
@@ -41,6 +43,11 @@ def has_name(place: str, name: str) -> bool:
     """Return whether `place`, the id of a step record, belongs to a call with this name, whether in
     the task's body or inside a `gather`."""
     return _has_order(place) and stem_of(place).rpartition("/")[2] == name.translate(_ESCAPES)
+
+
+def branch_of(place: str) -> str:
+    """Return the prefix that the id of a step record shares with the others of its branch."""
+    return place[: place.rfind("/") + 1]
 
 
 def _calls_in(place: str) -> Iterator[tuple[str, str]]:

@@ -84,6 +84,7 @@ CHECK_OF_FINDING: Final = {
         ("store_full", "store_nearly_full", "failed_jobs_evicted", "failed_jobs_removed", "history_gap"),
         "store",
     ),
+    "results_evicted": "store",
     "disk_slow": "fsync",
     "clock_skew": "clocks",
     **dict.fromkeys(("certificate_expired", "certificate_expiring"), "certificates"),

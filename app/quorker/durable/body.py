@@ -23,6 +23,7 @@ from quorker.durable.branch import Branch
 from quorker.durable.digests import digest_of
 from quorker.durable.loops import concurrently
 from quorker.durable.run import recorded
+from quorker.durable.skipped_signals import RECEIVE_LATE, SkippedSignal, looks_once_more
 from quorker.durable.step_calls import call_step, is_own
 from quorker.durable.store_calls import RecordingGateway
 from quorker.durable.threads import ThreadWork
@@ -45,7 +46,7 @@ from quorker_core.jobs.queries.rows import Fields
 from quorker_core.jobs.records.lifecycle import SUCCEEDED
 from quorker_core.jobs.steps.commands import JobEnd, StepKind, StepRecord
 from quorker_core.packing import Decoded, UserValue
-from quorker_core.replay import GATHER
+from quorker_core.replay import GATHER, RECEIVE_AGAIN
 from quorker_core.signatures import signature_of
 from quorker_core.wire.records import pack
 from quorker_transport.machine import this_machine
@@ -74,6 +75,7 @@ class TimedWaits:
         if timeout is not None and until is not None:
             raise InvalidInput("timeout= and until= both say when the wait ends: give one of them")
         self.limit = f"within the timeout of {timeout}" if until is None else f"before {until}"
+        self.last_place = ""  # that of the newest wait
         self._branch = branch
         self._due_wt = 0 if until is None else max(1, instant_ms(until, "until"))
         self._left_ms = (
@@ -100,6 +102,7 @@ class TimedWaits:
             self._branch,
             new._replace(delay_ms=delay_ms, due_wt=self._due_wt, jobs=(*jobs,), signals=(*signals,)),
         )
+        self.last_place = record.place
         if self._left_ms is not None:
             self._left_ms = max(0, self._left_ms - max(0, record.ended_wt - record.started_wt))
         return None if record.state == "timed_out" else record
@@ -247,15 +250,26 @@ class Body:
                 f"a dataclass or a pydantic model"
             )
         record = await waits.wait(f"receive:{name}", "receive", signals=names)
+        first_place = waits.last_place
         while record is not None:
             try:
                 return await self._signal_value(name, record, kind)
             except BadPayload as error:
                 current_job.log(f"signal {name} was skipped: {error}")
+                skipped = SkippedSignal(name, str(error), first_place)
             # Record the next wait under a different name, so that a replay notices if new code
-            # skips a signal that the job has already used.
-            record = await waits.wait(f"receive again:{name}", "receive", signals=names)
+            # skips a signal that the job has already used, and the store releases the signal's key.
+            record = await waits.wait(RECEIVE_AGAIN + name, "receive", signals=names)
+            if record is None:
+                record = await self._after_skip_and_timeout(waits, skipped)
         raise recorded(WaitTimeout(f"no signal {name!r} arrived {waits.limit}"))
+
+    async def _after_skip_and_timeout(self, waits: TimedWaits, skipped: SkippedSignal) -> StepRecord | None:
+        """Quarantine the job, or return the record of a signal that has come before its requeue.
+        Return None if the timeout stands."""
+        if await looks_once_more(self.branch, waits.last_place, skipped):
+            return await waits.wait(RECEIVE_LATE + skipped.name, "receive", signals=[skipped.name])
+        return None
 
     async def _signal_value(self, name: str, record: StepRecord, kind: Annotation) -> UserValue:
         """Return the value of a signal. If this worker would drop a part of it, and the job has not

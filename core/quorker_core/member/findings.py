@@ -174,6 +174,12 @@ FAILED_JOBS_REMOVED: Final = FindingKind(
     "raise the limit with `quorker history set --max-mib NUMBER`, or requeue or delete failed jobs so that "
     "no more are removed",
 )
+RESULTS_EVICTED: Final = FindingKind(
+    "results_evicted",
+    "warning",
+    "store fewer results or keep them for less time, or run `quorker store set --max-mib NUMBER` if all members "
+    "have the memory",
+)
 HISTORY_GAP: Final = FindingKind(
     "history_gap",
     "warning",
@@ -200,6 +206,12 @@ TASK_WITHOUT_WORKER: Final = FindingKind(
     "task_without_worker",
     "warning",
     "",  # the remedy names the queue
+    log_after_seconds=60,
+)
+JOBS_LEFT_BY_WORKERS: Final = FindingKind(
+    "jobs_left_by_workers",
+    "warning",
+    "",  # the remedy names a job
     log_after_seconds=60,
 )
 TASK_KEEPS_FAILING: Final = FindingKind(

@@ -12,7 +12,13 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import chain, islice
 from typing import Final, NamedTuple
 
-from quorker_core.jobs.capacity import FAILED_EVICTED_RECENTLY, fits_next_entry, least_retention_ms
+from quorker_core.jobs.capacity import (
+    FAILED_EVICTED_RECENTLY,
+    RESULTS_EVICTED_RECENTLY,
+    fits_next_entry,
+    least_retention_ms,
+    surplus_result_bytes,
+)
 from quorker_core.jobs.queries.jobs import enqueued_jobs
 from quorker_core.jobs.queries.monitoring import LANES_EXAMINED_MAX, waiting_since_wt
 from quorker_core.jobs.queries.rows import SkippingRow
@@ -26,6 +32,7 @@ from quorker_core.member.failing_tasks import Suspect, failing_task_findings
 from quorker_core.member.findings import Finding, first_findings
 from quorker_core.member.hung_workers import hung_worker_findings
 from quorker_core.member.last_backup import last_backup_in
+from quorker_core.member.left_jobs import left_job_findings
 from quorker_core.member.restore import PAUSED_BY
 from quorker_core.member.rule_health import rule_findings
 
@@ -115,6 +122,7 @@ def store_findings(
     return [
         *_first_of_each_kind(chain(_capacity(store), of_queues, _jobs(store), _schedules(store), of_restore)),
         *_first_of_each_kind(hung_worker_findings(store)),
+        *left_job_findings(store, SUBJECTS_MAX),
         *failing_task_findings(store, SUBJECTS_MAX, confirms),
         *_suspended_schedules(store),
         *_skipping_schedules(store, now_wt),
@@ -149,6 +157,10 @@ def _capacity(store: JobStore) -> Iterator[Finding]:
     if evicted and any(usage.is_nearly_full for usage in of_jobs):
         yield kinds.FAILED_JOBS_EVICTED.found(
             f"the full store has recently evicted {_counted(evicted, 'failed job')}"
+        )
+    if results := store.collections.counters.value(RESULTS_EVICTED_RECENTLY):
+        yield kinds.RESULTS_EVICTED.found(
+            f"the full store has recently evicted {_counted(results, 'result')} of Celery or Dramatiq"
         )
     for usage in (*of_jobs, *_other_usage(store)):
         amount = f"{usage.used:,} of {usage.limit:,} {usage.name}"
@@ -207,7 +219,8 @@ def _disposable_result_bytes(store: JobStore) -> int:
     step = count // RESULT_SAMPLES + 1
     latest_lt = store.lt - least_retention_ms(store)
     samples = (hashes.evictable.page(rank, rank + 1)[0] for rank in range(0, count, step))
-    return step * sum(hashes.bytes_of(key) for stored_lt, key in samples if stored_lt <= latest_lt)
+    size = step * sum(hashes.bytes_of(key) for stored_lt, key in samples if stored_lt <= latest_lt)
+    return min(size, surplus_result_bytes(store)) if store.at_level.evicts_results_last else size
 
 
 def _is_disposable(store: JobStore, job: Job) -> bool:

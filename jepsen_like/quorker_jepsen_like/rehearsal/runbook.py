@@ -104,7 +104,12 @@ async def free_disk_space(operator: Operator) -> None:
     await operator.wait_state(operator.past.finished[0], "Deleted")
 
 
-@procedure("runbook.md#store_nearly_full", "runbook.md#store_full", "runbook.md#failed_jobs_evicted")
+@procedure(
+    "runbook.md#store_nearly_full",
+    "runbook.md#store_full",
+    "runbook.md#failed_jobs_evicted",
+    "runbook.md#results_evicted",
+)
 async def fill_store(operator: Operator) -> None:
     app = operator.app
     await app.aenqueue_many([app.tasks["send_welcome"].using(queue="flood").call(n) for n in range(1000)])
@@ -139,6 +144,16 @@ async def delete_jobs_of_unknown_task(operator: Operator) -> None:
     await operator.wait_finding("task_without_worker")
     await operator.follow("quorker job delete", says="deleted 1 job", TASK="renamed", QUEUE="default")
     await operator.wait_finding("task_without_worker", is_reported=False)
+
+
+@procedure("runbook.md#jobs_left_by_workers")
+async def find_job_that_fits_no_worker(operator: Operator) -> None:
+    ran = await operator.run("quorker job enqueue send_welcome 1 --kw language=de --unchecked")
+    job_id = ran.out.split()[0]
+    await operator.wait_finding("jobs_left_by_workers")
+    await operator.follow("quorker job show", says="waits for a worker whose version", ID=job_id)
+    await operator.run(f"quorker job delete {job_id}")
+    await operator.wait_finding("jobs_left_by_workers", is_reported=False)
 
 
 @procedure("runbook.md#task_keeps_failing")

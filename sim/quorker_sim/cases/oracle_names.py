@@ -109,6 +109,7 @@ OF_JOBS: Final = {
     "callbacks come last": "a callback runs once, after the members ended as required",
     "callbacks come": "no callback waits after its members ended as required",
     "only ended jobs make room": "a full store evicts only ended jobs that nothing needs, before it refuses",
+    "results stay": "a stored result leaves early only if results fill half of the store, oldest first, with a finding",
     "within its limit": "no more jobs of a key run at once than its concurrency limit allows",
     "within its rate": "no more jobs of a key start in any period than its rate and burst allow",
     "not too late": "no job starts for the first time after its latest start",
@@ -182,7 +183,7 @@ _BY_LOSS: Final = {
         "apply only durable", "durable before sent", "persist lane", "snapshot bytes", "durability",
         "acknowledged writes survive", "acknowledged is not lost", "acknowledged calls are accounted for",
         "only ended jobs make room", "batches are whole", "reports are true",
-        "a failed fsync is final",
+        "a failed fsync is final", "results stay",
     ),
     "Members could hold different data, so the same question would get different answers.": (
         "log matching", "state-machine safety", "monotonic apply", "apply in order", "replicas are equal",

@@ -9,7 +9,7 @@ from quorker_core.jobs.commands import catalogue as c
 COMMANDS: Final = {kind.__name__: kind for _, kind in sorted(c.COMMANDS.items())}
 OTHER_MOVES: Final = {
     "wait": 12, "deadline": 10, "work": 6, "follow": 4, "read": 1, "repeat": 2, "set-clock": 1, "raise-level": 1,
-    "nest": 1, "crash": 1, "deploy": 1, "end-relatives": 0,
+    "nest": 1, "crash": 1, "deploy": 1, "end-relatives": 0, "backlog": 0,
 }  # fmt: skip
 """Maps the moves that are not commands to their weights. Only aimed cases use weight 0."""
 

@@ -265,7 +265,10 @@ class Survey:
         self._expect("new_job", to_wire(job.spec), job_id=job.id)
         self._expect("job_parameters", parameters, job_id=job.id)
         self._expect_counted_page("job_steps", [*map(tuple, steps.records.values())], job_id=job.id)
-        self._expect_counted_page("job_signals", [each._asdict() for each in steps.mailbox], job_id=job.id)
+        signals = [
+            {"name": each.name, "value": each.value, "sent_wt": each.sent_wt} for each in steps.mailbox
+        ]
+        self._expect_counted_page("job_signals", signals, job_id=job.id)
         for name in (*parameters, MISSING):
             self._expect("job_parameter", parameters.get(name), job_id=job.id, name=name)
         reason = job.current.reason if job.current and job.state != "Succeeded" else MISSING

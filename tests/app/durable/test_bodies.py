@@ -137,6 +137,8 @@ def test_signals_are_received_in_order_without_duplicates_or_values_of_the_wrong
     store.run(20)
     job.signal("a/b#1", None)  # It does not fit, and must not extend the timeout.
     store.run(11)
+    assert job.state() == "Quarantined"
+    job.requeue()
     assert job.result() == [1, 2]
     assert ["skipped" in line.text for line in job.log().lines] == [True]
     assert job.signal("a/b#1", Parcel(3)) is False

@@ -116,6 +116,8 @@ def row_lines(at_level: Level) -> Iterator[str]:
     if commands.WriteStep.OP in at_level.commands:
         stored = commands.StepRecord, commands.JobEnd, steps.DurableProgress, steps.Signal
         named |= {each.__name__: each for each in stored}
+    if at_level.releases_signal_keys:
+        named["SignalKey"] = steps.SignalKey
     for _, value in sorted(named.items(), key=lambda item: as_released(item[0])):
         if value is Recurring and commands.SetDatedRecurring.OP not in at_level.commands:
             yield f"record {shape_of(value, len(value('r', new_job.NewJob('t')).stored_fields()))}"
@@ -125,6 +127,8 @@ def row_lines(at_level: Level) -> Iterator[str]:
             yield f"record {shape_of(value, value._fields.index('tenant'))}"
         elif value is Lease and commands.LendPlace.OP not in at_level.commands:
             yield f"record {shape_of(value, value._fields.index('lent_to'))}"
+        elif value is steps.Signal and not at_level.releases_signal_keys:
+            yield f"record {shape_of(value, value._fields.index('key'))}"
         elif value is commands.FromLevel:
             continue
         elif is_record(value) and value in (

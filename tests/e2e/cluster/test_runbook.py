@@ -14,14 +14,17 @@ import trio
 import trio.lowlevel
 import trustme
 
+from quorker import App
 from quorker.admin.members import read_findings
 from quorker.machines import MachineConnection, StateMachine
 from quorker.telemetry.monitor import Monitor
 from quorker_core.errors import Busy, OutOfSpace, Rejected
 from quorker_core.history.database import HistoryUnavailable
 from quorker_core.history.ranges import count_of
+from quorker_core.jobs import capacity
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.records.limits import StoreLimits
+from quorker_core.jobs.storage_api.keyed import EVICTABLE_FIELD
 from quorker_core.member import clocks, disk_trouble, silent_members, store_health
 from quorker_core.member.findings import KINDS
 from quorker_core.member.hung_workers import keeper_groups
@@ -456,6 +459,28 @@ async def test_store_filled_by_failed_jobs_is_reported(operator, node):
     await operator.sees_end("failed_jobs_evicted")
 
 
+async def test_store_filled_by_results_is_reported(operator, node):
+    async def store_results(keys):
+        for key in map(str, keys):
+            fields = ("value", "a" * 100_000), (EVICTABLE_FIELD, "600000")
+            await node.submit(c.Transaction((), (c.SetRangeInHash(key, fields), c.ExpireHash(key, 600_000))))
+
+    await operator.run("upgrade finish")
+    await operator.run("store set --max-mib 1")
+    await store_results(range(12))
+    await operator.carries_out(
+        await operator.sees("results_evicted"),
+        "or run `quorker store set --max-mib NUMBER`",
+        {"limit max_state_bytes": 10 * MIB},
+        values={"NUMBER": 10},
+    )
+    evicted = (await node.query("counter", {"key": capacity.RESULTS_EVICTED_RECENTLY})).value
+    await store_results(range(12, 24))
+    # This stands for the hour after which the counter expires.
+    await node.submit(c.IncrementCounter(capacity.RESULTS_EVICTED_RECENTLY, -evicted))
+    await operator.sees_end("results_evicted")
+
+
 async def fill(node, **limits):
     await node.submit(c.SetLimits(tuple(limits.get(each.name) for each in fields(StoreLimits))))
 
@@ -473,7 +498,9 @@ async def free_bytes(operator, node):
     await enqueue(node, 11, args=bytes(100_000))
     await fill(node, max_state_bytes=MIB)
     finding, changes = await operator.sees("store_full"), {"limit max_state_bytes": 9 * MIB}
-    await operator.carries_out(finding, "`quorker store set --max-mib NUMBER`", changes, values={"NUMBER": 9})
+    await operator.carries_out(
+        finding, "with `quorker store set --max-mib NUMBER`", changes, values={"NUMBER": 9}
+    )
 
 
 async def free_sessions(operator, node):
@@ -575,6 +602,25 @@ async def test_tenant_over_quota_paused_limit_and_blocked_ordered_key_are_report
             await operator.sees("key_held"), "`quorker job delete {}`, which also deletes", changes
         )
         await operator.sees_end("key_held")
+
+
+async def test_job_that_all_workers_leave_is_reported(operator, node):
+    old, new = (App(node.config.cluster, runs_in="trio") for _ in range(2))
+
+    @old.task(name="refund")
+    async def refund_all(order): ...
+
+    @new.task
+    async def refund(order, cents): ...
+
+    async with new.connect(node.address):
+        job = await refund.aenqueue(7, cents=500)
+        async with old.connect(node.address, workers=1):
+            finding = await operator.sees("jobs_left_by_workers")
+        assert "cents" in await operator.carries_out(finding, "read why with `quorker job show {}`")
+    async with new.connect(node.address, workers=1):
+        await new.job(job.id).aresult(60)
+        await operator.sees_end("jobs_left_by_workers")
 
 
 async def test_task_that_no_worker_has_is_reported(operator, node):

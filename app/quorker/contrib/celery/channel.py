@@ -151,7 +151,7 @@ class QuorkerChannel(_virtual.Channel):  # type: ignore[misc]
         return messages.job_of(messages.with_body_in_parts(self.cluster, message), queue)
 
     def _enqueue(self, jobs: tuple[NewJob, ...]) -> None:
-        """Enqueue jobs. If the store is full, delete unread replies first. If it is still full,
+        """Enqueue jobs. If the store is full, delete a surplus of replies first. If it stays full,
         messages from a running task, such as a retry or the next step of a chain, may use capacity
         that the store reserves for them."""
         make_space = partial(messages.evict_replies, self.cluster)

@@ -33,6 +33,7 @@ from quorker.contrib.celery import Envelope, Untyped
 from quorker.errors import BadPayload
 from quorker.values.payload import decode_call, decode_result
 from quorker_core.errors import InvalidInput, Rejected
+from quorker_core.jobs.capacity import RECENTLY_MS, RESULTS_EVICTED_RECENTLY
 from quorker_core.jobs.commands.catalogue import (
     Command,
     CompleteJob,
@@ -40,13 +41,14 @@ from quorker_core.jobs.commands.catalogue import (
     EditJob,
     ExpireHash,
     ExpireJob,
+    IncrementCounter,
     JobGrant,
     NewJob,
     RequeueJob,
     Transaction,
 )
 from quorker_core.jobs.commands.new_job import StartOptions
-from quorker_core.jobs.queries.rows import JobDetailRow, JobPage
+from quorker_core.jobs.queries.rows import JobDetailRow, JobPage, StoreSizesRow
 from quorker_core.jobs.records.lifecycle import ENQUEUED, SCHEDULED, WAITING
 from quorker_core.wire.records import pack
 from quorker_transport.clock import wall_ms
@@ -260,13 +262,36 @@ def _mark_revoked(cluster: ClusterClient, job_id: str, message: Envelope) -> Non
 
 
 def evict_replies(cluster: ClusterClient) -> bool:
-    """Delete the oldest `rpc://` replies that no caller is reading, to make capacity in a full
-    store. Return whether there were any."""
+    """Delete some unread `rpc://` replies to make capacity in a full store, and return whether
+    there were any. As with other results, only the oldest go, only while replies fill more than
+    half of the store, and with a finding (decision 26)."""
+    if not (unread := _surplus_of_replies(cluster)):
+        return False
+    deletes = tuple([DeleteJob(job_id, (ENQUEUED,)) for job_id in unread])
+    deleted = sum(map(bool, cluster.gateway.request_blocking(SubmitEach(deletes))))
+    if deleted:
+        cluster.submit(IncrementCounter(RESULTS_EVICTED_RECENTLY, deleted, RECENTLY_MS))
+    return deleted > 0
+
+
+def _surplus_of_replies(cluster: ClusterClient) -> list[str]:
+    """Return the ids of some of the oldest unread replies, if the replies from each of them on fill
+    more than half of the store's limit of jobs or of bytes. One page estimates the bytes."""
+    sizes = StoreSizesRow.of(cluster.query("health"))
+    unread: list[str] = []
+    passed = 0
     after = None
     while True:
         args = {"task": REPLY_TASK, "newest_first": False, "count": REPLIES_PER_EVICTION, "after": after}
         page = JobPage.of(cluster.query("jobs_by_task", "local", **args))
-        if unread := [DeleteJob(row.id, (ENQUEUED,)) for row in page.rows if row.state == ENQUEUED]:
-            return any(cluster.gateway.request_blocking(SubmitEach(tuple(unread))))
-        if (after := page.next) is None:
-            return False
+        size = sum(row.args_size for row in page.rows) * (page.total - passed) // max(1, len(page.rows))
+        for row in page.rows:
+            if page.total - passed <= sizes.jobs_max // 2 and size <= sizes.state_bytes_max // 2:
+                return unread
+            if row.state == ENQUEUED:
+                unread.append(row.id)
+            passed += 1
+            size -= row.args_size
+        if unread or page.next is None:
+            return unread
+        after = page.next

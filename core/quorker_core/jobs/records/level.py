@@ -66,6 +66,9 @@ class Level:
     keeps_failures: bool = False
     # A job of the storage API moves to the history, and returns to the queue that it was in.
     follows_api_jobs: bool = False
+    # Results of Celery and Dramatiq are evicted only while they fill more than half of the store.
+    evicts_results_last: bool = False
+    releases_signal_keys: bool = False  # a signal that its job skips gives up its unique key
 
     def add_limits(self, limits: StoreLimits) -> StoreLimits:
         """Return the limits with defaults for those that this level adds."""

@@ -116,7 +116,8 @@ class SignalJob(Command):
     """Put a signal into a job's mailbox. Return False if the job has finished or is closing
     (undoing its steps).
 
-    For a day, another signal to this job with the same `unique` key only returns True.
+    For a day, another signal to this job with the same `unique` key only returns True. From level
+    10 on, that time ends when the job skips the signal.
     """
 
     job_id: bounds.JobId

@@ -56,7 +56,8 @@ def job_signals(
     if job_id not in tables.jobs:
         return None
     mailbox = tables.steps.of(job_id).mailbox
-    rows = [SignalRow.of(each._asdict()) for each in _page(mailbox, start, count)]
+    signals = _page(mailbox, start, count)
+    rows = [SignalRow(name=each.name, value=each.value, sent_wt=each.sent_wt) for each in signals]
     return CountedPage(rows=rows, total=len(mailbox))
 
 

@@ -19,9 +19,11 @@ from quorker_core.replay import UNDO
 PROGRESS_ROW: Final = 140
 STEP_ROW: Final = 141
 SIGNAL_ROW: Final = 142
+SIGNAL_KEY_ROW: Final = 149
 DURABLE_JOB_BYTES: Final = 500
 STEP_BYTES: Final = 400
 SIGNAL_BYTES: Final = 200
+SIGNAL_KEY_BYTES: Final = 200
 
 WaitTimers: TypeAlias = OrderedRows[tuple[int, str, str]]
 
@@ -49,24 +51,39 @@ class DurableProgress(NamedTuple):
         return self.version or self.version_min
 
 
+class SignalKey(NamedTuple):
+    """Names the unique key that a signal has taken. `expires_lt` tells it from a later signal's key
+    of the same text."""
+
+    text: str
+    expires_lt: int
+
+    @property
+    def size(self) -> int:
+        return SIGNAL_KEY_BYTES + len(self.text)
+
+
 class Signal(NamedTuple):
-    """Holds a signal that its job has not received yet."""
+    """Holds a signal that its job has not received yet. Below level 10, `key` is always None."""
 
     name: str
     value: bytes
     sent_wt: int
+    key: SignalKey | None = None
 
     @property
     def size(self) -> int:
-        return SIGNAL_BYTES + len(self.name) + len(self.value)
+        return SIGNAL_BYTES + len(self.name) + len(self.value) + (self.key.size if self.key else 0)
 
 
 class DurableJob(NamedTuple):
     """Holds a job's step records by `place` (the position of the call in the job), and its unread
-    signals, both oldest first. `size` is the sum of the sizes of the records."""
+    signals, both oldest first. `size` is the sum of the sizes of the records.
+    `signal_keys` has the keys of the received signals, by the `place` of their records."""
 
     progress: DurableProgress
     records: dict[str, StepRecord]
+    signal_keys: dict[str, SignalKey]
     size: int = 0
     mailbox: tuple[Signal, ...] = ()
 
@@ -78,7 +95,7 @@ class DurableJob(NamedTuple):
         return not self.progress.closing or record.place.startswith(UNDO)
 
 
-NOT_STARTED: Final = DurableJob(DurableProgress(), {})
+NOT_STARTED: Final = DurableJob(DurableProgress(), {}, {})
 
 
 class Steps(dict[str, DurableJob], Table):
@@ -148,7 +165,7 @@ class Steps(dict[str, DurableJob], Table):
         self._index(job_id, job, record, 1)
         growth = record.size - (old.size if old else 0)
         self._bytes += growth if old else growth + STEP_BYTES
-        self[job_id] = DurableJob(job.progress, job.records, job.size + growth, job.mailbox)
+        self[job_id] = DurableJob(job.progress, job.records, job.signal_keys, job.size + growth, job.mailbox)
 
     def drop(self, job_id: str, records: Iterable[StepRecord]) -> None:
         job = self._writable(job_id)
@@ -157,6 +174,7 @@ class Steps(dict[str, DurableJob], Table):
             self._index(job_id, job, job.records.pop(record.place), -1)
             self._bytes -= STEP_BYTES + record.size
             size += record.size
+            self.pop_signal_key(job_id, record.place)
         self[job_id] = job._replace(size=job.size - size)
 
     def add_signal(self, job_id: str, signal: Signal, *, as_oldest: bool = False) -> None:
@@ -174,6 +192,15 @@ class Steps(dict[str, DurableJob], Table):
                 return signal
         return None
 
+    def put_signal_key(self, job_id: str, place: str, key: SignalKey) -> None:
+        self._writable(job_id).signal_keys[place] = key
+        self._bytes += key.size
+
+    def pop_signal_key(self, job_id: str, place: str) -> SignalKey | None:
+        key = self._writable(job_id).signal_keys.pop(place, None)
+        self._bytes -= key.size if key else 0
+        return key
+
     def remove(self, job_id: str) -> None:
         self.drop(job_id, self[job_id].records.values())
         self._bytes -= sum(signal.size for signal in self.pop(job_id).mailbox)
@@ -182,7 +209,8 @@ class Steps(dict[str, DurableJob], Table):
     def _writable(self, job_id: str) -> DurableJob:
         if job_id not in self._unshared:
             self._unshared.add(job_id)
-            self[job_id] = self[job_id]._replace(records=self[job_id].records.copy())
+            job = self[job_id]
+            self[job_id] = job._replace(records=job.records.copy(), signal_keys=job.signal_keys.copy())
         return self[job_id]
 
     def _index(self, job_id: str, job: DurableJob, record: StepRecord, change: int) -> None:
@@ -221,7 +249,8 @@ class Steps(dict[str, DurableJob], Table):
         if (job := self.get(job_id)) is None:
             return 0
         unread = sum(signal.size for signal in job.mailbox)
-        return DURABLE_JOB_BYTES + STEP_BYTES * len(job.records) + job.size + unread
+        keys = sum(key.size for key in job.signal_keys.values())
+        return DURABLE_JOB_BYTES + STEP_BYTES * len(job.records) + job.size + unread + keys
 
     def rows_of(self, job_id: str) -> tuple[Row, ...]:
         return tuple(_rows(job_id, self[job_id])) if job_id in self else ()
@@ -232,7 +261,12 @@ class Steps(dict[str, DurableJob], Table):
         return lambda: (row for job_id, job in jobs.items() for row in _rows(job_id, job))
 
     def readers(self) -> RowReaders:
-        return {PROGRESS_ROW: self._read_progress, STEP_ROW: self._read_step, SIGNAL_ROW: self._read_signal}
+        return {
+            PROGRESS_ROW: self._read_progress,
+            STEP_ROW: self._read_step,
+            SIGNAL_ROW: self._read_signal,
+            SIGNAL_KEY_ROW: self._read_signal_key,
+        }
 
     def _read_progress(self, job_id: str, *fields: Decoded) -> None:
         require(job_id in self._jobs, "steps of no job")
@@ -241,8 +275,12 @@ class Steps(dict[str, DurableJob], Table):
     def _read_step(self, job_id: str, *fields: Decoded) -> None:
         self.put(job_id, StepRecord(*fields))
 
-    def _read_signal(self, job_id: str, *fields: Decoded) -> None:
-        self.add_signal(job_id, Signal(*fields))
+    def _read_signal(self, job_id: str, name: str, value: bytes, sent_wt: int, *key: Decoded) -> None:
+        self.add_signal(job_id, Signal(name, value, sent_wt, SignalKey(*key) if key else None))
+
+    def _read_signal_key(self, job_id: str, place: str, *key: Decoded) -> None:
+        require(place in self.of(job_id).records, "a signal's key without its step record")
+        self.put_signal_key(job_id, place, SignalKey(*key))
 
     def problems(self) -> Iterator[str]:
         for job_id, durable in self.items():
@@ -256,4 +294,6 @@ class Steps(dict[str, DurableJob], Table):
 def _rows(job_id: str, job: DurableJob) -> Iterator[Row]:
     yield (PROGRESS_ROW, job_id, *job.progress)
     yield from ((STEP_ROW, job_id, *record) for record in job.records.values())
-    yield from ((SIGNAL_ROW, job_id, *signal) for signal in job.mailbox)
+    yield from ((SIGNAL_KEY_ROW, job_id, place, *key) for place, key in job.signal_keys.items())
+    for name, value, sent_wt, key in job.mailbox:
+        yield (SIGNAL_ROW, job_id, name, value, sent_wt, *(key or ()))

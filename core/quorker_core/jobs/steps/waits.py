@@ -69,6 +69,8 @@ def _with_outcome(tables: Tables, job_id: str, record: StepRecord) -> StepRecord
     """Return the record with its outcome filled in, if the signals or jobs that it waits for are
     ready. A received signal is consumed."""
     if record.kind == "receive" and (signal := tables.steps.take_signal(job_id, record.signals[0])):
+        if signal.key:
+            tables.steps.put_signal_key(job_id, record.place, signal.key)
         return record._replace(state="done", value=signal.value)
     if record.kind == "job" and has_finished(tables, record.jobs[0]):
         end = _end_of(tables, record.jobs[0])

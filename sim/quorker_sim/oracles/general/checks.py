@@ -9,6 +9,7 @@ from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.store import JobStore
 from quorker_sim.oracles.general.calls import Calls
 from quorker_sim.oracles.general.copies import OnDisk, Reloaded, check_drains
+from quorker_sim.oracles.general.results import Results
 from quorker_sim.oracles.general.starts import Starts
 from quorker_sim.oracles.general.steps import StepRecords
 from quorker_sim.world.kernel import ignore
@@ -39,6 +40,7 @@ class GeneralChecks:
         self.calls = Calls(store)
         self._steps = StepRecords(store, self.calls.foreign, note)
         self._starts = Starts(store, self.calls.foreign)
+        self._results = Results(store, note)
         self._note = note
         self._keeps_history = keeps_history
         self._reload_every = reload_every
@@ -56,6 +58,7 @@ class GeneralChecks:
         if self._reloaded is not None:
             self._reloaded.follow(index, data, outcome)
         self._starts.on_entry(accepted, outcome)
+        self._results.on_entry(accepted)
         if self._on_disk is not None and not self._on_disk.follow(index, data, outcome):
             self._on_disk = None
         if not self._draw.below(max(self._reload_every, len(self.store.jobs) // 2)):

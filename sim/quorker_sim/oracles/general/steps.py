@@ -19,7 +19,7 @@ from quorker_core.jobs.steps.commands import KEEPS_CHILDREN, StepRecord, step_fr
 from quorker_core.jobs.steps.table import DurableJob
 from quorker_core.jobs.store import JobStore
 from quorker_core.packing import Decoded, unpackb
-from quorker_core.replay import UNDO
+from quorker_core.replay import RECEIVE_AGAIN, UNDO, branch_of
 from quorker_sim.oracles.general.calls import Accepted, enqueued_by
 from quorker_sim.stories.words import format_record
 from quorker_sim.world.violation import Violation
@@ -45,6 +45,10 @@ class JobLedger:
     sent: list[tuple[str, bytes]] = field(default_factory=list[tuple[str, bytes]])
     received: list[tuple[str, bytes]] = field(default_factory=list[tuple[str, bytes]])
     signal_keys: set[str] = field(default_factory=set[str])
+    # The key of each signal whose sender may correct it after a skip, or else "".
+    correctable: dict[tuple[str, bytes], list[str]] = field(
+        default_factory=dict[tuple[str, bytes], list[str]]
+    )
     is_cancelled: bool = False
     state: str = ""
     seen: DurableJob | None = None  # the row of the job in the table of steps, at the last check
@@ -77,6 +81,7 @@ class StepRecords:
         self._first_token = store.first_future_token
         self._ledgers: dict[str, JobLedger] = {}
         self._named: list[str] = []  # the jobs that the commands of this entry name
+        self._new_waits: list[tuple[str, str]] = []  # the job and the place of each skip in this entry
         self._orphans: dict[str, list[str]] = {}  # the children of deleted jobs, until they are checked
         self._parents: dict[str, str] = {}  # the durable job that created each child
         self._shared: dict[str, int] = {}  # the entry in which a second caller enqueued a child
@@ -85,6 +90,7 @@ class StepRecords:
 
     def on_entry(self, accepted: Accepted, outcome: ApplyResult) -> None:
         self._named = []
+        self._new_waits = []
         for command, value in accepted:
             if isinstance(command, c.SignalJob) and value and not command.unique:
                 self._check_listens(self._ledger(command.job_id))
@@ -127,6 +133,7 @@ class StepRecords:
                 )
                 if record.kind == "receive" and record.place not in ledger.records:
                     ledger.awaited += record.signals
+                    self._on_new_wait(ledger, record.place)
                 if enclosed is not None and record.place not in ledger.records:
                     stored = step_from_wire(value[1])
                     self._parents |= dict.fromkeys(stored.children, job_id)
@@ -135,6 +142,8 @@ class StepRecords:
                 ledger = self._ledger(job_id)
                 if not unique or unique not in ledger.signal_keys:
                     ledger.sent.append((name, content))
+                    key = unique if self.store.level >= 10 else ""
+                    ledger.correctable.setdefault((name, content), []).append(key)
                 ledger.signal_keys.add(unique)
             case c.CancelJob(job_id) if value:
                 ledger = self._ledger(job_id)
@@ -160,6 +169,26 @@ class StepRecords:
                     self._note("job parked" if value == "Awaiting" else "wait ended before its job parked")
             case _:
                 pass
+
+    def _on_new_wait(self, ledger: JobLedger, place: str) -> None:
+        """If the worker says that it has skipped a signal, expect that the next signal with the
+        same key is delivered."""
+        branch = branch_of(place)
+        if not place.startswith(branch + RECEIVE_AGAIN) or not any(map(any, ledger.correctable.values())):
+            return
+        records = self.store.steps.of(ledger.job_id).records
+        if place not in records or ledger.restarts or self._new_waits.count((ledger.job_id, place)):
+            ledger.is_complete = False  # This entry has dropped or repeated the wait.
+            return
+        self._new_waits.append((ledger.job_id, place))
+        earlier = [*records.values()][: [*records].index(place)]
+        waits = [each for each in earlier if each.kind == "receive" and branch_of(each.place) == branch]
+        keys = ledger.correctable.get((waits[-1].signals[0], waits[-1].value), []) if waits else []
+        if len(keys) > 1:
+            ledger.is_complete = False  # The value does not say which signal it was.
+        elif keys and keys[0]:
+            ledger.signal_keys.discard(keys.pop())
+            self._note("signal with a key skipped")
 
     def _check_listens(self, ledger: JobLedger) -> None:
         """Check that a job which accepts a signal had not finished or begun to undo its steps."""

@@ -11,6 +11,7 @@ from typing import Final
 from quorker_core.errors import InvalidInput
 from quorker_sim.cases.case import Case
 from quorker_sim.verification.mutants import (
+    acknowledgements,
     application,
     deployments,
     disks,
@@ -60,6 +61,7 @@ AREAS: Final[Mapping[str, Sequence[Mutant]]] = {
     "workers": jobs.WORKERS,
     "upgrades": upgrades.UPGRADES,
     "steps": application.DURABLE_JOBS,
+    "acknowledgements": acknowledgements.DROPPED,
     "history": application.HISTORY_ON_DISK,
     "history reads": history_reads.READS,
     "application": application.OF_THE_APP,

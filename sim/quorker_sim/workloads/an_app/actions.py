@@ -16,7 +16,9 @@ from quorker.admin.members import read_findings, read_log, read_reports, read_wo
 from quorker.admin.reads import run
 from quorker.admin.search_language import search_of
 from quorker.jobs import AnyHandle
+from quorker.values.payload import decode_result
 from quorker_core.jobs.records.lifecycle import DELETED, FAILED, QUARANTINED, SUCCEEDED
+from quorker_core.replay import RECEIVE_AGAIN, has_name
 from quorker_sim.cases.case import QUEUES
 from quorker_sim.cases.lease_situations import Trouble
 from quorker_sim.stack_engine.threads import run_in_thread
@@ -51,8 +53,8 @@ from quorker_sim.workloads.an_app.storage_api import (
     hold_renewed_fetch,
     hold_storage_lock,
 )
-from quorker_sim.workloads.an_app.timeline import ENDED
-from quorker_sim.workloads.an_app.workflows import SentSignal
+from quorker_sim.workloads.an_app.timeline import ENDED, require
+from quorker_sim.workloads.an_app.workflows import RECEIVED, SentSignal
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.units import SECOND
 from quorker_transport.client.client import Client
@@ -102,6 +104,7 @@ class Actions:
             "storage-lock": self.storage_lock, "lock-line": self.lock_line,
             "shorten-timeouts": self.shorten_timeouts, "eventful-lock": self.eventful_lock,
             "fetch-line": self.fetch_line, "race-recalls": self.race_recalls,
+            "unfit-signals": self.unfit_signals,
         }  # fmt: skip
 
     def _call(
@@ -234,7 +237,10 @@ class Actions:
         era = self._ledger.era
         asked = self._program.timeline.index
         if not self._draw.below(6):
+            self._ledger.intents.got_unfit_signal.add(job.id)
             await job.asignal(name, 7)  # The durable task skips this value, which has the wrong type.
+            if name != APPROVAL and self._draw.below(3):  # The sender does not correct it.
+                return
         key = self._draw.choice((None, value))
         is_stored = await job.asignal(name, value, unique=key)
         if key:
@@ -242,6 +248,30 @@ class Actions:
         if is_stored and era == self._ledger.era and job.id in self._program.timeline.workflows:
             signal = SentSignal(name, value, asked, self._program.timeline.index)
             self._program.record(lambda timeline: timeline.workflows[job.id].on_signalled(signal))
+
+    async def unfit_signals(self) -> None:
+        """Send a durable job only signals of the wrong type. If that stops it, correct them with
+        their own keys, and requeue it."""
+        (job,) = await self._enqueue(self._call(("workflow",), SHARED))
+        self._intents.got_unfit_signal.add(job.id)
+        for name in SIGNALS:
+            await job.asignal(name, 7, unique=name)
+        await job.asignal(APPROVAL, "approved")
+        await self._app.aresults([job.id], 5, return_exceptions=True)
+        if await job.astate() != QUARANTINED or not self._intents.is_quiet:
+            return
+        places = [each.place for each in await job.asteps()]
+        skipped = [name for name in SIGNALS if any(has_name(each, RECEIVE_AGAIN + name) for each in places)]
+        # A job that undoes its steps refuses signals.
+        corrected = [name for name in skipped if await job.asignal(name, f"corrected {name}", unique=name)]
+        unread = (await self._program.connection.query("job_signals", {"job_id": job.id})).value["rows"]
+        values = [decode_result(each["value"]) for each in unread]
+        received = [each.value for each in await job.asteps()]
+        for name in corrected:
+            problem = f"{job.id} has skipped the signal {name}, and ignores its correction as a duplicate"
+            with self._program.process.judging():
+                require(f"corrected {name}" in (*values, *received), RECEIVED, problem, job=job.id)
+        await self._user.use("JobHandle.requeue", job)
 
     async def schedule(self) -> None:
         await self._user.use("Schedules.set")

@@ -31,6 +31,8 @@ from quorker import (
 )  # fmt: skip
 from quorker.jobs import AnyHandle
 from quorker_core.jobs.records.lifecycle import DELETED, FAILED
+from quorker_core.packing import unpackb
+from quorker_core.replay import branch_of
 from quorker_sim.stack_engine.stack import RESTART_SECONDS
 from quorker_sim.workloads.an_app.calls import SHARED, Parcel, TaskCall, parcel_of
 from quorker_sim.workloads.an_app.program import Attempt, Planned, attempt_of
@@ -38,6 +40,7 @@ from quorker_sim.workloads.an_app.timeline import ENDED, KEPT, require
 from quorker_sim.workloads.an_app.workflows import (
     CANCELLED,
     MATCHED,
+    RECEIVED,
     RECORDED,
     STEP_FAILED,
     TIMED_OUT,
@@ -173,9 +176,9 @@ async def workflow(name: str, key: str, parcel: Parcel, restarts: int = 0) -> Pa
         seconds = attempt.began_seconds
         attempt.follow(lambda flow: flow.on_run(restarts, seconds))
         is_short = restarts > 0 or "/" in name
-        outcomes = await DrawnBody(attempt, restarts).branch(
-            str(restarts), _SIMPLE if is_short else _AT_TOP, 3 if is_short else 7
-        )
+        body = DrawnBody(attempt, restarts)
+        outcomes = await body.branch(str(restarts), _SIMPLE if is_short else _AT_TOP, 3 if is_short else 7)
+        body.check_timeouts()
         if current_job.attempt <= attempt.call.failures:
             raise Planned(name)
         result = parcel_of(f"{name} {crc32(outcomes.encode())}", is_large=attempt.call.is_large)
@@ -340,6 +343,20 @@ class DrawnBody:
             self._on_waited(path, ms)
         self._follow(lambda flow: flow.on_received(path, name, value))
         return value
+
+    def check_timeouts(self) -> None:
+        """Check, at the end of the body, that no signal of the wrong type has led to an ordinary
+        timeout, unless an operator has decided so with a requeue."""
+        job_id = self._attempt.job_id
+        durable = self._ledger.store.steps.of(job_id)
+        if durable.progress.closing or job_id in self._attempt.program.timeline.revived:
+            return
+        unfit: dict[str, bool] = {}  # whether the last signal of each branch had the wrong type
+        for wait in (each for each in durable.records.values() if each.kind == "receive"):
+            branch = branch_of(wait.place)
+            is_lost = wait.state == "timed_out" and unfit.get(branch)
+            self._require(not is_lost, RECEIVED, f"skips a signal, and goes on after {wait.place} times out")
+            unfit[branch] = wait.state == "done" and isinstance(unpackb(wait.value), int)
 
     async def wait_any(self, path: str, draw: Stream, *jobs: AnyHandle) -> str:
         choices: list[Any] = [*jobs, *SIGNALS]

@@ -78,6 +78,7 @@ class Intents:
     moved: set[str] = field(default_factory=set[str])  # the jobs that were requeued or rescheduled
     brief: set[str] = field(default_factory=set[str])  # the queues with a short retention
     may_quarantine: set[str] = field(default_factory=set[str])
+    got_unfit_signal: set[str] = field(default_factory=set[str])
     is_quiet: bool = False  # nothing fails in this run
     # True if networks and disks are fast enough to check delays in a run without faults.
     is_fast: bool = False
@@ -409,8 +410,9 @@ class JobTimeline:
             require(has_cause, AS_DECLARED, problem, job=job.id)
         else:
             problem = f"{job.id} is {job.state} without a cause: {job.current and job.current.reason}"
+            has_skipped = job.id in intents.got_unfit_signal and "signal that did not fit" in problem
             require(
-                job.id in intents.may_quarantine or job.lost > 3 or "timeout" in call.options,
+                job.id in intents.may_quarantine or has_skipped or job.lost > 3 or "timeout" in call.options,
                 AS_DECLARED,
                 problem,
                 job=job.id,

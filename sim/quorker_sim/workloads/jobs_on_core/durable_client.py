@@ -21,6 +21,7 @@ from quorker_sim.cases.case import QUEUES, Op, OpKind
 from quorker_sim.client_requests.store import OUTCOME_MS, PATIENCE_MS
 from quorker_sim.stories.facts import EDITED, name_in
 from quorker_sim.workloads.jobs_on_core.client import SimClient
+from quorker_sim.workloads.store_alone.fitting import skipping_if_possible
 from quorker_sim.workloads.store_alone.values import DURABLE
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.text import fill, job_id
@@ -161,7 +162,7 @@ class DurableClient(SimClient):
         # This random stream always makes the same choice for a job, like a task that repeats a step
         # in a loop.
         repeats = Stream(self._world.case.seed, "loop", grant.job_id)
-        return write(draw.choice((draw, repeats)).choice(choices))
+        return write(skipping_if_possible(draw.choice((draw, repeats)).choice(choices), records.values()))
 
     def _end_run(self, grant: c.JobGrant, how: Any, waits: tuple[str, ...] = ()) -> c.EndRun:
         return c.EndRun(grant.job_id, grant.token, how, waits, args=name_in(grant.args) + EDITED + b"again")

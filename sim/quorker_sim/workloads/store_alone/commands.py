@@ -26,7 +26,12 @@ from quorker_core.replay import UNDO
 from quorker_sim.scenario_files.case_codec import TypeHint
 from quorker_sim.workloads.store_alone.cases import partner_of
 from quorker_sim.workloads.store_alone.declarations import Field, build, fields_of, options_of
-from quorker_sim.workloads.store_alone.fitting import completed, is_well_formed, with_own_key
+from quorker_sim.workloads.store_alone.fitting import (
+    completed,
+    is_well_formed,
+    skipping_if_possible,
+    with_own_key,
+)
 from quorker_sim.workloads.store_alone.values import DURABLE, DURATIONS_MS, KEYS, NAMES, QUEUES, StateValues
 from quorker_sim.world.randomness import Stream
 
@@ -347,6 +352,7 @@ class DrawnCommands(StateValues):
         kind = draw.choice(kinds + kinds[-1:] * 2 * len(durable.mailbox))  # Unread signals ask for a receive.
         children = [child for each in durable.records.values() for child in each.jobs]
         record = self._of_kind(StepRecord(place, kind, tries=1), children)
+        record = skipping_if_possible(record, durable.records.values())
         if self.is_rare():
             record = command.record._replace(place=place)
         enclosed = self.record(draw.choice([*ENCLOSABLE.values()]) if draw.below(2) else c.EnqueueJobs)

@@ -7,6 +7,7 @@ from typing import Final
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.bounds import BadCommand
+from quorker_core.replay import RECEIVE_AGAIN, branch_of
 
 NEEDS: Final = {
     "on": "parent_id",
@@ -65,3 +66,13 @@ def with_own_key(options: c.StartOptions) -> c.StartOptions:
     return options._replace(
         key=f"{options.key}/{options.limit} {options.rate > 0:d} {options.tenant != '':d}"
     )
+
+
+def skipping_if_possible(record: c.StepRecord, earlier: Iterable[c.StepRecord]) -> c.StepRecord:
+    """Let a wait for a signal say that its branch has skipped the last one, if the branch has got
+    an odd number of signals. Any other record stays as it is."""
+    branch = branch_of(record.place)
+    received = [each for each in earlier if each.kind == "receive" and branch_of(each.place) == branch]
+    if record.kind != "receive" or not len(received) % 2 or received[-1].state != "done":
+        return record
+    return record._replace(place=branch + RECEIVE_AGAIN + record.place.removeprefix(branch))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from itertools import product
 from typing import Final, NamedTuple, TypeAlias, get_type_hints
 
@@ -16,7 +17,7 @@ from quorker_core.jobs.kernel.store import WINDOW
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.records.jobs import job_id_of
 from quorker_core.jobs.records.lifecycle import DELETED, ENDED, ENQUEUED
-from quorker_core.jobs.records.limits import DEFAULT_LIMITS
+from quorker_core.jobs.records.limits import DEFAULT_LIMITS, range_of
 from quorker_core.jobs.records.sessions import Lease
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.founding import draw_founding
@@ -127,6 +128,8 @@ class Traffic:
             yield from self._deploy(draw.choice((1, 2, 4)))
         elif move.name == "end-relatives":
             yield from self._end_relatives()
+        elif move.name == "backlog" and not self.drawn.has_model:
+            yield from self._fill_beside_results(draw.choice((2, 4)))
         elif move.name == "wait":
             yield from self._pass(draw.choice(WAITS_MS))
         elif move.name == "deadline":
@@ -299,6 +302,30 @@ class Traffic:
             if not draw.below(3):
                 yield from self._pass(self._until_deadline_ms())
             yield from self.flush()
+
+    def _fill_beside_results(self, count: int) -> Iterator[LogItem]:
+        """Store results as Celery does, and let a backlog fill the store for a while."""
+        draw = self.drawn.draw
+        yield from self._keep_workers()
+        yield from self.flush()
+        former = self._store.limits.max_state_bytes
+        for _ in range(count):
+            size = min(self._store.state_bytes, 10_000) * draw.choice((0, 1, 2))
+            yield from self._send_alone(c.Transaction((), self.drawn.stored_result(size)))
+        limit = self._store.state_bytes * draw.choice((100, 120, 250)) // 100
+        yield from self._limit_bytes(max(limit, range_of("max_state_bytes")[0]))
+        for _ in range(count):
+            args = self.drawn.unique_bytes().ljust(min(limit // 4, 20_000))
+            yield from self._send_alone(c.EnqueueJobs((c.NewJob("backlog", args, delay_ms=1),)))
+        yield from self._limit_bytes(former)
+
+    def _limit_bytes(self, size: int) -> Iterator[LogItem]:
+        return self._send_alone(c.SetLimits(replace(self._store.limits, max_state_bytes=size).values()))
+
+    def _send_alone(self, command: c.Command) -> Iterator[LogItem]:
+        self._add(self.drawn.session_id(), c.encode(command))
+        self.lt += 1
+        return self.flush()
 
     def _deploy(self, count: int) -> Iterator[LogItem]:
         """Stop all workers, send a few kinds of commands about the jobs that pile up, and start the

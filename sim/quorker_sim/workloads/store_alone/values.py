@@ -366,9 +366,10 @@ class StateValues(ABC):
         value = "many" if is_wrong else str(self.draw.choice(DURATIONS_MS))
         return c.SetRangeInHash(hash_key, ((name, value),))
 
-    def stored_result(self) -> tuple[c.StorageCall, ...]:
-        """Return the calls that store a result which a full store may evict."""
+    def stored_result(self, size: int = 0) -> tuple[c.StorageCall, ...]:
+        """Return the calls that store a result of `size` bytes, which a full store may evict."""
         hash_key = self.draw.choice((*KEYS, *NAMES))
         ms = self.draw.choice((1_000, 10**6, 10**6))
         lifetime = "long" if self.is_rare() else str(ms)
-        return c.SetRangeInHash(hash_key, ((EVICTABLE_FIELD, lifetime),)), c.ExpireHash(hash_key, ms)
+        fields = ("value", "a" * size), (EVICTABLE_FIELD, lifetime)
+        return c.SetRangeInHash(hash_key, fields), c.ExpireHash(hash_key, ms)

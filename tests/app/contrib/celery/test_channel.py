@@ -22,6 +22,7 @@ from quorker.contrib.broker.messages import RETENTION_MS, requeued, stored_queue
 from quorker.contrib.broker.parts import Parts
 from quorker.contrib.celery import messages, running_tasks, transport
 from quorker_core.errors import ConfigurationError, Rejected
+from quorker_core.jobs.capacity import RESULTS_EVICTED_RECENTLY
 from quorker_core.jobs.commands.catalogue import ReleaseJob, RemoveHash, RequeueJob, Transaction
 from quorker_core.jobs.queries.rows import JobPage
 from quorker_jepsen_like.waiting import until
@@ -454,3 +455,13 @@ def test_unread_rpc_replies_are_deleted_when_the_store_is_full(channel, reply, s
     send(channel, "after-replies", "a")
     assert channel.basic_get(queues[0]) is None
     assert channel.basic_get(queues[-1], no_ack=True)
+    assert channel.cluster.query("counter", key=RESULTS_EVICTED_RECENTLY) > 0
+
+
+def test_backlog_deletes_no_unread_rpc_reply(channel, reply, store_limits):
+    queue = reply(3600)
+    store_limits(max_state_bytes=2**22)
+    with pytest.raises(OperationalError):
+        [send(channel, "backlog", "a" * 100_000) for _ in range(100)]
+    channel.queue_purge("backlog")
+    assert channel.basic_get(queue, no_ack=True)

@@ -88,7 +88,9 @@ class NodeOptions:
     tls_certificate: Annotated[TlsCertificate, VARIABLE_IS_KNOWN] = None
     tls_key: Annotated[TlsKey, VARIABLE_IS_KNOWN] = None
     tls_authority: Annotated[TlsAuthority, VARIABLE_IS_KNOWN] = None
-    insecure_no_auth: Annotated[bool, option("Accept other machines without secret or TLS.")] = False
+    insecure_no_auth: Annotated[bool, option("Accept other users and machines without secret or TLS.")] = (
+        False
+    )
     profile: Annotated[
         Profile, option("Timings. fast replaces a dead leader sooner, but needs a quiet network.")
     ] = "default"

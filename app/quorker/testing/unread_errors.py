@@ -38,8 +38,10 @@ class UnreadErrors:
     @contextmanager
     def watching(self, grant: JobGrant) -> Generator[None]:
         """Keep the errors of an attempt. Those of its steps may never leave the task."""
-        observers = (*step_observers.get(), lambda _: self._keeping(grant))
-        with step_observers.set(observers), self._keeping(grant):
+        with (
+            step_observers.set((*step_observers.get(), lambda _: self._keeping(grant))),
+            self._keeping(grant),
+        ):
             yield
 
     @contextmanager

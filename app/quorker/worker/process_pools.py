@@ -129,5 +129,5 @@ def _is_running_child(pid: int) -> bool:
 def _fork_server_is_known() -> bool:
     from multiprocessing import forkserver
 
-    fields = vars(vars(forkserver)["_forkserver"])
-    return fields.keys() >= {"_forkserver_pid", "_forkserver_address", "_forkserver_alive_fd"}
+    server: object = vars(forkserver)["_forkserver"]
+    return all(hasattr(server, f"_forkserver_{name}") for name in ("pid", "address", "alive_fd"))

@@ -25,11 +25,13 @@ async def quorker(release, *words, check=True):
 
 
 class MixedCluster(ProcessCluster):
-    """A cluster whose members run the releases in `releases`, where None is this version."""
+    """A cluster whose members run the releases in `releases`, where None is this version. The
+    members in `open` get the option with which they serve a release without a secret."""
 
     def __init__(self, directory, size, release, options=()):
         super().__init__(directory, size, options=options)
         self.releases = dict.fromkeys(self.addresses, release)
+        self.open = {*self.addresses}
 
     def program(self, node):
         return (python_of(self.releases[node]), *super().program(node)[1:])
@@ -37,7 +39,8 @@ class MixedCluster(ProcessCluster):
     def arguments(self, node):
         """Releases need no flag to begin a cluster while a member is missing."""
         left_out = "--no-rejoin-if-empty" if self.releases[node] else None
-        return [each for each in super().arguments(node) if each != left_out]
+        opening = ["--insecure-no-auth"] if node in self.open else []
+        return [each for each in (*super().arguments(node), *opening) if each != left_out]
 
     async def replace(self, node, release=None):
         """Stop a member, and start another version on its directory."""

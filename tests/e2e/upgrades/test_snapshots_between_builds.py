@@ -18,7 +18,7 @@ from tests.support.local_cluster import local_cluster
 pytestmark = [pytest.mark.slow, pytest.mark.trio]
 
 MEMBER = Path(__file__).with_name("member.py")
-SETTINGS = {"snapshot_after_entries": 8, "keep_entries": 2}
+SETTINGS = {"snapshot_after_entries": 8, "keep_entries": 2, "insecure_no_auth": True}
 PASSED = ("node_id", "listen", "cluster", "profile", "reserve_bytes", "segment_bytes", *SETTINGS)
 
 

@@ -49,7 +49,7 @@ async def test_lagging_member_does_not_report_a_newer_session_as_closed(tmp_path
     that its session had ended; the client opened a new one, which freed the locks of the old. A
     member judges a session only when its state is as new as the client's."""
     with trio.fail_after(60):
-        async with open_node(NodeConfig(data_dir=tmp_path, unix_socket=False)) as node:
+        async with open_node(NodeConfig(data_dir=tmp_path, unix_socket=False, insecure_no_auth=True)) as node:
             job = EnqueueJobs((NewJob("t"),))
             await node.submit(job)
             async with await dial_tcp(parse_endpoint(node.address)) as stream:
@@ -69,7 +69,7 @@ async def test_lagging_member_does_not_report_a_newer_job_as_finished(tmp_path: 
     """A job unknown to a member that lags may be in the part of the log that it lacks. It answered
     at once that the wait was over."""
     with trio.fail_after(60):
-        async with open_node(NodeConfig(data_dir=tmp_path, unix_socket=False)) as node:
+        async with open_node(NodeConfig(data_dir=tmp_path, unix_socket=False, insecure_no_auth=True)) as node:
             job = EnqueueJobs((NewJob("t"),))
             await node.submit(job)
             async with await dial_tcp(parse_endpoint(node.address)) as stream:

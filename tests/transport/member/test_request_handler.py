@@ -78,14 +78,14 @@ async def say(address: str, requests: list[ClientRequest]) -> None:
 @pytest.mark.slow
 async def test_node_survives_every_hostile_request(tmp_path: Path, caplog) -> None:
     with trio.fail_after(60):
-        async with open_node(NodeConfig(data_dir=tmp_path, unix_socket=False)) as node:
+        async with open_node(NodeConfig(data_dir=tmp_path, unix_socket=False, insecure_no_auth=True)) as node:
             for requests in HOSTILE.values():
                 await say(node.address, requests)
             async with open_client([node.address]) as client:
                 (job_id,) = await client.submit(EnqueueJobs((NewJob(task="t", args=b"", queue="default"),)))
                 assert (await client.query("job", {"job_id": job_id})).value is not None
             jobs_before = len(node.replica.store.jobs)
-        async with open_node(NodeConfig(data_dir=tmp_path, unix_socket=False)) as node:
+        async with open_node(NodeConfig(data_dir=tmp_path, unix_socket=False, insecure_no_auth=True)) as node:
             await node.submit(EnqueueJobs((NewJob(task="t", args=b"", queue="default"),)))
             assert len(node.replica.store.jobs) == jobs_before + 1, "and none of it harms a restart"
     assert "quorker.side_work" not in caplog.text

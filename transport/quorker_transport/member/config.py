@@ -22,7 +22,7 @@ from quorker_core.timing import (
     Timing,
     election_range_ms,
 )
-from quorker_core.wire.handshake import Secret
+from quorker_core.wire.handshake import LocalSecret, Secret
 from quorker_transport.network.credential_files import open_secrets
 from quorker_transport.network.endpoint import Endpoint, parse_address
 from quorker_transport.network.tls import TlsPaths
@@ -48,6 +48,7 @@ class NodeConfig:
     `join`: "host:port" of any members. The node starts empty and waits until an operator adds it.
     `moved`: the new "host:port" of node ids, which override stored addresses until their update.
     `secret`: the shared secret, or the path of a file that is read again when it changes.
+    `local_secret`: set by `open_node` for a member without a secret or TLS.
     `election_timeout`: in seconds; overrides the timing profile.
     `lease`: the time to live of this process's session, in seconds; overrides the timing profile.
     `snapshot_mib`: the MiB of log between two snapshots; overrides `snapshot_after_bytes` and
@@ -78,6 +79,7 @@ class NodeConfig:
     cluster: str = "default"
     name: str = ""
     secret: Secret | Path | None = None
+    local_secret: LocalSecret | None = None
     tls: TlsPaths | None = None
     insecure_no_auth: bool = False
     profile: Profile = "default"
@@ -152,6 +154,8 @@ class NodeConfig:
             guard = "TLS"
         elif self.secret:
             guard = "a secret"
+        elif self.local_secret and self.local_secret.is_required:
+            guard = "only its user"
         else:
             guard = "none"
         return {"election timeout": f"{self.timing.election_ms} ms", "authentication": guard}

@@ -24,6 +24,7 @@ from quorker_transport.directory.disk import DIRECTORY_MODE, LOCK, hide_from_git
 from quorker_transport.file_locks import lock_file
 from quorker_transport.history.sqlite import FILE
 from quorker_transport.network.address_book import PEERS
+from quorker_transport.network.local_secret import LOCAL_SECRET
 from quorker_transport.syncs import sync_directory, sync_parent
 from quorker_transport.systems import refuse_windows
 
@@ -90,7 +91,7 @@ def _leftovers(directory: Path) -> list[Path]:
     names = {*os.listdir(directory)} - {LOST_AND_FOUND}
     moved = set[str]()
     if is_unfinished(names):
-        names -= {UNFINISHED, LOCK}  # A member that refuses to start leaves its lock file.
+        names -= {UNFINISHED, LOCK, LOCAL_SECRET}  # A member that has not started may leave its files.
         written = {*os.listdir(directory / UNFINISHED)}
         moved = _RESTORED - written if IDENT in written else moved
     if not names <= moved:

@@ -22,6 +22,7 @@ from quorker_core.wire.handshake import (
     Admit,
     Dialler,
     Hello,
+    LocalSecret,
     PeerIdentity,
     Reason,
     Refusal,
@@ -30,6 +31,7 @@ from quorker_core.wire.requests import DiallerRole
 from quorker_transport.machine import this_machine
 from quorker_transport.network.credential_files import Secrets
 from quorker_transport.network.endpoint import parse_endpoint
+from quorker_transport.network.local_secret import LocalTrust, Protection, is_on_this_machine
 from quorker_transport.network.stream import (
     ConnectionLost,
     FrameStream,
@@ -72,12 +74,15 @@ class Credentials:
     """Holds the secrets, TLS settings and limits that this process uses on each connection.
 
     `cluster` is the cluster's name, which appears in the error for a client of another cluster.
+    Without secrets and TLS, a member has a `local_secret`, and `trust` judges those of others.
     """
 
     secrets: Secrets = ()
     tls: Tls | None = None
     limits: WireLimits = field(default_factory=WireLimits)
     cluster: str = ""
+    local_secret: LocalSecret | None = None
+    trust: LocalTrust = field(default_factory=LocalTrust)
 
     @property
     def valid_secrets(self) -> tuple[bytes, ...]:
@@ -109,14 +114,27 @@ async def handshake_dialled(
 
     This function adds the nonce to `hello`. Set `private` for a unix socket, which is protected by
     its file mode and so uses neither a secret nor TLS. Raises `ConnectionRefused`,
-    `ConnectionLost`, `ProtocolError`.
+    `ConnectionLost`, `ProtocolError`, `OSError`.
     """
     limits = credentials.limits
     if private:
         credentials = replace(credentials, secrets=(), tls=None)
     tls = credentials.tls
-    hello = replace(hello, nonce=this_machine().random.randbytes(NONCE_BYTES))
-    machine = Dialler(hello, credentials.valid_secrets, tags=tls is None, admit=admit)
+    secrets = credentials.valid_secrets
+    is_bare = not (private or secrets or tls)
+    nonce = this_machine().random.randbytes(NONCE_BYTES)
+    hello = replace(hello, nonce=nonce, is_local=is_bare and is_on_this_machine(stream))
+    protection: Protection | None = None
+
+    def read_local(path: bytes) -> bytes | None:
+        nonlocal protection
+        secret, protection = credentials.trust.read(path) or (None, None)
+        return secret
+
+    needs_local = is_bare and credentials.trust.protection is not None
+    machine = Dialler(
+        hello, secrets, tags=tls is None, admit=admit, read_local=read_local, needs_local=needs_local
+    )
     with _deadline(limits), _classifying_errors():
         pipe = pipe_over(stream)
         if tls is not None:
@@ -126,6 +144,8 @@ async def handshake_dialled(
         await _exchange_frames(pipe, reader, limits, machine, machine.start())
     established = machine.established
     assert established is not None
+    if machine.needs_local:
+        credentials.trust.on_demanded(protection)
     is_peer = hello.role is DiallerRole.PEER
     reader.secure(limits.frame_peer_bytes if is_peer else limits.frame_answer_bytes, established.receive_key)
     send_limit = limits.frame_peer_bytes if is_peer else limits.frame_client_bytes
@@ -165,6 +185,7 @@ async def handshake_accepted(
             admit,
             tags=credentials.tls is None,
             cluster=credentials.cluster,
+            local=credentials.local_secret,
         )
         reader = FrameReader(limits.frame_unauthenticated_bytes)
         await _exchange_frames(pipe, reader, limits, machine, None)

@@ -13,7 +13,7 @@ from quorker_core.jobs.records.lifecycle import FAILED
 from quorker_core.jobs.tables import Tables
 from quorker_sim.oracles.general.copies import SAME_ANSWERS
 from quorker_sim.verification.mutants.cases import reads_with_a_history
-from quorker_sim.verification.mutants.mutant import Argument, Change, Mutant, Original, around, bug, instead
+from quorker_sim.verification.mutants.mutant import Argument, Original, around, bug, instead
 
 # pyright: reportPrivateUsage=false
 
@@ -40,35 +40,31 @@ def _sample_from_memory(plan: Original, tables: Tables, name: str, args: Fields)
     return read_total if figures["sampled"] == args["sample"] else read
 
 
-def _old(name: str, wrong: str, change: Change) -> Mutant:
-    return bug(
-        name,
-        wrong,
-        change,
-        oracles=(SAME_ANSWERS,),
-        budget=4,
-        case=reads_with_a_history,
-        known="quorker 0.12.0",
-    )
-
-
 # fmt: off
 READS: Final = (
-    _old("statistics-miss-failed-jobs-on-disk", "The number of failed jobs leaves out those in the history.",
-         around(DiskCounts, "added_to", _without_failed)),
-    _old("counts-hide-a-gap", "A member whose history has a gap gives its counts as exact.",
-         around(DiskCounts, "added_to", _as_exact)),
-    _old("task-sample-prefers-the-memory", "The newest jobs of a task are those in memory, however old they are.",
-         around(reads._PLANNERS, "task_figures", _sample_from_memory)),
-    _old("search-of-the-history-ignores-states", "With a history, a search walks all jobs of a task to find few failed ones.",
-         instead(search, "sort_order", lambda _, wanted: search.CREATED if wanted.task else search.CHANGED)),
-    _old("batch-graph-ignores-the-history", "The graph of a batch lacks its jobs in the history.",
-         instead(reads._PLANNERS, "batch_graph", None)),
-    _old("parent-elsewhere-counts-as-expired", "A job shows no state of its parent if only one of the two is in memory.",
-         instead(reads._PLANNERS, "job_details", reads._one_job)),
-    _old("key-holder-on-disk-has-no-task", "The holder of a unique key is not found by its task once it is in the history.",
-         instead(reads._PLANNERS, "unique_key_holder", None)),
-    _old("borrower-reads-an-empty-store", "A query that names a job in the history is answered without the leases.",
-         instead(reads._PLANNERS, "borrower", reads._one_job)),
+    bug("statistics-miss-failed-jobs-on-disk", "The number of failed jobs leaves out those in the history.",
+        around(DiskCounts, "added_to", _without_failed),
+        oracles=(SAME_ANSWERS,), budget=4, case=reads_with_a_history, known="quorker 0.12.0"),
+    bug("counts-hide-a-gap", "A member whose history has a gap gives its counts as exact.",
+        around(DiskCounts, "added_to", _as_exact),
+        oracles=(SAME_ANSWERS,), budget=4, case=reads_with_a_history, known="quorker 0.12.0"),
+    bug("task-sample-prefers-the-memory", "The newest jobs of a task are those in memory, however old they are.",
+        around(reads._PLANNERS, "task_figures", _sample_from_memory),
+        oracles=(SAME_ANSWERS,), budget=4, case=reads_with_a_history, known="quorker 0.12.0"),
+    bug("search-of-the-history-ignores-states", "With a history, a search walks all jobs of a task to find few failed ones.",
+        instead(search, "sort_order", lambda _, wanted: search.CREATED if wanted.task else search.CHANGED),
+        oracles=(SAME_ANSWERS,), budget=4, case=reads_with_a_history, known="quorker 0.12.0"),
+    bug("batch-graph-ignores-the-history", "The graph of a batch lacks its jobs in the history.",
+        instead(reads._PLANNERS, "batch_graph", None),
+        oracles=(SAME_ANSWERS,), budget=4, case=reads_with_a_history, known="quorker 0.12.0"),
+    bug("parent-elsewhere-counts-as-expired", "A job shows no state of its parent if only one of the two is in memory.",
+        instead(reads._PLANNERS, "job_details", reads._one_job),
+        oracles=(SAME_ANSWERS,), budget=4, case=reads_with_a_history, known="quorker 0.12.0"),
+    bug("key-holder-on-disk-has-no-task", "The holder of a unique key is not found by its task once it is in the history.",
+        instead(reads._PLANNERS, "unique_key_holder", None),
+        oracles=(SAME_ANSWERS,), budget=4, case=reads_with_a_history, known="quorker 0.12.0"),
+    bug("borrower-reads-an-empty-store", "A query that names a job in the history is answered without the leases.",
+        instead(reads._PLANNERS, "borrower", reads._one_job),
+        oracles=(SAME_ANSWERS,), budget=4, case=reads_with_a_history, known="quorker 0.12.0"),
 )
 # fmt: on

@@ -61,6 +61,7 @@ def _empty_like(tables: Tables) -> Tables:
     empty = Tables(tables.at_level, tables.epoch)
     empty.lt = tables.lt
     empty.wt = tables.wt
+    empty.api_notes.guessed_until = tables.api_notes.guessed_until
     return empty
 
 

@@ -20,6 +20,7 @@ from quorker_core.jobs.options.continuations import delete_waiting
 from quorker_core.jobs.options.enqueue import check_targets, make_jobs, parent_of
 from quorker_core.jobs.options.key_scopes import KeyMap, key_name
 from quorker_core.jobs.options.unique_keys import holders_of
+from quorker_core.jobs.records.lifecycle import WITH_BATCH
 from quorker_core.jobs.records.ordered import OrderedIds
 from quorker_core.jobs.tables import Tables
 
@@ -101,7 +102,7 @@ def cancel_batch(tables: Tables, command: CancelBatch) -> Reply:
     members = tables.index.batches.get(command.batch_id, OrderedIds())
     limit = tables.limits.piece
     page = list(islice(members.after(command.after), limit))
-    cancelled = cancel_all(tables, [tables.jobs[job_id] for _, job_id in page], "deleted with its batch")
+    cancelled = cancel_all(tables, [tables.jobs[job_id] for _, job_id in page], WITH_BATCH)
     return done((cancelled, page[-1][0] if len(page) == limit else None))
 
 

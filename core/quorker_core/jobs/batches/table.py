@@ -18,7 +18,8 @@ PENDING: Final = "Pending"
 
 
 class JobBatch(NamedTuple):
-    """Counts the jobs of a batch by state. A job still counts after it has been evicted.
+    """Counts the jobs of a batch by state. A job still counts after it has been evicted, and a
+    succeeded job even after it has been deleted.
 
     `pending` counts the unfinished jobs. `completed_wt` is when the last job ended, or 0 while any
     is pending. `callbacks` has the ids of the jobs that wait for the batch. An ended batch is kept
@@ -118,7 +119,7 @@ class Batches(dict[str, JobBatch], Table):
         """Yield a message for each batch whose counts disagree with its stored jobs. Evicted jobs
         still count, but not as pending."""
         jobs = self._jobs.values() if self else ()
-        found = Counter((job.spec.batch_id, MEMBER_COUNTS.get(job.state, "pending")) for job in jobs)
+        found = Counter((job.spec.batch_id, MEMBER_COUNTS.get(job.outcome, "pending")) for job in jobs)
         for batch in self.values():
             for name in ("pending", *MEMBER_COUNTS.values()):
                 counted = getattr(batch, name)

@@ -28,7 +28,7 @@ from quorker_core.jobs.kernel.leases import revoke
 from quorker_core.jobs.kernel.sessions import give_slots
 from quorker_core.jobs.kernel.transitions import KEEP, enter, enter_all, replace_call
 from quorker_core.jobs.operators.commands import SetServerPaused
-from quorker_core.jobs.records.jobs import Job, StateData
+from quorker_core.jobs.records.jobs import HAD_SUCCEEDED, Job, StateData
 from quorker_core.jobs.records.lifecycle import (
     DELETED,
     ENDED,
@@ -36,6 +36,7 @@ from quorker_core.jobs.records.lifecycle import (
     FAILURES,
     FINISHED,
     SCHEDULED,
+    SUCCEEDED,
     WAITING,
 )
 from quorker_core.jobs.records.limits import StoreLimits
@@ -80,6 +81,8 @@ def _delete(tables: Tables, jobs: Sequence[Job], reason: str) -> None:
     for job in jobs:
         start_by_wt = tables.start_by.get(job.id) if tables.at_level.records_deleted_deadlines else None
         data.append((("start_by_wt", start_by_wt),) if start_by_wt else ())
+        if job.state == SUCCEEDED and tables.at_level.keeps_successes:
+            data[-1] += (HAD_SUCCEEDED,)
         if job.id in tables.steps:
             data[-1] += deletion_data(tables, job)
         # Freeing the job's slot may advance the counter `order`, so the number for the job's change

@@ -17,7 +17,7 @@ from quorker_core.jobs.kernel.transitions import create, enter, requeue
 from quorker_core.jobs.operators.control import cancel_children
 from quorker_core.jobs.options.deadlines import set_latest_start
 from quorker_core.jobs.records.jobs import Job
-from quorker_core.jobs.records.lifecycle import AWAITING, DELETED, SCHEDULED, is_hopeless, is_met
+from quorker_core.jobs.records.lifecycle import AWAITING, DELETED, SCHEDULED, WITH_BATCH, is_hopeless, is_met
 from quorker_core.jobs.steps.waits import resolve_waits
 from quorker_core.jobs.tables import Tables
 
@@ -64,10 +64,14 @@ def resolve(tables: Tables, budget: int) -> int:
     spent = 0
     while tables.unresolved and spent < budget:
         parent_id = next(iter(tables.unresolved))
-        state = tables.state_of_parent(parent_id) or ""
+        parent = tables.jobs.get(parent_id)
+        state = parent.outcome if parent else tables.state_of_parent(parent_id) or ""
         decided = _decided(tables, parent_id, state, budget - spent)
         for child in decided:
-            _decide(tables, child, parent_id, state)
+            if parent and _is_cancelled_with(tables, child, parent):
+                enter(tables, child, DELETED, WITH_BATCH)
+            else:
+                _decide(tables, child, parent_id, state)
         spent += len(decided)
         if parent_id in tables.steps.kept:
             spent += resolve_waits(tables, parent_id, budget - spent)
@@ -88,6 +92,14 @@ def _decided(tables: Tables, parent_id: str, parent_state: str, limit: int) -> l
         if is_met(child.spec.on, parent_state) or is_hopeless(child.spec.on, parent_state)
     )
     return list(islice(decided, limit))
+
+
+def _is_cancelled_with(tables: Tables, child: Job, parent: Job) -> bool:
+    """Return whether the batch of both jobs is being cancelled. A large batch needs several
+    commands, and one of them must not start a job that the next one would cancel."""
+    if not tables.at_level.cancels_whole_batches or child.spec.batch_id != parent.spec.batch_id:
+        return False
+    return parent.state == DELETED and parent.current is not None and parent.current.reason == WITH_BATCH
 
 
 def _decide(tables: Tables, child: Job, parent_id: str, parent_state: str) -> None:

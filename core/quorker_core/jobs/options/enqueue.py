@@ -20,7 +20,7 @@ from quorker_core.jobs.options.continuations import check_parents, create_contin
 from quorker_core.jobs.options.deadlines import set_deadlines
 from quorker_core.jobs.options.key_scopes import key_name
 from quorker_core.jobs.options.unique_keys import clear_key, holder_for
-from quorker_core.jobs.records.lifecycle import is_hopeless, is_met
+from quorker_core.jobs.records.lifecycle import AWAITING, ENDED, is_hopeless, is_met
 from quorker_core.jobs.tables import Tables
 from quorker_core.jobs.tenants.quotas import check_quotas, origins_of
 from quorker_core.packing import Decoded
@@ -63,14 +63,9 @@ def check_chains(tables: Tables, jobs: tuple[NewJob, ...]) -> Reply | None:
     if not later or not tables.at_level.keeps_chains_whole:
         return None
     origins = [*origins_of(tables, jobs)]
-    parents = [origins[int(spec.parent_id[1:])] if spec.parent_id[:1] == "#" else None for spec in jobs]
+    is_torn = _is_torn if tables.at_level.orders_duplicates else _is_torn_at_level_9
     for at, spec in later:
-        origin = origins[at]
-        if spec.parent_id[0] == "#":
-            is_torn = parents[at] is not None and (origin is None or parents[origin] != parents[at])
-        else:
-            is_torn = _loses_parent(tables, spec, None if origin is None else jobs[origin])
-        if is_torn:
+        if is_torn(tables, jobs, origins, at):
             return rejected(
                 "key_held",
                 f"a job of {spec.task} has the unique key of another job, which would not wait for the same "
@@ -79,14 +74,56 @@ def check_chains(tables: Tables, jobs: tuple[NewJob, ...]) -> Reply | None:
     return None
 
 
-def _loses_parent(tables: Tables, spec: NewJob, twin: NewJob | None) -> bool:
-    """Return whether a call would wait for an existing parent, unlike the job that answers it.
-    `twin` is the call of this command that creates that job, or None if the job exists."""
-    state = tables.state_of_parent(spec.parent_id) or ""
-    if is_met(spec.on, state) or is_hopeless(spec.on, state):
+def _is_torn(tables: Tables, jobs: tuple[NewJob, ...], origins: Sequence[int | None], at: int) -> bool:
+    """Return whether the job that answers the call at position `at` could start before the parent
+    of that call has ended. `origins` is the result of `origins_of`."""
+    spec = jobs[at]
+    origin = origins[at]
+    parent = _parent_at(tables, jobs, origins, at)
+    if isinstance(parent, str) and _has_decided(tables, parent, spec.on):
         return False
-    if twin is not None:
-        return twin.parent_id != spec.parent_id
+    if origin is not None:
+        return _parent_at(tables, jobs, origins, origin) != parent
+    holder = tables.jobs.get(holder_for(tables, spec) or "")
+    if holder is None:
+        return isinstance(parent, int)
+    is_released = holder.state not in ENDED and (holder.state != AWAITING or holder.is_parked)
+    return is_released or holder.spec.parent_id != parent
+
+
+def _parent_at(tables: Tables, jobs: tuple[NewJob, ...], origins: Sequence[int | None], at: int) -> str | int:
+    """Return the id of a call's parent if that exists already, or else the position of the call
+    that creates it."""
+    parent_id = jobs[at].parent_id
+    if not parent_id.startswith("#"):
+        return parent_id
+    position = int(parent_id[1:])
+    origin = origins[position]
+    return holder_for(tables, jobs[position]) or "" if origin is None else origin
+
+
+def _has_decided(tables: Tables, parent_id: str, on: str) -> bool:
+    """Return whether a continuation with this condition has nothing left to wait for. A job that
+    holds a key may already have been evicted."""
+    state = tables.state_of_parent(parent_id)
+    return state is None or is_met(on, state) or is_hopeless(on, state)
+
+
+def _is_torn_at_level_9(
+    tables: Tables, jobs: tuple[NewJob, ...], origins: Sequence[int | None], at: int
+) -> bool:
+    """Overlooks a parent `#k` that is a duplicate, and a job that was released by hand."""
+    spec = jobs[at]
+    origin = origins[at]
+    if spec.parent_id[0] == "#":
+        parent = _parent_at(tables, jobs, origins, at)
+        return isinstance(parent, int) and (
+            origin is None or _parent_at(tables, jobs, origins, origin) != parent
+        )
+    if _has_decided(tables, spec.parent_id, spec.on):
+        return False
+    if origin is not None:
+        return jobs[origin].parent_id != spec.parent_id
     holder = tables.jobs.get(holder_for(tables, spec) or "")
     return holder is not None and holder.spec.parent_id != spec.parent_id
 

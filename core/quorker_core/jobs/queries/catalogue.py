@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from quorker_core.jobs.batches import queries as batches
+from quorker_core.jobs.operators import effects
 from quorker_core.jobs.queries import activity, blockers, form, jobs, monitoring, search
 from quorker_core.jobs.queries.form import DeclaredQuery, QueryError
 from quorker_core.jobs.schedules import queries as recurring
@@ -19,6 +20,7 @@ __all__ = ["QUERIES", "QueryError", "check", "run"]
 QUERIES: Final[dict[str, DeclaredQuery]] = {
     **activity.QUERIES,
     **collections.QUERIES,
+    **effects.QUERIES,
     **jobs.QUERIES,
     **monitoring.QUERIES,
     **recurring.QUERIES,

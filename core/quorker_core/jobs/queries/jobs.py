@@ -122,7 +122,7 @@ def _result_fields(of: Job) -> ResultRow:
 
 def waiting_below(tables: Tables, job_ids: JobIds, count: Count = PAGE_ROWS_MAX) -> list[WaitingRow]:
     """Return up to `count` continuations that wait for these jobs, or for a continuation that would
-    be deleted with one of them. Such jobs stay in memory, so the answer needs no history."""
+    be deleted with one of them. Clients of 0.12.0 ask this instead of `delete_effects`."""
     return [*islice(_waiting_below(tables, job_ids), page_end(0, count))]
 
 

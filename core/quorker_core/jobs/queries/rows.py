@@ -123,6 +123,26 @@ class WaitingRow(ReplyRow):
     is_started_by_delete: bool
 
 
+Effect: TypeAlias = Literal[
+    "deleted", "started", "cancelled", "woken", "batch", "result", "refused", "slot", "key"
+]
+
+
+class EffectRow(ReplyRow):
+    """One effect of deleting the job `cause_id`, or of the failure of the batch `cause_id`.
+
+    A continuation `id` is `deleted` or `started`, a child job is `cancelled`, and a durable job
+    that waits may be `woken`. A `batch` loses one of its `pending` jobs, or a succeeded one if that
+    is 0. The job's own `result` may still be read, or its cancel is `refused`. It frees a worker's
+    `slot`, or the ordered `key` named in `id`.
+    """
+
+    id: str
+    cause_id: str
+    effect: Effect
+    pending: int = 0
+
+
 class JobSummaryRow(CallRow):
     """A job in a list. `state` is None for a job that the storage API has created without one.
 

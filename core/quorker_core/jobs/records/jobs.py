@@ -14,11 +14,13 @@ from typing import Final, NamedTuple, TypeAlias
 from quorker_core.frozen import constructor_of
 from quorker_core.jobs.commands.bounds import Headers, Pairs
 from quorker_core.jobs.commands.new_job import JobGrant, NewJob
-from quorker_core.jobs.records.lifecycle import NO_WORKER
+from quorker_core.jobs.records.lifecycle import DELETED, NO_STATE, NO_WORKER, SUCCEEDED
 from quorker_core.jobs.records.table import FIRST_WEIGHTS, Weights
 
 StateData: TypeAlias = tuple[tuple[str, str | int | None], ...]
 
+HAD_SUCCEEDED: Final = ("had_succeeded", 1)
+"""From level 10 on, this is in the data of a job that was deleted after its success."""
 PARKED: Final = "waits"
 """In the state data of a durable job that is Awaiting between two runs, this key holds how many
 things the job waits for."""
@@ -103,6 +105,15 @@ class Job:
     def state(self) -> str:
         """Return the name of the current state, or "" if the job has no state."""
         return self.current.name if self.current else ""
+
+    @property
+    def outcome(self) -> str:
+        """Return the state that counts for the job's batch and its continuations. Deleting a
+        succeeded job removes its result, but not its success."""
+        current = self.current
+        if current is None:
+            return NO_STATE
+        return SUCCEEDED if current.name == DELETED and HAD_SUCCEEDED in current.data else current.name
 
     @property
     def is_parked(self) -> bool:

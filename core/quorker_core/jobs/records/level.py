@@ -69,6 +69,13 @@ class Level:
     # Results of Celery and Dramatiq are evicted only while they fill more than half of the store.
     evicts_results_last: bool = False
     releases_signal_keys: bool = False  # a signal that its job skips gives up its unique key
+    knows_api_jobs: bool = False  # only a note says that the storage API has created a new job
+    # A chain is refused if a job of it is a duplicate that does not wait for its parent, even if
+    # that parent is a duplicate too.
+    orders_duplicates: bool = False
+    spares_awaited_batches: bool = False  # a shared child also protects the batches that it waits for
+    keeps_successes: bool = False  # a succeeded job still counts as succeeded after it was deleted
+    cancels_whole_batches: bool = False  # cancelling a batch starts none of its own continuations
 
     def add_limits(self, limits: StoreLimits) -> StoreLimits:
         """Return the limits with defaults for those that this level adds."""

@@ -51,6 +51,9 @@ RETRY: Final = "retry "
 RESTORED: Final = "restored by hand"
 """The reason of a deleted job that has returned to its former state."""
 
+WITH_BATCH: Final = "deleted with its batch"
+"""The reason of a job whose batch was cancelled."""
+
 TAKEABLE: Final = frozenset({ENQUEUED, SCHEDULED, PROCESSING})
 """A job in one of these states can be granted. Dispatch drops the queue entry of any other job."""
 

@@ -7,9 +7,11 @@ The data of the state Deleted says what happens to them, and how many steps were
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Final
 
+from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
+from quorker_core.jobs.records.job_map import as_outline
 from quorker_core.jobs.records.jobs import Job, StateData
 from quorker_core.jobs.records.lifecycle import DELETED, FINISHED
 from quorker_core.jobs.steps.commands import KEEPS_CHILDREN, uncommitted
@@ -65,8 +67,54 @@ def children_of(tables: Tables, job: Job) -> Iterator[Job]:
 def cancellable_children(tables: Tables, job: Job) -> Iterator[Job]:
     """Yield the children of a durable job that can be cancelled: they have not finished, committed
     or begun to undo their steps, and no other caller needs them."""
-    for child in children_of(tables, job):
-        progress = tables.steps.of(child.id).progress
-        is_settled = child.state in FINISHED or progress.committed or progress.closing
-        if not is_settled and not tables.callers.is_shared(child.id):
-            yield child
+    children = [child for child in children_of(tables, job) if not _is_settled(tables, child)]
+    needed = needed_by_others(tables, [child.id for child in children])
+    yield from (child for child in children if child.id not in needed)
+
+
+def ending_children(tables: Tables, job: Job) -> Iterator[Job]:
+    """Yield the children that are cancelled if this job is deleted now."""
+    if CHILDREN_CANCELLED in dict(deletion_data(tables, job)):
+        yield from cancellable_children(tables, job)
+
+
+def _is_settled(tables: Tables, child: Job) -> bool:
+    progress = tables.steps.of(child.id).progress
+    return child.state in FINISHED or progress.committed or bool(progress.closing)
+
+
+def needed_by_others(tables: Tables, job_ids: Sequence[str]) -> set[str]:
+    """Return a set that has those of the jobs which are shared, or for which a shared job waits.
+
+    `Callers` marks the parents of a shared job, but not the jobs of a batch: they can be very many,
+    and more can join. So this function searches the jobs that wait for the given ones.
+    """
+    callers = tables.callers
+    if not callers or not tables.at_level.spares_awaited_batches:
+        return set(filter(callers.is_shared, job_ids))
+    awaited: dict[str, list[str]] = {job_id: [] for job_id in job_ids}  # what each job or batch waits for
+    pending = [*awaited]
+    while pending:
+        reference = pending.pop()
+        for waiter in _waiting_for(tables, reference):
+            if waiter not in awaited:
+                pending.append(waiter)
+            awaited.setdefault(waiter, []).append(reference)
+    needed = set[str]()
+    pending = [*filter(callers.is_shared, awaited)]
+    while pending:
+        reference = pending.pop()
+        needed.add(reference)
+        pending += awaited.pop(reference, ())
+    return needed
+
+
+def _waiting_for(tables: Tables, reference: str) -> Iterator[str]:
+    """Yield the continuations of a job or batch, and the batch of a job. A callback counts in any
+    state, so that it does not matter whether a bulk delete reaches it first."""
+    yield from tables.continuations.children.get(reference, ())
+    if reference.startswith(BATCH_REFERENCE):
+        batch = tables.batches.get(reference.removeprefix(BATCH_REFERENCE))
+        yield from batch.callbacks if batch else ()
+    elif reference in tables.jobs and (batch_id := as_outline(tables.jobs.stored(reference)).spec.batch_id):
+        yield BATCH_REFERENCE + batch_id

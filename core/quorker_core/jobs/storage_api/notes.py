@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from itertools import chain
 from typing import Final, NamedTuple
 
 from quorker_core.jobs.commands.new_job import DEFAULT_QUEUE, NewJob
@@ -16,7 +17,9 @@ from quorker_core.jobs.records.jobs import Job, number_of
 from quorker_core.jobs.records.table import FrozenRows, Row, RowReaders, Table, require
 
 API_NOTE_ROW: Final = 150
+API_GUESS_ROW: Final = 152
 API_NOTE_BYTES: Final = 200
+EVERY_JOB: Final = 1 << 63
 RANDOM_ID: Final = re.compile("[0-9a-f]{32}")
 """A transaction of the storage API gives its new jobs such ids, and never uses one twice."""
 
@@ -34,10 +37,17 @@ NO_NOTE: Final = ApiNote()
 
 
 class ApiNotes(dict[str, ApiNote], Table):
-    """Holds the notes by job id."""
+    """Holds the notes by job id. A job without a note may still be of the storage API if its
+    `created` is at most `guessed_until`, the store's `order` when the level became 10."""
 
     def __init__(self, jobs: Jobs) -> None:
         self._jobs = jobs
+        self.guessed_until = EVERY_JOB
+
+    def stop_guessing(self) -> None:
+        """Guess about no job, unless a snapshot has said which jobs are older than level 10."""
+        if self.guessed_until == EVERY_JOB:
+            self.guessed_until = 0
 
     def is_own(self, job: Job, states_max: int) -> bool:
         """Return whether the storage API created a job.
@@ -48,6 +58,8 @@ class ApiNotes(dict[str, ApiNote], Table):
         """
         if self.get(job.id, NO_NOTE).is_own:
             return True
+        if job.created > self.guessed_until:
+            return False
         spec = job.spec
         if job.deliveries or spec != NewJob(spec.task, spec.args, spec.queue):
             return False
@@ -80,13 +92,18 @@ class ApiNotes(dict[str, ApiNote], Table):
 
     def freeze(self) -> FrozenRows:
         notes = self.copy()
-        return lambda: ((API_NOTE_ROW, job_id, *note) for job_id, note in notes.items())
+        guess = [(API_GUESS_ROW, self.guessed_until)] if 0 < self.guessed_until < EVERY_JOB else []
+        return lambda: chain(guess, ((API_NOTE_ROW, job_id, *note) for job_id, note in notes.items()))
 
     def rows_of(self, job_id: str) -> tuple[Row, ...]:
         return ((API_NOTE_ROW, job_id, *self[job_id]),) if job_id in self else ()
 
     def readers(self) -> RowReaders:
-        return {API_NOTE_ROW: self._read}
+        return {API_NOTE_ROW: self._read, API_GUESS_ROW: self._read_guess}
+
+    def _read_guess(self, order: int) -> None:
+        require(0 < order < EVERY_JOB, "an impossible position")
+        self.guessed_until = order
 
     def _read(self, job_id: str, is_own: bool, queue: str, expires_lt: int) -> None:
         require(job_id in self._jobs, "a note about no job")

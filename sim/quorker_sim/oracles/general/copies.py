@@ -45,6 +45,7 @@ from quorker_core.jobs.kernel.store import DEFERRED
 from quorker_core.jobs.records.finished import Record
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import FAILED, FINAL, FINISHED, TAKEABLE
+from quorker_core.jobs.storage_api.notes import API_GUESS_ROW
 from quorker_core.jobs.store import JobStore
 from quorker_core.packing import Decoded
 from quorker_sim.cases.units import is_list
@@ -356,7 +357,7 @@ def check_drains(running: JobStore) -> None:
     _apply(store, 0, [c.encode(c.Maintain(0))])  # This maintenance command drops the unused queues.
     require_invariants("the drained store", store)
     for table in store.all_tables:
-        rows = [*table.freeze()()]
+        rows = [row for row in table.freeze()() if row[0] != API_GUESS_ROW]
         if (rows or table.size()) and table is not store.collections and table is not store.history:
             raise Violation(
                 DRAINED,

@@ -111,6 +111,10 @@ class StepRecords:
         self._tokens = {*self.store.leases}
         self._level = self.store.level
 
+    def shared_children(self) -> list[tuple[str, str]]:
+        """Return each child that a second caller has got, with the durable job that created it."""
+        return [(child, self._parents[child]) for child in self._shared if child in self._parents]
+
     def _ledger(self, job_id: str) -> JobLedger:
         if job_id not in self._ledgers:
             self._ledgers[job_id] = JobLedger(job_id, number_of(job_id) >= self._first_token)
@@ -422,11 +426,19 @@ class StepRecords:
             self._ledger(child.id).was_deleted = True  # A restore of the parent brings it back.
 
     def _is_needed_by_others(self, job_id: str) -> bool:
-        """Return whether a job is a shared child, or comes before one in a chain."""
-        jobs = [*filter(None, map(self.store.jobs.get, self._shared))]
-        while jobs and all(job.id != job_id for job in jobs):
-            jobs = [*filter(None, (self.store.jobs.get(job.spec.parent_id) for job in jobs))]
-        return bool(jobs)
+        """Return whether a job is a shared child, or one waits for it through chains and
+        batches."""
+        needed = set[str]()
+        references = {*self._shared}
+        while references - needed:
+            needed |= references
+            jobs = [
+                job
+                for job in self.store.jobs.values()
+                if {job.id, c.BATCH_REFERENCE + job.spec.batch_id} & needed
+            ]
+            references = {each for job in jobs for each in (job.id, job.spec.parent_id)}
+        return job_id in needed
 
     def _check_spared(self, job_id: str) -> None:
         """Check that a job has not ended with its parent after another caller had enqueued it."""

@@ -69,7 +69,7 @@ def finish_creating(state: ModelState, batch: ModelBatch) -> None:
 
 def update_batch(state: ModelState, job: ModelJob, was: str) -> None:
     batch = state.batches.get(job.spec.batch_id)
-    if batch is not None and counted(was) != counted(job.state):
+    if batch is not None and counted(was) != counted(job.outcome):
         _conclude(state, batch)
 
 
@@ -77,7 +77,7 @@ def record_evicted_member(state: ModelState, job: ModelJob) -> None:
     """Record in its batch how an evicted job has ended."""
     batch = state.batches.get(job.spec.batch_id)
     if batch is not None:
-        batch.fates[job.id] = job.state if job.state in ENDED else "Deleted"
+        batch.fates[job.id] = job.outcome if job.state in ENDED else "Deleted"
         if job.state not in ENDED:
             _conclude(state, batch)
 

@@ -26,6 +26,7 @@ def cancel_batch(
     going_on = [job for position in chunk if (job := batch.members[position]).state not in ENDED]
     for job in going_on:
         _delete_job(state, job)
+        job.deleted_with_batch = state.level >= 10
     if len(chunk) < state.chunk_size:
         return len(going_on), None
     batch.cuts[cursor or 0] = chunk[-1]

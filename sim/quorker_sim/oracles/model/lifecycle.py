@@ -20,16 +20,22 @@ def enter(state: ModelState, job: ModelJob, state_name: str, *, due: int = 0) ->
     if job.state in ("Succeeded", "Deleted"):
         state.stats[job.state.lower()] -= 1
     job.token = job.expires = 0
-    set_state(state, job, state_name, due=due)
+    keeps_success = state.level >= 10 and (job.state, state_name) == ("Succeeded", "Deleted")
+    set_state(state, job, state_name, due=due, keeps_success=keeps_success)
     if state_name in state.kept:
         job.expires = 0 if holds_its_key(job) else max(1, state.lt + retention(state, job))
         state.stats[state_name.lower()] += 1
         state.ended[state_name.lower()] += 1
 
 
-def set_state(state: ModelState, job: ModelJob, state_name: str, *, due: int = 0) -> None:
+def set_state(
+    state: ModelState, job: ModelJob, state_name: str, *, due: int = 0, keeps_success: bool = False
+) -> None:
     """Change a job's state, and update its unique key, its batch and its continuations."""
     was = job.state
+    outcome = job.outcome
+    job.had_succeeded = keeps_success
+    job.deleted_with_batch = False
     job.former_due = (0, 0) if job.has_extra_transition else (job.due_wt, job.due_lt)
     job.former_start_by = 0
     job.deleted_with_parent = False
@@ -55,7 +61,7 @@ def set_state(state: ModelState, job: ModelJob, state_name: str, *, due: int = 0
         state.free_key(job)
     if state_name in ENDED and state.children(job.id):
         state.leave_unresolved(job.id)
-    update_batch(state, job, was)
+    update_batch(state, job, outcome)
     if state_name not in WAITING:
         job.start_by = 0
 
@@ -141,10 +147,15 @@ def resolve(state: ModelState, budget: int) -> int:
     spent = 0
     while state.unresolved and spent < budget:
         parent_id = state.unresolved[0]
-        state_name = state.state_of(parent_id) or ""
+        parent = state.jobs.get(parent_id)
+        state_name = parent.outcome if parent else state.state_of(parent_id) or ""
         decided = [child for child in state.children(parent_id) if is_decided(child, state_name)]
         for child in decided[: budget - spent]:
-            decide(state, child, state_name)
+            if parent and parent.deleted_with_batch and parent.spec.batch_id == child.spec.batch_id:
+                enter(state, child, "Deleted")
+                child.deleted_with_batch = True
+            else:
+                decide(state, child, state_name)
         spent += min(len(decided), budget - spent)
         if spent < budget:
             state.unresolved.remove(parent_id)

@@ -119,6 +119,8 @@ class ReferenceModel(ModelCommands):
         state = self.state
         state.index = index
         begins_notes = state.level < 9 <= level
+        if state.level < 10 <= level:
+            state.guessed_until = state.changes
         state.level = max(state.level, level)
         if begins_notes:
             for lent in state.fetched.values():

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
@@ -67,6 +68,9 @@ class ModelJob:
     former_due: tuple[int, int] = (0, 0)  # `due_wt` and `due_lt` of its previous state
     former_start_by: int = 0  # `start_by` when it was deleted
     deleted_with_parent: bool = False
+    # From level 10 on: it was deleted after its success, or because its batch was cancelled.
+    had_succeeded: bool = False
+    deleted_with_batch: bool = False
     # From level 9 on: whether the store has noted that the storage API created the job, the last
     # queue of such a job, and the expiry that the storage API has given to any other job.
     is_of_api: bool = False
@@ -82,6 +86,10 @@ class ModelJob:
     parameters: dict[str, str | None] = field(default_factory=dict[str, str | None])
     progress: tuple[int | float | str | None, ...] | None = None
     log_lines: list[tuple[int, str | None]] = field(default_factory=list[tuple[int, str | None]])
+
+    @property
+    def outcome(self) -> str:
+        return "Succeeded" if self.had_succeeded else self.state
 
 
 @dataclass
@@ -159,7 +167,7 @@ class ModelBatch:
         return BATCH + self.id
 
     def states(self) -> list[str]:
-        return [self.fates.get(job.id, counted(job.state)) for job in self.members]
+        return [self.fates.get(job.id, counted(job.outcome)) for job in self.members]
 
     def state(self) -> str:
         states = self.states()
@@ -189,6 +197,7 @@ class ModelState:
         # also get jobs whose task they lack.
         self.untaken_ms = 0
         self.changes = 0
+        self.guessed_until = math.inf  # the value of `changes` when the level became 10
         self.jobs: dict[str, ModelJob] = {}
         self.queues: dict[str, list[QueueEntry]] = defaultdict(list)
         self.paused: set[str] = set()
@@ -260,7 +269,7 @@ class ModelState:
     def is_of_api(self, job: ModelJob) -> bool:
         """Return whether a job counts as created by the storage API. Without a note, the store can
         only judge by what it keeps of the job."""
-        if job.is_of_api or self.level < 9:
+        if job.is_of_api or self.level < 9 or job.created > self.guessed_until:
             return job.is_of_api
         if job.deliveries or job.spec != NewJob(job.spec.task, job.spec.args, job.spec.queue):
             return False

@@ -96,7 +96,36 @@ def chain_refusal(state: ModelState, jobs: Sequence[c.NewJob]) -> str | None:
         holder = state.jobs.get(holder_for(state, spec) or "")
         return holder is None or holder.parent == spec.parent_id
 
-    if not all(map(keeps_old_parent, jobs, creators, strict=False)):
+    def parent_of(at: int) -> str | int | None:
+        parent = jobs[at].parent_id
+        if parent[:1] != "#":
+            return parent
+        creator = creators[int(parent[1:])]
+        return holder_for(state, jobs[int(parent[1:])]) if creator is None else creator
+
+    def waits_as_asked(at: int) -> bool:
+        parent, creator = parent_of(at), creators[at]
+        if isinstance(parent, str) and state.state_of(parent) in {
+            None,
+            "Succeeded",
+            "Deleted",
+            *RELEASES[jobs[at].on],
+        }:
+            return True
+        if creator is not None:
+            return parent_of(creator) == parent
+        holder = state.jobs.get(holder_for(state, jobs[at]) or "")
+        return (
+            holder.parent == parent and holder.state in {*ENDED, "Awaiting"}
+            if holder
+            else isinstance(parent, str)
+        )
+
+    if state.level >= 10:
+        is_whole = all(waits_as_asked(at) for at, spec in enumerate(jobs) if spec.parent_id)
+    else:
+        is_whole = all(map(keeps_old_parent, jobs, creators, strict=False))
+    if not is_whole:
         state.note("continuation with a duplicate refused")
         return "key_held"
     if all(new_parent(at) in (None, new_parent(creator)) for at, creator in enumerate(creators)):

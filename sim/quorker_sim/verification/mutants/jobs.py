@@ -528,7 +528,7 @@ BATCHES: Final = (
         instead(enqueue_options, "check_chains", always(None)),
         oracles=MODEL, case=cases.store_alone("commands")),
     bug("continuations-lose-their-parents", "A continuation merges into a job that does not wait for its parent.",
-        instead(enqueue_options, "_loses_parent", always(False)),
+        instead(enqueue_options, "_has_decided", always(True)),
         oracles=MODEL, case=cases.store_alone("commands")),
 )  # fmt: skip
 

@@ -60,3 +60,29 @@ def test_chain_whose_first_jobs_exist_is_continued_or_returned():
 def test_command_may_have_the_same_chain_twice():
     ids = RestartingPair().do(c.EnqueueJobs((FIRST, after(0), FIRST, after(2))))
     assert ids[:2] == ids[2:]
+
+
+@pytest.mark.parametrize(
+    ("existing", "chain"),
+    [
+        ((FIRST, LATER), (FIRST, after(0))),
+        ((FIRST, PLAIN, after(1)), (FIRST, after(0))),
+        ((FIRST,), (FIRST, LATER, after(0))),
+        ((FIRST,), (FIRST, after(0, FIRST))),
+    ],
+)
+@pytest.mark.parametrize("level", [9, 10])
+def test_chain_of_duplicates_is_refused_if_they_do_not_wait_for_each_other(existing, chain, level):
+    pair = RestartingPair(level)
+    pair.do(c.EnqueueJobs(existing))
+    assert (pair.do(c.EnqueueJobs(chain)) == "key_held") == (level == 10)
+
+
+@pytest.mark.parametrize("level", [9, 10])
+def test_repeated_chain_is_refused_only_after_its_continuation_was_released_by_hand(level):
+    pair = RestartingPair(level)
+    ids = pair.do(c.EnqueueJobs((FIRST, after(0))))
+    assert pair.do(c.EnqueueJobs((FIRST, after(0)))) == ids
+    pair.do(c.RequeueJob(ids[1]))
+    for chain in ((FIRST, after(0)), (LATER._replace(parent_id=ids[0]),)):
+        assert (pair.do(c.EnqueueJobs(chain)) == "key_held") == (level == 10)

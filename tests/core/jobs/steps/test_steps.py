@@ -321,6 +321,21 @@ def test_child_that_only_its_parent_has_enqueued_again_is_cancelled(child, how):
     assert flow.state(*children) == "Deleted"
 
 
+@pytest.mark.parametrize("how", [c.CancelJob, c.DeleteJob])
+@pytest.mark.parametrize(("shared_at", "level"), [(9, 9), (9, 10), (10, 10)])
+def test_shared_callback_is_spared_with_the_jobs_of_its_batch_and_their_parents(how, shared_at, level):
+    flow = Flow(None, {"level": shared_at})
+    parent, own = flow.spawn(CHILD, CHILD)
+    callback = UNIQUE_CHILDREN[0]
+    batch = c.EnqueueBatch("import", (CHILD._replace(parent_id=parent),), (callback,))
+    member, shared = flow.write("batch#1", "command", batch).children
+    assert [*flow.enqueue(callback)] == [shared]
+    flow.raise_level(level)
+    end_with_children(flow, how, (member, shared, parent, own))
+    needed = ["Enqueued", "Awaiting"] if level == 10 else ["Deleted", "Deleted"]
+    assert [*map(flow.state, (parent, member, shared, own))] == [*needed, "Awaiting", "Deleted"]
+
+
 def test_child_of_two_durable_jobs_is_spared_with_the_jobs_that_it_waits_for():
     flow = Flow()
     flow.deploy(2, slots=2)

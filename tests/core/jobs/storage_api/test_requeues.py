@@ -1,8 +1,11 @@
 """An operator returns a job of the storage API to the queue that it was in."""
 
+from dataclasses import replace
+
 import pytest
 
 from quorker_core.jobs.commands import catalogue as c
+from tests.support.lone_store import LoneStore
 from tests.support.store_and_model import RestartingPair
 
 
@@ -75,3 +78,24 @@ def test_requeue_of_a_fetched_job_says_that_the_job_has_ended(level, value):
     job_id, token = fetched(pair)
     assert pair.do(c.SetJobState(job_id, "Failed", "", ()), c.RequeueFetched(token)) == value
     assert not pair.store.leases
+
+
+@pytest.mark.parametrize(("created_at", "is_guessed"), [(9, True), (10, False)])
+def test_only_a_job_from_before_level_10_can_be_mistaken_for_one_of_the_storage_api(created_at, is_guessed):
+    """A job whose timeline has lost its beginning looks as if it had no state at first."""
+    lone = LoneStore(level=created_at)
+    (job_id,) = lone.enqueue(c.NewJob("resize"))
+    lone.raise_level(10)
+    for states_max in (2, 50):
+        lone.do(c.SetLimits(replace(lone.store.limits, history_max=states_max).values()))
+        lone.advance(1)
+        lone.reply(c.RescheduleJob(job_id, delay_ms=60_000))
+        lone.do(c.DeleteJob(job_id))
+    assert (lone.reply(c.RequeueJob(job_id))[1] == "unknown_queue") == is_guessed
+
+
+def test_job_of_the_storage_api_from_before_level_9_is_still_recognized_at_level_10():
+    lone = LoneStore(level=8)
+    job_id = lone.do(c.CreateJob("", "resize", b"", "default", (), 60_000))
+    lone.raise_level(10)
+    assert lone.reply(c.RequeueJob(job_id))[1] == "unknown_queue"

@@ -1,0 +1,72 @@
+"""What a batch and waiting jobs notice when its jobs are deleted."""
+
+import pytest
+
+from quorker_core.jobs.commands import catalogue as c
+from quorker_core.jobs.records.limits import StoreLimits
+from tests.support.lone_store import LoneStore
+
+JOB = c.NewJob("job")
+CALLBACKS = (c.NewJob("then", queue="idle"), c.NewJob("repair", queue="idle", on="failure"))
+
+
+def completion(lone):
+    grant = lone.take_grant()
+    return c.CompleteJob(grant.job_id, grant.token)
+
+
+def counts(lone, batch_id):
+    row = lone.store.query("batch", {"batch_id": batch_id})
+    return row["state"], row["pending"], row["succeeded"], row["deleted"]
+
+
+@pytest.mark.parametrize(
+    ("level", "ended", "states"),
+    [
+        (9, ("Failed", 0, 1, 1), ["Awaiting", "Enqueued"]),
+        (10, ("Succeeded", 0, 2, 0), ["Enqueued", "Deleted"]),
+    ],
+)
+def test_deleted_success_counts_for_its_batch(level, ended, states):
+    lone = LoneStore(level=level)
+    lone.worker()
+    batch_id, (first, _), callbacks = lone.do(c.EnqueueBatch("import", (JOB, JOB), CALLBACKS))
+    lone.do(completion(lone))
+    lone.do(c.DeleteJob(first))
+    lone.do(completion(lone))
+    assert counts(lone, batch_id) == ended
+    assert [*map(lone.state, callbacks)] == states
+
+
+@pytest.mark.parametrize("deleted_at", [9, 10])
+def test_deleted_success_is_pending_again_after_a_requeue(deleted_at):
+    lone = LoneStore(StoreLimits(history_max=2), level=deleted_at)
+    lone.worker()
+    batch_id, (job_id,), _ = lone.do(c.EnqueueBatch("import", (JOB,)))
+    lone.do(completion(lone))
+    lone.do(c.DeleteJob(job_id))
+    lone.raise_level(10)
+    lone.do(c.RequeueJob(job_id))
+    assert counts(lone, batch_id) == ("Pending", 1, 0, 0)
+    lone.do(c.DeleteJob(job_id))
+    assert counts(lone, batch_id) == ("Failed", 0, 0, 1)
+
+
+@pytest.mark.parametrize(("level", "state"), [(9, "Deleted"), (10, "Enqueued")])
+def test_continuation_is_released_although_its_parent_is_deleted_right_after_its_success(level, state):
+    lone = LoneStore(level=level)
+    worker = lone.worker()
+    parent, child = lone.enqueue(JOB, c.NewJob("next", queue="idle", parent_id="#0"))
+    lone.entry((worker, completion(lone)), (worker, c.DeleteJob(parent, ("Succeeded",))))
+    assert lone.state(child) == state
+
+
+@pytest.mark.parametrize(("level", "state"), [(9, "Enqueued"), (10, "Deleted")])
+def test_first_command_of_a_cancel_starts_only_continuations_outside_of_the_batch(level, state):
+    lone = LoneStore(StoreLimits(piece=1), level=level)
+    chain = (JOB, JOB._replace(parent_id="#0"), JOB._replace(parent_id="#1", on="any"))
+    batch_id, (first, _, last), _ = lone.do(c.EnqueueBatch("import", chain))
+    (outside,) = lone.enqueue(JOB._replace(parent_id=first, on="any"))
+    lone.do(c.CancelBatch(batch_id))
+    lone.maintain()
+    assert (lone.state(last), lone.state(outside)) == (state, "Enqueued")

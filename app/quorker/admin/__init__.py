@@ -15,7 +15,8 @@ operation with `await run(connection, operation)`.
 * `members` asks each member for its findings, events and timings.
 * `changes`, `bulk`, `editing`, `enqueueing` and `members` make changes. They take the name of the
   actor, and write to the trail in `audit`.
-* `continuations` and `relatives` find the other jobs that a delete changes.
+* `side_effects` and `relatives` find the other jobs that a delete changes, and `delete_order`
+  keeps a delete from starting the jobs that it has selected.
 * `rules` reads and changes the settings of tenants and limit keys.
 * `steps` reads the steps of durable jobs, signals these jobs and requeues them from a step.
 * `history` reads and changes the limits of the finished jobs on disk.

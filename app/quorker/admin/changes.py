@@ -12,9 +12,9 @@ from typing import Final, Literal, TypeAlias
 from urllib.parse import urlencode
 
 from quorker import batches, jobs
-from quorker.admin import audit, continuations, kinds, reads
-from quorker.admin.continuations import Continuations, WaitingJobs
+from quorker.admin import audit, kinds, reads
 from quorker.admin.kinds import Kind
+from quorker.admin.side_effects import NO_SIDE_EFFECTS, Deletions, SideEffects, counted, read_effects
 from quorker.admin.text import count_text
 from quorker.client.audit import audited
 from quorker.client.gateway import QueryRequest, SubmitOne
@@ -46,6 +46,7 @@ States: TypeAlias = tuple[str, ...]
 Ending: TypeAlias = Literal["changed", "unchanged", "skipped", "failed"]
 TRIGGER: Final = "Trigger: recurring job"
 RECENT_AUDIT_ENTRIES: Final = 200
+PAST_CANCEL: Final = "it has passed its commit or is being undone; `quorker job delete` stops it without undo"
 SUSPENDED_REMEDY: Final = "start a member or a worker whose code declares it, or remove the schedule"
 
 
@@ -62,7 +63,7 @@ class ChangeResult:
     more: Mapping[str, object] = field(default_factory=dict[str, object])
     # The ids of the dependent jobs (continuations) that were restored with this job.
     also_changed: tuple[str, ...] = ()
-    continuations: Continuations = field(default_factory=Continuations)  # A delete changed these too.
+    side_effects: SideEffects = NO_SIDE_EFFECTS  # A delete changed these too.
 
     def document(self) -> Mapping[str, object]:
         return {"id": self.id, "ending": self.ending, "why": self.why, **self.more}
@@ -89,6 +90,10 @@ class JobVerb:
         return self.name in ("delete", "cancel")
 
     @property
+    def cancels(self) -> bool:
+        return self.name == "cancel"
+
+    @property
     def title(self) -> str:
         return self.name.capitalize()
 
@@ -104,34 +109,39 @@ def _apply(command: type[DeleteJob | RequeueJob], job_id: str, expected: States)
     return (yield from _why_unchanged(job_id, expected))
 
 
+def cancellable(expected: States) -> States:
+    """Return the states in which a cancel is tried. Unlike other jobs, a durable job can also be
+    cancelled while it is quarantined."""
+    return (*expected, QUARANTINED) if set(expected) == set(UNFINISHED) else expected
+
+
 def _cancel(job_id: str, expected: States) -> Operation[ChangeResult]:
     """Cancel a job. A durable job undoes its steps first, and cannot be cancelled after it has
-    called `current_job.commit()`. Unlike other jobs, a durable job can also be cancelled while it
-    is quarantined."""
-    states = (*expected, QUARANTINED) if set(expected) == set(UNFINISHED) else expected
-    if (yield from jobs.cancel_job(job_id, states)):
+    called `current_job.commit()`."""
+    if (yield from jobs.cancel_job(job_id, cancellable(expected))):
         return ChangeResult(job_id, "changed")
     result = yield from _why_unchanged(job_id, expected or UNFINISHED)
     if result.ending == "skipped":
         return result
-    why = "it has passed its commit or is being undone; `quorker job delete` stops it without undo"
-    return ChangeResult(job_id, "skipped", why)
+    return ChangeResult(job_id, "skipped", PAST_CANCEL)
 
 
 def delete_with(
-    waiting: WaitingJobs, verb: JobVerb, job_id: str, expected: States
+    deletions: Deletions, verb: JobVerb, job_id: str, expected: States
 ) -> Operation[ChangeResult]:
-    """Delete or cancel a job, and add to the result what that does to the `waiting` jobs."""
+    """Delete or cancel a job, and add its side effects to the result."""
     result = yield from verb.apply(job_id, expected)
     if result.ending != "changed":
         return result
-    found = waiting.changed_with([job_id])
-    return replace(result, why=continuations.counted([found]).text(is_done=True), continuations=found)
+    found = deletions.add([job_id])
+    if found == NO_SIDE_EFFECTS:
+        return result
+    return replace(result, why=counted([found]).text(is_done=True), side_effects=found)
 
 
 def _delete_alone(verb: JobVerb, job_id: str, expected: States) -> Operation[ChangeResult]:
-    waiting = yield from continuations.waiting_below([job_id])
-    return (yield from delete_with(waiting, verb, job_id, expected))
+    graph = yield from read_effects([job_id], cancels=verb.cancels)
+    return (yield from delete_with(Deletions(graph), verb, job_id, expected))
 
 
 def _restore(job_id: str, expected: States) -> Operation[ChangeResult]:

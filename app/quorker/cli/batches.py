@@ -7,6 +7,7 @@ from typing import Annotated, Final
 
 from quorker.admin import changes, kinds, reads
 from quorker.admin.reads import run
+from quorker.admin.side_effects import Preview, preview_batch
 from quorker.admin.text import count_text, duration_text, instant_text
 from quorker.cli.jobs import JOBS
 from quorker.cli.options import ChangeOptions, ClientOptions, PageOptions, command_group
@@ -16,7 +17,6 @@ from quorker.cli.values import StateOption, option
 from quorker.values.checks import checked_option, checked_states
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.queries.rows import BatchRow
-from quorker_core.jobs.records.lifecycle import UNFINISHED
 
 BATCHES: Final = Resource[BatchRow](
     kinds.BATCH,
@@ -109,8 +109,9 @@ async def cancel(batch: str, *, client: ChangeOptions = ChangeOptions()) -> None
         await note_machine(connection)
         found = await run(connection, reads.batch(batch))
         is_listed = client.dry_run or not client.yes
-        rows = (await run(connection, reads.jobs_of_batch(batch, UNFINISHED))).items if is_listed else ()
-    if not is_confirmed(client, JOBS, "cancel", rows, f" of batch {batch}"):
+        rows, others = await run(connection, preview_batch(found.id)) if is_listed else ((), Preview())
+    remarks = others.counts.text() and f", which {others.counts.text()}"
+    if not is_confirmed(client, JOBS, "cancel", rows, f" of batch {batch}{remarks}"):
         return
     deleted = await write(client, changes.cancel_batch(client.actor, found))
     text = f"{batch}  {count_text(deleted, 'job')} deleted"

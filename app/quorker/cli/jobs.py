@@ -13,14 +13,15 @@ from cyclopts import Parameter
 
 from quorker.admin import kinds, reads
 from quorker.admin.bulk import change_jobs, found_states, keys_of, rechecking
-from quorker.admin.changes import CANCEL, DELETE, REQUEUE, RESTORE, JobVerb, States
-from quorker.admin.continuations import count_for_jobs
+from quorker.admin.changes import CANCEL, DELETE, REQUEUE, RESTORE, JobVerb, States, cancellable
 from quorker.admin.reads import run
+from quorker.admin.relatives import had_succeeded
 from quorker.admin.retries import RetryGroup, retry_groups
 from quorker.admin.rows import JobView
 from quorker.admin.search import JobSearch, search_page
 from quorker.admin.search_language import search_of, terms_of, value_of
-from quorker.admin.text import detail_fields, duration_text, instant_text, row_call
+from quorker.admin.side_effects import preview
+from quorker.admin.text import count_text, detail_fields, duration_text, instant_text, row_call
 from quorker.cli.enqueueing import enqueue
 from quorker.cli.job_check import check
 from quorker.cli.options import ChangeOptions, ClientOptions, command_group
@@ -347,7 +348,7 @@ async def change(
         return
     _require_filters(verb, which, states, limit)
     rows, _ = await read(client, search_page(search, limit or EVERYTHING))
-    if is_confirmed(client, JOBS, verb.name, rows, await _side_effects(client, verb, rows)):
+    if await _is_confirmed(client, verb, rows):
         await _change(client, verb, found_states(rows), search.text, keys_of(rows))
 
 
@@ -383,12 +384,26 @@ async def _change(
     )
 
 
-async def _side_effects(client: ChangeOptions, verb: JobVerb, rows: Sequence[JobSummaryRow]) -> str:
-    """Return the part of the question that names the other jobs that a change affects."""
-    if not verb.deletes or not rows or (client.yes and not client.dry_run):
-        return ""
-    others = (await read(client, count_for_jobs([row.id for row in rows]))).text()
-    return others and f", which {others}"
+async def _is_confirmed(client: ChangeOptions, verb: JobVerb, rows: Sequence[JobSummaryRow]) -> bool:
+    """Ask, or print a dry run, with the side effects and without the jobs that refuse the
+    change."""
+    refused = frozenset[str]()
+    remarks = ""
+    is_shown = rows and (client.dry_run or not client.yes)
+    if is_shown and verb.deletes:
+        found = await read(client, preview([row.id for row in rows], cancels=verb.cancels))
+        refused = found.refused
+        remarks = found.counts.text() and f", which {found.counts.text()}"
+    elif is_shown and verb == RESTORE:
+        refused = await read(client, had_succeeded([row.id for row in rows if row.deliveries]))
+    if refused:
+        why = (
+            "past the commit, being undone, or not durable and quarantined"
+            if verb.cancels
+            else "deleted after a success"
+        )
+        print_note(f"cannot {verb.name} {count_text(len(refused), 'job')}: {why}")
+    return is_confirmed(client, JOBS, verb.name, [row for row in rows if row.id not in refused], remarks)
 
 
 async def _show_named(verb: JobVerb, names: Sequence[str], search: JobSearch, client: ChangeOptions) -> None:
@@ -396,9 +411,10 @@ async def _show_named(verb: JobVerb, names: Sequence[str], search: JobSearch, cl
         await note_machine(connection)
         found = {name: await run(connection, reads.find_job(name)) for name in names}
         rows = [row for row in found.values() if row is not None]
-        in_state = [row for row in rows if not search.states or row.state in search.states]
+        states = cancellable(search.states) if verb.cancels else search.states
+        in_state = [row for row in rows if not states or row.state in states]
         matches = [row for row in in_state if await run(connection, search.matches_failure(row))]
-    is_confirmed(client, JOBS, verb.name, matches, await _side_effects(client, verb, matches))
+    await _is_confirmed(client, verb, matches)
     if len(rows) < len(names):
         raise QuorkerError(f"unknown: {', '.join(name for name, row in found.items() if row is None)}")
 

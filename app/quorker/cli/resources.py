@@ -15,7 +15,7 @@ import trio
 from cyclopts import App as Program
 
 from quorker.admin import changes, kinds, reads
-from quorker.admin.bulk import Change, change_all, continuations_of
+from quorker.admin.bulk import Change, change_all, side_effects_of
 from quorker.admin.changes import ChangeResult
 from quorker.admin.kinds import Kind
 from quorker.admin.reads import run
@@ -312,7 +312,7 @@ def _print_results[T](resource: Resource[T], done: str, results: list[ChangeResu
     if not results:
         print(f"no {resource.kind.noun} matches")
     elif not are_named:
-        others = continuations_of(results).text(is_done=True)
+        others = side_effects_of(results).text(is_done=True)
         print(
             f"{done} {count_text(len(results) - len(shown), resource.kind.noun)}{others and f', and {others}'}"
         )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from contextlib import nullcontext
 from unittest.mock import DEFAULT, Mock
 
@@ -10,7 +11,7 @@ import trio
 import trio.testing
 
 from quorker import JobNotFound, Rejected
-from quorker.admin import bulk, continuations, reads
+from quorker.admin import bulk, reads, side_effects
 from quorker.admin.bulk import (
     BulkStep,
     change_jobs,
@@ -20,10 +21,10 @@ from quorker.admin.bulk import (
     waiting_search,
 )
 from quorker.admin.changes import CANCEL, DELETE, RESTORE
-from quorker.admin.continuations import ContinuationCounts, count_for_jobs
 from quorker.admin.reads import run
 from quorker.admin.search import search_page
 from quorker.admin.search_language import read_search
+from quorker.admin.side_effects import SideEffectCounts, preview
 from quorker.cli.jobs import JOBS
 from quorker.cli.resources import change_and_report
 from quorker_core.errors import NotApplied, Unknown
@@ -116,12 +117,12 @@ async def test_bulk_delete_asks_for_continuations_once_per_page(memory, monkeypa
     ids = await connection.submit(EnqueueJobs((NewJob("send", b""),) * 300))
     await child_of(connection, await child_of(connection, ids[0]))
     await child_of(connection, await child_of(connection, ids[-1], on="any"))
-    expected = ContinuationCounts(deleted=2, started=1)
-    assert await run(connection, count_for_jobs(ids)) == expected
+    expected = SideEffectCounts(Counter(deleted=2, started=1))
+    assert (await run(connection, preview(ids, cancels=False))).counts == expected
     monkeypatch.setattr(connection, "query", query := Mock(wraps=connection.query))
     results = await change_jobs(connection, "ann", verb, dict.fromkeys(ids, ("Enqueued",)), "all", keys={})
-    assert BulkStep.of(results) == BulkStep(changed=300, continuations=expected)
-    assert [call.args[0] for call in query.call_args_list] == ["waiting_below"] * 3
+    assert BulkStep.of(results) == BulkStep(changed=300, side_effects=expected)
+    assert [call.args[0] for call in query.call_args_list] == ["delete_effects"] * 4  # one for the order
 
 
 @pytest.mark.trio
@@ -138,19 +139,22 @@ async def test_bulk_delete_reports_a_continuation_that_is_added_meanwhile(memory
 
     monkeypatch.setattr(connection, "submit", adding)
     results = await change_jobs(connection, "ann", DELETE, dict.fromkeys(ids, ()), "all")
-    assert BulkStep.of(results) == BulkStep(changed=6, continuations=ContinuationCounts(deleted=1))
+    assert BulkStep.of(results) == BulkStep(changed=6, side_effects=SideEffectCounts(Counter(deleted=1)))
 
 
 @pytest.mark.trio
-async def test_bulk_delete_reports_each_job_if_the_continuations_cannot_be_read(memory, monkeypatch):
+@pytest.mark.parametrize(("answers", "changed"), [(0, 0), (2, 2)])
+async def test_bulk_delete_reports_each_job_if_the_continuations_cannot_be_read(
+    memory, monkeypatch, answers, changed
+):
     monkeypatch.setattr(bulk, "PAGE_ROWS", 2)
     connection = memory.connect()
     ids = await connection.submit(EnqueueJobs((NewJob("send", b""),) * 5))
-    query = Mock(wraps=connection.query, side_effect=[DEFAULT, NotApplied("no member answers")])
+    query = Mock(wraps=connection.query, side_effect=[*[DEFAULT] * answers, NotApplied("no member answers")])
     monkeypatch.setattr(connection, "query", query)
     results = await change_jobs(connection, "ann", DELETE, dict.fromkeys(ids, ()), "all", keys={})
     assert BulkStep.of(results) == BulkStep(
-        changed=2, failed=(*ids[2:],), error="not tried: no member answers"
+        changed=changed, failed=(*ids[changed:],), error="not tried: no member answers"
     )
 
 
@@ -203,12 +207,14 @@ async def test_selected_continuation_counts_as_changed_only_if_it_is_seen_delete
 @pytest.mark.trio
 @pytest.mark.parametrize(("count", "is_complete"), [(3, True), (4, False)])
 async def test_count_of_continuations_admits_that_it_is_incomplete(memory, monkeypatch, count, is_complete):
-    monkeypatch.setattr(continuations, "WAITING_MAX", 3)
+    monkeypatch.setattr(side_effects, "EFFECTS_MAX", 3)
     connection = memory.connect()
     ids = await connection.submit(EnqueueJobs((NewJob("send", b""),)))
     for _ in range(count):
         await child_of(connection, ids[0])
-    assert await run(connection, count_for_jobs(ids)) == ContinuationCounts(3, 0, is_complete)
+    assert (await run(connection, preview(ids, cancels=False))).counts == SideEffectCounts(
+        Counter(deleted=3), is_complete
+    )
 
 
 @pytest.mark.trio

@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from quorker import NO_RETRY, JobFailed, current_job
-from quorker.admin import bulk, continuations, history, reads, rules
+from quorker.admin import bulk, history, reads, rules, side_effects
 from quorker.cli import main
 from quorker_core.jobs.schedules.commands import SuspendRecurring
 from quorker_jepsen_like.waiting import poll
@@ -154,7 +154,7 @@ async def test_purge_names_continuations_and_admits_an_incomplete_count(shop, op
         for number in range(3):
             await welcome.using(after=await welcome.using(queue="idle").aenqueue(number)).aenqueue(number)
         assert "which also deletes 3 continuations" in await cluster.run("queue purge idle", 2)
-        monkeypatch.setattr(continuations, "EXAMINED_MAX", 2)
+        monkeypatch.setattr(side_effects, "EFFECTS_MAX", 2)
         assert "which also deletes at least 2 continuations" in await cluster.run("queue purge idle", 2)
 
 
@@ -263,7 +263,82 @@ async def test_confirmation_counts_the_children_of_a_durable_job(shop, open_clus
     async with open_cluster() as cluster:
         job = await order.aenqueue()
         await poll(has_children, "the children exist", 60)
-        assert "cancels up to 2 unfinished child jobs" in await cluster.text(f"/jobs/{job.id}/cancel")
+        assert "This also cancels 2 child jobs." in await cluster.text(f"/jobs/{job.id}/cancel")
+
+
+async def test_cancel_of_a_batch_names_the_jobs_outside_of_it(shop, open_cluster):
+    welcome = shop.tasks["welcome"]
+    async with open_cluster() as cluster:
+        async with shop.batch("import") as batch:
+            job = await welcome.using(delay="1h", batch=batch).aenqueue(1)
+        await welcome.using(after=job).aenqueue(2)
+        stale = (await cluster.browser.get(f"/batches/{batch.id}/cancel")).text
+        await welcome.using(after=job, on="deleted").aenqueue(3)
+        assert "the form was out of date" in (await submit(cluster, stale)).text
+        effects = "also deletes 1 continuation and starts 1 continuation"
+        assert f"which {effects};" in await cluster.run(f"batch cancel {batch.id} --dry-run")
+        asked = (await cluster.browser.get(f"/batches/{batch.id}/cancel")).text
+        assert f"This {effects}." in asked
+        done = (await submit(cluster, asked)).text
+        assert "1 job deleted. That also deleted 1 continuation and started 1 continuation." in done
+
+
+async def test_deleted_successes_keep_their_batch_and_are_not_offered_for_restoring(shop, open_cluster):
+    welcome = shop.tasks["welcome"]
+    async with open_cluster() as cluster:
+        async with shop.batch("import", then=welcome.using(queue="idle").call(0)) as batch:
+            early = await welcome.using(batch=batch).aenqueue(1)
+            late = await welcome.using(delay="1h", batch=batch).aenqueue(2)
+        await early.aresult(timeout=60)
+        warning = "This also removes 1 result that another job may still need."
+        assert warning in await cluster.text(f"/jobs/{early.id}/delete")
+        asked = (await cluster.browser.get("/jobs/*/delete?all=on&q=state:succeeded")).text
+        assert warning in asked
+        assert "to restore" not in (await submit(cluster, asked)).text
+        await late.arequeue()
+        assert (await batch.await_ended(timeout=60)).succeeded == 2
+        assert await batch.callbacks[0].astate() == "Enqueued"
+        await batch.callbacks[0].adelete()
+        asked = (await cluster.browser.get("/jobs/*/restore?all=on&q=state:deleted")).text
+        assert "Restore 1 job " in Seen(asked).text
+        assert "1 job had succeeded, and can only be requeued" in Seen(asked).text
+        assert "would restore 1 job;" in await cluster.run("job restore --state deleted --dry-run")
+        assert "Restored 1 job" in (await submit(cluster, asked)).text
+
+
+@pytest.mark.parametrize("search", ["state:failed,scheduled", "-task:other"])
+async def test_all_that_match_names_the_states_that_it_leaves_out(shop, open_cluster, search):
+    async with open_cluster() as cluster:
+        await failed(await shop.tasks["receipt"].aenqueue(1))
+        await shop.aenqueue_many(shop.tasks["welcome"].using(delay="1h").call(each) for each in range(2))
+        asked = await cluster.text(f"/jobs/*/delete?all=on&q={search}")
+        assert "leaves out the matching jobs whose state does not allow it: 2 scheduled." in asked
+
+
+async def test_job_past_its_commit_is_left_out_of_a_cancel_and_can_be_deleted(shop, open_cluster):
+    @shop.task(durable=True)
+    async def order():
+        await current_job.acommit()
+        await current_job.areceive("paid")
+
+    async def waits():
+        return await job.astate() == "Awaiting" or None
+
+    why = "1 durable job cannot be cancelled after a commit"
+    async with open_cluster() as cluster:
+        job = await order.aenqueue()
+        await poll(waits, "the job waits", 60)
+        await shop.tasks["welcome"].using(delay="1h").aenqueue(1)
+        assert "would cancel 1 job;" in await cluster.run(
+            "job cancel --state awaiting --state scheduled --dry-run"
+        )
+        asked = (await cluster.browser.get("/jobs/*/cancel?all=on&q=")).text
+        assert ("Cancel 1 job " in Seen(asked).text, why in Seen(asked).text) == (True, True)
+        done = (await submit(cluster, asked)).text
+        assert ("Cancelled 1 job" in done, why in done, "meanwhile" in done) == (True, True, False)
+        assert "Delete…" in await cluster.text(f"/jobs/{job.id}")
+        await submit(cluster, (await cluster.browser.get(f"/jobs/{job.id}/delete")).text)
+        assert await job.astate() == "Deleted"
 
 
 # Settings ---------------------------------------------------------------------------------------

@@ -240,7 +240,7 @@ async def test_job_that_starts_to_wait_in_another_state_can_still_be_cancelled(s
 
 
 async def test_job_that_changes_just_after_its_form_was_checked_is_left_alone(shop, open_two, monkeypatch):
-    real = job_changes._continuations_of
+    real = job_changes._preview_of_jobs
 
     async def with_a_change_in_between(*args):
         await job.adelete()
@@ -249,7 +249,7 @@ async def test_job_that_changes_just_after_its_form_was_checked_is_left_alone(sh
     async with open_two() as site:
         job = shop.job(site.names["failed"])
         form = await opened(site.first, f"/jobs/{job.id}", f"/jobs/{job.id}/requeue")
-        monkeypatch.setattr(job_changes, "_continuations_of", with_a_change_in_between)
+        monkeypatch.setattr(job_changes, "_preview_of_jobs", with_a_change_in_between)
         assert "Nothing was changed" in await send(site.first, form)
         assert await job.astate() == "Deleted"
 

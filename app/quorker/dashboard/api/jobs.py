@@ -213,7 +213,7 @@ async def change_matching(action: JobButton, request: SiteRequest) -> object:
     step = await bulk.change_step(request.connection, request.actor, action.verb, wanted, cursor)
     request.sources.clear()
     following = f"{at}:{step.after}" if step.after or step.error else ""
-    others = step.continuations.text(is_done=True)
+    others = step.side_effects.text(is_done=True)
     notes = {"warnings": [f"this call {others}"]} if others else {}
     return responses.ChangedManyResponse(
         changed=step.changed, left_alone=step.left_alone, error=step.error, next=following, **notes

@@ -74,7 +74,7 @@ class ChangedManyResponse(ReplyRow):
     left_alone: Annotated[int, "Jobs that changed meanwhile, or cannot be restored."]
     error: Annotated[str, "Why it stopped early, or empty."]
     next: Annotated[str, "`after` of the next call, empty at the end."]
-    warnings: Annotated[Sequence[str], "What a delete did to the continuations of these jobs."] = ()
+    warnings: Annotated[Sequence[str], "What a delete did to other jobs and batches."] = ()
 
 
 class StoreResponse(ReplyRow):

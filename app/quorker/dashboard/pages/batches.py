@@ -15,15 +15,18 @@ from starlette.responses import Response
 from quorker.admin import changes, reads
 from quorker.admin.relatives import callbacks_text
 from quorker.admin.search import time_limit
+from quorker.admin.side_effects import EXAMINED_MAX, SideEffectCounts, preview_batch
 from quorker.admin.text import count_text, row_call
-from quorker.dashboard.forms import Form, whole_number
+from quorker.dashboard.forms import Form, read_form, whole_number
 from quorker.dashboard.once import once
+from quorker.dashboard.pages.job_changes import require_announced
 from quorker.dashboard.pages.jobs import SEARCH_SECONDS
 from quorker.dashboard.pages.rendering import address, page, redirect
 from quorker.dashboard.routing import SiteRequest, route
 from quorker.records import Page
 from quorker.values.checks import checked_states, shortened
 from quorker_core.jobs.queries.rows import BatchJobRow, BatchRow, JobSummaryRow
+from quorker_core.jobs.records.lifecycle import QUARANTINED
 
 BATCHES_SHOWN: Final = 50
 JOBS_SHOWN: Final = 100
@@ -47,7 +50,6 @@ async def show(request: SiteRequest) -> Response:
     """Show the progress of a batch and a graph of its first jobs. If the parameter `state` is
     given, or the graph has none of the batch's jobs, list the jobs instead."""
     batch = await _read(request)
-    deleted = whole_number(request.parameter("done"))
     jobs = await request.run(reads.batch_graph(batch.id, JOBS_SHOWN))
     shown = sum(job.part == "member" for job in jobs)
     state = request.parameter("state", "" if shown else ALL_STATES)
@@ -60,8 +62,17 @@ async def show(request: SiteRequest) -> Response:
         state=state,
         after=request.parameter("after"),
         jobs=await _listed(request, batch, state) if state else None,
-        result="" if deleted is None else f"Cancelled: {count_text(deleted, 'job')} deleted.",
+        result=_result(request),
     )
+
+
+def _result(request: SiteRequest) -> str:
+    """Return the message about the cancel that led to the page of a batch, or ""."""
+    deleted = whole_number(request.parameter("done"))
+    if deleted is None:
+        return ""
+    others = SideEffectCounts.read(request.parameter("others")).text(is_done=True)
+    return f"Cancelled: {count_text(deleted, 'job')} deleted." + (others and f" That {others}.")
 
 
 async def _listed(request: SiteRequest, batch: BatchRow, state: str) -> Page[JobSummaryRow]:
@@ -76,14 +87,27 @@ async def _listed(request: SiteRequest, batch: BatchRow, state: str) -> Page[Job
 async def confirm_cancel(request: SiteRequest) -> Response:
     """Ask for confirmation before a batch is cancelled."""
     batch = await _read(request)
-    return await page(request, "cancel_batch.html", batch=batch, callbacks=callbacks_text(batch))
+    rows, preview = await request.run(preview_batch(batch.id, EXAMINED_MAX))
+    quarantined = sum(row.state == QUARANTINED for row in rows)
+    return await page(
+        request,
+        "cancel_batch.html",
+        batch=batch,
+        count=batch.pending + quarantined - len(preview.refused),
+        callbacks=callbacks_text(batch),
+        others=preview.counts,
+        refused=len(preview.refused),
+    )
 
 
 async def cancel(request: SiteRequest) -> Response:
     """Delete the unfinished jobs of a batch, and return to its page."""
     batch = await _read(request)
+    _, preview = await request.run(preview_batch(batch.id, EXAMINED_MAX))
+    require_announced(preview, await read_form(request))
     deleted = await request.run(changes.cancel_batch(request.actor, batch))
-    return redirect(request, f"/batches/{batch.id}", done=deleted)
+    others = preview.counts if deleted and preview.counts.text() else None
+    return redirect(request, f"/batches/{batch.id}", done=deleted, others=others)
 
 
 async def _read(request: SiteRequest) -> BatchRow:

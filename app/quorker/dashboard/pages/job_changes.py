@@ -8,19 +8,20 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
 from starlette.exceptions import HTTPException
 from starlette.responses import Response
 
-from quorker.admin import bulk, changes, continuations, kinds, reads, relatives
+from quorker.admin import bulk, changes, kinds, reads, relatives, side_effects
 from quorker.admin.changes import REQUEUE, RESTORE
-from quorker.admin.continuations import ContinuationCounts
 from quorker.admin.editing import DoubtfulEdit, StoredArguments, edit_job, not_editable, why_not
 from quorker.admin.parsing import Json, exact_json
-from quorker.admin.search import JobSearch, count_jobs, time_limit
+from quorker.admin.search import JobSearch, count_jobs, search_page, time_limit
 from quorker.admin.search_language import SearchMoment, current_moment, read_moment, read_search
+from quorker.admin.side_effects import EXAMINED_MAX, Preview, SideEffectCounts
 from quorker.admin.text import json_text
 from quorker.dashboard.forms import Form, read_form, whole_number
 from quorker.dashboard.job_actions import ACTIONS, JobButton
@@ -31,7 +32,7 @@ from quorker.dashboard.shown_states import digest, job_state
 from quorker.values.payload import PAYLOAD_BYTES_MAX
 from quorker.values.printable import printable
 from quorker_core.errors import InvalidInput, QuorkerError, Rejected
-from quorker_core.jobs.records.lifecycle import ENDED, FAILED, QUARANTINED
+from quorker_core.jobs.records.lifecycle import DELETED, ENDED, FAILED, QUARANTINED, STATES, SUCCEEDED
 
 COUNT_SECONDS: Final = 1.0
 EDIT_BYTES_MAX: Final = 8 * PAYLOAD_BYTES_MAX  # Arguments are longer as JSON, and URL encoding adds more.
@@ -63,34 +64,48 @@ async def _shown_states(request: SiteRequest, action: JobButton, form: Form) -> 
     job = await request.run(reads.job(request.path_params["job_id"]))
     if form["shown"] != await request.sources.compute(lambda: digest(job_state(job, name))):
         raise StaleForm
-    return (job.state,) if name != "cancel" and job.state in action.states else action.states
+    is_offered = job.state in action.states
+    if name == "delete" and not is_offered:  # A job that cannot be cancelled can be deleted instead.
+        is_offered = bool((await request.run(side_effects.preview([job.id], cancels=True))).refused)
+    return (job.state or "",) if name != "cancel" and is_offered else action.states
 
 
 async def confirm_one(request: SiteRequest) -> Response:
     """Ask for confirmation before a job is cancelled or deleted."""
     action = _action(request)
     job = await request.run(reads.job(request.path_params["job_id"]))
-    others = await _continuations_of(request, action, [job.id])
-    warnings = await request.run(relatives.warnings_for(job)) if action.verb.deletes else []
+    others = (await _preview_of_jobs(request, action, [job.id])).counts
+    of_batch = await request.run(relatives.batch_text(job)) if action.verb.deletes else ""
     name = request.path_params["action"]
     return await page(
-        request, "confirm.html", job=job, action=action, name=name, others=others, warnings=warnings
+        request, "confirm.html", job=job, action=action, name=name, others=others, of_batch=of_batch
     )
 
 
-def _require_announced(others: ContinuationCounts, form: Form) -> None:
-    """Raise `StaleForm` if more continuations would change than the confirmation announced. Fewer
+def require_announced(preview: Preview, form: Form) -> None:
+    """Raise `StaleForm` if a change has more side effects than its confirmation announced. Fewer
     are accepted, because jobs finish all the time."""
-    if others.exceeds(ContinuationCounts.read(form.get("announced", ""))):
+    if preview.counts.exceeds(SideEffectCounts.read(form.get("announced", ""))):
         raise StaleForm
 
 
-async def _continuations_of(
-    request: SiteRequest, action: JobButton, ids: Sequence[str]
-) -> ContinuationCounts:
-    return (
-        await request.run(continuations.count_for_jobs(ids)) if action.verb.deletes else ContinuationCounts()
-    )
+async def _preview_of_jobs(request: SiteRequest, action: JobButton, ids: Sequence[str]) -> Preview:
+    if action.verb.deletes:
+        return await request.run(side_effects.preview(ids, cancels=action.verb.cancels))
+    if action.verb is RESTORE:
+        return Preview(refused=await request.run(relatives.had_succeeded(ids)))
+    return Preview()
+
+
+async def _preview_of_search(request: SiteRequest, action: JobButton, search: JobSearch) -> Preview:
+    if action.verb.deletes:
+        return await request.run(
+            side_effects.preview_search(search, EXAMINED_MAX, cancels=action.verb.cancels)
+        )
+    if action.verb is RESTORE:
+        rows, _ = await request.run(search_page(search, EXAMINED_MAX))
+        return await _preview_of_jobs(request, action, [row.id for row in rows if row.deliveries])
+    return Preview()
 
 
 async def change_one(request: SiteRequest) -> Response:
@@ -99,14 +114,14 @@ async def change_one(request: SiteRequest) -> Response:
     job_id = request.path_params["job_id"]
     form = await read_form(request)
     states = await _shown_states(request, action, form)
-    _require_announced(await _continuations_of(request, action, [job_id]), form)
+    require_announced(await _preview_of_jobs(request, action, [job_id]), form)
     result = await request.run(changes.change_job(request.actor, action.verb, job_id, states))
     # If a deleted job could not be restored, show the reason as an error, because the reason tells
     # the user what to do.
     if action.verb is RESTORE and result.ending == "skipped":
         raise Rejected("wrong_state", f"job {job_id} was not restored: {result.why}")
     done = request.path_params["action"] if result.ending == "changed" else "unchanged"
-    others = bulk.continuations_of([result])
+    others = bulk.side_effects_of([result])
     return redirect(request, f"/jobs/{job_id}", done=done, others=others if others.text() else None)
 
 
@@ -208,13 +223,17 @@ async def confirm_many(request: SiteRequest) -> Response:
     if "all" not in request.query_params:
         selected = kinds.JOB.checked(request.query_params.getlist("id"))
         ids = await _changeable_ids(request, action, listed, selected)
+        preview = await _preview_of_jobs(request, action, ids)
         return await render(
-            ids=" ".join(ids),
-            count=len(ids),
+            ids=" ".join(each for each in ids if each not in preview.refused),
+            count=len(ids) - len(preview.refused),
             left_out=len(set(selected)) - len(ids),
-            others=await _continuations_of(request, action, ids),
+            refused=len(preview.refused),
+            others=preview.counts,
             choices={},
+            other_states={},
             is_complete=True,
+            is_examined=True,
             retrying=False,
         )
     needs_state = not listed.states and not action.verb.states
@@ -225,19 +244,33 @@ async def confirm_many(request: SiteRequest) -> Response:
         for state, count in found.by["state"].most_common()
         if needs_state and state in action.states
     }
-    others = ContinuationCounts()
-    if action.verb.deletes and not needs_state:
-        others = await request.run(continuations.count_for_search(search, found.total))
-        others += ContinuationCounts(is_complete=found.is_complete)
+    preview = Preview() if needs_state else await _preview_of_search(request, action, search)
     return await render(
         ids="",
-        count=found.total,
+        count=sum(choices.values()) if needs_state else max(0, found.total - len(preview.refused)),
         left_out=0,
-        others=others,
+        refused=len(preview.refused),
+        others=preview.counts + SideEffectCounts(is_complete=found.is_complete or not action.verb.deletes),
         choices=choices,
+        other_states=await _left_out_by_state(
+            request, listed, action.states if needs_state else search.states
+        ),
         is_complete=found.is_complete,
+        is_examined=found.total <= EXAMINED_MAX,
         retrying=listed.retrying,
     )
+
+
+async def _left_out_by_state(
+    request: SiteRequest, listed: JobSearch, changed: changes.States
+) -> dict[str, str]:
+    """Count the matches in each state that the change leaves out, as text."""
+    states = tuple([each for each in listed.states or STATES if each not in changed])
+    if not states:
+        return {}
+    found = await request.run(count_jobs(replace(listed, states=states), is_over=time_limit(COUNT_SECONDS)))
+    least = "" if found.is_complete else "at least "
+    return {state: f"{least}{count:,}" for state, count in found.by["state"].most_common()}
 
 
 async def _changeable_ids(
@@ -248,16 +281,15 @@ async def _changeable_ids(
     return [each for each in dict.fromkeys(selected) if await request.run(reads.job_state(each)) in states]
 
 
-async def _continuations_of_many(
+async def _preview_of_many(
     request: SiteRequest, action: JobButton, search: JobSearch, at: SearchMoment, ids: Sequence[str]
-) -> ContinuationCounts:
-    """Count the continuations of the ticked jobs, or else of all that match."""
+) -> Preview:
+    """Return the preview for the ticked jobs, or else for all that match."""
     await request.run(reads.clock("linearizable"))  # The connected member catches up.
     if ids:
         changeable = await _changeable_ids(request, action, search, kinds.JOB.checked(ids))
-        return await _continuations_of(request, action, changeable)
-    search = bulk.changeable(search, action.verb, action.states, at)
-    return await request.run(continuations.count_for_search(search, continuations.EXAMINED_MAX))
+        return await _preview_of_jobs(request, action, changeable)
+    return await _preview_of_search(request, action, bulk.changeable(search, action.verb, action.states, at))
 
 
 async def change_many(request: SiteRequest) -> Response:
@@ -269,11 +301,13 @@ async def change_many(request: SiteRequest) -> Response:
     ids = form["ids"].split()
     if at is None:
         raise InvalidInput(f"at is {form['at']!r}: open the page with the button again")
-    count, changed, left_alone = (_number(form, name) for name in ("count", "changed", "left_alone"))
+    count, changed, left_alone, past_cancel = (
+        _number(form, name) for name in ("count", "changed", "left_alone", "past_cancel")
+    )
     search = read_search(text, at.now_wt)
     await request.sources.require_majority()
     if action.verb.deletes and "changed" not in form:  # Only the first step follows the confirmation.
-        _require_announced(await _continuations_of_many(request, action, search, at, ids), form)
+        require_announced(await _preview_of_many(request, action, search, at, ids), form)
     if ids:
         expected = dict.fromkeys(
             sorted(kinds.JOB.checked(ids)), bulk.states_to_change(search, action.verb, action.states)
@@ -298,7 +332,9 @@ async def change_many(request: SiteRequest) -> Response:
         count=count,
         changed=changed + step.changed,
         left_alone=left_alone + step.left_alone,
-        others=ContinuationCounts.read(form.get("others", "")) + step.continuations,
+        past_cancel=past_cancel + step.past_cancel,
+        others=SideEffectCounts.read(form.get("others", "")) + step.side_effects,
+        offers_restore=action.verb.deletes and not set(search.states or STATES) <= {SUCCEEDED, DELETED},
         ids=" ".join(step.failed) if ids else "",
     )
 

@@ -14,7 +14,6 @@ from typing import Final
 from starlette.responses import Response
 
 from quorker.admin import kinds, reads, steps
-from quorker.admin.continuations import ContinuationCounts
 from quorker.admin.editing import EDITED_STATES, HAS_STEPS, why_not
 from quorker.admin.retries import retry_page
 from quorker.admin.search import MatchCounts, reached_wt, search_page, time_limit
@@ -27,6 +26,7 @@ from quorker.admin.search_language import (
     value_of,
     with_term,
 )
+from quorker.admin.side_effects import SideEffectCounts
 from quorker.dashboard.job_actions import ACTIONS, RESULTS, actions_for
 from quorker.dashboard.pages.rendering import ROWS, page, redirect
 from quorker.dashboard.pages.steps import TimeAxis, last_try_wt, skipped_signals
@@ -179,6 +179,8 @@ async def show(request: SiteRequest) -> Response:
     # Offer to cancel the job, because deleting it would not undo its steps.
     if recorded.version and job.state == QUARANTINED:
         actions["cancel"] = ACTIONS["cancel"]
+    if job.state not in ENDED and (recorded.committed or recorded.closing == "failure"):
+        actions["delete"] = ACTIONS["delete"]  # Nothing else can stop the job.
     return await page(
         request,
         "job.html",
@@ -204,7 +206,7 @@ async def show(request: SiteRequest) -> Response:
 def _result(request: SiteRequest) -> str:
     """Return the message about the change that led to the page of a job, or ""."""
     result = RESULTS.get(request.parameter("done"), "")
-    others = ContinuationCounts.read(request.parameter("others")).text(is_done=True)
+    others = SideEffectCounts.read(request.parameter("others")).text(is_done=True)
     return f"{result} That {others}." if result and others else result
 
 

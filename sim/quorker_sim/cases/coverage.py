@@ -161,7 +161,8 @@ OTHER_TURNS: Final = (
     "rule changed for a waiting job", "job parked", "signal received", "step undone",
     "job with step records ran again", "job with step records cancelled", "enqueue of a body replayed",
     "chain with a duplicate refused", "continuation with a duplicate refused",
-    "shared child outlived its parent",
+    "shared child outlived its parent", "first caller of a shared job cancelled", "call waits for its parent",
+    "succeeded job removed", "delete compared with its preview",
     "replay with changed code", "result read from the history", "cluster restored", "new leader committed", "stale read",
 )  # fmt: skip
 """Runs also record these situations, but a campaign is not required to reach them."""

@@ -146,6 +146,11 @@ OF_JOBS: Final = {
     "jobs on disk get the same answers": "moving finished jobs to the history changes no reply, notice or query",
     "acknowledged calls are accounted for": "each acknowledged call runs with its arguments, or ends for a reason",
     "calls keep their order [F3]": "no call of an ordered key starts while an earlier call is unfinished",
+    "parents come first [F6]": "no job starts before the parent of a call for which it was returned has ended",
+    "second callers keep their job [W6]": "a job that a second caller got can still run after its first caller is cancelled",
+    "a success stays a success [D8]": "deleting a succeeded job changes the outcome of no other job or batch",
+    "changes are as previewed [D8]": "a delete or cancel changes exactly the jobs and batches that its preview counts",
+    "a delete starts no selected job [D8]": "a delete or cancel starts none of the jobs that it has selected",
     "a drained store holds nothing": "when all jobs have gone, every table is empty and every count is zero",
 }
 ORACLES: Final[dict[str, str]] = {
@@ -183,7 +188,7 @@ _BY_LOSS: Final = {
         "apply only durable", "durable before sent", "persist lane", "snapshot bytes", "durability",
         "acknowledged writes survive", "acknowledged is not lost", "acknowledged calls are accounted for",
         "only ended jobs make room", "batches are whole", "reports are true",
-        "a failed fsync is final", "results stay",
+        "a failed fsync is final", "results stay", "second callers keep their job",
     ),
     "Members could hold different data, so the same question would get different answers.": (
         "log matching", "state-machine safety", "monotonic apply", "apply in order", "replicas are equal",
@@ -206,6 +211,7 @@ _BY_LOSS: Final = {
     ),
     "A job could run that nobody asked for, or with wrong arguments.": (
         "no job from nowhere", "tasks get what was sent", "newest arguments run", "only slots of its schedule",
+        "a delete starts no selected job",
     ),
     "Two workers could run one job, or hold one lock, at the same time.": (
         "one holder", "no overlap", "started once", "lost leases are reported",
@@ -221,7 +227,7 @@ _BY_LOSS: Final = {
         "witness", "answers in order", "readers get what was stored", "queries match the records",
         "jobs on disk get the same answers", "jobs end as declared", "rules hold at once",
         "missed slots as declared", "finished jobs are kept", "no step after a mismatch", "answers have a place",
-        "the API does what is asked",
+        "the API does what is asked", "changes are as previewed", "a success stays a success",
     ),
     "A healthy worker could lose its jobs and locks too early, so that its work is repeated.": (
         "time goes on", "log time is slow enough", "not before its time", "leases last", "told ends are true",
@@ -230,7 +236,7 @@ _BY_LOSS: Final = {
     ),
     "A job could start too early, too late or out of its order.": (
         "not before it is due", "no slot before it is due", "callbacks come last", "not too late",
-        "in the order of its key", "calls keep their order",
+        "in the order of its key", "calls keep their order", "parents come first",
     ),
     "Jobs could wait longer than they should, or for ever.": (
         "no job for who is gone", "log time is fast enough", "leases end in time", "due jobs do not wait",

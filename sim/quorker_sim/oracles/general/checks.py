@@ -9,6 +9,7 @@ from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.store import JobStore
 from quorker_sim.oracles.general.calls import Calls
 from quorker_sim.oracles.general.copies import OnDisk, Reloaded, check_drains
+from quorker_sim.oracles.general.parents import Parents
 from quorker_sim.oracles.general.results import Results
 from quorker_sim.oracles.general.starts import Starts
 from quorker_sim.oracles.general.steps import StepRecords
@@ -38,7 +39,8 @@ class GeneralChecks:
     ) -> None:
         self.store = store
         self.calls = Calls(store)
-        self._steps = StepRecords(store, self.calls.foreign, note)
+        self.steps = StepRecords(store, self.calls.foreign, note)
+        self._parents = Parents(store, self.calls.foreign, note)
         self._starts = Starts(store, self.calls.foreign)
         self._results = Results(store, note)
         self._note = note
@@ -54,7 +56,8 @@ class GeneralChecks:
         outcome = self.store.apply(index, data)
         accepted = [*self.calls.accepted(data, outcome)]
         self.calls.on_entry(accepted, outcome, first_token)
-        self._steps.on_entry(accepted, outcome)
+        self._parents.on_entry(accepted, outcome)
+        self.steps.on_entry(accepted, outcome)
         if self._reloaded is not None:
             self._reloaded.follow(index, data, outcome)
         self._starts.on_entry(accepted, outcome)

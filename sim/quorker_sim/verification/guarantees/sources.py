@@ -10,7 +10,7 @@ A profile keeps its own name, and the others are called `scenario NAME` and `cas
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum
 from functools import cache, partial
@@ -22,11 +22,14 @@ from quorker_sim.verification.guarantees.table import GUARANTEES, Guarantee
 from quorker_sim.verification.mutants import deployments
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.mutant import Mutant
+from quorker_sim.verification.mutants.promises import linked_jobs
 from quorker_sim.workloads.profiles import PROFILES, expand
 from quorker_sim.workloads.trials.disks import TROUBLES
 from quorker_sim.workloads.trials.waits import suspended_twice
 
 WAIT_TRIALS_MIN: Final = 8  # Their share of the time would be one run.
+CASE_RUNS_MIN: Final[Mapping[object, int]] = {suspended_twice: WAIT_TRIALS_MIN, linked_jobs: 20}
+"""Has the cases of which a single run seldom shows a bug."""
 
 
 class SourceKind(StrEnum):
@@ -67,7 +70,7 @@ def source_named(name: str) -> Source:
     if kind == SourceKind.CASE:
         bugs = [bug for bug in MUTANTS.values() if bug.case.__name__ == rest]
         tested = [each for each in GUARANTEES.values() if any(map(each.has_bug, bugs))]
-        runs_min = WAIT_TRIALS_MIN if bugs[0].case is suspended_twice else 1  # Its race is seldom lost.
+        runs_min = CASE_RUNS_MIN.get(bugs[0].case, 1)
         return Source(name, SourceKind.CASE, bugs[0].case, tested, bugs=bugs, runs_min=runs_min)
     tested = [each for each in GUARANTEES.values() if name in each.profiles]
     runs_min = 2 * len(TROUBLES) if PROFILES[name].disk_trials else 1

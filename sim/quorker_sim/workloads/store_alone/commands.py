@@ -10,13 +10,13 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import cache, partial
-from typing import Final, TypeVar, get_args
+from typing import Any, Final, TypeVar, get_args
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.bounds import ALL_TENANTS, UNTIL_START
 from quorker_core.jobs.commands.new_job import UNIQUE_HEADER
 from quorker_core.jobs.levels import NEWEST
-from quorker_core.jobs.records.lifecycle import ENDED
+from quorker_core.jobs.records.lifecycle import ENDED, ENQUEUED, SCHEDULED
 from quorker_core.jobs.records.sessions import Lease
 from quorker_core.jobs.schedules.table import Recurring
 from quorker_core.jobs.steps.commands import ENCLOSABLE, KEEPS_CHILDREN, StepKind, StepRecord, StepState
@@ -32,7 +32,15 @@ from quorker_sim.workloads.store_alone.fitting import (
     skipping_if_possible,
     with_own_key,
 )
-from quorker_sim.workloads.store_alone.values import DURABLE, DURATIONS_MS, KEYS, NAMES, QUEUES, StateValues
+from quorker_sim.workloads.store_alone.values import (
+    DURABLE,
+    DURATIONS_MS,
+    KEYS,
+    NAMES,
+    QUEUES,
+    TASKS,
+    StateValues,
+)
 from quorker_sim.world.randomness import Stream
 
 RecordT = TypeVar("RecordT")
@@ -45,6 +53,7 @@ STEP_STATES: Final[Sequence[StepState]] = ("done", "done", "failed", "waiting")
 BRANCHES: Final = ("", "", "", "gather#1/0/", "gather#1/1/")  # the prefixes of the places of step records
 FAILURES_EXPIRE: Final = c.RetentionByEnd(failed_ms=24 * 3600 * 1000)
 """A failed job with this retention is removed, and does not move to the history."""
+LINKED_FEATURES: Final = ("batches", "commands", "operators", "steps")  # These foci get more chains.
 FOCUSED_OPTIONS: Final = {
     "batches": ("retry.attempts", "batch_id", "parent_id", "unique_key"),
     "commands": ("retry.attempts", "unique_ms", "priority", "timeout_ms"),
@@ -86,6 +95,8 @@ class DrawnCommands(StateValues):
         self._scopes = Stream(seed, "scopes")
         self._scoped_ppm = self._scopes.choice((0, 500_000, 800_000, 1_000_000))
         self._retentions = Stream(seed, "retentions")
+        self._has_links = focus in LINKED_FEATURES
+        self._links = Stream(seed, "links")
         self._earlier: list[c.NewJob] = []
         self.is_crowded = self.draw.chance(350_000)  # Workers have one slot, so jobs wait for their turn.
         self._failures = 0  # how often the current command was drawn in vain
@@ -222,6 +233,10 @@ class DrawnCommands(StateValues):
                 self._contests_keys and self.store.queues.tenants.at_quota.head and not draw.below(3)
             ):
                 return replace(command, jobs=self._contest_for_a_key())
+            case c.EnqueueJobs() if self._is_linked(250_000):
+                return replace(command, jobs=self._chain_of_holders())
+            case c.EnqueueBatch() if self._is_linked(300_000):
+                return self._linked_batch()
             case c.EnqueueJobs() if (children := self._unique_children()) and draw.below(2):
                 job = draw.choice(children)._replace(args=self.unique_bytes(), parent_id="", batch_id="")
                 return replace(command, jobs=(job,))
@@ -289,6 +304,44 @@ class DrawnCommands(StateValues):
             unique_key=jobs[-1].unique_key,
             start=c.StartOptions(tenant=tenant),
         )
+
+    def _is_linked(self, ppm: int) -> bool:
+        """Return whether to draw jobs that depend on each other in a way that is rare by chance."""
+        return self._has_links and self.store.level >= 10 and self._links.chance(ppm)
+
+    def _linked_job(self, **fields: Any) -> c.NewJob:
+        delay_ms = self._links.choice((0, max(DURATIONS_MS)))
+        return c.NewJob(TASKS[0], self.unique_bytes(), delay_ms=delay_ms)._replace(**fields)
+
+    def _chain_of_holders(self) -> tuple[c.NewJob, ...]:
+        """Return a chain of two calls whose unique keys existing jobs hold. Or return two new
+        jobs that a later chain can find."""
+        held = sorted(each.job_id for each in self.store.unique_keys.values())
+        jobs = (job for job in map(self.store.jobs.get, held) if job and job.state not in ENDED)
+        holders = [job for job in jobs if job.spec.unique_key]
+        if len(holders) < 2 or self._links.below(2):
+            delays_ms = (max(DURATIONS_MS), self._links.choice(DURATIONS_MS[:4]))
+            return tuple(
+                self._linked_job(unique_key=f"link {self.number()}", delay_ms=ms) for ms in delays_ms
+            )
+        second = min(holders, key=lambda job: (job.state not in (ENQUEUED, SCHEDULED), job.due_wt))
+        first = self._links.choice([job for job in holders if job is not second])
+        return tuple(
+            job.spec._replace(args=self.unique_bytes(), parent_id=parent_id, batch_id="")
+            for job, parent_id in ((first, ""), (second, "#0"))
+        )
+
+    def _linked_batch(self) -> c.EnqueueBatch:
+        """Return a batch with a chain among its jobs, and a callback that others can enqueue
+        too."""
+        conditions = ("success", "any", "any")
+        jobs = (
+            self._linked_job(delay_ms=0),
+            self._linked_job(delay_ms=max(DURATIONS_MS)),
+            self._linked_job(parent_id="#1", on=self._links.choice(conditions), delay_ms=0),
+        )
+        callback = self._linked_job(unique_key=f"link {self.number()}", on=self._links.choice(conditions))
+        return c.EnqueueBatch(NAMES[0], jobs, (callback,))
 
     def _unique_children(self) -> list[c.NewJob]:
         """Return the unfinished children of durable jobs that a second caller can enqueue too."""
@@ -360,6 +413,8 @@ class DrawnCommands(StateValues):
             key = f"child {self.number()}"
             child = c.NewJob(DURABLE, self.unique_bytes(), unique_key=key, delay_ms=max(DURATIONS_MS))
             enclosed = self._fitted(c.EnqueueJobs((child,)))
+        if self._is_linked(300_000):
+            enclosed = self._linked_batch()
         is_enclosed = (record.kind == "command") != (self.is_rare() and self.is_rare())
         if isinstance(enclosed, c.SignalJob | c.CancelJob):
             enclosed = replace(enclosed, job_id=self.pick(children, self.any_job_id()).replace("#", "-"))

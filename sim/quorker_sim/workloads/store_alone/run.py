@@ -39,6 +39,7 @@ from quorker_sim.workloads.store_alone.health import check_findings
 from quorker_sim.workloads.store_alone.history_reads import check_with_history
 from quorker_sim.workloads.store_alone.mistakes import check_spoiled_entries, check_spoiled_snapshot
 from quorker_sim.workloads.store_alone.reads import check_drawn_queries
+from quorker_sim.workloads.store_alone.removals.trials import RemovalTrials
 from quorker_sim.workloads.store_alone.traffic import LogItem, Raise, Traffic
 from quorker_sim.world import text
 from quorker_sim.world.randomness import Stream
@@ -76,6 +77,7 @@ class StoreRun:
         self.store = WatchedStore(level=knobs.level)
         self.traffic = Traffic(case, self.store)
         self._general = GeneralChecks(self.store, case.seed, self._note, keeps_history=not knobs.model)
+        self._removals = RemovalTrials(self._general, case, self._note)
         self._model = ReferenceModel(self._note) if knobs.model else None
         self._schedules = ScheduleChecks(self._note)
         self._glances = Stream(case.seed, "glances")
@@ -98,6 +100,7 @@ class StoreRun:
             else:
                 self._apply(item)
                 self._glance()
+                self._removals.on_entry()
             self.trace.record(self.store.lt, What.APPLIED, 1, int.from_bytes(self.store.chain[:7]))
 
     def _on_level(self) -> None:

@@ -318,7 +318,7 @@ def _other_spellings(value: str) -> list[str]:
 
 def _written(name: str, value: str) -> str:
     """Return a term as it is typed. Within double quotes, a double quote is written twice."""
-    if name.startswith("args") and value.startswith('"') and _QUOTED_CONSTANT.fullmatch(value):
-        return f"{name}:{value}"
+    if name.startswith("args") and _QUOTED_CONSTANT.fullmatch(value):
+        return f"{name}:{value}" if value.startswith('"') else f'{name}:"{value}"'
     quoted = '"' + value.replace('"', '""') + '"'
     return f"{name}:{quoted if re.search(_NEEDS_QUOTES, value) else value}"

@@ -142,6 +142,7 @@ def test_times_are_read_in_the_zone_of_the_search(text, zone, at):
         ("007", "007"),
         ('"[1, 2]"', [1, 2]),
         ("'a'", "'a'"),
+        ("\"'5'\"", "'5'"),
         ('''"""5"""''', "5"),
     ],
 )

@@ -30,8 +30,7 @@ PARAMETERS = {
     "/api/v1/counts": "by=task",
 }
 LEFT_OUT = {
-    "/jobs/*/{action}": "The preview of a change must be current, so it is refused.",
-    "/jobs/{job_id}/{action}": "The preview of a change must be current, so it is refused.",
+    "/jobs/*/{action}": "The preview of a bulk change must be current, so it is refused.",
     "/workers/pause": "No worker runs in this test.",
     "/jobs/{job_id}/signal": "The job is not durable.",
     "/jobs/{job_id}/requeue-from": "The job is not durable.",
@@ -42,7 +41,7 @@ LEFT_OUT = {
 def addresses_of_all_reads(job_id, batch_id):
     paths = [each.path for each in ROUTES if "GET" in each.methods]
     paths += ["/api/v1" + each.request[4:] for each in ENDPOINTS if each.request.startswith("GET ")]
-    values = {"job_id": job_id, "batch_id": batch_id, "step": "remove"}
+    values = {"job_id": job_id, "batch_id": batch_id, "action": "cancel", "step": "remove"}
     for path in sorted(set(paths) - LEFT_OUT.keys()):
         filled = re.sub(r"{(\w+).*?}", lambda found: values.get(found[1], "welcome"), path)
         yield f"{filled}?{PARAMETERS.get(filled, '')}"
@@ -81,7 +80,6 @@ async def test_every_read_works_from_a_survivor_that_has_missed_a_change(
             for answer in (
                 await browser.get(f"/api/v1/jobs/{missed}"),  # Only a leader can say that it is missing.
                 await browser.get(f"/api/v1/batches/{missed}"),
-                await browser.get(f"/jobs/{known.id}/cancel"),
                 await browser.get("/jobs/*/cancel?all=on"),
                 await browser.post("/api/v1/jobs", json={"task": "welcome"}),
                 await browser.post(f"/api/v1/jobs/{known.id}/cancel"),

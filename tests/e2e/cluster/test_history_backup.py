@@ -13,6 +13,7 @@ from quorker.cli.backups import backup, restore
 from quorker.cli.options import ClientOptions
 from quorker_core.errors import CorruptionError, InvalidInput
 from quorker_core.jobs.commands import catalogue as c
+from quorker_core.jobs.levels import NEWEST
 from quorker_jepsen_like.released import python_with
 from quorker_jepsen_like.waiting import wait_until
 from tests.e2e.cluster.test_job_history import fill, found, unavailable
@@ -21,6 +22,7 @@ from tests.support.local_cluster import local_cluster
 pytestmark = [pytest.mark.trio, pytest.mark.slow]
 
 WHEEL = Path(__file__).parents[2] / "released/0.11.0/quorker-0.11.0-py3-none-any.whl"
+LEVEL_OF_WHEEL = 8
 
 
 def options(cluster):
@@ -28,9 +30,15 @@ def options(cluster):
 
 
 async def back_up_in_two_files(cluster, file, history):
-    """Take a backup with the last release that could write the history to a second file."""
+    """Take a backup with the last release that could write the history to a second file. That
+    release cannot connect, so it reads the directory of a stopped member at its own level."""
+    config = cluster.configs[1]
+    await cluster.stop(1)
     command = [python_with(WHEEL), "-m", "quorker", "backup", file, "--history", history]
-    await trio.run_process([*command, "--address", cluster[1].address], capture_stdout=True)
+    await trio.run_process(
+        [*command, "--data", config.data_dir, "--cluster", config.cluster], capture_stdout=True
+    )
+    await cluster.start(1)
 
 
 async def restored(cluster, file, **given):
@@ -40,7 +48,7 @@ async def restored(cluster, file, **given):
         await cluster.stop(1)
     shutil.rmtree(directory, ignore_errors=True)
     restore(file, directory, **given)
-    cluster.configs[1] = replace(cluster.configs[1], data_dir=directory)
+    cluster.configs[1] = replace(cluster.configs[1], data_dir=directory, supports=NEWEST)
     await cluster.start(1)
     return cluster[1]
 
@@ -60,20 +68,26 @@ async def test_each_kind_of_backup_has_the_history_unless_it_is_left_out(tmp_pat
         before = {path: path.read_bytes() for path in killed.glob("history/*")}
         await backup(tmp_path / "plain", client=options(cluster))
         await backup(tmp_path / "stale", stale=True, client=options(cluster))
-        await back_up_in_two_files(cluster, tmp_path / "pair", tmp_path / "second")
         await backup(tmp_path / "small", history=False, client=options(cluster))
         await backup(tmp_path / "stopped", data=killed)
         assert read_input(tmp_path / "plain").on_disk == 600
-        for name in ("plain", "stale", "pair", "stopped", "killed"):
-            node = await restored(
-                cluster, tmp_path / name, history=tmp_path / "second" if name == "pair" else None
-            )
+        for name in ("plain", "stale", "stopped", "killed"):
+            node = await restored(cluster, tmp_path / name)
             assert (await found(node, ids), node.job_history.gaps) == (ids, ()), name
         assert before == {path: path.read_bytes() for path in killed.glob("history/*")}
         assert "warning" not in capsys.readouterr().err
         node = await restored(cluster, tmp_path / "small")
         assert (await found(node, ids), node.job_history.gaps) == ([], ())
         assert "does not contain the finished jobs" in capsys.readouterr().err
+
+
+async def test_backup_in_two_files_is_restored_whole(tmp_path, capsys):
+    async with local_cluster(tmp_path, 1, supports=LEVEL_OF_WHEEL) as cluster:
+        ids = await fill(cluster) + await finish_more(cluster[1])
+        await back_up_in_two_files(cluster, tmp_path / "pair", tmp_path / "second")
+        node = await restored(cluster, tmp_path / "pair", history=tmp_path / "second")
+        assert (await found(node, ids), node.job_history.gaps) == (ids, ())
+        assert "warning" not in capsys.readouterr().err
 
 
 async def test_job_that_moves_from_disk_to_memory_during_a_backup_is_saved(tmp_path):
@@ -97,10 +111,10 @@ async def test_job_that_moves_from_disk_to_memory_during_a_backup_is_saved(tmp_p
 
 
 async def test_restore_detects_a_history_file_of_another_cluster_or_another_backup(tmp_path, capsys):
-    async with local_cluster(tmp_path / "other", 1, cluster="other") as other:
+    async with local_cluster(tmp_path / "other", 1, cluster="other", supports=LEVEL_OF_WHEEL) as other:
         await fill(other)
         await back_up_in_two_files(other, tmp_path / "unused", tmp_path / "foreign")
-    async with local_cluster(tmp_path, 1) as cluster:
+    async with local_cluster(tmp_path, 1, supports=LEVEL_OF_WHEEL) as cluster:
         ids = await fill(cluster)
         await back_up_in_two_files(cluster, tmp_path / "first", tmp_path / "first.history")
         await cluster[1].submit(c.RequeueJob(ids[0]))

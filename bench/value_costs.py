@@ -51,6 +51,16 @@ class Row:
     price: float
 
 
+@dataclass
+class Note:
+    sku: str
+    count: int = 1
+    text: str = ""
+
+
+type Rows = list[Row]
+
+
 def order_of(lines: int) -> Order:
     items = [Line(sku=f"s{at}", count=at, price=Decimal("9.99")) for at in range(lines)]
     return Order(id=UUID(int=lines), at=datetime(2027, 1, 1, tzinfo=UTC), lines=items)
@@ -59,6 +69,9 @@ def order_of(lines: int) -> Order:
 def take_id(value: int) -> None: ...
 def take_order(value: Order) -> None: ...
 def take_rows(value: list[Row]) -> None: ...
+def take_notes(value: list[Note]) -> None: ...
+def take_alias(value: Rows) -> None: ...
+def take_data(value: object) -> None: ...
 
 
 def cpu_ms(work: Callable[[], object]) -> float:
@@ -85,6 +98,16 @@ def measure(address: str) -> dict[str, float]:
             rows.enqueue, [Row(f"s{at}", at, 9.99) for at in range(lines)]
         )
         work[f"receive a model of {lines} lines"] = partial(receive, order.new_job(order_of(lines)).args)
+    data, notes, alias = app.task(take_data), app.task(take_notes), app.task(take_alias)
+    work |= {
+        "enqueue 5000 ids": partial(data.enqueue, [*range(5000)]),
+        "enqueue a dict of 200 lines": partial(data.enqueue, order_of(200).model_dump(mode="json")),
+        "enqueue 200 tuples": partial(data.enqueue, [(at, "s") for at in range(200)]),
+        "enqueue 200 with defaults": partial(notes.enqueue, [Note(f"s{at}", at % 2) for at in range(200)]),
+        "enqueue 200 through an alias": partial(
+            alias.enqueue, [Row(f"s{at}", at, 9.99) for at in range(200)]
+        ),
+    }
     with app.connect(address):
         return {name: cpu_ms(each) for name, each in work.items()}
 

@@ -74,7 +74,7 @@ def test_values_that_would_expand_hugely_are_refused_before_they_are_encoded(app
     def plant(tree: Tree): ...
 
     for value in (doubled(tuple), ["x" * 100_000] * 100_000):
-        with pytest.raises(BadPayload, match="the arguments: more than 2097152 bytes"):
+        with pytest.raises(BadPayload, match=r"args\[0\]: more than 2097152 bytes"):
             store.call(value)
     with pytest.raises(BadPayload, match=r"args\[0\]: more than 2097152 bytes"):
         plant.call(doubled(Tree))

@@ -32,7 +32,7 @@ from quorker.values.annotations import annotations_of
 from quorker.values.checks import in_seconds
 from quorker.values.hints import is_object, is_record, plain_members, positional, split
 from quorker.values.secret_places import UNDECLARED, SecretPlaces, places_of
-from quorker.values.typed_values import Arguments
+from quorker.values.typed_values import Arguments, is_lenient
 from quorker_core.errors import InvalidInput, OutOfSpace, Rejected
 from quorker_core.jobs.commands.catalogue import SetRangeInHash
 from quorker_core.jobs.commands.new_job import RetentionByEnd, RetryPolicy
@@ -54,7 +54,8 @@ class DeclaredTask:
     that cannot be applied without the app's code. `order` has the settings of the option `ordered`
     without the key, so `order` is set even if computing the key needs the app's code. `keyless` has
     the same for the limits and the debounce, by their fields in `JobSettings`. `texts` names the
-    parameters that take only text."""
+    parameters that take only text. `is_lenient` is false if workers check all of a call's arguments
+    without being told that it is new."""
 
     name: str
     signature: Signature
@@ -64,6 +65,7 @@ class DeclaredTask:
     keyless: Mapping[str, Json] = field(default_factory=dict[str, Json])
     secrets: SecretPlaces = UNDECLARED
     texts: tuple[str, ...] = ()
+    is_lenient: bool = True
 
     def mismatch(self, args: Sequence[object], kwargs: Mapping[str, object]) -> str:
         """Return why the task cannot be called with these arguments, or "" if it can."""
@@ -176,7 +178,13 @@ def _describe(task: RegisteredTask) -> str:
     }
     order = {"order": _to_json(replace(task.options.ordered, key=None))} if task.options.ordered else {}
     keyless = {name: _to_json(value) for name, value in keyless_options(task.options).items()}
-    description = {"parameters": parameters, "options": own, "unknown": unknown, "keyless": keyless}
+    description: dict[str, object] = {
+        "parameters": parameters,
+        "options": own,
+        "unknown": unknown,
+        "keyless": keyless,
+    }
+    description["is_lenient"] = is_lenient(task.function)
     secrets = places_of(task.function, task.signature).to_json()
     return json.dumps({**description, "secrets": secrets, "texts": text_parameters(task.function), **order})
 
@@ -201,7 +209,17 @@ def _parse(name: str, found: Mapping[str, Json]) -> DeclaredTask:
     keyless |= keyless_options(settings)  # Earlier releases publish no `keyless`.
     secrets = SecretPlaces.from_json(found["secrets"]) if "secrets" in found else UNDECLARED
     texts = tuple(found.get("texts", ()))
-    return DeclaredTask(name, Signature(parameters), settings, unknown, order, keyless, secrets, texts)
+    return DeclaredTask(
+        name,
+        Signature(parameters),
+        settings,
+        unknown,
+        order,
+        keyless,
+        secrets,
+        texts,
+        found.get("is_lenient", True),
+    )
 
 
 def _to_json(value: object) -> object:

@@ -35,11 +35,15 @@ from quorker.admin.text import jsonable
 from quorker.client.operations import Operation
 from quorker.errors import BadPayload
 from quorker.values.checks import shortened
+from quorker.values.differences import is_plain
+from quorker.values.exact import has_exact_form, in_zone, needs_exact_form, parsed_like, text_of
 from quorker.values.hidden import SHOWN, hidden_in, shown_values, without_hidden
-from quorker.values.marks import Marked, Zoned, has_extras, marks_in, storable, with_mark, with_zone
-from quorker.values.objects import SHOWN_SECRET, in_zone, is_secret
+from quorker.values.marks import Marked, Zoned, is_as_annotated, marks_in, storable, with_mark, with_zone
+from quorker.values.objects import SHOWN_SECRET, is_secret
 from quorker.values.payload import (
     PAYLOAD_BYTES_MAX,
+    as_unchecked,
+    decode_call,
     encode_call,
     has_strict_keys,
     readable_call,
@@ -80,9 +84,10 @@ class StoredArguments:
     `BadPayload` if the arguments cannot be decoded."""
 
     def __init__(self, job: JobDetailRow) -> None:
-        self._args, self._kwargs = readable_call(job.args)
+        as_text = readable_call(job.args)
+        self._args, self._kwargs = decode_call(job.args)
         self._hidden_words = hidden_in(job)
-        self.shown_args, self.shown_kwargs = without_hidden(self._args, self._kwargs, self._hidden_words)
+        self.shown_args, self.shown_kwargs = without_hidden(*as_text, self._hidden_words)
         self._values = _by_position(self._args, self._kwargs)
         shown = _by_position(self.shown_args, self.shown_kwargs)
         self._hidden = {position for position, value in shown.items() if value is SHOWN}
@@ -209,21 +214,33 @@ def _doubts(shown: Decoded, edited: Decoded, name: str) -> Iterator[str]:
 def _with_marks_of(stored: Decoded, edited: Decoded, position: Position) -> Decoded:
     """Return an edited value whose objects keep the classes that they have in the stored value.
     Raises `InvalidInput` where that would give other objects than the JSON shows."""
-    if not has_extras(stored) or _text(jsonable(stored)) == _text(edited):
-        return stored if has_extras(stored) else edited
+    if is_plain(stored):
+        return edited
+    if _text(jsonable(stored)) == _text(edited):
+        return stored
+    if is_as_annotated(stored):
+        value = _with_marks_of(stored.data, edited, position)
+        return with_mark(value, stored.mark) if value.__class__ is stored.data.__class__ else value
+    if needs_exact_form(stored.__class__) and edited.__class__ is str:
+        return _value_like(stored, edited, position)
     if stored.__class__ is Zoned and edited.__class__ is str:
         return _in_zone_of(stored, edited)
     if stored.__class__ is list and edited.__class__ is list:
         return _items_with_marks(stored, edited, position)
     if stored.__class__ not in (dict, Marked) or edited.__class__ is not dict or is_secret(stored):
         return edited
+    keys = {text_of(key): key for key in stored if needs_exact_form(key.__class__)}
+    if keys and keys.keys() != edited.keys():
+        raise _inexact_error(position)
+    edited = {keys.get(key, key): each for key, each in edited.items()}
     confusable = confusable_keys(stored, lambda key: _text(jsonable(stored[key])) == _text(edited.get(key)))
     origins = stored | {key: without_secrets(stored[key], argument_name(position)) for key in confusable}
     entries = {key: _with_marks_of(origins.get(key), each, position) for key, each in edited.items()}
     if not isinstance(stored, Marked):
         return entries
     mark = stored.mark
-    changed = {key for key in {*stored, *edited} if stored.get(key, ()) != edited.get(key, ())}
+    shown = {key: jsonable(each) for key, each in stored.items()}
+    changed = {key for key in {*stored, *edited} if shown.get(key, ()) != edited.get(key, ())}
     # A mark has the names of fields, which may differ from their keys.
     is_corrected = any(name in changed or name not in stored for name in mark.fields)
     if is_corrected or stored.data != stored:
@@ -241,6 +258,16 @@ def _in_zone_of(stored: Zoned, edited: str) -> Decoded:
         if is_unchanged or (offset is not None and offset == in_zone(moment, stored.zone).utcoffset()):
             return with_zone(moment.isoformat(), stored.zone)
     return edited
+
+
+def _value_like(stored: Decoded, text: str, position: Position) -> Decoded:
+    try:
+        return parsed_like(stored, text)
+    except ValueError:
+        raise InvalidInput(
+            f"{argument_name(position)} has a {type(stored).__name__} whose new text is none: write it in the "
+            "form in which it was shown"
+        ) from None
 
 
 def _without_case(name: object) -> str:
@@ -363,14 +390,18 @@ def edit_job(
     stored = StoredArguments(job)
     call = stored.edited(args, kwargs, task.secrets if task else UNDECLARED)
     try:
-        packed = encode_call(*map(storable, call), bytes_max=PAYLOAD_BYTES_MAX)
+        packed = encode_call(
+            *map(storable, call), bytes_max=PAYLOAD_BYTES_MAX, is_exact=has_exact_form(job.args)
+        )
     except BadPayload:
         brief = [storable(with_table(each, moves_all=True)) for each in call]
-        packed = encode_call(*brief, bytes_max=PAYLOAD_BYTES_MAX)
+        packed = encode_call(*brief, bytes_max=PAYLOAD_BYTES_MAX, is_exact=has_exact_form(job.args))
     if has_strict_keys(job.args):
         packed = with_strict_keys(packed, PAYLOAD_BYTES_MAX)
+    if task is None or task.is_lenient:
+        packed = as_unchecked(packed, PAYLOAD_BYTES_MAX)
     if task:
-        task.check_edit(readable_call(job.args), call)
+        task.check_edit(decode_call(job.args), call)
     if known_doubts is not None and (doubts := stored.doubts(args, kwargs)) not in ("", known_doubts):
         raise DoubtfulEdit(doubts)
     try:

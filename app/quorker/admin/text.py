@@ -13,6 +13,7 @@ from quorker.admin.rows import JobView, WorkerRow, json_fields
 from quorker.records import instant, result_value
 from quorker.recurring import zone_of
 from quorker.values.checks import shortened
+from quorker.values.exact import needs_exact_form, text_of
 from quorker.values.hidden import shown_keys, shown_values
 from quorker.values.printable import with_joiners
 from quorker_core.jobs.queries.rows import CallRow, LockRow, ProgressRow, RecurringRow, ReplyRow, RetryRow
@@ -44,14 +45,22 @@ def jsonable(value: object) -> object:
     if is_dataclass(value):
         return {each.name: jsonable(getattr(value, each.name)) for each in fields(value)}
     if isinstance(value, Mapping):
-        return {str(key): jsonable(item) for key, item in cast("Mapping[object, object]", value).items()}
+        return {
+            _key_text(key): jsonable(item) for key, item in cast("Mapping[object, object]", value).items()
+        }
     if isinstance(value, (list, tuple)):
         return [jsonable(item) for item in cast("Sequence[object]", value)]
     if isinstance(value, bytes):
         return {"bytes": value.hex()}
+    if needs_exact_form(type(value)):
+        return text_of(value)
     if isinstance(value, float) and not math.isfinite(value):
         return str(value)
     return value if value is None or isinstance(value, (bool, int, float, str)) else repr(value)
+
+
+def _key_text(key: object) -> str:
+    return text_of(key) if needs_exact_form(type(key)) else str(key)
 
 
 def count_text(count: int, noun: str) -> str:

@@ -1,4 +1,4 @@
-"""`quorker job check` replays the unfinished durable jobs with the code that is to be deployed."""
+"""`quorker job check` checks the unfinished jobs against the code that is to be deployed."""
 
 from __future__ import annotations
 
@@ -33,12 +33,13 @@ def check(
     strict: Annotated[bool, option("Exit with 1 after a warning too.")] = False,
     client: ClientOptions = ClientOptions(),
 ) -> int:
-    """Check that unfinished durable jobs can continue, and can be undone, with this code.
+    """Check that unfinished jobs can run, continue and be undone with this code.
 
-    The jobs are replayed here. No step runs, and the cluster is not changed. The exit code is 1 if
-    a job does not match its step records. A warning names a removed or changed call whose step
-    record could be given to an equal call later in the job. The records cannot show whether such a
-    call will follow.
+    Their arguments are converted here, and durable jobs are replayed. No task or step runs, and the
+    cluster is not changed. The exit code is 1 if a job does not fit its task, has a field that this
+    code does not know, or does not match its step records. A warning names a removed or changed
+    call whose step record could be given to an equal call later in the job. The records cannot show
+    whether such a call will follow.
     """
     with redirect_stdout(sys.stderr):  # Keep what the app prints out of standard output.
         loaded = load_app(app)
@@ -47,7 +48,7 @@ def check(
     if save is not None:
         _save(save, jobs)
     checked = [(job.grant.task, verdict) for job, verdict in zip(jobs, verdicts, strict=True)]
-    versions = _tally("version", [(job.grant.task, job.version) for job in jobs])
+    versions = _tally("version", [(job.grant.task, job.version) for job in jobs if job.version])
     ignored = _tally("place", [(task, place) for task, each in checked for place in each.ignored])
     warnings = _tally("warning", [(task, text) for task, each in checked for text in each.warnings])
     mismatches = [

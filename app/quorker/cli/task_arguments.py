@@ -22,6 +22,7 @@ from quorker.cli.output import print_note
 from quorker.values.annotations import annotations_of
 from quorker.values.conversion import is_convertible
 from quorker.values.hints import is_object, item_types, plain_members, positional
+from quorker.values.plain_classes import is_path
 from quorker_core.errors import InvalidInput
 from quorker_core.packing import UserValue
 from quorker_core.signatures import signature_of
@@ -181,6 +182,8 @@ def _fits_option(value: UserValue, wanted: object) -> bool:
         return True
     if kind in _SCALARS:
         return given in _SCALARS[kind]
+    if is_path(kind):
+        return given is str
     if is_object(kind):
         return is_convertible(value, wanted)
     if is_typeddict(kind) or issubclass(kind, Mapping):

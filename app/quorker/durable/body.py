@@ -35,7 +35,6 @@ from quorker.steps import AnyStep
 from quorker.tasks import AppHost
 from quorker.values.aliases import Annotation, Args, Kwargs, UserFunction
 from quorker.values.checks import Duration, checked_option, instant_ms, milliseconds
-from quorker.values.differences import collected_losses
 from quorker.values.failure import RECORDED, describe, one_line
 from quorker.values.payload import decode_result
 from quorker.values.typed_values import checked_value, is_never_stored, packed_value
@@ -253,7 +252,7 @@ class Body:
         first_place = waits.last_place
         while record is not None:
             try:
-                return await self._signal_value(name, record, kind)
+                return await self._signal_value(record, kind)
             except BadPayload as error:
                 current_job.log(f"signal {name} was skipped: {error}")
                 skipped = SkippedSignal(name, str(error), first_place)
@@ -271,23 +270,11 @@ class Body:
             return await waits.wait(RECEIVE_LATE + skipped.name, "receive", signals=[skipped.name])
         return None
 
-    async def _signal_value(self, name: str, record: StepRecord, kind: Annotation) -> UserValue:
-        """Return the value of a signal. If this worker would drop a part of it, and the job has not
-        acted on it yet, leave the job for a worker with other code, as with an argument."""
-        run = self._run
-        data = decode_result(record.value)
-
-        def convert() -> UserValue:
-            with collected_losses() as found:
-                value = checked_value(data, kind, "its value")
-            losses[:] = found
-            return value
-
-        losses: list[str] = []
-        value = await run.value(record.place, record.value, convert)
-        if losses and not (run.closing or self.branch.behind()):
-            run.wait_for_other_code(f"this worker cannot read all of the signal {name}: {losses[0]}")
-        return value
+    async def _signal_value(self, record: StepRecord, kind: Annotation) -> UserValue:
+        packed = record.value
+        return await self._run.value(
+            record.place, packed, lambda: checked_value(decode_result(packed), kind, "its value")
+        )
 
     async def wait_any(
         self, choices: Sequence[UserValue], timeout: Duration | None, until: datetime | None

@@ -1,4 +1,5 @@
-"""Replays stored jobs with the code of this process, without running a step or writing anything."""
+"""Checks stored jobs against the code of this process, without running a step or writing anything.
+The arguments of each job are converted, and durable jobs are replayed."""
 
 from __future__ import annotations
 
@@ -41,6 +42,7 @@ from quorker_core.jobs.commands.catalogue import (
     step_from_wire,
 )
 from quorker_core.jobs.commands.new_job import TENANT_HEADER
+from quorker_core.jobs.queries.rows import JobSummaryRow
 from quorker_core.jobs.records.jobs import PARKED
 from quorker_core.jobs.records.lifecycle import (
     AWAITING,
@@ -60,9 +62,7 @@ _STATES: Final = (AWAITING, SCHEDULED, ENQUEUED, PROCESSING, AWAITING, QUARANTIN
 states. So a job is found even if it wakes up or begins to wait during the listing."""
 _REMOVED: Final = "{} was removed: a later call with its name and arguments would quarantine the job"
 _CHANGED: Final = "{} has moved, or has another time or value: if you have removed this call, an equal later call gets its record"
-_RAISES: Final = (
-    "the code raises {}, but not with the values that quorker {} passed: see the changelog of 0.6.0 and 0.7.0"
-)
+_RAISES: Final = "the code raises {}, but not with the values that quorker {} passed: see the changelog of the next releases"
 GUESSES_MAX: Final = 200
 _SIGNAL_VALUES: Final[tuple[object, ...]] = (1, "1", True, [], {}, None)
 """When the check guesses a signal that has not arrived yet, it tries these values in turn, because
@@ -70,7 +70,8 @@ _SIGNAL_VALUES: Final[tuple[object, ...]] = (1, "1", True, [], {}, None)
 
 
 class SavedJob(NamedTuple):
-    """Holds a durable job as a worker would receive it, together with its step records."""
+    """Holds a job as a worker would receive it, together with its step records. `version` is 0
+    unless it is a durable job that has started."""
 
     grant: JobGrant
     version: int
@@ -78,23 +79,39 @@ class SavedJob(NamedTuple):
 
 
 def read_unfinished(app: AppHost) -> Operation[list[SavedJob]]:
-    """Return the durable jobs that have started, and are unfinished or quarantined.
+    """Return the unfinished jobs of the app's tasks, and the durable jobs that have started and are
+    unfinished or quarantined.
 
-    Reading a job costs several requests. So this function reads only the jobs of two kinds of
+    Reading step records costs several requests. So this function reads only those of two kinds of
     tasks: tasks that are durable in the current code, and tasks that have a job in a durable wait,
     which shows that they were durable before.
     """
     durable = {name for name, task in app.tasks.items() if task.options.version}
-    tasks: dict[str, str] = {}
+    listed: dict[str, JobSummaryRow] = {}
     for state in _STATES:
         rows = yield from paged_jobs("jobs_by_state", "linearizable", state=state)
-        tasks |= {row.id: row.task for row in rows}
+        listed |= {row.id: row for row in rows}
         durable |= {row.task for row in rows if PARKED in row.data}
     jobs: list[SavedJob] = []
-    for job_id, task in tasks.items():
-        if task in durable and (job := (yield from _read_job(job_id))) is not None:
-            jobs.append(job)  # A loop, because a comprehension cannot yield.
+    for row in listed.values():
+        job = (yield from _read_job(row.id)) if row.task in durable else None
+        if job is None and row.task in app.tasks and row.state != QUARANTINED:
+            job = yield from _read_call(row)
+        if job is not None:
+            jobs.append(job)
     return jobs
+
+
+def _read_call(row: JobSummaryRow) -> Operation[SavedJob | None]:
+    args = row.args
+    if not row.has_all_arguments:
+        if (job := (yield QueryRequest("job", {"job_id": row.id}, "linearizable"))) is None:
+            return None
+        args = job["args"]
+    grant = JobGrant(
+        row.id, 0, row.queue, row.task, args, attempt=1, timeout_ms=0, created_wt=row.created_wt, deliveries=1
+    )
+    return SavedJob(grant, 0, [])
 
 
 def _read_job(job_id: str) -> Operation[SavedJob | None]:
@@ -162,6 +179,8 @@ def check_job(app: AppHost, job: SavedJob) -> JobCheck:
     """Replay a job with the app's current code, to check that the job could continue and that it
     could be undone after a cancel."""
     task = app.tasks.get(job.grant.task)
+    if not job.version:
+        return JobCheck(_unfit_call(task, job))
     if task is None or not task.options.version:
         return JobCheck("this code has no durable task of this name")
     if task.options.version < job.version:
@@ -195,6 +214,17 @@ def check_job(app: AppHost, job: SavedJob) -> JobCheck:
             return JobCheck(f"when the job continues, {later.report.reason}", unreached + keyed)
     warnings = [*map(_REMOVED.format, unreached), *map(_CHANGED.format, run.matcher.uncertain(run.changed))]
     return JobCheck("", unreached + keyed, warnings)
+
+
+def _unfit_call(task: RegisteredTask | None, job: SavedJob) -> str:
+    """Return why a worker with this code would leave a job that has no step records, or ""."""
+    if task is None:
+        return "this code has no task of this name"
+    try:
+        _arguments(task, job)
+    except Exception as error:  # noqa: BLE001  # Validators may raise anything.
+        return f"the arguments of the job do not fit: {error}"
+    return ""
 
 
 def _arguments(task: RegisteredTask, job: SavedJob) -> tuple[Sequence[object], Mapping[str, object]]:

@@ -141,7 +141,7 @@ class RecordingGateway:
             case EnqueueBatch(jobs=jobs, callbacks=callbacks):
                 return enqueue_name(jobs + callbacks), self._compared(jobs + callbacks, [len(jobs)])
             case SignalJob():
-                data = decode_result(command.value)
+                data = decode_result(command.value, as_text=True)
                 passed = _view_of((command.job_id, run.passed.get(command.value, data)))
                 return f"signal:{command.name}", Compared(run.noted, _view_of((command.job_id, data)), passed)
             case CancelJob():
@@ -169,7 +169,7 @@ class RecordingGateway:
         """Return a function that gives the task and arguments of a job, for a replay to compare.
         The arguments are decoded, because their bytes depend on the order of sets, which differs
         between processes."""
-        data = decode_call(job.args)
+        data = decode_call(job.args, as_text=True)
         task = self._app.tasks.get(job.task)
         call: tuple[Args, Kwargs] | None = None
         if form == "passed":

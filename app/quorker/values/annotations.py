@@ -17,7 +17,7 @@ from contextlib import suppress
 from functools import lru_cache
 from importlib import import_module
 from types import NoneType, SimpleNamespace
-from typing import Any, Final, NamedTuple, TypeVar, get_args, get_origin, get_type_hints
+from typing import Any, Final, NamedTuple, TypeVar, Union, get_args, get_origin, get_type_hints
 
 from quorker.values.aliases import Annotation
 
@@ -71,11 +71,34 @@ def resolved(hint: Any) -> Annotation:
 
 
 def filled(hint: Any, given: Mapping[Annotation, Annotation]) -> Annotation:
-    """Replace the type variables in an annotation by the `given` types, or else by `Any`."""
+    """Replace the type variables in an annotation by the `given` types, or else by their bounds."""
     if isinstance(hint, TypeVar):
-        return given.get(hint, Any)
+        return given[hint] if hint in given else _bound_of(hint)
     variables = getattr(hint, "__parameters__", ()) if get_origin(hint) else ()
-    return hint[tuple([given.get(each, Any) for each in variables])] if variables else hint
+    if not variables:
+        return hint
+    return hint[tuple([filled(each, given) if isinstance(each, TypeVar) else Any for each in variables])]
+
+
+def with_bounds(hint: Any, owner: Any) -> Annotation:
+    """Like `filled`, for an annotation of a function, whose module knows the names in bounds."""
+    variables = [hint] if isinstance(hint, TypeVar) else getattr(hint, "__parameters__", ())
+    bounds = {each: _bound_of(each, owner) for each in variables if isinstance(each, TypeVar)}
+    return filled(hint, bounds) if any(each is not Any for each in bounds.values()) else hint
+
+
+@lru_cache(_OWNERS_MAX)
+def _bound_of(variable: Any, owner: Any = None) -> Annotation:
+    """Return the bound of a type variable, or the union of its constraints, or `Any`."""
+    try:
+        written = variable.__constraints__ or variable.__bound__
+    except NameError:
+        lazy = variable.evaluate_constraints or variable.evaluate_bound
+        text = call_evaluate_function(lazy, Format.STRING)
+        parts = ast.parse(text, mode="eval").body
+        written = tuple(map(ast.unparse, parts.elts)) if isinstance(parts, ast.Tuple) else text
+    choices: Any = written if isinstance(written, tuple) else (written or Any,)
+    return _evaluated(Union[choices], owner or variable)  # noqa: UP007
 
 
 @lru_cache(_OWNERS_MAX)

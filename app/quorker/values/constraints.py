@@ -103,7 +103,7 @@ def fails_a_validator(model: UserValue) -> bool:
     ):
         return False
     given = {name: getattr(model, name) for name in model.model_fields_set}
-    with suppress(Exception):  # Validators may raise anything, and old versions lack `by_name`.
+    with suppress(Exception):  # Validators may raise anything.
         try:
             kind.model_validate(given, strict=False, by_name=True, by_alias=False)
         except sys.modules["pydantic"].ValidationError as error:

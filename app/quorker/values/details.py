@@ -1,5 +1,5 @@
 """Adds to the data of a value what its receiver cannot learn from the annotation: the class of each
-object, the unset fields of a model, private fields and time zones.
+object, the fields that are unset or have their default, private fields and time zones.
 
 The class is stored even where the sender's annotation allows no other, because the receiver's
 annotation may differ after a deploy. No detail changes what earlier releases read (`marks.py`).
@@ -11,7 +11,6 @@ from __future__ import annotations
 from collections.abc import Container, MutableSet
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
-from datetime import datetime
 from functools import lru_cache, partial
 from types import GenericAlias
 from typing import Any, Final, Union
@@ -30,10 +29,10 @@ from quorker.values.columns import (
 )
 from quorker.values.conversion import to_field
 from quorker.values.differences import SCALARS, difference, without_warnings
+from quorker.values.exact import base_of, is_datetime, is_writing_exactly
 from quorker.values.hints import (
     DICTS,
     FIELDS_SET,
-    UNIONS,
     content_types,
     field_places,
     fields_of,
@@ -44,11 +43,21 @@ from quorker.values.hints import (
     leaves,
     members,
     object_classes,
+    plain_defaults,
     private_fields_of,
     split,
 )
 from quorker.values.marking import class_names, marked_data
-from quorker.values.marks import Mark, Marked, Zoned, has_room_for_mark, named_class, with_marks, with_zone
+from quorker.values.marks import (
+    DEFAULT,
+    Mark,
+    Marked,
+    Zoned,
+    has_room_for_mark,
+    named_class,
+    with_marks,
+    with_zone,
+)
 from quorker.values.objects import to_data
 from quorker.values.payload import as_decoded
 from quorker_core.packing import Decoded, UserValue
@@ -82,8 +91,8 @@ class _Walk:
     def _of_group(self, wanted: Annotation, values: Column, data: Column) -> Column:
         kind = values[0].__class__
         stored = data[0].__class__
-        if kind is datetime:
-            return self._of_datetimes(values, data) if datetime in object_classes(wanted) else data
+        if is_datetime(kind):
+            return self._of_datetimes(values, data) if any(map(is_datetime, object_classes(wanted))) else data
         if is_record(kind):
             if not issubclass(kind, tuple(object_classes(wanted))):
                 return data  # The receiver converts the value to the annotated type.
@@ -92,6 +101,9 @@ class _Walk:
             return map_groups(partial(self._of_records, wanted), keys, values, data)
         if issubclass(kind, _CONTAINERS) and kind not in _CONTAINERS:
             self.is_certain = False  # The receiver leaves a subclass, such as an OrderedDict, as it is.
+            if base_of(kind) is stored and is_writing_exactly.get():  # msgspec ignores its methods.
+                copies = [dict(each.items()) if stored is dict else [*each] for each in values]
+                data = [marked_data(each, wanted, "") for each in copies]
         if issubclass(kind, DICTS) and stored is dict:
             return self._of_dicts(values, data, wanted)
         if stored not in _SEQUENCES or not issubclass(kind, (*_SEQUENCES, set, frozenset)):
@@ -106,7 +118,7 @@ class _Walk:
         zones = attribute_of(attribute_of(values, "tzinfo"), "key")
         if not any(zones):
             return data
-        texts = zip(data, to_data(values, datetime, ""), zones, strict=True)
+        texts = zip(data, to_data(values, Any, ""), zones, strict=True)
         zoned = [with_zone(text, zone) if text == own else text for text, own, zone in texts]
         self.count += classes_of(zoned).count(Zoned)
         return zoned
@@ -168,7 +180,7 @@ class _Walk:
             return data
         if (private := _private(values[0], own)) or fields:
             mark = mark._replace(fields=fields, private=private, is_shared=mark.is_shared and not fields)
-        return with_marks(data, self._marks(values, mark))
+        return with_marks(data, self._marks(values, _with_defaults(mark, values, data[0])))
 
     def _with_fields(
         self, values: Column, data: Column, own: Annotation, corrected: Container[str]
@@ -195,15 +207,35 @@ class _Walk:
             return [mark] * len(values)
         given = [*map(frozenset, given)]
         marks = {
-            each: mark._replace(unset=[name for name in names if name not in each]) for each in set(given)
+            each: mark._replace(unset=[*[name for name in names if name not in each], *mark.unset])
+            for each in set(given)
         }
-        self.count += sum([bool(marks[each].unset) for each in given])
+        self.count += sum([len(marks[each].unset) > len(mark.unset) for each in given])
         return [marks[each] for each in given]
+
+
+def _with_defaults(mark: Mark, records: Column, data: Decoded) -> Mark:
+    """Note the fields that have their plain default in all these records. If one record has another
+    value, the receiver needs the field anyway, so the records can keep sharing one mark."""
+    first = records[0]
+    keys: list[str] = []
+    for field, default in plain_defaults(first.__class__) if data.__class__ is dict else ():
+        if getattr(first, field.name, None).__class__ is not default.__class__ or field.key not in data:
+            continue
+        if is_model(first.__class__) and field.key == field.name:
+            given = attribute_of(records, FIELDS_SET)
+            if field.name not in given[0] and field.name not in set[str]().union(*given):
+                continue  # The marks say that it is unset.
+        column = attribute_of(records, field.name)
+        with suppress(Exception):  # A comparison may raise anything.
+            if column.count(default) == classes_of(column).count(default.__class__) == len(column):
+                keys.append(DEFAULT + field.key)
+    return mark._replace(unset=keys) if keys else mark
 
 
 @lru_cache(_CLASSES_MAX)
 def _may_have_details(kind: type) -> bool:
-    return kind is datetime or is_record(kind) or issubclass(kind, _CONTAINERS)
+    return is_datetime(kind) or is_record(kind) or issubclass(kind, _CONTAINERS)
 
 
 @lru_cache(_CLASSES_MAX)
@@ -248,7 +280,7 @@ def own_annotation(value: UserValue) -> Annotation:
     if is_record(kind) and not is_model(kind) and (variables := getattr(kind, "__parameters__", ())):
         return kind[tuple([_type_argument(value, each) for each in variables])]
     if not bases or is_record(kind):
-        return kind
+        return kind if is_record(kind) else base_of(kind) or kind
 
     def union(items: UserValue) -> Annotation:
         return Union[tuple(dict.fromkeys(map(own_annotation, items))) or Any]  # noqa: UP007
@@ -262,7 +294,6 @@ def _type_argument(record: UserValue, variable: Annotation) -> Annotation:
     values = [
         getattr(record, each.name) for each in fields_of(record.__class__) if variable in leaves(each.hint)
     ]
-    classes = [
-        each for each in leaves(own_annotation(values)) if isinstance(each, type) and each not in UNIONS
-    ]
+    kinds: list[Annotation] = [each for each in leaves(own_annotation(values)) if isinstance(each, type)]
+    classes = [each for each in kinds if each is not Union]
     return Union[tuple(classes)]  # noqa: UP007

@@ -10,35 +10,35 @@ from __future__ import annotations
 from collections.abc import Generator, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
-from types import UnionType
 from typing import Annotated, Any, Final, Literal, TypeAlias, Union, get_args, get_origin
 
 from quorker.errors import BadPayload
 from quorker.values.aliases import Annotation
-from quorker.values.conversion import pairs_by_position, to_type
+from quorker.values.conversion import despite_unknown_defaults, pairs_by_position, to_type
 from quorker.values.differences import without_warnings
 from quorker.values.hints import is_object, item_types, type_name
 from quorker.values.marks import Mark, Marked, replaced, with_mark, without_extras
 from quorker.values.objects import from_data, is_secret
+from quorker.values.plain_classes import reads_as_0_12_0
 from quorker_core.packing import Decoded, UserValue
 
-Release: TypeAlias = Literal["", "0.6.0", "0.4.0", "0.3.0"]
-"""The release whose rules convert a value, or "" for this one. "0.6.0" stands for 0.5.0 too."""
-RELEASES: Final[tuple[Release, ...]] = ("0.6.0", "0.4.0", "0.3.0")
+Release: TypeAlias = Literal["", "0.12.0", "0.6.0", "0.4.0", "0.3.0"]
+"""The release whose rules convert a value, or "" for this one. Each also stands for the releases
+between it and the next one in this list."""
+RELEASES: Final[tuple[Release, ...]] = ("0.12.0", "0.6.0", "0.4.0", "0.3.0")
 release_in_use: Final = ContextVar[Release]("release_in_use", default="")
 
 
 @contextmanager
 def reading_as(release: Release) -> Generator[None]:
     """Let `typed_values.py` convert as this release did, inside the block."""
-    pairing = pairs_by_position.set(bool(release))
-    outer = release_in_use.set("" if release == "0.6.0" else release)  # It differs only in the pairing.
-    try:
-        with without_warnings():
-            yield
-    finally:
-        release_in_use.reset(outer)
-        pairs_by_position.reset(pairing)
+    with (
+        reads_as_0_12_0.set(bool(release)),
+        pairs_by_position.set(release not in ("", "0.12.0")),
+        release_in_use.set(release if release in ("0.4.0", "0.3.0") else ""),
+        without_warnings(),
+    ):
+        yield
 
 
 def was_converted(hint: Annotation) -> bool:
@@ -59,7 +59,9 @@ def to_type_as(release: Release, data: Decoded, wanted: Annotation, where: str) 
     """Return decoded data as the value that this release made of it. Raises `BadPayload`."""
     if release == "0.3.0":
         return _first_fit(without_extras(data), wanted, where)
-    return to_type(replaced(data, _as_0_4_0_saw_it) if release else data, wanted, where)
+    if release:
+        return to_type(replaced(data, _as_0_4_0_saw_it), wanted, where)
+    return despite_unknown_defaults(to_type, data, wanted, where)
 
 
 def _as_0_4_0_saw_it(extra: Decoded) -> Decoded:
@@ -94,7 +96,7 @@ def _first_fit(data: Decoded, wanted: Annotation, where: str) -> UserValue:
         return {
             _first_fit(key, parts[0], where): _first_fit(each, parts[1], where) for key, each in data.items()
         }
-    if kinds[0] in (Union, UnionType):
+    if kinds[0] is Union:
         for part in sorted(parts, key=was_converted):
             with suppress(BadPayload):
                 return _first_fit(data, part, where)

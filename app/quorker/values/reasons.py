@@ -1,4 +1,5 @@
-"""Words the errors of other libraries without the values that they quote.
+"""Words the remedies for values that cannot be stored, and the errors of other libraries without
+the values that they quote.
 
 A conversion does not know which arguments are hidden, and its errors reach logs and pages. So they
 name the place and the reason, and never the value. The keys of a dict are values too, unless a
@@ -18,6 +19,38 @@ _VALUE: Final = "<value>"
 _KEY: Final = "<key>"
 _BARE_CHARS_MIN: Final = 4  # A shorter text without quotes is more likely a word of the message.
 _PROBLEMS_MAX: Final = 3
+_REMEDIES: Final = {
+    "complex": "pass [value.real, value.imag]",
+    "JobHandle": "pass value.id",
+    "NaTType": "pass None",
+    "NAType": "pass None",
+    "DataFrame": 'pass value.to_dict("list")',
+    "to_pydatetime": "pass value.isoformat()",
+    "to_pytimedelta": "pass value.isoformat()",
+    "tolist": "pass value.tolist()",
+    "get_secret_value": "put it in a field of a dataclass or a model, and annotate that class",
+    "_field_defaults": "annotate its class, or pass value._asdict()",
+    "_asdict": "pass value._asdict()",
+    "model_dump": "annotate its class, or pass value.model_dump()",
+    "__dataclass_fields__": "annotate its class, or pass dataclasses.asdict(value)",
+    "__attrs_attrs__": "annotate its class, or pass attrs.asdict(value)",
+    "_generate_next_value_": "annotate its class, or pass value.value",
+    "keys": "pass dict(value)",
+    "_proxy____cast": "pass str(value)",  # a lazy translation of Django
+    "unicode_string": "pass str(value)",  # a URL of pydantic
+    "compressed": "pass str(value)",  # an IP address or network
+    "pk": "pass value.pk, and load the object in the task",
+    "__iter__": "pass list(value)",
+}
+"""By the name of a class, or by an attribute that it has. The first entry that fits counts."""
+_OTHERWISE: Final = "pass plain data (None, bool, int, float, str, bytes, list, dict), or pass a key and load the object in the task"
+
+
+def remedy_for(value: object) -> str:
+    """Return what to do about a value that cannot be stored."""
+    kind = type(value)
+    names = {kind.__name__, *[name for each in kind.__mro__ for name in vars(each)]}
+    return next((remedy for name, remedy in _REMEDIES.items() if name in names), _OTHERWISE)
 
 
 def entry_of(where: str, index: int) -> str:

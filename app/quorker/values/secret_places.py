@@ -21,7 +21,7 @@ from types import NoneType
 from typing import Any, Final, TypeAlias
 
 from quorker.values.aliases import Annotation, UserFunction
-from quorker.values.annotations import annotations_of
+from quorker.values.annotations import annotations_of, with_bounds
 from quorker.values.hints import (
     fields_of,
     is_model,
@@ -237,7 +237,7 @@ def places_of(function: UserFunction, signature: inspect.Signature) -> SecretPla
     graph = _Graph()
     call = graph.places[_CALL]
     for name, parameter in signature.parameters.items():
-        indexes = graph.of_parameter(hints.get(name))
+        indexes = graph.of_parameter(with_bounds(hints.get(name), function))
         if parameter.kind is parameter.VAR_POSITIONAL:
             call.other_indexes = indexes
         elif parameter.kind is parameter.VAR_KEYWORD:

@@ -62,6 +62,10 @@ def test_job_check_predicts_whether_changed_code_quarantines_a_waiting_job(
     assert report["versions"] == [{"task": "order", "version": 1, "jobs": 1}]
     assert [problem in each["problem"] for each in report["mismatches"]] == [True] * bool(problem)
     job.signal("go")
+    if "does not fit" in problem:  # The code that has stored the result may be newer.
+        store.run(minutes=30)
+        assert job.state() == "Scheduled"
+        store.run(hours=1)
     if problem:
         with pytest.raises(JobFailed, match=problem):
             job.result()

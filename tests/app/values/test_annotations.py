@@ -98,13 +98,11 @@ async def echo[T](plans: Several[Plan], tree: Tree, other: T) -> tuple[Several[P
     assert not caplog.text
 
 
-def test_annotation_that_releases_did_not_read_needs_no_msgspec(load, monkeypatch, caplog):
+def test_name_under_type_checking_needs_the_extra_as_its_class_does(load, monkeypatch):
     tasks, models = load(FUTURE + TASKS.replace("-> models.Order", ""))
     monkeypatch.setitem(sys.modules, "msgspec", None)
-    with tasks.app.testing():
-        tasks.place.enqueue(None, [models.Plan.FREE], None, 1, 2).result()
-    assert tasks.seen == [None, ["free"], None, 1, 2]
-    assert "`quorker[typed]` is not installed" in caplog.text
+    with pytest.raises(BadPayload, match=r"quorker\[typed\]"):
+        tasks.place.new_job(None, [models.Plan.FREE], None, 1, 2)
 
 
 def test_alias_that_contains_itself_is_converted(load):

@@ -1,7 +1,8 @@
 """No task computes with a value that has changed on its way."""
 
-from collections import Counter, namedtuple
+from collections import namedtuple
 from dataclasses import dataclass, make_dataclass
+from datetime import datetime
 from decimal import Decimal
 from typing import Any
 from uuid import UUID, uuid4
@@ -20,6 +21,7 @@ from quorker.values.failure import UNFIT
 from quorker.values.job_arguments import job_arguments
 from quorker.values.payload import decode_result, encode_call, encode_result, stored_result, with_change
 from tests.app.values.test_kinds import annotated, as_argument
+from tests.support.value_kinds import Color
 
 
 @dataclass
@@ -38,7 +40,7 @@ class Order(BaseModel):
     note: str = Field("", alias="Note")
 
 
-CHANGING = Event({"price": Decimal(19)})
+CHANGING = Event({"refund": Refund(19)})
 
 
 @pytest.fixture
@@ -82,7 +84,7 @@ def test_dict_with_a_key_that_is_no_field_is_refused_and_left_unless_it_is_old(v
 
 
 def test_object_inside_a_dict_for_a_dataclass_must_not_change():
-    with pytest.raises(BadPayload, match=r"args\[0\].data\[...\] is a Decimal, and arrives as str"):
+    with pytest.raises(BadPayload, match=r"args\[0\].data\[...\] is a Refund, and arrives as dict"):
         as_argument({"data": CHANGING.data}, Event)
 
 
@@ -116,12 +118,9 @@ def test_form_data_is_refused_if_a_key_would_lose_values(kind):
         as_argument(kind({"size": ["S", "M"]}), dict)
 
 
-def test_subclass_of_a_plain_class_needs_that_class_as_its_annotation():
+def test_named_tuple_loses_its_names_only_if_its_annotation_says_so():
     point = namedtuple("Point", "x y")(1, 2)  # noqa: PYI024
     assert as_argument(point, tuple[int, int]) == (1, 2)
-    assert as_argument(Counter("a"), dict) == {"a": 1}
-    with pytest.raises(BadPayload, match="annotate it as dict"):
-        as_argument(Counter("a"), Counter[str])
     with pytest.raises(BadPayload, match="is a Point, and arrives as list"):
         as_argument(point, Any)
 
@@ -179,8 +178,11 @@ def test_worker_leaves_a_job_with_a_field_that_its_validator_does_not_read(app, 
         return job_arguments(annotated(value=with_validator(mode, "amount")), packed)[0][0]
 
     assert arrived("sum").amount == amount
-    with pytest.raises(BadPayload, match="arrives without its field 'cents'"):
-        arrived("cents")
+    if amount:
+        with pytest.raises(BadPayload, match="arrives without its field 'cents'"):
+            arrived("cents")
+    else:
+        assert arrived("cents").amount == 0
 
 
 def test_worker_leaves_a_job_with_an_unread_field_although_its_validator_makes_up_a_value(app):
@@ -216,10 +218,10 @@ def test_worker_leaves_a_job_with_a_field_that_it_does_not_know(app, make, known
 
 def test_job_succeeds_although_nobody_can_read_its_result(app, store, total):
     job = total.enqueue()
-    with pytest.raises(ResultNotStored, match=r"result.data\[...\] is a Decimal, and arrives as str"):
+    with pytest.raises(ResultNotStored, match=r"result.data\[...\] is a Refund, and arrives as dict"):
         job.result()
     assert job.state() == "Succeeded"
-    assert app.monitoring.job(job.id).result == {"data": {"price": "19"}}
+    assert app.monitoring.job(job.id).result == {"data": {"refund": {"order": 19, "cents": None}}}
 
 
 @pytest.mark.parametrize("value", ["quorker:changed", ["quorker:changed", "why"], {"quorker:changed": "why"}])
@@ -284,7 +286,7 @@ def test_durable_job_is_quarantined_undoes_nothing_and_can_be_cancelled(app, sto
         calls[how]()
 
     job = order.enqueue()
-    with pytest.raises(JobFailed, match="is a Decimal, and arrives as str"):
+    with pytest.raises(JobFailed, match="is a Refund, and arrives as dict"):
         job.result()
     assert (job.state(), undone) == ("Quarantined", [])
     job.cancel()
@@ -308,18 +310,24 @@ def test_undo_that_needs_a_changed_result_does_not_run(app, store):
     assert job.state() == "Quarantined"
 
 
-def test_replay_repeats_the_calls_that_an_earlier_release_has_accepted(app, store, monkeypatch):
+@pytest.mark.parametrize(
+    ("price", "text"), [(Decimal(19), "19"), (datetime(2027, 1, 9), "2027-01-09T00:00:00"), (Color.RED, 1)]
+)
+def test_replay_repeats_the_calls_that_an_earlier_release_has_accepted(app, store, monkeypatch, price, text):
+    event = Event({"price": price})
+
     @app.step
     def load() -> Event:
-        return CHANGING
+        return event
 
     @app.task
     def book(event: Event): ...
 
     @app.task(durable=True)
     def order():
-        book.enqueue(CHANGING)
-        current_job.publish("event", CHANGING)
+        book.enqueue(event)
+        app.job(current_job.id).signal("price", event)
+        current_job.publish("event", event)
         price = load().data["price"]
         current_job.receive("go")
         return price
@@ -329,7 +337,7 @@ def test_replay_repeats_the_calls_that_an_earlier_release_has_accepted(app, stor
         job = order.enqueue()
         store.drain()
     job.signal("go")
-    assert job.result() == "19"
+    assert job.result() == text
 
 
 @pytest.mark.parametrize("make", [model, record])
@@ -349,24 +357,3 @@ def test_worker_leaves_a_job_whose_signal_has_a_field_that_it_does_not_know(app,
     deployed[0] = make("order", "cents")
     job.requeue() if state == "Quarantined" else store.run("1m")
     assert job.result() == 5
-
-
-@pytest.mark.parametrize("in_branch", [False, True])
-def test_field_can_be_removed_from_a_signal_on_which_the_job_has_acted(app, store, in_branch):
-    deployed = [record("order", "cents")]
-
-    @app.task(durable=True)
-    def refund():
-        def receive():
-            return current_job.receive("approved", deployed[0]).order
-
-        order = current_job.gather(receive)[0] if in_branch else receive()
-        current_job.sleep("1d")
-        return order
-
-    job = refund.enqueue()
-    job.signal("approved", deployed[0](order=1, cents=5))
-    store.drain()
-    deployed[0] = record("order")
-    store.run(days=1)
-    assert job.result() == 1

@@ -212,7 +212,7 @@ def test_error_of_a_conversion_names_fields_but_no_key_of_a_dict(wanted, data, r
         (dict[str, Safe], {SECRET: Wallet()}),
         (Wallet, Wallet(weights={SECRET: float("nan")})),
         (Wallet, Wallet.model_construct(cards={SECRET: "x"})),
-        (Bag, Bag(**{SECRET: date(2027, 1, 1)})),
+        (Bag, Bag(**{SECRET: {1}})),
         (Safe, {"cards": {}, SECRET: 1}),
     ],
 )

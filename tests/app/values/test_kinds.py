@@ -11,7 +11,7 @@ from quorker.values.typed_values import (
     typed_result,
     whole_arguments,
 )
-from tests.support.value_kinds import CONVERTED, EQUAL, NOON, REFUSED, WARNED, Color, Report, portrait
+from tests.support.value_kinds import CONVERTED, EQUAL, NOON, REFUSED, WARNED, Color, Report, Width, portrait
 
 
 def annotated(**annotations):
@@ -56,7 +56,24 @@ def test_value_arrives_as_it_was_sent_and_without_a_warning(name, send, caplog):
         assert not caplog.text
 
 
-@pytest.mark.parametrize("name", REFUSED)
+EXACT = {
+    "path": REFUSED["path"],
+    **{
+        name: WARNED[name]
+        for name in ("bytearray", "OrderedDict", "Counter", "UUID or text", "time in a zone", "zone in a key")
+    },
+}
+"""Release 0.12.0 refused these values."""
+
+
+@pytest.mark.parametrize("name", EXACT)
+@pytest.mark.parametrize("send", [as_argument, as_result])
+def test_value_in_the_exact_form_arrives_as_it_was_sent(name, send, caplog):
+    assert portrait(send(*EXACT[name])) == portrait(EXACT[name][0])
+    assert not caplog.text
+
+
+@pytest.mark.parametrize("name", sorted(REFUSED.keys() - EXACT))
 def test_value_that_cannot_arrive_is_refused_by_the_call(name):
     with pytest.raises(BadPayload):
         as_argument(*REFUSED[name])
@@ -78,7 +95,6 @@ HARMLESS = {
     "tuple inside a Sequence of anything": [[1]],
     "IntEnum without an annotation": [9],
     "first enum of a union with equal values": Color.RED,
-    "text that does not fit a NewType": "ann",
 }
 
 
@@ -88,10 +104,10 @@ def test_tuple_may_become_a_list_and_an_enum_its_equal_value(name, send):
     assert portrait(send(*WARNED[name])) == portrait(HARMLESS[name])
 
 
-@pytest.mark.parametrize("name", sorted(WARNED.keys() - HARMLESS))
+@pytest.mark.parametrize("name", sorted(WARNED.keys() - HARMLESS - EXACT.keys()))
 def test_value_that_would_change_is_refused(name):
     value, wanted = WARNED[name]
-    with pytest.raises(BadPayload, match="arrive"):
+    with pytest.raises(BadPayload, match=r"arrive|is no UUID"):
         as_argument(value, wanted)
     packed = packed_result(annotated(**{"return": wanted}), value, 2**16)
     with pytest.raises(ResultNotStored, match="would arrive changed"):
@@ -107,8 +123,8 @@ def test_plain_data_becomes_the_annotated_type(name, caplog):
 
 
 def test_refusal_names_the_task_and_the_place_and_shows_no_value():
-    with pytest.raises(BadPayload, match=r"task: args\[0\]\[...\]\[...\] is a bytearray") as raised:
-        as_argument({"hunter2": [bytearray(b"hunter3")]}, dict)
+    with pytest.raises(BadPayload, match=r"task: args\[0\]\[...\]\[...\] is a Width") as raised:
+        as_argument({"hunter2": [Width("hunter3")]}, dict)
     assert "hunter" not in str(raised.value)
 
 

@@ -395,9 +395,9 @@ def test_value_that_cannot_be_sent_without_loss_is_refused():
     @app.task
     async def book(total: Total | None = None, counts: dict[Color | Size, int] | None = None): ...
 
-    with pytest.raises(BadPayload, match="'text' would arrive with another value"):
+    with pytest.raises(BadPayload, match="text arrives with another value"):
         book.call(Total(5))
-    with pytest.raises(BadPayload, match=r"key 1, a Size, would arrive as another class"):
+    with pytest.raises(BadPayload, match=r"a key of counts is a Size, and arrives as Color"):
         book.call(counts={Size.SMALL: 1})
 
 

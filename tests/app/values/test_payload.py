@@ -4,11 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import OrderedDict
-from datetime import UTC, datetime
-from decimal import Decimal
-from pathlib import Path
 from typing import Any
-from uuid import UUID
 
 import msgpack  # type: ignore[import-untyped]  # no stubs are published
 import pytest
@@ -46,9 +42,6 @@ def encode(*args: object, **kwargs: object) -> bytes:
     return encode_call(args, kwargs, bytes_max=65536)
 
 
-OR_ANNOTATE = ", or annotate its type in the @app.task and install quorker[typed]"
-
-
 def refusal(*args: object, **kwargs: object) -> str:
     with pytest.raises(BadPayload) as caught:
         encode(*args, **kwargs)
@@ -80,20 +73,13 @@ def test_infinities_are_accepted() -> None:
 @pytest.mark.parametrize(
     ("value", "expected"),
     [
-        (
-            datetime(2027, 1, 1, tzinfo=UTC),
-            "datetime is not encodable; use value.isoformat() or value.timestamp()" + OR_ANNOTATE,
-        ),
-        (Decimal("1.5"), "Decimal is not encodable; use str(value)" + OR_ANNOTATE),
-        (UUID(int=1), "UUID is not encodable; use str(value)" + OR_ANNOTATE),
-        (App("shop").job("1"), "JobHandle is not encodable; use value.id"),
-        ({1, 2}, "set is not encodable; use sorted(value) or list(value)"),
-        (Path("/tmp"), "PosixPath is not encodable; use str(value)"),
+        (App("shop").job("1"), "JobHandle is not encodable; pass value.id"),
+        ({1, 2}, "set is not encodable; pass list(value)"),
         (2**64, "the int has more than 64 bits; pass str(value)"),
         (-(2**63) - 1, "the int has more than 64 bits; pass str(value)"),
         (math.nan, "NaN is not encodable; pass None"),
         ("\ud800", "a lone surrogate at index 0 is not valid text; pass bytes"),
-        ({(1, 2): 3}, "key 1 is a tuple; keys must be text, bytes or numbers"),
+        ({(1, 2): 3}, "key 1 is a tuple; use text or numbers as keys"),
     ],
 )
 def test_refusal_names_the_location_and_an_alternative(value: object, expected: str) -> None:
@@ -108,7 +94,7 @@ def test_error_names_a_dict_key_that_contains_a_lone_surrogate() -> None:
 
 
 def test_object_is_refused_with_advice() -> None:
-    assert "args[0]: object is not encodable; use plain data" in refusal(object())
+    assert "args[0]: object is not encodable; pass plain data" in refusal(object())
 
 
 def test_nesting_that_could_not_be_decoded_is_refused() -> None:

@@ -80,10 +80,10 @@ def test_damaged_table_is_a_bad_payload():
         decode_call(packed.replace(b"\x78\x9c", b"\x78\x00", 1))
 
 
-def test_unset_fields_that_are_lost_in_a_subclass_of_dict_are_refused():
+def test_unset_fields_arrive_in_a_subclass_of_dict():
     kind = create_model("Patches", by_name=(OrderedDict[str, Patch], ...))
-    with pytest.raises(BadPayload, match="arrives with other unset fields"):
-        as_argument(kind(by_name={"a": Patch(id=1)}), kind)
+    sent = kind(by_name={"a": Patch(id=1)})
+    assert portrait(as_argument(sent, kind)) == portrait(sent)
 
 
 def test_classes_of_one_name_in_a_union_are_not_confused():

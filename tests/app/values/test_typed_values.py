@@ -134,11 +134,9 @@ def test_pydantic_urls_survive_and_secrets_are_not_stored_masked() -> None:
     assert carried(login, type(login)).password.get_secret_value() == "x"
 
 
-def test_ambiguous_unions_take_the_first_type_that_fits() -> None:
-    """Text stays text if the union has it, as the original type is not stored."""
+def test_union_of_types_that_are_stored_alike_keeps_the_type() -> None:
     assert carried("ann", UUID | str) == "ann"
-    with pytest.raises(BadPayload, match="is a UUID, and arrives as str"):
-        carried(LINE.article, UUID | str)
+    assert carried(LINE.article, UUID | str) == LINE.article
     assert carried(SINCE, date | datetime) == SINCE
     assert carried(SINCE.date(), date | datetime) == SINCE.date()
     assert carried({"a": [SINCE, None]}, dict[str, list[date | datetime | None]]) == {"a": [SINCE, None]}
@@ -174,7 +172,11 @@ def test_tuples_of_primitive_values_are_restored_without_msgspec(monkeypatch: py
 @pytest.mark.parametrize(
     ("value", "wanted", "said"),
     [
-        (SINCE, date, r"args\[0\] is no date: Invalid RFC3339 encoded date$"),
+        (
+            SINCE,
+            date,
+            r"args\[0\] is no date: Expected `date`, got `datetime`: correct the value or its annotation$",
+        ),
         ("green", Size, r"args\[0\] is no Size: Invalid enum value <value>"),
         ({"number": "x"}, Customer, r"args\[0\] is no Customer: Expected `int`, got `str` - at `\$\.number`"),
         (Point("x"), Point, r"args\[0\] is no Point: Expected `int`, got `str`"),  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]  # wrong on purpose
@@ -208,8 +210,8 @@ def test_data_of_the_wrong_type_fails_the_job_and_names_its_location() -> None:
 
 
 def test_object_for_an_untyped_parameter_is_refused() -> None:
-    with pytest.raises(BadPayload, match=r"args\[0\]: UUID is not encodable; use str\(value\)"):
-        App("shop").task(plain).new_job(UUID(int=1), [])  # type: ignore[arg-type]
+    with pytest.raises(BadPayload, match=r"args\[0\]: Customer is not encodable; annotate its class"):
+        App("shop").task(plain).new_job(Customer(1, SINCE), [])  # type: ignore[arg-type]
 
 
 def test_arguments_and_results_with_primitive_types_are_not_converted() -> None:
@@ -220,7 +222,7 @@ def test_arguments_and_results_with_primitive_types_are_not_converted() -> None:
 
 def test_error_names_the_argument_that_contains_an_unsupported_object() -> None:
     bad = Customer(object(), SINCE)  # type: ignore[arg-type]
-    with pytest.raises(BadPayload, match=r"args\[1\]: Customer is not encodable: object is no dataclass"):
+    with pytest.raises(BadPayload, match=r"args\[1\]: Customer is not encodable: object is no data; pass"):
         App("shop").task(join).new_job(Order(customer=1, lines=[]), bad)
 
 

@@ -174,7 +174,7 @@ async def test_results_that_cannot_be_stored_are_failures() -> None:
         failed = await failure(pool, call("give_back_an_object"))
         assert failed.kind == "quorker.errors.ResultNotStored"
         assert failed.message.startswith(
-            "the job did its work, but its result (object) cannot be stored: result: object is not encodable; use"
+            "the job did its work, but its result (object) cannot be stored: result: object is not encodable; pass"
         )
         failed = await failure(pool, call("whoami", result_bytes_max=3))
         assert "the result is" in failed.message

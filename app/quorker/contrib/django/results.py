@@ -32,6 +32,7 @@ from quorker.contrib.django.aliases import AnyResult, AnyTask
 from quorker.values.aliases import Args, Kwargs, UserFunction
 from quorker.values.failure import describe
 from quorker.values.job_arguments import require_parameters
+from quorker.values.json_data import TAKES_JSON
 from quorker.values.payload import decode_call, decode_result, stored_result
 from quorker_core.errors import ConfigurationError, QuorkerError
 from quorker_core.jobs.commands.bounds import JOB_ID, BadCommand
@@ -261,6 +262,9 @@ def run_django_task(*args: object, **kwargs: object) -> object:
         _set_return_value(result, value)
         _finish(sender, result, TaskResultStatus.SUCCESSFUL)
         return value
+
+
+setattr(run_django_task, TAKES_JSON, True)
 
 
 def _finish(sender: type[BaseTaskBackend], result: AnyResult, status: TaskResultStatus) -> None:

@@ -207,7 +207,8 @@ def test_jitter_spreads_retries(app: App, quorker: AppUnderTest) -> None:
 def test_retention_can_differ_by_final_state(app: App, quorker: AppUnderTest) -> None:
     @app.task(retention={"Succeeded": 60, "Failed": timedelta(days=30)}, retry=NO_RETRY)
     def work(well: bool) -> None:
-        assert well
+        if not well:
+            raise ValueError
 
     work.enqueue(True)
     failed = work.enqueue(False)

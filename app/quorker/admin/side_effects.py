@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter, defaultdict
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import batched
 from typing import Final, NamedTuple
@@ -98,8 +98,7 @@ class SideEffectCounts:
             return f"also {', '.join(parts[:-1])} and {parts[-1]}"
         if parts:
             return f"also {parts[0]}"
-        verb = "affected" if is_done else "affects"
-        return "" if self.is_complete else f"also {verb} the jobs that depend on them, if any"
+        return "" if self.is_complete or is_done else "also affects dependent jobs, if there are any"
 
 
 @dataclass(frozen=True, slots=True)
@@ -228,11 +227,14 @@ def preview(ids: Collection[str], *, cancels: bool, batch_id: str = "") -> Opera
     return Preview(counted([effects], set(ids) - refused), refused)
 
 
-def preview_search(search: JobSearch, count: int, *, cancels: bool) -> Operation[Preview]:
-    """Return the preview for the matches of a search, of which it examines at most `count`."""
+def preview_search(
+    search: JobSearch, count: int, *, cancels: bool, is_over: Callable[[], bool] = lambda: False
+) -> Operation[Preview]:
+    """Return the preview for the matches of a search. It examines at most `count` of them, and
+    fewer once `is_over()` is true."""
     if not count:
         return Preview()
-    rows, after = yield from search_page(search, count)
+    rows, after = yield from search_page(search, count, is_over=is_over)
     found = yield from preview([row.id for row in rows], cancels=cancels)
     return (yield from _for_more_jobs(found, search.states)) if after else found
 

@@ -111,13 +111,16 @@ def test_cancelling_a_batch_asks_first(quorker: Quorker) -> None:
     shown = quorker("batch", "cancel", batch_id, "--dry-run").out.splitlines()
     assert (len(shown), shown[-1]) == (
         22,
-        f"would cancel 20 jobs of batch {batch_id}; repeat without --dry-run",
+        f"would cancel 20 jobs of batch {batch_id}, which also starts 1 continuation; repeat without --dry-run",
     )
     rows = json.loads(quorker("batch", "cancel", batch_id, "--dry-run", "-o", "json").out)
     assert [row["args"] for row in rows] == [[x] for x in range(1, 21)]
     ran = quorker("batch", "cancel", batch_id)
     assert ran.code == EXIT_USAGE
-    assert f"this would cancel 20 jobs of batch {batch_id}: repeat with --yes" in ran.err
+    assert (
+        f"this would cancel 20 jobs of batch {batch_id}, which also starts 1 continuation: repeat with --yes"
+        in ran.err
+    )
     assert json.loads(quorker("batch", "show", batch_id, "-o", "json").out)["pending"] == 20
 
 

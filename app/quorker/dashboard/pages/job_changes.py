@@ -98,12 +98,13 @@ async def _preview_of_jobs(request: SiteRequest, action: JobButton, ids: Sequenc
 
 
 async def _preview_of_search(request: SiteRequest, action: JobButton, search: JobSearch) -> Preview:
+    is_over = time_limit(COUNT_SECONDS)
     if action.verb.deletes:
         return await request.run(
-            side_effects.preview_search(search, EXAMINED_MAX, cancels=action.verb.cancels)
+            side_effects.preview_search(search, EXAMINED_MAX, cancels=action.verb.cancels, is_over=is_over)
         )
     if action.verb is RESTORE:
-        rows, _ = await request.run(search_page(search, EXAMINED_MAX))
+        rows, _ = await request.run(search_page(search, EXAMINED_MAX, is_over=is_over))
         return await _preview_of_jobs(request, action, [row.id for row in rows if row.deliveries])
     return Preview()
 

@@ -33,6 +33,7 @@ from quorker_sim.verification.mutants.cases import store_alone
 from quorker_sim.verification.mutants.mutant import Original, always, around, before, bug, instead
 from quorker_sim.workloads.an_app.cases import with_failed_jobs
 from quorker_sim.workloads.profiles import API, HISTORY, PRODUCT, STEPS, WORKFLOWS, expand_plain
+from quorker_sim.workloads.store_alone.removals.second_callers import SPARED
 from quorker_sim.world.units import MS
 
 # pyright: reportPrivateUsage=false
@@ -346,7 +347,7 @@ DURABLE_JOBS: Final = (
         oracles=(UNDONE,), budget=30, case=durable_clients),
     bug("shared-children-are-cancelled", "A child ends with its parent although another caller has enqueued it too.",
         instead("quorker_core.jobs.steps.callers.Callers", "on_duplicate", always(None)),
-        oracles=(UNDONE,), budget=100, case=store_alone("steps")),
+        oracles=(UNDONE, SPARED), budget=100, case=store_alone("steps")),
     bug("lost-steps-are-not-undone", "A step that lost its worker before its record is not undone.",
         around("quorker.durable.closing", "calls_to_undo", _only_if_recorded), oracles=(UNDONE,), budget=30,
         case=with_bodies),

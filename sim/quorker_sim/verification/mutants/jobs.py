@@ -41,6 +41,7 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tables import Tables
 from quorker_core.jobs.tenants.limiters import FairQueue, Limiter, Limiters
 from quorker_core.packing import Decoded
+from quorker_sim.oracles.general.parents import PARENTS_FIRST
 from quorker_sim.verification.mutants import cases
 from quorker_sim.verification.mutants.mutant import (
     COMMAND_HANDLERS,
@@ -526,10 +527,10 @@ BATCHES: Final = (
         oracles=(*MODEL, "one job per key"), budget=60, case=cases.in_batches),
     bug("chains-are-torn-apart", "A later job of a chain merges into a job that does not wait for the chain.",
         instead(enqueue_options, "check_chains", always(None)),
-        oracles=MODEL, case=cases.store_alone("commands")),
+        oracles=(*MODEL, PARENTS_FIRST), case=cases.store_alone("commands")),
     bug("continuations-lose-their-parents", "A continuation merges into a job that does not wait for its parent.",
         instead(enqueue_options, "_has_decided", always(True)),
-        oracles=MODEL, case=cases.store_alone("commands")),
+        oracles=(*MODEL, PARENTS_FIRST), case=cases.store_alone("commands")),
 )  # fmt: skip
 
 # ---------------------------------------------------------------------- when jobs start

@@ -3,7 +3,7 @@ with the store. Their case runs without the model, so only the oracles of the pr
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable
+from collections.abc import Callable, Generator, Iterable
 from dataclasses import replace
 from typing import Final
 
@@ -43,7 +43,9 @@ def _in_one_round(selection: Argument) -> list[list[str]]:
     return [list(selection.expected)]
 
 
-def _without_side_effects(preview_batch: Argument, *args: object) -> Generator[object, object, object]:
+def _without_side_effects(
+    preview_batch: Callable[..., Generator[object, object, Argument]], *args: object
+) -> Generator[object, object, object]:
     rows, preview = yield from preview_batch(*args)
     return rows, replace(preview, counts=type(preview.counts)())
 

@@ -1,6 +1,7 @@
 """`make release`: builds the wheel and the source distribution in `dist/`, and tests both as users
 install them. `test_installed.py` also checks the text that PyPI shows. Each extra and each target
-under "Try quorker" is also used in an environment of its own.
+under "Try quorker" is also used in an environment of its own. None of these environments has
+`constraints.txt`, and `make test-latest` runs the quick tests without it too.
 
 The last lines say how each one ended.
 """
@@ -63,6 +64,8 @@ def main() -> int:
     results = {file.name: result_of(INSTALLED, file) for file in built}
     (wheel,) = dist.glob("quorker-*.whl")
     results["each extra and target alone"] = result_of(ALONE, wheel)
+    latest = subprocess.run(["make", "--no-print-directory", "test-latest"], cwd=ROOT, check=False)
+    results["the quick tests with the latest libraries"] = "FAILED" if latest.returncode else "passed"
     print(*(f"{name}: {result}" for name, result in results.items()), sep="\n")
     return int("FAILED" in results.values())
 

@@ -1,5 +1,8 @@
 """An assumption about a private API is checked once, and a wrong one is reported."""
 
+import pytest
+
+from quorker_core.errors import ConfigurationError
 from quorker_transport.assumptions import assumption
 
 
@@ -21,3 +24,12 @@ def test_wrong_assumption_warns_once_and_names_the_consequence(caplog):
 def test_check_that_raises_counts_as_wrong(caplog):
     assert not assumption("a part", otherwise="it fails")(lambda: object()._gone)()
     assert "has no attribute '_gone'" in caplog.text
+
+
+def test_wrong_assumption_can_refuse_its_feature_at_every_call(caplog):
+    checked = []
+    holds = assumption("a part", refuses="an export", otherwise="it could be cut")(lambda: checked.append(1))
+    for _ in range(2):
+        with pytest.raises(ConfigurationError, match=r"export cannot run, because it could be cut.*Upgrade"):
+            holds()
+    assert (checked, caplog.text) == ([1], "")

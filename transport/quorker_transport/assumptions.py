@@ -1,7 +1,8 @@
 """Checks what quorker assumes about private APIs of Python and of libraries.
 
 Any release may change a private API, and the feature that relies on it would then fail without a
-sign. So each use has a check, which runs once in a process and logs a warning if it fails.
+sign. So each use has a check, which runs once in a process. If its failure can cause a wrong result
+or let a wrong test pass, the feature refuses to run. Otherwise a warning is logged.
 `tests/project/private-apis.md` lists the uses.
 """
 
@@ -10,37 +11,54 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable
 from contextvars import Context
-from functools import cache, wraps
+from functools import wraps
+from typing import Final
 
+from quorker_core.errors import ConfigurationError
 from quorker_transport.loggers import get_logger
 
 logger = get_logger("quorker")
+problems: Final[dict[Callable[[], bool], str]] = {}
+"""What each check has found, or "" if its assumption holds."""
+_REMEDY: Final = "Upgrade quorker, or return to the previous version of Python or of the library"
 
 
-def assumption(about: str, *, otherwise: str) -> Callable[[Callable[[], bool]], Callable[[], bool]]:
+def assumption(
+    about: str, *, otherwise: str, refuses: str = ""
+) -> Callable[[Callable[[], bool]], Callable[[], bool]]:
     """Decorate a function that returns whether the private API `about` works as expected. Only its
-    first call runs it. `otherwise` tells users what goes wrong if it returns False or raises."""
+    first call runs it. `otherwise` tells users what goes wrong if it returns False or raises.
+
+    `refuses` names the feature that must not run in that case. Each call then raises
+    `ConfigurationError`.
+    """
 
     def decorate(check: Callable[[], bool]) -> Callable[[], bool]:
-        @cache
         @wraps(check)
         def holds() -> bool:
-            try:
-                if check():
-                    return True
-                why = ""
-            except Exception as error:  # noqa: BLE001  # A changed private API may raise anything.
-                why = f" ({error!r:.200})"
-            logger.warning(
-                "quorker relies on %s, which is missing or works differently here, on Python %s%s. As a "
-                "result, %s. Upgrade quorker, or return to the previous version of Python or of the library",
-                *(about, sys.version.split()[0], why, otherwise),
-            )
-            return False
+            if check not in problems:
+                problems[check] = _problem_of(check, about)
+                if problems[check] and not refuses:
+                    logger.warning("%s. As a result, %s. %s", problems[check], otherwise, _REMEDY)
+            found = problems[check]
+            if found and refuses:
+                raise ConfigurationError(f"{refuses} cannot run, because {otherwise}: {found}. {_REMEDY}")
+            return not found
 
         return holds
 
     return decorate
+
+
+def _problem_of(check: Callable[[], bool], about: str) -> str:
+    try:
+        if check():
+            return ""
+        why = ""
+    except Exception as error:  # noqa: BLE001  # A changed private API may raise anything.
+        why = f" ({error!r:.200})"
+    python = sys.version.split()[0]
+    return f"quorker relies on {about}, which is missing or works differently here, on Python {python}{why}"
 
 
 def in_own_thread(check: Callable[[], bool]) -> bool:

@@ -7,7 +7,7 @@ makes the order depend only on that generator.
 from __future__ import annotations
 
 from collections.abc import Generator
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, contextmanager
 from importlib import import_module
 from random import Random
 from typing import Any
@@ -20,7 +20,8 @@ from quorker_transport.assumptions import assumption, in_own_thread
 def tasks_ordered_by(generator: object) -> AbstractContextManager[None]:
     """Replace trio's random generator in a `with` block. Its method `shuffle` gets the tasks that
     are ready, and trio runs them from last to first. Call this outside of `trio.run`."""
-    return _replacing(generator) if _trio_asks_the_generator() else nullcontext()
+    _trio_asks_the_generator()
+    return _replacing(generator)
 
 
 @contextmanager
@@ -35,7 +36,11 @@ def _replacing(generator: object) -> Generator[None]:
         scheduler._ALLOW_DETERMINISTIC_SCHEDULING, scheduler._r = before
 
 
-@assumption("the random generator of trio's scheduler", otherwise="simulated runs cannot be repeated exactly")
+@assumption(
+    "the random generator of trio's scheduler",
+    refuses="a simulation",
+    otherwise="its tasks would not run in the order that it chooses",
+)
 def _trio_asks_the_generator() -> bool:
     shuffled: list[object] = []
 

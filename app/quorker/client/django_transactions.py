@@ -39,8 +39,20 @@ def databases_in_transaction() -> list[str]:
 def is_called_by_sync_code() -> bool:
     """Return whether `async_to_sync` runs this code, as it does for an async receiver of a signal.
     Such code belongs to the transactions of the thread that waits for it."""
-    executors = getattr(getattr(sys.modules.get("asgiref.sync"), "AsyncToSync", None), "executors", None)
-    return getattr(executors, "current", None) is not None
+    async_to_sync = getattr(sys.modules.get("asgiref.sync"), "AsyncToSync", None)
+    if async_to_sync is None:
+        return False
+    _sync_callers_are_known()
+    return getattr(async_to_sync.executors, "current", None) is not None
+
+
+@assumption(
+    "asgiref's AsyncToSync.executors",
+    refuses="an async call in a Django project",
+    otherwise="it could act before its transaction commits",
+)
+def _sync_callers_are_known() -> bool:
+    return hasattr(sys.modules["asgiref.sync"].AsyncToSync, "executors")
 
 
 def after_commits(aliases: Sequence[str], work: Work) -> list[CommitCallback]:
@@ -56,8 +68,7 @@ def after_commits(aliases: Sequence[str], work: Work) -> list[CommitCallback]:
                 f"callbacks if AUTOCOMMIT is False: make the call after your commit, use an Outbox, give "
                 f"the task enqueue_on_commit=False, or change a job with on_commit=False"
             )
-        if _transactions_are_known():
-            _watch(connection)
+        _watch(connection)
         callbacks.append(CommitCallback(waiting, connection))
         connection.on_commit(callbacks[-1])
     return callbacks
@@ -188,7 +199,8 @@ def _roll_back_in_test(connection: Any, savepoint: str) -> None:
 
 @assumption(
     "how Django keeps transactions and their callbacks",
-    otherwise="a failed callback drops the later jobs of its transaction, and a TestCase must run the callbacks",
+    refuses="a call inside Django's atomic",
+    otherwise="a committed transaction could lose its jobs",
 )
 def _transactions_are_known() -> bool:
     connection = sys.modules["django.db"].connections.create_connection("default")  # It does not connect.

@@ -116,7 +116,7 @@ def _are_among(tasks: Collection[object], others: Collection[object]) -> bool:
 
 
 def _joined(task: Any, awaited: Any) -> Collection[Any]:
-    """Return what a task awaits in asyncio's `gather`, `wait_for` or a task group."""
+    """Return what a task awaits in asyncio's `gather` or in a task group."""
     if hasattr(awaited, "_children"):
         return list(awaited._children)
     innermost = task.get_coro()
@@ -126,7 +126,7 @@ def _joined(task: Any, awaited: Any) -> Collection[Any]:
         return ()
     if frame.f_code.co_qualname.startswith("TaskGroup."):
         return list(getattr(frame.f_locals.get("self"), "_tasks", ()))
-    return [frame.f_locals["fut"]] if frame.f_code is asyncio.wait_for.__code__ else ()
+    return ()
 
 
 def _awaited_by(coroutine: object) -> Any:

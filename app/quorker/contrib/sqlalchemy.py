@@ -166,8 +166,8 @@ class _ConnectionJobs:
         outermost = connection.get_transaction()
         assert outermost is not None
         if outermost not in _connection_jobs:
-            _connection_jobs[outermost] = cls()
             _connections_commit_through_their_transaction()
+            _connection_jobs[outermost] = cls()
             kind: Any = type(outermost)
             outermost.__class__ = _reporting_commits(kind)
         if not event.contains(connection, "savepoint", _on_savepoint):
@@ -203,7 +203,8 @@ def _reporting_commits(kind: type[RootTransaction]) -> type[RootTransaction]:
 
 @assumption(
     "how SQLAlchemy commits a connection",
-    otherwise="enqueue_on_commit may lose the jobs of a session that is bound to a connection",
+    refuses="enqueue_on_commit in the transaction of a connection",
+    otherwise="it could lose its job",
 )
 def _connections_commit_through_their_transaction() -> bool:
     """Read the code. A trial with a database would call the app's event listeners."""

@@ -100,7 +100,7 @@ async def _seconds_to_timeout(coroutine: object) -> float:
     another task inspects the blocks while the caller waits.
     """
     deadlines = [math.inf]
-    _open_blocks_can_be_seen()
+    open_blocks_can_be_seen()
 
     async def collect() -> None:
         for inner in awaited(coroutine):
@@ -136,8 +136,12 @@ def _open_blocks(coroutine: object) -> Iterator[UserValue]:
             yield following
 
 
-@assumption("the stack of a coroutine", otherwise="a timeout around a durable wait is ignored")
-def _open_blocks_can_be_seen() -> bool:
+@assumption(
+    "the stack of a coroutine",
+    refuses="an async durable task",
+    otherwise="a timeout around its waits would be ignored",
+)
+def open_blocks_can_be_seen() -> bool:
     outer = nullcontext()
     inner = nullcontext()
 

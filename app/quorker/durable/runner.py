@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import logging
 import sys
+from collections.abc import Iterable
 from contextlib import AbstractContextManager, nullcontext, suppress
 from contextvars import copy_context
 from copy import deepcopy
@@ -13,14 +14,14 @@ from functools import cache, partial
 from quorker.body_scope import Suspended, process_body, run_now
 from quorker.client.gateway import Gateway
 from quorker.context import current_job
-from quorker.durable.alarms import watch_deadline
+from quorker.durable.alarms import open_blocks_can_be_seen, watch_deadline
 from quorker.durable.body import Body, Ending, run_branch
 from quorker.durable.branch import Branch
 from quorker.durable.closing import close, record_policy
 from quorker.durable.digests import digest_of
 from quorker.durable.loops import raise_if_cancelled, running_asyncio_task, yield_to_loop
 from quorker.durable.run import BodyCode, BodyRun
-from quorker.durable.threads import allow_interrupts, follow_threads
+from quorker.durable.threads import allow_interrupts, follow_threads, threads_call_their_own_run
 from quorker.errors import BadPayload
 from quorker.hooks import with_job_hooks
 from quorker.tasks import ON_LOOPS, RegisteredTask
@@ -37,6 +38,16 @@ class RunEnded(BaseException):
     def __init__(self, report: Command) -> None:
         super().__init__(report)
         self.report = report
+
+
+def require_assumptions(tasks: Iterable[RegisteredTask]) -> None:
+    """Raise `ConfigurationError` if this Python cannot run the durable ones of these tasks. A
+    worker calls this before it takes jobs, which would otherwise fail for that reason."""
+    for task in tasks:
+        if task.options.version:
+            threads_call_their_own_run()
+            if task.runs_in in ON_LOOPS:
+                open_blocks_can_be_seen()
 
 
 def code_of(task: RegisteredTask) -> BodyCode:

@@ -57,6 +57,7 @@ class ThreadWork(NamedTuple):
 def follow_threads() -> None:
     """Patch `Thread.start` and `ThreadPoolExecutor.submit`, so that new threads and pool work know
     which durable task's body has started them."""
+    threads_call_their_own_run()
     note_threads_of_jobs()  # Its wrapper must be the inner one, because ours looks at its caller.
     start = threading.Thread.start
     submit = ThreadPoolExecutor.submit
@@ -94,13 +95,18 @@ def follow_threads() -> None:
 
     threading.Thread.start = start_thread  # type: ignore[method-assign, assignment]
     ThreadPoolExecutor.submit = submit_work  # type: ignore[method-assign, assignment]
-    _threads_call_their_own_run()
 
 
 @assumption(
-    "how threading.Thread calls run()", otherwise="steps in the threads of a durable task are not checked"
+    "how threading.Thread calls run()",
+    refuses="a durable task",
+    otherwise="the steps in its threads would not be recorded",
 )
-def _threads_call_their_own_run() -> bool:
+def threads_call_their_own_run() -> bool:
+    return Context().run(_replaced_run_is_called)  # In a simulated program, the thread must be real.
+
+
+def _replaced_run_is_called() -> bool:
     thread = threading.Thread(name="quorker-check", daemon=True)
     has_run = threading.Event()
     thread.run = MethodType(lambda _: has_run.set(), thread)  # type: ignore[method-assign]

@@ -13,7 +13,7 @@ from __future__ import annotations
 import ctypes
 import gc
 from collections.abc import Generator, Mapping
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from datetime import date
 from typing import Final
 
@@ -23,9 +23,14 @@ IMMUTABLE: Final = 1 << 8  # Py_TPFLAGS_IMMUTABLETYPE
 FLAGS_OFFSET: Final = object.__basicsize__ + 19 * ctypes.sizeof(ctypes.c_void_p)  # of `tp_flags`
 
 
-@contextmanager
-def replaced_methods(kind: type, methods: Mapping[str, object]) -> Generator[None]:
+def replaced_methods(kind: type, methods: Mapping[str, object]) -> AbstractContextManager[None]:
     """Replace methods that the class itself defines, during the block."""
+    _methods_can_be_replaced()
+    return _replacing(kind, methods)
+
+
+@contextmanager
+def _replacing(kind: type, methods: Mapping[str, object]) -> Generator[None]:
     before = {name: vars(kind)[name] for name in methods}
     try:
         _update(kind, methods)
@@ -51,6 +56,7 @@ def set_attribute(owner: object, name: str, value: object) -> None:
         finally:
             _flags_of(owner).value |= IMMUTABLE
     else:
+        _methods_can_be_replaced()
         _update(owner, {name: value})
 
 
@@ -64,11 +70,13 @@ def slots_can_be_replaced() -> bool:
 
 
 @assumption(
-    "the dictionary of a class that is written in C", otherwise="simulated programs get real dates and locks"
+    "the dictionary of a class that is written in C",
+    refuses="a simulation",
+    otherwise="its code would get real dates and locks",
 )
-def methods_can_be_replaced() -> bool:
+def _methods_can_be_replaced() -> bool:
     day = date(2023, 11, 14)
     before = day.ctime()
-    with replaced_methods(date, {"ctime": date.isoformat}):
+    with _replacing(date, {"ctime": date.isoformat}):
         during = day.ctime()
     return (during, day.ctime()) == (day.isoformat(), before)

@@ -27,9 +27,10 @@ SentrySdk: TypeAlias = Any
 
 
 def active_sdk() -> SentrySdk:
-    """Return the module `sentry_sdk` if it is initialised and at least version 2, or else None."""
+    """Return the module `sentry_sdk` if it is initialised, or else None."""
     sdk: SentrySdk = sys.modules.get("sentry_sdk")
-    return sdk if hasattr(sdk, "isolation_scope") and sdk.is_initialized() else None
+    is_imported = hasattr(sdk, "isolation_scope")  # Another thread may still be importing it.
+    return sdk if is_imported and sdk.is_initialized() else None
 
 
 def job_scope(grant: JobGrant) -> AbstractContextManager[None]:
@@ -75,20 +76,21 @@ def report(failure: Failure) -> bool:
     if (sdk := active_sdk()) is None:
         return False
     try:
-        mechanism = {"type": "quorker", "handled": False}
-        event, hint = sdk.utils.event_from_exception(
-            exception_of(failure), **_options(sdk), mechanism=mechanism
-        )
-        sdk.capture_event(event, hint=hint)
+        with sdk.new_scope() as scope:
+            scope.add_event_processor(_as_unhandled)
+            sdk.capture_exception(exception_of(failure))
     except Exception:  # The outcome of the job must be reported in any case.
         logger.warning("the failure of a job could not be sent to Sentry", exc_info=True)
     return True
 
 
-def _options(sdk: SentrySdk) -> dict[str, object]:
-    """Return the extra arguments for the SDK's `event_from_exception`. Version 2 must be given the
-    options of its client, and later versions look them up."""
-    return {"client_options": sdk.get_client().options} if sdk.VERSION.startswith("2.") else {}
+def _as_unhandled(event: dict[str, Any], hint: object) -> object:
+    for error in event.get("exception", {}).get("values", ()):
+        mechanism = error["mechanism"]
+        mechanism["handled"] = False
+        if mechanism["type"] == "generic":
+            mechanism["type"] = "quorker"
+    return event
 
 
 @contextmanager

@@ -60,7 +60,8 @@ def as_trio_task(task: trio.lowlevel.Task | None) -> Generator[None]:
     An asyncio loop that runs inside a trio task passes None. Otherwise trio code in an asyncio job
     would pass a test although it fails in a worker, or damage the cancel scopes of that trio task.
     """
-    state: dict[str, object] = vars(_TRIO_CONTEXT) if _trio_task_can_be_hidden() else {}
+    _trio_task_can_be_hidden()
+    state: dict[str, object] = vars(_TRIO_CONTEXT)
     before = state.pop("task", None)
     if task is not None:
         state["task"] = task
@@ -72,7 +73,11 @@ def as_trio_task(task: trio.lowlevel.Task | None) -> Generator[None]:
             state["task"] = before
 
 
-@assumption("trio's record of the running task", otherwise="trio code in an asyncio task may pass a test")
+@assumption(
+    "trio's record of the running task",
+    refuses="a test of async jobs",
+    otherwise="trio code in an asyncio task could pass",
+)
 def _trio_task_can_be_hidden() -> bool:
     """This check starts no thread, because a simulation would refuse to wait for one."""
 

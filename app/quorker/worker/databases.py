@@ -72,7 +72,9 @@ def end_transactions(*, of_all_threads: bool = False) -> None:
     the libraries raise, for example for a session that belongs to an event loop."""
     # `valuerefs` and `keyrefs` copy a weak dict in one step, which is safe even if other threads
     # add to the dict.
-    if _loaded("sqlalchemy.orm", "Session") and _sessions_are_listed():
+    if _loaded("sqlalchemy.orm", "Session"):
+        if not _sessions_are_listed():
+            raise SharedConnections("the open sessions of SQLAlchemy cannot be found")
         for session in _all_sessions():
             if session.in_transaction() and (of_all_threads or _is_left_behind(session)):
                 session.rollback()
@@ -88,7 +90,7 @@ def _all_sessions() -> list[Any]:
 
 @assumption(
     "SQLAlchemy's list of sessions",
-    otherwise="a transaction that a module opens while it is imported is not rolled back after a job",
+    otherwise="each sync job gets a new worker process, so that no transaction reaches the next job",
 )
 def _sessions_are_listed() -> bool:
     with _loaded("sqlalchemy.orm", "Session")() as session:
@@ -136,7 +138,7 @@ def _loaded(module: str, name: str) -> Any:
 
 
 class SharedConnections(Exception):
-    """Raised if the forks of this process would share an open connection."""
+    """Raised if the forks or the jobs of this process would share an open connection."""
 
 
 def prepare_fork() -> None:

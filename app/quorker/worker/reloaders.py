@@ -39,14 +39,28 @@ class WorkerGateway(Gateway, Protocol):
 def only_restarts_the_app() -> bool:
     """Return whether this process is the parent process of a reloader, whose main thread only waits
     to restart the app when the code changes."""
-    if sys.modules.keys().isdisjoint(_MODULES):
+    if not _may_be_reloader():
         return False
-    _reloaders_are_known()
     frames = frames_of_thread(threading.main_thread().ident or 0)
     return any((each.f_globals.get("__name__"), each.f_code.co_name) in WAIT_FOR_CHANGES for each in frames)
 
 
-@assumption("the functions in which reloaders wait", otherwise="a debug server may run jobs with old code")
+def require_known_reloaders() -> None:
+    """Raise `ConfigurationError` if this process may be a reloader that cannot be recognized."""
+    if _may_be_reloader():
+        _reloaders_are_known()
+
+
+def _may_be_reloader() -> bool:
+    is_in_thread = threading.current_thread() is not threading.main_thread()
+    return is_in_thread and not sys.modules.keys().isdisjoint(_MODULES)
+
+
+@assumption(
+    "the functions in which reloaders wait",
+    refuses="a worker in a thread of a web server",
+    otherwise="a debug server could run jobs with old code",
+)
 def _reloaders_are_known() -> bool:
     def defines(module: object, name: str) -> bool:
         classes = [each for each in vars(module).values() if type(each) is type]

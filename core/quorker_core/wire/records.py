@@ -7,7 +7,6 @@ nesting, and a small malicious message can keep it busy for seconds.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable
 from typing import Final
 
 from quorker_core import packing
@@ -127,8 +126,7 @@ class _Counter:
         self._count(len(items))
         return items
 
-    def on_map(self, given: Iterable[tuple[object, object]]) -> dict[object, object]:
-        pairs = [*given]  # Older versions of msgpack pass a generator if they lack their C extension.
+    def on_map(self, pairs: list[tuple[object, object]]) -> dict[object, object]:
         self._count(len(pairs))
         self.has_maps = True
         value = dict(pairs)

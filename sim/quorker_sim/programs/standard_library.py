@@ -23,7 +23,6 @@ import trio
 from quorker.client.job_threads import note_threads_of_jobs
 from quorker.durable.threads import follow_threads
 from quorker.isolation import is_of_simulator
-from quorker.isolation.immutable_types import methods_can_be_replaced
 from quorker.isolation.imported_names import ImportedNames
 from quorker.worker.process_pools import follow_process_starts
 from quorker_sim.programs.disk import files, sqlite
@@ -291,7 +290,6 @@ def _of_notebooks() -> Replacements:
 @contextmanager
 def simulated_library(seed: int, more: Replacements) -> Generator[None]:
     """Apply `REPLACEMENTS` and `more` during the block, and seed the module `random`."""
-    methods_can_be_replaced()
     tempfile.gettempdir()  # Its first call writes a file.
     with ExitStack() as undo:
         table = {**REPLACEMENTS, **_of_pytest(), **_of_notebooks(), **without_terminal(), **more}

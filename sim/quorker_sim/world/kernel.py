@@ -6,8 +6,7 @@ and each operation. Add yours with `kernel.process(generator)`.
 Messages, timers and disk writes are nearly all events of a run, and each is a single call. They use
 `SimKernel.after`, which puts a slotted `Callback` directly into simpy's queue. That needs simpy's
 private `_queue`, `_eid`, `_now` and `_ok`, and so does looking into the queue, for which simpy has
-no interface. No other module touches them, and pyproject.toml allows only the minor version of
-simpy that was tested.
+no interface. No other module touches them, and this module refuses to load if they have changed.
 """
 
 from __future__ import annotations
@@ -18,6 +17,7 @@ from inspect import unwrap
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final, cast
 
+from quorker_core.errors import ConfigurationError
 from quorker_core.optional import installed_by
 
 with installed_by("quorker[sim]"):
@@ -127,3 +127,37 @@ def _original(error: BaseException) -> BaseException:
     """Return the error as it was first raised. simpy gives a copy to each process that waits."""
     cause = error.__cause__
     return _original(cause) if isinstance(cause, type(error)) and cause.args == error.args else error
+
+
+def require_known_simpy() -> None:
+    """Raise `ConfigurationError` unless simpy orders and runs events as the kernel assumes. This is
+    no `assumption`, because the playground has no `quorker_transport`."""
+    try:
+        is_known = _events_of_a_trial() == [("urgent", 5), ("timeout", 5), ("later", 5), ("last", 7)]
+    except Exception:  # noqa: BLE001  # A changed private API may raise anything.
+        is_known = False
+    if not is_known:
+        raise ConfigurationError(
+            f"a simulation cannot run, because its events could happen in a wrong order: quorker relies on "
+            f"simpy's queue of events, which works differently in simpy {simpy.__version__}. Upgrade quorker, "
+            f"or return to the previous version of simpy"
+        )
+
+
+def _events_of_a_trial() -> list[tuple[str, int]]:
+    kernel = SimKernel()
+    happened: list[tuple[str, int]] = []
+
+    def note(event: Callback) -> None:
+        happened.append((event.payload, kernel.now))
+
+    kernel.after(7, note, "last")
+    when_processed(kernel.timeout(5), lambda: happened.append(("timeout", kernel.now)))
+    kernel.after(5, note, "later")
+    kernel.after(5, note, "urgent", rank=0)
+    for _ in range(4):
+        kernel.step()
+    return happened
+
+
+require_known_simpy()

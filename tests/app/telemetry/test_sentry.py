@@ -101,7 +101,7 @@ def frames_of(event):
     """Check the exception of a task, and return its stack frames."""
     cause, error = event["exception"]["values"]
     assert (cause["type"], error["type"], error["value"]) == ("KeyError", "LookupError", "no order 7")
-    assert error["mechanism"]["handled"] is False
+    assert (error["mechanism"]["type"], error["mechanism"]["handled"]) == ("quorker", False)
     frames = error["stacktrace"]["frames"]
     assert [frame["module"] for frame in frames] == ["shop", "shop"]
     assert frames[1]["function"] == "look_up"

@@ -62,7 +62,11 @@ def _as_kombu(request: Callable[..., Decoded], *args: object) -> Decoded:
         raise OperationalError(str(error)) from error
 
 
-@assumption("kombu's Channel._size", otherwise="queue_declare reports every queue as empty")
+@assumption(
+    "kombu's Channel._size",
+    refuses="the transport for Celery",
+    otherwise="every queue would count as empty",
+)
 def _kombu_asks_for_sizes() -> bool:
     return hasattr(_virtual.Channel, "_size")
 

@@ -58,8 +58,7 @@ class Chord:
         self._client: ClusterClient = backend.client
         self._group_id = group_id
         self._key = shortened(backend.get_key_for_chord(group_id))
-        seconds = getattr(backend, "chord_expires", backend.expires)  # Celery 5.7 has a setting for chords
-        self._expires_ms = whole_ms("result_expires", (seconds or 0) * 1000) or WEEK_MS
+        self._expires_ms = whole_ms("result_expires", (backend.chord_expires or 0) * 1000) or WEEK_MS
 
     def begin(self, results: Untyped) -> None:
         """Delete the records of an earlier run, because a chord on which `freeze()` was called has

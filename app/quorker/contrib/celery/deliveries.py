@@ -226,7 +226,7 @@ class _RequestObserver:
             return False
         self._detach()
         self._delivery.report(ReleaseJob(self._lease.grant.job_id, self._lease.grant.token))
-        if self._lease.is_cancelled and _revocations_can_be_announced():
+        if self._lease.is_cancelled:
             self._request._announce_revoked("cancelled", False, None, False)
         else:
             worker_state().task_ready(self._request)
@@ -285,13 +285,27 @@ def _unwrapped(error: Untyped) -> Untyped:
     return error.restore() if type(error).__name__ == "UnpickleableExceptionWrapper" else error
 
 
-@assumption("how Celery announces a revoked task", otherwise="the result of a cancelled task stays PENDING")
+def require_known_requests() -> None:
+    """Raise `ConfigurationError` if the requests of this version of Celery cannot be followed."""
+    _revocations_can_be_announced()
+    _requests_use_their_callbacks()
+
+
+@assumption(
+    "how Celery announces a revoked task",
+    refuses="a Celery worker",
+    otherwise="the result of a cancelled task would stay PENDING",
+)
 def _revocations_can_be_announced() -> bool:
     announce = import_module("celery.worker.request").Request._announce_revoked
     return bool(signature_of(announce).bind(None, "cancelled", False, None, False))
 
 
-@assumption("the callbacks of Celery's Request", otherwise="jobs do not get the outcomes of their tasks")
+@assumption(
+    "the callbacks of Celery's Request",
+    refuses="a Celery worker",
+    otherwise="jobs would not get the outcomes of their tasks",
+)
 def _requests_use_their_callbacks() -> bool:
     execute = import_module("celery.worker.request").Request.execute_using_pool
     is_wrapped = execute.__globals__["__name__"] != "celery.worker.request"  # by a tracing library
@@ -308,7 +322,6 @@ def _on_task_received(sender: Untyped, request: Untyped, **_: object) -> None:
     if isinstance(message, Message) and (delivery := message.delivery) and delivery.lease:
         # Register the delivery here too, because Celery's message protocol 1 has no id header.
         _by_task[str(request.id), delivery.grant.token] = delivery
-        _requests_use_their_callbacks()
         _RequestObserver(request, sender.pool, delivery, delivery.lease)
 
 

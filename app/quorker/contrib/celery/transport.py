@@ -25,6 +25,7 @@ with installed_by("quorker[celery]"):
 
     from quorker.contrib.celery import Untyped
     from quorker.contrib.celery.channel import QuorkerChannel
+    from quorker.contrib.celery.deliveries import require_known_requests
     from quorker.contrib.celery.options import check_broker_settings, name_prefix, queue_order, refuse_pools
 
 _virtual: Untyped = kombu.transport.virtual
@@ -114,7 +115,9 @@ class Transport(_virtual.Transport):  # type: ignore[misc]
         self.prefix = name_prefix(client.transport_options)
         self.queue_order = queue_order(client.transport_options)
         check_broker_settings(client, self.settings)
-        _enable_mingle_and_gossip()
+        if "celery.worker.consumer" in sys.modules:  # Only a worker imports it.
+            require_known_requests()
+            _enable_mingle_and_gossip()
         self._inbox: ArrivalQueue | None = None
 
     def driver_version(self) -> str:
@@ -169,12 +172,17 @@ def _enable_mingle_and_gossip() -> None:
     """Enable Celery's startup steps Mingle and Gossip, so that a new worker learns from other
     workers which tasks are revoked. Celery runs these steps only for the transports on its list. It
     reads that list after creating the transport, so this one can still be added."""
-    if (consumer := sys.modules.get("celery.worker.consumer")) and _steps_list_their_transports():
-        for step in (consumer.Mingle, consumer.Gossip):
-            step.compatible_transports.add(Transport.driver_type)
+    _steps_list_their_transports()
+    consumer = sys.modules["celery.worker.consumer"]
+    for step in (consumer.Mingle, consumer.Gossip):
+        step.compatible_transports.add(Transport.driver_type)
 
 
-@assumption("Celery's compatible_transports", otherwise="a new worker may not learn which tasks are revoked")
+@assumption(
+    "Celery's compatible_transports",
+    refuses="a Celery worker",
+    otherwise="it could run tasks that are revoked",
+)
 def _steps_list_their_transports() -> bool:
     consumer = import_module("celery.worker.consumer")
     return all(isinstance(step.compatible_transports, set) for step in (consumer.Mingle, consumer.Gossip))

@@ -34,7 +34,7 @@ from quorker.values.failure import describe
 from quorker.values.job_arguments import require_parameters
 from quorker.values.json_data import TAKES_JSON
 from quorker.values.payload import decode_call, decode_result, stored_result
-from quorker_core.errors import ConfigurationError, QuorkerError
+from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands.bounds import JOB_ID, BadCommand
 from quorker_core.jobs.queries.rows import JobDetailRow
 from quorker_core.jobs.records.lifecycle import ENDED, PROCESSING, SUCCEEDED
@@ -166,11 +166,6 @@ def result_of(details: JobDetailRow, backend: str) -> AnyResult:
         value = stored_result(details.result or b"")  # Django makes JSON data of each result anyway.
         if value is None:
             decode_result(details.result or b"")  # This raises if there was no room for the data.
-        if value is not None and not return_values_can_be_set():
-            raise ConfigurationError(
-                f"job {details.id} has succeeded, but quorker cannot give its return value to this version of "
-                "Django's TaskResult: upgrade quorker, or read the value with app.job(id).result()"
-            )
         _set_return_value(result, value)
     return result
 
@@ -206,13 +201,13 @@ def _set_return_value(result: AnyResult, value: object) -> None:
     """Set the return value as JSON data, as Django does. Other values stay as they are."""
     with suppress(TypeError, ValueError):
         value = normalize_json(value)
-    if return_values_can_be_set():
-        change(result, _return_value=value)
+    change(result, _return_value=value)
 
 
 @assumption(
     "Django's TaskResult._return_value",
-    otherwise="task_finished gets no return value, and get_result raises for a task that has returned one",
+    refuses="the backend for Django's tasks",
+    otherwise="results would lack their return values",
 )
 def return_values_can_be_set() -> bool:
     return hasattr(TaskResult, "_return_value")

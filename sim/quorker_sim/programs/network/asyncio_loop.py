@@ -396,7 +396,6 @@ async def _to_thread_of_anyio(
 
 _MAKING_LOOPS: Final = (
     "asyncio.events:new_event_loop asyncio:new_event_loop uvloop:new_event_loop "
-    "asyncio.events:BaseDefaultEventLoopPolicy.new_event_loop "
     "asyncio.events:_BaseDefaultEventLoopPolicy.new_event_loop"
 )
 OF_LOOPS: Final[dict[str, Callable[..., Any]]] = {

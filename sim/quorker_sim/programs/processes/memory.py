@@ -9,8 +9,8 @@ Installed libraries stay shared, because importing them at each start would be s
 extensions cannot be imported twice. Django is the exception. It keeps the settings and the models
 of its one project in variables, so each process imports it anew, with all packages that import it.
 The same holds for SQLModel and advanced-alchemy, which keep the tables. Celery and Dramatiq on a
-simulated Redis keep their broker in variables, so they are imported anew too. Pydantic 1 is
-compiled, and refuses a validator whose name it has seen, so each process has its own set of names.
+simulated Redis keep their broker in variables, so they are imported anew too. `pydantic.v1`
+refuses a validator whose name it has seen, so each process has its own set of names.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ from quorker_transport.machine import REAL, running_on, this_machine
 
 KEEPING_TABLES: Final = ("sqlmodel", "advanced_alchemy")
 SHARED_FRAMEWORK: Final = "litestar"  # It can import advanced-alchemy, but shared plugins build on it.
-KEEPING_VALIDATORS: Final = ("pydantic.class_validators", "pydantic.v1.class_validators")
+KEEPING_VALIDATORS: Final = "pydantic.v1.class_validators"
 QUORKERS_FOR_DJANGO: Final = ("django", "django_app", "django_workers")  # in `quorker.contrib`
 LARGE_CACHE: Final = 128
 STDOUT: Final = 1
@@ -96,10 +96,9 @@ class Memory:
         self._variables = [(place, name, _exchange(place, name, new)) for place, name, new in self._variables]
 
     def _separate_validators(self) -> None:
-        for name in KEEPING_VALIDATORS:
-            variables = getattr(sys.modules.get(name), "__dict__", {})
-            if "_FUNCS" in variables and not any(place is variables for place, _, _ in self._variables):
-                self._variables.append((variables, "_FUNCS", set[str]()))
+        variables = getattr(sys.modules.get(KEEPING_VALIDATORS), "__dict__", {})
+        if "_FUNCS" in variables and not any(place is variables for place, _, _ in self._variables):
+            self._variables.append((variables, "_FUNCS", set[str]()))
 
     def separate(self, variables: dict[str, Any], name: str) -> Any:
         """Give this process its own copy of a shared variable, unless it has one, and return the

@@ -61,6 +61,7 @@ class ErrorJudge:
     """Sees each error that the programs of one run do not catch, log, or leave in a task."""
 
     def __init__(self, expected: Sequence[ExpectedError], hosts: Sequence[str]) -> None:
+        _tasks_mark_their_errors()
         self.incidents = Incidents(hosts)
         self.undeclared: set[str] = set()  # the counted errors that the user does not expect
         self.expects_timeouts = TimeoutError in expected
@@ -257,10 +258,9 @@ class ErrorJudge:
         """Judge the errors that nobody has retrieved. asyncio reports such an error only when it
         frees the task, and that never happens while a variable holds the task."""
         tasks = [(process, task) for process in self._tasks for task in self.tasks_of(process)]
-        if _tasks_mark_their_errors():
-            for process, task in (*tasks, *self._failed):
-                if _is_forgotten(task):
-                    self._weigh_all(process, task.exception(), "never awaits a task that raises", ())
+        for process, task in (*tasks, *self._failed):
+            if _is_forgotten(task):
+                self._weigh_all(process, task.exception(), "never awaits a task that raises", ())
         for future, process in [*self.unread.items()]:
             if future.done() and not future.cancelled():
                 self._weigh_all(process, future.exception(), "never reads a future that raises", BLUNDERS)
@@ -287,7 +287,11 @@ def _is_forgotten(future: asyncio.Future[Any]) -> bool:
     return getattr(future, "_log_traceback", False)
 
 
-@assumption("the mark of asyncio's unretrieved errors", otherwise="a simulation may miss the error of a task")
+@assumption(
+    "the mark of asyncio's unretrieved errors",
+    refuses="a simulation of programs",
+    otherwise="it could miss the error of a task",
+)
 def _tasks_mark_their_errors() -> bool:
     return hasattr(asyncio.Task, "_log_traceback")
 

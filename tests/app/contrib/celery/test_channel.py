@@ -21,11 +21,13 @@ from quorker.contrib.broker.client import read_urls, without_secret
 from quorker.contrib.broker.messages import RETENTION_MS, requeued, stored_queue
 from quorker.contrib.broker.parts import Parts
 from quorker.contrib.celery import messages, running_tasks, transport
+from quorker.contrib.celery.channel import _kombu_asks_for_sizes
 from quorker_core.errors import ConfigurationError, Rejected
 from quorker_core.jobs.capacity import RESULTS_EVICTED_RECENTLY
 from quorker_core.jobs.commands.catalogue import ReleaseJob, RemoveHash, RequeueJob, Transaction
 from quorker_core.jobs.queries.rows import JobPage
 from quorker_jepsen_like.waiting import until
+from quorker_transport import assumptions
 from quorker_transport.client.client import Client
 
 pytestmark = pytest.mark.slow
@@ -63,6 +65,12 @@ def test_message_returns_to_its_queue_if_its_fetch_is_interrupted(channel, monke
         with pytest.raises(KeyboardInterrupt):
             channel.basic_get("interrupted")
     assert channel.basic_get("interrupted", no_ack=True).decode() == "a"
+
+
+def test_channel_is_refused_if_kombu_would_take_every_queue_for_empty(app, monkeypatch):
+    monkeypatch.setitem(assumptions.problems, _kombu_asks_for_sizes.__wrapped__, "it has changed")
+    with app.connection() as connection, pytest.raises(ConfigurationError, match="it has changed"):
+        connection.channel()
 
 
 def test_queue_length_can_be_read_with_the_redis_command_llen(channel):

@@ -396,18 +396,13 @@ def test_dramatiq_is_imported_anew_only_beside_redis_and_without_an_app(
     assert run_call(time.time, {**hosts, "web": str(program)}, **options).check().history
 
 
-def test_missing_or_unknown_fakeredis_is_refused_with_the_remedy(monkeypatch):
+def test_missing_fakeredis_is_refused_with_the_remedy(monkeypatch):
     def missing(name):
         raise PackageNotFoundError(name)
 
-    assert f"fakeredis[lua]>={host.FAKEREDIS}," in (ROOT / "pyproject.toml").read_text()
-    for version, words in (
-        (missing, "fakeredis, which is not installed"),
-        (lambda _: "2.420.0", "but 2.420.0"),
-    ):
-        monkeypatch.setattr(host, "version", version)
-        with pytest.raises(InvalidInput, match=rf"{words}.*quorker\[sim-redis\]"):
-            Redis()
+    monkeypatch.setattr(host, "version", missing)
+    with pytest.raises(InvalidInput, match=r"fakeredis, which is not installed.*quorker\[sim-redis\]"):
+        Redis()
 
 
 @pytest.mark.parametrize("options", [{"durable": "no"}, {"port": 0}])

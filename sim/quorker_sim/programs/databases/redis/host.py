@@ -8,8 +8,8 @@ from typing import Any, Final
 
 from quorker_core.errors import InvalidInput
 from quorker_sim.programs.databases.service import Engine, Service
+from quorker_transport.assumptions import assumption
 
-FAKEREDIS: Final = "2.42"  # as in the extra; its private modules change between releases
 INSTALL: Final = 'pip install "quorker[sim-redis]"'
 
 
@@ -55,6 +55,7 @@ class Redis(Service):
         _require_fakeredis()
 
     def open(self, undo: ExitStack) -> Engine[Any]:
+        _fakeredis_is_known()
         from quorker_sim.programs.databases.redis import engine, interpreter
 
         undo.enter_context(interpreter.ordering_sets())
@@ -63,9 +64,16 @@ class Redis(Service):
 
 def _require_fakeredis() -> None:
     try:
-        found = version("fakeredis")
+        version("fakeredis")
         version("lupa")
     except PackageNotFoundError as error:
         raise InvalidInput(f"Redis() needs {error.name}, which is not installed: {INSTALL}") from None
-    if not found.startswith(f"{FAKEREDIS}."):
-        raise InvalidInput(f"Redis() needs fakeredis {FAKEREDIS}, but {found} is installed: {INSTALL}")
+
+
+@assumption(
+    "the socket class of fakeredis", refuses="a simulated Redis", otherwise="its replies could be wrong"
+)
+def _fakeredis_is_known() -> bool:
+    from quorker_sim.programs.databases.redis import interpreter
+
+    return interpreter.fits_its_base()

@@ -201,6 +201,14 @@ class Interpreter(FakeSocket):
         """Accept every password in HELLO too."""
 
 
+def fits_its_base() -> bool:
+    """Return whether fakeredis has the methods that `Interpreter` overrides and the attributes that
+    it sets. Nothing else would notice a new name for one of them."""
+    socket = FakeSocket(Server(), 0, client_class=redis.Redis)
+    overridden = "put_response _decode_result _blocking _run_command _get_server_runtime _auth _hello_auth"
+    return all(hasattr(socket, name) for name in (*overridden.split(), "_blocked", "_unblock_reason"))
+
+
 def _first_fields(connection: Connection, number: int) -> dict[str, object]:
     """Return the fields of CLIENT LIST for a new connection."""
     return {

@@ -19,9 +19,12 @@ from store.jobs import app
 from store.tasks import app_echo, echo
 
 from quorker import App, BatchNotFound, InvalidInput, JobNotFound, NotApplied, current_job
-from quorker.client import commit_requests
-from quorker.contrib.django import enqueue_on_commit, enqueue_on_commit_of
+from quorker.client import commit_requests, django_transactions
+from quorker.contrib.django import QuorkerBackend, enqueue_on_commit, enqueue_on_commit_of
+from quorker.contrib.django.results import return_values_can_be_set
 from quorker.testing.memory_gateway import MemoryGateway
+from quorker_core.errors import ConfigurationError
+from quorker_transport import assumptions
 
 NO_JOB = "0000000000ZZZ"
 reminder = app_echo.using(delay="1d")
@@ -293,6 +296,22 @@ def test_durable_body_records_each_job_of_a_commit_as_its_own_step():
         job = parent.enqueue()
         quorker.run(minutes=1)
         assert (job.state(), len(job.steps()), len(quorker.jobs(task="child"))) == ("Succeeded", 3, 2)
+
+
+@pytest.mark.parametrize(
+    "check", [django_transactions._transactions_are_known, django_transactions._sync_callers_are_known]
+)
+def test_unknown_django_refuses_to_wait_for_a_commit(quorker, monkeypatch, check):
+    monkeypatch.setitem(assumptions.problems, check.__wrapped__, "it has changed")
+    with transaction.atomic(), pytest.raises(ConfigurationError, match="it has changed"):
+        async_to_sync(app_echo.aenqueue)(1)
+    assert (quorker.jobs(), bool(app_echo.enqueue(2).id)) == ([], True)
+
+
+def test_backend_refuses_results_that_would_lack_their_values(monkeypatch):
+    monkeypatch.setitem(assumptions.problems, return_values_can_be_set.__wrapped__, "it has changed")
+    with pytest.raises(ConfigurationError, match="it has changed"):
+        QuorkerBackend("other", {})
 
 
 class TestInsideDjangosTestCase(TestCase):

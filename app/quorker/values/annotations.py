@@ -91,13 +91,13 @@ def with_bounds(hint: Any, owner: Any) -> Annotation:
 def _bound_of(variable: Any, owner: Any = None) -> Annotation:
     """Return the bound of a type variable, or the union of its constraints, or `Any`."""
     try:
-        written = variable.__constraints__ or variable.__bound__
+        written: Any = variable.__constraints__ or variable.__bound__
     except NameError:
         lazy = variable.evaluate_constraints or variable.evaluate_bound
         text = call_evaluate_function(lazy, Format.STRING)
         parts = ast.parse(text, mode="eval").body
         written = tuple(map(ast.unparse, parts.elts)) if isinstance(parts, ast.Tuple) else text
-    choices: Any = written if isinstance(written, tuple) else (written or Any,)
+    choices: Any = written if written.__class__ is tuple else (written or Any,)
     return _evaluated(Union[choices], owner or variable)  # noqa: UP007
 
 

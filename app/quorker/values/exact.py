@@ -89,8 +89,8 @@ def value_class(name: str) -> Annotation:
     return base_of(getattr(import_module(module), name))
 
 
-def value_classes() -> tuple[type, ...]:
-    return (*[value_class(each.partition(".")[2]) for each in _VALUES], type(value_class("Path")()))
+def value_classes() -> tuple[Annotation, ...]:
+    return (*[value_class(each.partition(".")[2]) for each in _VALUES], value_class("Path")().__class__)
 
 
 def as_class(value: UserValue, kind: Annotation) -> UserValue:

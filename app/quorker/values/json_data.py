@@ -33,7 +33,7 @@ def _converted(value: UserValue, where: str, depth: int) -> object:
     if issubclass(kind, (bytes, bytearray, memoryview)):
         return value
     if issubclass(kind, Mapping):
-        if hasattr(kind, "getlist") and any(len(value.getlist(key)) > 1 for key in value):
+        if hasattr(value, "getlist") and any(len(value.getlist(key)) > 1 for key in value):
             raise BadPayload(
                 f"{where} arrives with only one of the values of a key: pass dict(value.lists())"
             )

@@ -11,7 +11,7 @@ import inspect
 from collections import defaultdict
 from contextvars import ContextVar
 from types import NoneType
-from typing import Any, Final, Union
+from typing import Any, Final, Literal, Union
 
 from quorker.errors import BadPayload
 from quorker.values.aliases import Annotation
@@ -55,7 +55,7 @@ def rebuilt(value: UserValue, wanted: Annotation) -> UserValue:
     kind, parts = split(wanted)
     try:
         if kind is defaultdict:
-            return kind(split(parts[-1])[0] if parts else None, value)
+            return defaultdict[Any, Any](split(parts[-1])[0] if parts else None, value)
         return as_class(value, kind) if needs_exact_form(value.__class__) else kind(value)
     except Exception:  # noqa: BLE001  # A constructor may raise anything.
         base = type(value).__name__
@@ -87,7 +87,7 @@ def with_own_classes(data: Decoded, wanted: Annotation, where: str) -> UserValue
             return value if own is None else rebuilt(with_tuples(value, own), own)
         except TypeError as error:
             raise BadPayload(f"{where}: {error}") from None
-    if data.__class__ is str and not {str, Any} & {split(each)[0] for each in members(wanted)}:
+    if data.__class__ is str and not any(_takes_text(split(each)[0]) for each in members(wanted)):
         return next((kind(data) for kind in named if is_path(kind)), data)
     if data.__class__ is dict:
         pairs = zip(data.items(), item_hints(wanted, data), strict=True)
@@ -95,6 +95,10 @@ def with_own_classes(data: Decoded, wanted: Annotation, where: str) -> UserValue
     if data.__class__ is list:
         return [with_own_classes(*each, where) for each in zip(data, item_hints(wanted, data), strict=True)]
     return data
+
+
+def _takes_text(kind: Annotation) -> bool:
+    return kind in (Any, object, Literal) or (inspect.isclass(kind) and issubclass(kind, str))
 
 
 def _rebuilt_members(wanted: Annotation) -> dict[type, Annotation]:

@@ -88,6 +88,12 @@ def test_unknown_field_with_its_default_strands_no_job(app, make, given, count):
         job_arguments(reader, task.new_job([*sent, new(order=1, cents=5)]).args)
 
 
+def test_defaults_of_a_struct_are_noted_without_evaluating_its_annotations(app):
+    kind = msgspec.defstruct("Refund", [("order", int), ("note", "Unknown", None), ("tags", list, [])])
+    packed = app.task(annotated(value=kind)).new_job(kind(1)).args
+    assert [b"-" + name in packed for name in (b"order", b"note", b"tags")] == [False, True, True]
+
+
 def test_field_is_sent_although_it_has_its_default(app):
     packed = app.task(annotated(value=(sent := dataclass("cents")))).new_job(sent()).args
     changed = dataclasses.make_dataclass("Refund", [("cents", int, 9)])

@@ -10,7 +10,7 @@ from datetime import UTC, date, datetime
 from decimal import Decimal
 from http.cookies import SimpleCookie
 from pathlib import Path
-from typing import Annotated, Any, NewType, NotRequired, TypedDict
+from typing import Annotated, Any, Literal, NewType, NotRequired, TypedDict
 from uuid import UUID
 
 import attrs
@@ -106,6 +106,11 @@ def test_form_data_with_several_values_is_refused_in_a_signal_too():
 
 def test_word_of_the_command_line_stays_text_for_a_path():
     assert read_call(["2027"], [], annotated(value=Path))[0] == ["2027"]
+
+
+@pytest.mark.parametrize("other", [str, Literal["-"], Markup, object])
+def test_text_stays_text_if_a_union_with_a_path_allows_it(other):
+    assert as_argument("-", Path | other) == "-"
 
 
 def test_worker_leaves_a_job_with_a_zone_that_it_lacks():

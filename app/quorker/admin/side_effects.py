@@ -141,6 +141,12 @@ class EffectGraph:
         """Return the effects of deleting all these jobs."""
         return Deletions(self).add(ids)
 
+    def without(self, effect: Effect) -> EffectGraph:
+        by_cause = {
+            cause: [row for row in rows if row.effect != effect] for cause, rows in self.by_cause.items()
+        }
+        return replace(self, by_cause=by_cause)
+
 
 class Deletions:
     """Follows a graph while its jobs are deleted. A batch ends only with its last pending job, so
@@ -219,9 +225,13 @@ class Preview:
 
 def preview(ids: Collection[str], *, cancels: bool, batch_id: str = "") -> Operation[Preview]:
     """Return the preview for these jobs. It does not count the batch that is being cancelled."""
-    effects = (yield from read_effects(ids, cancels=cancels)).of(ids)
+    graph = yield from read_effects(ids, cancels=cancels)
+    effects = graph.of(ids)
+    # A cancelled job needs a run to cancel its children, so some of them may start first.
+    early = graph.without("cancelled").of(ids).of("started") if cancels else set[str]()
+    batches = effects.of("batch") - {BATCH_REFERENCE + batch_id}
     effects = replace(
-        effects, ids={**effects.ids, "batch": effects.of("batch") - {BATCH_REFERENCE + batch_id}}
+        effects, ids={**effects.ids, "batch": batches, "cancelled": effects.of("cancelled") - early}
     )
     refused = frozenset(effects.of("refused"))
     return Preview(counted([effects], set(ids) - refused), refused)

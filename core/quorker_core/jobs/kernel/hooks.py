@@ -130,7 +130,7 @@ class Hooks:
         """Return the queue to which a job returns when it is enqueued again."""
         return job.spec.queue
 
-    def on_state_change(self, old: Job, job: Job) -> None:
+    def on_state_change(self, old: Job, job: Job, before: str, after: str) -> None:
         """Update the features' tables after a job has changed its state. This is called only if the
         job has ended, has been restarted, or has start options."""
 

@@ -173,7 +173,7 @@ def enter_all(
         if before in FINAL:
             kernel.left_counts[before] = kernel.left_counts.get(before, 0) + 1
         if has_ended or before in ENDED or job.spec.start:
-            kernel.on_state_change(job, new)
+            kernel.on_state_change(job, new, before, name)
     if has_ended and jobs:
         kernel.outcome.finished += map(_ID, jobs)
         kernel.ended_counts[name] = kernel.ended_counts.get(name, 0) + len(jobs)

@@ -195,7 +195,7 @@ def _set_state(tables: Tables, job: Job, record: StateRecord) -> None:
     tables.start_by.put(job.id, 0)
     if record.name in ENDED:
         tables.outcome.finished.append(job.id)
-    tables.on_state_change(job, new)
+    tables.on_state_change(job, new, job.state, record.name)
     parent_id = new.spec.parent_id
     if record.name == AWAITING and parent_id and tables.state_of_parent(parent_id) in ENDED:
         tables.unresolved[parent_id] = None  # the job waits for an ended parent, so resolve it again

@@ -112,8 +112,10 @@ def test_tour_of_windows(run_on, tmp_path):
     async def double(number: int) -> int:
         return 2 * number
 
-    with app.node(tmp_path / "member", listen="127.0.0.1:0", workers=1) as node:
-        printed = run_on("win32", HERE / "tour.py", node.address)
+    secret = tmp_path / "key"
+    secret.write_text("the secret of the tour")
+    with app.node(tmp_path / "member", listen="127.0.0.1:0", secret=secret, workers=1) as node:
+        printed = run_on("win32", HERE / "tour.py", node.address, secret)
     assert "ok clients_connect" in printed
 
 

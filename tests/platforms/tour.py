@@ -1,9 +1,10 @@
 """Does what docs/operate/plan.md promises for this system, and exits with 1 if a step fails.
 
-    python tests/platforms/tour.py [ADDRESS]
+    python tests/platforms/tour.py [ADDRESS SECRET_FILE]
 
 It needs the extras celery, cli, dashboard, dramatiq and sim. On Windows, ADDRESS is a member of a
 cluster named `tour` that runs the task `double`. Without it, no connection is tried there.
+SECRET_FILE is the absolute path of that cluster's secret.
 """
 
 import asyncio
@@ -193,10 +194,10 @@ def error_of(start):
 
 
 def clients_connect():
-    address = sys.argv[1]
-    with app.connect(address):
+    address, secret = sys.argv[1:]
+    with app.connect(address, secret=Path(secret)):
         assert double.enqueue(4).result(timeout=20) == 8
-    options = ("--address", address, "--cluster", "tour")
+    options = ("--address", address, "--cluster", "tour", "--secret-file", secret)
     assert "double" in succeeds("job", "ls", "--state", "succeeded", *options)
     succeeds("status", *options)
     succeeds("backup", "copy", "--verify", *options)
@@ -206,7 +207,7 @@ def celery_runs_a_task():
     from celery import Celery
     from celery.contrib.testing.worker import start_worker
 
-    url = f"quorker://{sys.argv[1]}?cluster=tour"
+    url = f"quorker://{sys.argv[1]}?cluster=tour&secret_file={sys.argv[2]}"
     with Celery(broker=url, backend=url) as celery:
 
         @celery.task
@@ -222,7 +223,7 @@ def dramatiq_runs_an_actor():
 
     from quorker.contrib.dramatiq import QuorkerBroker
 
-    broker = QuorkerBroker(f"quorker://{sys.argv[1]}?cluster=tour")
+    broker = QuorkerBroker(f"quorker://{sys.argv[1]}?cluster=tour&secret_file={sys.argv[2]}")
     heard = SimpleQueue()
 
     @dramatiq.actor(queue_name="words", broker=broker)
@@ -241,6 +242,7 @@ def dramatiq_runs_an_actor():
 
 def dashboard_serves_a_page():
     command = [sys.executable, "-m", "quorker", "dashboard", "--address", sys.argv[1], "--cluster", "tour"]
+    command += ["--secret-file", sys.argv[2]]
     with subprocess.Popen([*command, "--listen", "127.0.0.1:0"], stdout=subprocess.PIPE, text=True) as server:
         try:
             url, file = re.search(

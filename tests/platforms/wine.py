@@ -125,8 +125,10 @@ def replay_as_on_linux(windows):
 
 
 def take_tour(windows, data):
-    with tour.app.node(data, listen="127.0.0.1:0", workers=1) as node:
-        windows.run(shlex.join(["python", tour.__file__, node.address]))
+    secret = data.with_name("key")
+    secret.write_text(os.urandom(16).hex())
+    with tour.app.node(data, listen="127.0.0.1:0", secret=secret, workers=1) as node:
+        windows.run(shlex.join(["python", tour.__file__, node.address, str(secret)]))
 
 
 def main():

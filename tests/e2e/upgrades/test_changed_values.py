@@ -46,9 +46,11 @@ def calls():
 
 
 @pytest.mark.slow
-def test_no_value_changes_in_a_rolling_deploy_and_a_rollback(tmp_path, monkeypatch):
-    monkeypatch.setenv("QUORKER_SECRET", "a secret for this test only, of enough length")
-    with App("values").node(tmp_path, listen="127.0.0.1:0", workers=0) as member, app.connect(member.address):
+def test_no_value_changes_in_a_rolling_deploy_and_a_rollback(tmp_path):
+    with (
+        App("values").node(tmp_path, listen="127.0.0.1:0", insecure_no_auth=True, workers=0) as member,
+        app.connect(member.address),
+    ):
         with worker(None, member.address):
             plain, with_step, with_signal = [flow.enqueue(each) for each in (False, True, False)]
             wait_until(lambda: {each.state() for each in (plain, with_step, with_signal)} == {"Awaiting"})

@@ -95,9 +95,9 @@ async def _check(trial: TrialStore, draw: Stream) -> None:
     trial.grants.clear()
     await change.make()
     trial.settle()
-    if _has_no_safe_order(trial, change, before):
+    if _has_no_safe_order(trial, change, before) or _met_mixed_limits(trial, before):
         return
-    _check_selected(trial, change, before)
+    _check_selected(trial, change, before, undoing)
     _check_others(trial, change, before, undoing)
     _check_results(trial, change, before)
 
@@ -152,6 +152,15 @@ def _has_no_safe_order(trial: TrialStore, change: _Change, before: dict[str, Job
     return sum(before[each].state == ENQUEUED and has_running_child(each) for each in change.selected) > 1
 
 
+def _met_mixed_limits(trial: TrialStore, before: dict[str, Job]) -> bool:
+    """Return whether the change met the other limit of D8: a job has started after a deleted one
+    with the same limit key, but with stricter limits, had held it back."""
+    enqueued = {job.id: job.spec.start for job in before.values() if job.state == ENQUEUED and job.spec.start}
+    started = [enqueued[grant.job_id] for grant in trial.grants if grant.job_id in enqueued]
+    deleted = [rules for job_id, rules in enqueued.items() if trial.store.jobs.state_of(job_id) == DELETED]
+    return any(one.key and one.key == other.key and one != other for one in started for other in deleted)
+
+
 def _require(holds: object, oracle: str, problem: str, job_ids: Sequence[str]) -> None:
     if not holds:
         raise Violation(oracle, problem, job=tuple(job_ids[:8]))
@@ -164,7 +173,7 @@ def _is_released(before: Job, after: Job) -> bool:
     )
 
 
-def _check_selected(trial: TrialStore, change: _Change, before: dict[str, Job]) -> None:
+def _check_selected(trial: TrialStore, change: _Change, before: dict[str, Job], undoing: set[str]) -> None:
     selected = [each for each in change.selected if each not in change.preview.refused]
     started = {each for each in selected if _is_released(before[each], trial.store.jobs[each])}
     if not change.batch_id:  # Workers can take the enqueued jobs of a batch until the last command.
@@ -173,7 +182,7 @@ def _check_selected(trial: TrialStore, change: _Change, before: dict[str, Job]) 
     if not change.batch_id or trial.store.level >= BATCHES_FROM_LEVEL:
         wrong = sorted(started.intersection(selected))
         _require(not wrong, NOT_STARTED, f"{change.words} starts {listed(wrong)}", wrong)
-    for job_id in change.selected:
+    for job_id in (each for each in change.selected if each not in undoing):
         state = trial.store.jobs.state_of(job_id)
         is_gone = state == DELETED or trial.is_undoing(job_id)
         was_released = before[job_id].state == AWAITING != state and job_id in selected

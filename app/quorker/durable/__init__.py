@@ -24,7 +24,8 @@ a body.
     store_calls records the commands that a body sends, such as enqueues
     closing     ends the children of a closing job, and runs its undos
     alarms      wakes a job at its deadline
-    skipped_signals  quarantines a job whose wait times out after a signal that did not fit
+    skipped_signals
+                quarantines a job whose wait times out after a signal that did not fit
     branch      finds and writes the records of one branch, and stops its code
     run         holds what the branches of one run share, and talks to the store
     key_order   replays steps with keys in their first order

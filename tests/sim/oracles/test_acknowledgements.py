@@ -3,6 +3,7 @@
 import pytest
 
 from quorker_sim.runner.any_case import run_case
+from quorker_sim.verification.guarantees.sources import source_named
 from quorker_sim.verification.mutants.acknowledgements import DROPPED, results_and_backlog, unfit_signals
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.hunt import hunt
@@ -19,6 +20,6 @@ def test_planted_loss_is_found_by_the_expected_oracle(name):
     ("case", "situation"), [(results_and_backlog, "result evicted"), (unfit_signals, "signal received")]
 )
 def test_correct_code_keeps_the_promise(case, situation):
-    reports = [run_case(case(seed)) for seed in range(3)]
-    assert [report.violation for report in reports] == [None] * 3
+    reports = [run_case(case(seed)) for seed in range(source_named(f"case {case.__name__}").runs_min)]
+    assert {report.violation for report in reports} == {None}
     assert any(situation in report.sometimes for report in reports)

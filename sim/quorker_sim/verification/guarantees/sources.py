@@ -20,6 +20,7 @@ from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.scenario_files.scenario import SHIPPED, SUFFIX, load, shipped
 from quorker_sim.verification.guarantees.table import GUARANTEES, Guarantee
 from quorker_sim.verification.mutants import deployments
+from quorker_sim.verification.mutants.acknowledgements import results_and_backlog
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.mutant import Mutant
 from quorker_sim.verification.mutants.promises import linked_jobs
@@ -28,7 +29,11 @@ from quorker_sim.workloads.trials.disks import TROUBLES
 from quorker_sim.workloads.trials.waits import suspended_twice
 
 WAIT_TRIALS_MIN: Final = 8  # Their share of the time would be one run.
-CASE_RUNS_MIN: Final[Mapping[object, int]] = {suspended_twice: WAIT_TRIALS_MIN, linked_jobs: 20}
+CASE_RUNS_MIN: Final[Mapping[object, int]] = {
+    suspended_twice: WAIT_TRIALS_MIN,
+    linked_jobs: 20,
+    results_and_backlog: 4,
+}
 """Has the cases of which a single run seldom shows a bug."""
 
 

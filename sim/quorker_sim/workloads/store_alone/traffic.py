@@ -310,7 +310,7 @@ class Traffic:
         yield from self.flush()
         former = self._store.limits.max_state_bytes
         for _ in range(count):
-            size = min(self._store.state_bytes, 10_000) * draw.choice((0, 1, 2))
+            size = min(self._store.state_bytes, 10_000) * draw.choice((0, 1, 2, 8))
             yield from self._send_alone(c.Transaction((), self.drawn.stored_result(size)))
         limit = self._store.state_bytes * draw.choice((100, 120, 250)) // 100
         yield from self._limit_bytes(max(limit, range_of("max_state_bytes")[0]))

@@ -28,6 +28,7 @@ from quorker_sim.scenario_files.replay_tokens import case_of, token_of
 from quorker_sim.scenario_files.scenario import Scenario, dump, parse
 from quorker_sim.stack_engine.devices import Site
 from quorker_sim.stack_engine.stack import LEFT_BEHIND
+from quorker_sim.verification.mutants.acknowledgements import unfit_signals
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.mutant import around, bug, planted
 from quorker_sim.workloads.an_app.actions import Actions
@@ -73,6 +74,7 @@ def test_seeds_generate_every_client_action_membership_change_and_upgrade():
         healthy_fetches(0),
         short_outage(0),
         with_failed_jobs(0),
+        unfit_signals(0),
     ]
     assert {op.action for case in cases for op in case.subject.ops} == {*ACTIONS} - {"fill"}
     assert {op.kind for case in cases for op in case.subject.ops} >= {

@@ -53,6 +53,12 @@ def _groups_in(archive: Archive, state: str) -> list[int]:
     return [group.id for group in archive.database.groups() if group.state == state]
 
 
+def is_ahead(archive: Archive, last: int) -> bool:
+    """Return whether the history has records after number `last`, as it has while the store replays
+    its log. The store's limits may then be ones that an operator has raised since."""
+    return bool(archive.covered) and archive.covered[-1][1] > last + 1
+
+
 def trim(
     archive: Archive,
     lt: int,

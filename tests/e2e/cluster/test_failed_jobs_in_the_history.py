@@ -173,3 +173,19 @@ async def test_new_member_copies_failed_jobs_that_an_earlier_version_has_removed
             await wait_until(lambda: len(cluster[3].job_history._peers()) == 2, "it reaches both")
         await wait_no_gaps(cluster)
         assert await failed_at(cluster[3]) == {*failed}
+
+
+@pytest.mark.parametrize("earlier_limit", [0, 5000])
+async def test_member_that_replays_its_log_does_not_enforce_an_earlier_limit(tmp_path, earlier_limit):
+    async with local_cluster(tmp_path, 1, keep_entries=0) as cluster:
+        leader = await cluster.elect(1)
+        await fail_jobs(leader, 2)
+        await leader.submit(c.ConfigureHistory(max_bytes=earlier_limit))
+        await compact(cluster)
+        for _ in range(30):  # The replay lets other tasks run after each of these entries.
+            await leader.submit(c.EnqueueJobs((c.NewJob("task", bytes(200)),) * 700))
+        await leader.submit(c.ConfigureHistory(max_bytes=1 << 30))
+        await fail_jobs(leader, 20)
+        failed = await failed_at(leader)
+        await cluster.restart(1)
+        assert await failed_at(await cluster.wait_leader()) == failed

@@ -16,6 +16,7 @@ from typing import Any, Final, TypeAlias
 from quorker.values.aliases import Annotation
 
 Column: TypeAlias = list[Any]
+_VALUES_OF: Final = dict[Any, Any].values
 _CLASS_OF: Final = attrgetter("__class__")
 
 
@@ -33,7 +34,7 @@ def flat(containers: Iterable[Iterable[object]]) -> Column:
 
 def values_of(dicts: Iterable[Any]) -> Column:
     """Return the values of several dicts as one column."""
-    return flat(map(dict[Any, Any].values, dicts))
+    return flat(map(_VALUES_OF, dicts))
 
 
 def in_runs(items: Column, sizes: Iterable[int]) -> list[Column]:

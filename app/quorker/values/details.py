@@ -34,6 +34,7 @@ from quorker.values.hints import (
     DICTS,
     FIELDS_SET,
     content_types,
+    field_hints,
     field_places,
     fields_of,
     is_model,
@@ -159,15 +160,14 @@ class _Walk:
             self.is_certain = False  # Two classes of the union have the same name.
         mark = given[0].mark._replace(others=usual.others) if is_marked else usual
         data = [given[0].data] if is_marked else given
-        hints = {each.name: each.hint for each in fields_of(own)}
         fields = {
-            name: self.detailed(attribute_of(values, name), [each], hints[name])[0]
+            name: self.detailed(attribute_of(values, name), [each], field_hints(own)[name])[0]
             for name, each in mark.fields.items()
         }
         if not is_root_model(kind):
             data = self._with_fields(values, data, own, fields)
         elif not fields:
-            root = self.detailed(attribute_of(values, "root"), data, hints["root"])
+            root = self.detailed(attribute_of(values, "root"), data, field_hints(own)["root"])
             if root[0].__class__ is Marked:
                 fields["root"] = root[0]  # The data has room for only one mark.
             else:
@@ -187,8 +187,10 @@ class _Walk:
     ) -> Column:
         rows = data
         for field, place in field_places(own, data[0]):
-            parts = [each[place] for each in data]
             sent = attribute_of(values, field.name)
+            if SCALARS.issuperset(map(type, sent)):
+                continue
+            parts = [each[place] for each in data]
             if field.name in corrected or (detailed := self.detailed(sent, parts, field.hint)) is parts:
                 continue
             if rows is data:
@@ -224,7 +226,7 @@ def _with_defaults(mark: Mark, records: Column, data: Decoded) -> Mark:
             continue
         if is_model(first.__class__) and field.key == field.name:
             given = attribute_of(records, FIELDS_SET)
-            if field.name not in given[0] and field.name not in set[str]().union(*given):
+            if field.name not in given[0] and field.name not in flat(given):
                 continue  # The marks say that it is unset.
         column = attribute_of(records, field.name)
         with suppress(Exception):  # A comparison may raise anything.

@@ -26,9 +26,8 @@ from quorker.values.aliases import Annotation
 from quorker_core.packing import EXTENSION_TYPES, Decoded, UserValue, packb, unpackb
 
 CHANGE_LABEL: Final = packb("quorker:changed")
-_START: Final = packb(None) + CHANGE_LABEL + b"\x82" + packb("needs")
+START: Final = packb(None) + CHANGE_LABEL + b"\x82" + packb("needs")
 _END: Final = packb("needs") + packb("quorker 0.13.0")
-FIRST_BYTES: Final = _START[:2]  # These tell quickly that bytes have the usual form.
 _CODE: Final = 113
 _EXTENSION: Final[Any] = EXTENSION_TYPES[1]
 _VALUES: Final = (
@@ -135,15 +134,15 @@ def pack(value: object) -> bytes:
 
 
 def in_exact_form(packed: bytes) -> bytes:
-    return packed if has_exact_form(packed) else _START + packed + _END
+    return packed if has_exact_form(packed) else START + packed + _END
 
 
 def has_exact_form(packed: bytes) -> bool:
-    return packed.startswith(_START) and packed.endswith(_END)
+    return packed.startswith(START) and packed.endswith(_END)
 
 
 def unwrapped(packed: bytes) -> bytes:
-    return packed[len(_START) : -len(_END)] if has_exact_form(packed) else packed
+    return packed[len(START) : -len(_END)] if has_exact_form(packed) else packed
 
 
 def text_of(value: UserValue) -> str:

@@ -76,6 +76,8 @@ def check_preview(chunks: Sequence[bytes], draw: Stream, foreign: Sequence[str] 
     for job_id in foreign:  # Their callers decide their fate, and may have put them into any queue.
         trial.apply(c.DeleteJobs((job_id,)))
     trial.settle()
+    trial.wt += 1  # An operator confirms the jobs as they were before the change.
+    trial.settle()
     trial.store.limits = replace(trial.store.limits, piece=draw.choice((1, 2, 500)))
     with ExitStack() as undo:
         for name in ("PAGE_ROWS", "ROWS_AT_A_TIME"):
@@ -89,7 +91,7 @@ async def _check(trial: TrialStore, draw: Stream) -> None:
     if batch_ids and not draw.below(3):
         change = await _of_batch(connection, draw.choice(batch_ids))
     else:
-        change = await _of_jobs(connection, draw)
+        change = await _of_jobs(connection, draw, trial.wt - 1)
     before = trial.jobs()
     undoing = set(filter(trial.is_undoing, before))
     trial.grants.clear()
@@ -112,13 +114,13 @@ async def _of_batch(connection: Connection, batch_id: str) -> _Change:
     )
 
 
-async def _of_jobs(connection: Connection, draw: Stream) -> _Change:
+async def _of_jobs(connection: Connection, draw: Stream, shown_wt: int) -> _Change:
     """Return a change of some named jobs, or of all that match, in one of the ways of `bulk`."""
     way = draw.choice(("named", "named", "found", "in steps", "purge"))
     verb = changes.DELETE if way == "purge" or draw.below(3) else changes.CANCEL
     allowed = WAITING if way == "purge" else verb.states or [each for each in STATES if each != DELETED]
     states = tuple([each for each in allowed if draw.below(4)]) or (AWAITING,)
-    search = JobSearch(states=states)
+    search = JobSearch(states=states).unchanged_since(shown_wt)
     rows, _ = await reads.run(connection, search_page(search, ALL))
     if way == "named":
         rows = draw.sample(rows, draw.choice((1, 2, len(rows) // 2, ALL)))

@@ -25,6 +25,7 @@ class TrialStore:
     def __init__(self, chunks: Sequence[bytes]) -> None:
         self.store = store = JobStore.restore(chunks)
         self.grants: list[c.JobGrant] = []
+        self.wt = store.wt  # the wall time of the next entry
         self._sequences = count(1)
         store.history.assume_empty()
         store.limits = replace(DEFAULT_LIMITS, piece=store.limits.piece)
@@ -34,7 +35,7 @@ class TrialStore:
         """Return the value of a command. Raises `Rejected`."""
         store = self.store
         group = encode_group(session, 0, [(next(self._sequences) if session else 0, c.encode(command))])
-        outcome = store.apply(store.applied_index + 1, encode_entry(store.lt, store.wt, [group]))
+        outcome = store.apply(store.applied_index + 1, encode_entry(store.lt, self.wt, [group]))
         require_applied(store.applied_index, outcome)
         self.grants += [each.payload for each in outcome.notices if isinstance(each.payload, c.JobGrant)]
         reply: Decoded = outcome.replies[0][2]

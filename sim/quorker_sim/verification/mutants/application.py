@@ -30,7 +30,7 @@ from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind
 from quorker_sim.cases.subjects import BuiltInApp, JobsOnCore
 from quorker_sim.oracles.general.steps import CANCELLED, RECEIVED, RECORDED, UNDONE, WOKEN
 from quorker_sim.verification.mutants.cases import store_alone
-from quorker_sim.verification.mutants.mutant import Original, always, around, before, bug, instead
+from quorker_sim.verification.mutants.mutant import Argument, Original, always, around, before, bug, instead
 from quorker_sim.workloads.an_app.cases import with_failed_jobs
 from quorker_sim.workloads.profiles import API, HISTORY, PRODUCT, STEPS, WORKFLOWS, expand_plain
 from quorker_sim.workloads.store_alone.removals.second_callers import SPARED
@@ -138,6 +138,10 @@ def _give_up_for_good(give_up: Original, archive: Archive, elsewhere: Copy) -> N
     archive.remove((), covered)
 
 
+async def _count_memory(history: Argument, name: str, args: object) -> object:
+    return history._replica.store.query(name, args)
+
+
 def _one_more_attempt(policy: Original, retry: Retry) -> object:
     return policy(replace(retry, max=min(retry.max + 1, bounds.RETRIES_MAX)))
 
@@ -193,6 +197,9 @@ HISTORY_ON_DISK: Final = (
         instead(Removals, "is_reported", always(answer=False)), oracles=(KEPT,), case=with_failed_jobs),
     bug("crowded-member-hides-its-gap", "The failed jobs that a member gives up for lack of room are no gap.",
         around(limits, "give_up", _give_up_for_good), oracles=(KEPT,), case=with_failed_jobs),
+    bug("member-counts-only-its-memory", "A member answers `statistics` without its history.",
+        instead("quorker_transport.member.job_history.HistoryService", "_count", _count_memory),
+        oracles=("jobs on disk get the same answers",), case=with_failed_jobs),
 )
 OF_THE_APP: Final = (
     bug("app-child-forgets-its-tenant", "A job that another job enqueues does not inherit its tenant.",

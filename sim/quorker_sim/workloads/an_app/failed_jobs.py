@@ -19,6 +19,7 @@ from quorker.admin.reads import run
 from quorker_core.history.queries import STATUS_QUERY
 from quorker_core.jobs.records.lifecycle import DELETED, FAILED, SUCCEEDED
 from quorker_core.member.findings import FINDINGS_QUERY
+from quorker_sim.oracles.general.copies import SAME_ANSWERS
 from quorker_sim.workloads.an_app.actions import ACTOR
 from quorker_sim.workloads.an_app.calls import TaskCall
 from quorker_sim.workloads.an_app.program import Program
@@ -96,6 +97,10 @@ async def check_kept(node: Node, timeline: JobTimeline, *, may_lose: bool) -> No
     revived = sorted(found - failed)
     problem = f"{member} lists {listed(revived)} as failed after a requeue or a deletion"
     require(not revived, KEPT, problem, job=revived, file=member)
+    counts = (await node.query("statistics", {})).value
+    is_right = abs(counts["failed"] - len(found)) <= counts.get("uncertain", 0)
+    problem = f"{member} lists {len(found)} failed jobs, but counts {counts['failed']}"
+    require(is_right, SAME_ANSWERS, problem, file=member)
 
 
 async def check_left(node: Node, before: Collection[str], on_disk: Collection[str], scope: str) -> None:

@@ -50,6 +50,9 @@ class Copy(NamedTuple):
             return self
         return Copy([record for record in self.records if contains(covered, record.number)], covered)
 
+    def tombstones(self) -> Copy:
+        return Copy.of([record for record in self.records if record.replaces])
+
     @classmethod
     def of(cls, records: Sequence[Record]) -> Copy:
         return cls(records, ranges_of(record.number for record in records))

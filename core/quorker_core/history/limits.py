@@ -3,7 +3,7 @@
 Succeeded and deleted jobs are *routine*: every limit removes them, the oldest first, and they leave
 no gap. Failed jobs and tombstones are *protected*. Neither the rule of a queue or task nor a lack
 of disk space removes them. Only the limit of the whole history does, when no routine job is left,
-and it counts the failed jobs for a finding.
+and it counts the failed jobs for a finding. Tombstones that are older than all jobs go first.
 
 That limit removes protected records in the order of their numbers. So a member that has removed a
 tombstone has no older record either, which tells a member that copies from it that its own older
@@ -81,12 +81,31 @@ def trim(
             groups = database.groups()
     protected = _size_of(group for group in groups if not is_routine(group))
     if not has_more:
+        has_more = _trim_tombstones(archive, groups, _size_of(groups) - max_bytes)
+    if not has_more:
         has_more = trim_routine(archive, groups, min(routine_bytes, max_bytes - protected))
     if not has_more and protected > max_bytes:
         has_more = trim_protected(archive, protected - max_bytes, max_bytes, wt)
     first = database.scan(RecordScan("expires_lt", 1))
     archive.next_expiry_lt = first[0].position if first else INT64_MAX
     return has_more
+
+
+def _trim_tombstones(archive: Archive, groups: Sequence[Group], surplus: int) -> bool:
+    """Remove some of the tombstones that no job and no gap precedes, up to `surplus` bytes. Return
+    whether any were removed."""
+    jobs = [group.id for group in groups if group.state != TOMBSTONE]
+    if surplus <= 0 or len(jobs) == len(groups) or archive.covered[0][0] > 1:
+        return False
+    scan = RecordScan("number", REMOVED_MAX, below=archive.covered[0][1])
+    hits = up_to_bytes(archive.database.scan(scan), surplus)
+    if hits and (
+        job := archive.database.scan(scan._replace(limit=1, below=hits[-1].number + 1, groups=jobs))
+    ):
+        hits = [hit for hit in hits if hit.number < job[0].number]
+    if hits:
+        archive.remove([hit.number for hit in hits], archive.covered)
+    return bool(hits)
 
 
 def trim_routine(archive: Archive, groups: Iterable[Group], max_bytes: int) -> bool:
@@ -112,17 +131,22 @@ def _remove(archive: Archive, hits: Sequence[Hit], surplus: int) -> bool:
 def trim_protected(archive: Archive, surplus: int, max_bytes: int, wt: int) -> bool:
     """Remove some of the oldest records of a history without routine jobs, and count the failed
     jobs among them. Return whether more may be left."""
-    database = archive.database
-    hits = up_to_bytes(database.scan(RecordScan("number", REMOVED_MAX)), min(surplus, REMOVED_BYTES))
+    hits = up_to_bytes(archive.database.scan(RecordScan("number", REMOVED_MAX)), min(surplus, REMOVED_BYTES))
     if not hits:
         return False
-    stop = hits[-1].number + 1
-    failed = sum(record.state == FAILED for record in database.read([hit.number for hit in hits]))
-    removals = Removals(archive.removals.jobs + failed, wt, max_bytes) if failed else None
     # Older records stop counting as missing. A copy of one could be outdated, because its tombstone
     # may be among the removed records.
-    archive.remove([hit.number for hit in hits], union([(1, stop), *archive.covered]), removals)
+    _remove_and_count(archive, hits, union([(1, hits[-1].number + 1), *archive.covered]), max_bytes, wt)
     return sum(hit.size for hit in hits) < surplus
+
+
+def _remove_and_count(
+    archive: Archive, hits: Sequence[Hit], covered: Ranges, max_bytes: int, wt: int
+) -> None:
+    numbers = [hit.number for hit in hits]
+    failed = sum(record.state == FAILED for record in archive.database.read(numbers))
+    removals = Removals(archive.removals.jobs + failed, wt, max_bytes) if failed else None
+    archive.remove(numbers, covered, removals)
 
 
 def follow_trim(archive: Archive, kept_from: int, removals: Removals) -> bool:
@@ -132,6 +156,14 @@ def follow_trim(archive: Archive, kept_from: int, removals: Removals) -> bool:
         archive.remove((), archive.covered, removals)
     older = archive.database.scan(RecordScan("number", REMOVED_MAX, below=kept_from))
     return _remove(archive, older, INT64_MAX)
+
+
+def follow_silent_trim(archive: Archive, kept_from: int, max_bytes: int, wt: int) -> bool:
+    """Like `follow_trim`, but count the failed jobs, because the other member has not."""
+    older = archive.database.scan(RecordScan("number", REMOVED_MAX, below=kept_from))
+    if hits := up_to_bytes(older, REMOVED_BYTES):
+        _remove_and_count(archive, hits, archive.covered, max_bytes, wt)
+    return bool(hits)
 
 
 def failed_after(archive: Archive, number: int) -> Ranges:

@@ -74,6 +74,21 @@ def test_limit_removes_failed_jobs_last_and_counts_them(history, monkeypatch, re
     assert restarted.perform(lambda opened: opened.removals) == Removals(2, 77, SIZE)
 
 
+def test_tombstones_that_are_older_than_all_jobs_make_room_before_any_job(history):
+    archive = history(*"FFFFF", 1, 2, 3, 4, 5, *"SS")
+    trim(archive, 2 * SIZE + 200)
+    assert (left(archive), archive.gaps(0, 12), archive.removals) == ([10, 11, 12], (), Removals())
+
+
+@pytest.mark.parametrize("is_missing", [False, True])
+def test_tombstone_stays_while_an_older_job_is_stored_or_missing(history, is_missing):
+    archive = history(*"FF", 2, *"SS")
+    if is_missing:
+        archive.uncover([1])
+    trim(archive, sum(limits.usage_of(archive)) - 1)
+    assert left(archive)[-2:] == [3, 5]
+
+
 def test_expired_jobs_make_room_before_a_failed_job_is_removed(new_database, monkeypatch):
     monkeypatch.setattr(limits, "REMOVED_BYTES", 1)
     archive = Archive(new_database())

@@ -1,6 +1,7 @@
 """Members keep failed jobs when space is short, and copy them without reviving any."""
 
 import pytest
+import trio
 
 from quorker_core.errors import Rejected
 from quorker_core.history import limits
@@ -165,14 +166,38 @@ async def test_new_member_copies_failed_jobs_that_an_earlier_version_has_removed
         failed = await fail_jobs(await cluster.elect(1), 10)
         await compact(cluster)
         await cluster[damaged].job_history._perform(lambda archive: archive.remove([1, 2], archive.covered))
-        await cluster.stop(3)
+        await cluster.stop(3, sound := 3 - damaged)
         (cluster.configs[3].data_dir / "history/jobs.sqlite").unlink()
-        with monkeypatch.context() as patch:
-            patch.setattr(job_history.HistoryService, "_can_copy", lambda _: False)
-            await cluster.start(3)
-            await wait_until(lambda: len(cluster[3].job_history._peers()) == 2, "it reaches both")
+        monkeypatch.setattr(job_history, "REPAIR_SECONDS", 20.0)
+        await cluster.start(3)
+        await cluster.wait_leader()
+        await trio.sleep(2)  # The damaged member is the only source for a while.
+        await cluster.start(sound)
         await wait_no_gaps(cluster)
         assert await failed_at(cluster[3]) == {*failed}
+
+
+@pytest.mark.parametrize("were_deleted", [False, True])
+async def test_member_reports_failed_jobs_that_it_removes_because_its_source_has_lost_them(
+    tmp_path, were_deleted
+):
+    async with local_cluster(tmp_path, keep_entries=0) as cluster:
+        leader = await cluster.elect(1)
+        failed = await fail_jobs(leader, 10)
+        await compact(cluster)
+        await cluster.stop(3)
+        await fill(cluster)
+        if were_deleted:
+            await leader.submit(c.DeleteJobs(tuple(failed)))
+        await leader.submit(c.EnqueueJobs((c.NewJob("task", bytes(500_000)),) * 3))  # fills a log file
+        await compact(cluster)
+        for node in cluster.nodes:  # as an earlier version does on a full disk
+            await node.job_history._perform(lambda archive: archive.remove([*range(1, 15)], archive.covered))
+        await cluster.start(3)
+        await wait_no_gaps(cluster)
+        assert not await failed_at(cluster[3])
+        assert cluster[3].job_history.archive.removals.jobs == (0 if were_deleted else 10)
+        assert ("failed_jobs_removed" in findings(cluster[3])) != were_deleted
 
 
 @pytest.mark.parametrize("earlier_limit", [0, 5000])

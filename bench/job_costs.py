@@ -137,6 +137,7 @@ class Members:
             node_id=member,
             listen=self.addresses[member],
             members=self.addresses,
+            insecure_no_auth=True,  # The budgets leave out the tag that a secret adds to each frame.
             profile="fast",
             workers=100,
             queues=[f"of-{member}"],

@@ -81,7 +81,7 @@ async def test_same_user_proves_the_secret_and_never_sends_it(tmp_path, monkeypa
         await write_all(pipe, data)
 
     monkeypatch.setattr(handshake, "write_all", record)
-    assert await outcome(local) == "proven"
+    assert await outcome(local) == ("proven" if is_required else "open")
     assert len(sent) == 4
     assert local.value[-32:] not in b"".join(sent)
 
@@ -165,7 +165,8 @@ async def test_whoever_takes_the_address_of_a_stopped_member_is_not_trusted(tmp_
 async def test_open_member_makes_nobody_demand_a_proof(tmp_path):
     own = secret_in(tmp_path / "own", is_required=False)
     client, member = Credentials(), Credentials(trust=trust_of_member(own))
-    assert await outcome(own, client) == await outcome(secret_in(tmp_path), member) == "proven"
+    assert await outcome(own, client) == "open"
+    assert await outcome(secret_in(tmp_path), member) == "proven"
     assert await outcome(None, client) == await outcome(None, member) == "open"
 
 

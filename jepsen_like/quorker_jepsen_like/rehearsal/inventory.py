@@ -57,6 +57,7 @@ NOT_PROCEDURES: Final = {
     "operate/members.md#limits": "It lists limits of the page's procedures.",
     "operate/upgrade.md#skip-releases": "It needs downtime, so tests/e2e/upgrades carries it out.",
     "operate/backup.md#limits": "It lists limits of the page's procedures.",
+    "operate/security.md#connect-without-a-secret-on-one-machine": "It needs no step.",
     "operate/security.md#limits": "It lists limits of the page's procedures.",
     "runbook.md#snapshot_failing": "The remedy is a change of a state machine's code.",
     "runbook.md#migration_failed": "The remedy is a change of a state machine's code.",

@@ -87,6 +87,7 @@ def check_inexact_counts(who: str, whole: JobStore, store: JobStore, archive: Ar
                 SAME_ANSWERS,
                 f"{who} has a gap in its history, and counts {counts[name]} instead of {true_count} as "
                 f"`{name}`, but calls only {admitted} jobs uncertain",
+                entry=store.applied_index,
             )
 
 

@@ -617,7 +617,8 @@ def test_step_that_the_task_starts_but_never_awaits_is_still_retried(app, store,
     @app.step(retry=Retry(delays=[5]))
     async def flaky():
         calls.append("try")
-        assert len(calls) == 2
+        if len(calls) == 1:
+            raise ConnectionError
 
     @app.task(durable=True, runs_in="asyncio")
     async def flow():

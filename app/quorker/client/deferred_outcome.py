@@ -30,17 +30,17 @@ class DeferredOutcome:
         if self._outcome is None:
             raise InvalidInput(
                 f"the outcome of the request to {self._change} is not known: the request takes effect only if and "
-                f"when its database transaction commits. Use the outcome after the atomic block, or write "
-                f"{self._method}(on_commit=False) to act at once, even if the transaction then rolls back"
+                f"when its database transaction commits. Use bool(outcome) or int(outcome) after the atomic block, "
+                f"or write {self._method}(on_commit=False) to act at once, even if the transaction then rolls back"
             )
         if isinstance(self._outcome, Exception):
             raise self._outcome
         return self._outcome
 
     def _own_class(self) -> type:
-        """Encoders such as that of JSON ask for the class, and should report the same error."""
-        self._value()
-        return type(self)
+        """Encoders such as that of JSON ask for the class, and should report the same error. After
+        the commit, a task can return this object, as it can other proxies."""
+        return type(self._value())
 
     __class__: Any = property(_own_class)
 

@@ -20,12 +20,14 @@ from quorker.body_scope import current_body
 from quorker.client.deferred_calls import DeferredCall
 from quorker.client.deferred_outcome import DeferredOutcome
 from quorker.client.django_transactions import (
+    CommitCallback,
     after_commits,
     databases_in_transaction,
     is_called_by_sync_code,
 )
 from quorker.client.gateway import async_library
 from quorker.client.operations import Operation, OperationHost, run_async, run_sync
+from quorker.client.overtaking import note_change, waiting_changes
 from quorker.errors import BatchNotFound, JobNotFound
 from quorker.filters import CallHooks, call_hooks
 from quorker_core.errors import InvalidInput
@@ -57,19 +59,31 @@ async def in_transaction_thread[T](function: Callable[[], T]) -> T:
     return value
 
 
-def defer(databases: Sequence[str], call: DeferredCall, instead: str) -> None:
+def defer(databases: Sequence[str], call: DeferredCall, instead: str) -> list[CommitCallback]:
     """Begin a call, and finish it when the databases have committed. `instead` names the method for
     async code."""
     call.begin(instead)
     call.context = copy_context()
-    after_commits(databases, call)
+    return after_commits(databases, call)
 
 
-async def adefer(databases: Sequence[str], call: DeferredCall) -> None:
+async def adefer(databases: Sequence[str], call: DeferredCall) -> list[CommitCallback]:
     """Like `defer`, for async code. The later hooks run on an event loop too."""
     await call.abegin()
     call.call_hooks = _call_hooks_on_a_loop
-    await in_transaction_thread(partial(after_commits, databases, call))
+    return await in_transaction_thread(partial(after_commits, databases, call))
+
+
+def check_order[**P](check: Callable[P, None], *args: P.args, **kwargs: P.kwargs) -> None:
+    """Make a check of `overtaking.py` for sync code."""
+    if waiting_changes and transactions_to_await():
+        check(*args, **kwargs)
+
+
+async def acheck_order[**P](check: Callable[P, None], *args: P.args, **kwargs: P.kwargs) -> None:
+    """Like `check_order`, for async code."""
+    if waiting_changes and await atransactions_to_await():
+        await in_transaction_thread(partial(check, *args, **kwargs))
 
 
 def _call_hooks_on_a_loop(hooks: CallHooks) -> None:
@@ -94,14 +108,14 @@ class JobChange[T: int](NamedTuple):
         if not (on_commit and (databases := transactions_to_await())):
             return run_sync(self.host, instead, self.operation)
         call, outcome = self._deferred(self.method)
-        defer(databases, call, instead)
+        note_change(self.host, self.method, self.target, defer(databases, call, instead))
         return outcome
 
     async def amake(self, on_commit: bool) -> T:
         if not (on_commit and (databases := await atransactions_to_await())):
             return await run_async(self.host, self.operation)
         call, outcome = self._deferred(f"a{self.method}")
-        await adefer(databases, call)
+        note_change(self.host, self.method, self.target, await adefer(databases, call))
         return outcome
 
     def _deferred(self, method: str) -> tuple[DeferredCall, T]:

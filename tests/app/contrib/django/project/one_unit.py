@@ -5,6 +5,8 @@ tests."""
 
 import json
 from contextlib import ExitStack
+from itertools import product
+from typing import Any
 
 import django
 import pytest
@@ -226,6 +228,78 @@ def test_outcome_of_a_cancel_is_never_a_guess(quorker):
         0,
     )
     assert job.state() == "Succeeded"
+
+
+@pytest.mark.parametrize("kind", [Any, dict[str, bool]])
+def test_task_can_return_the_outcome_of_its_committed_cancel(kind):
+    other = App("other", runs_in="thread")
+
+    @other.task
+    @transaction.atomic
+    def bare(job_id) -> bool:
+        return other.job(job_id).cancel()
+
+    @other.task
+    @transaction.atomic
+    def nested(job_id) -> kind:
+        return {"cancelled": other.job(job_id).cancel()}
+
+    with other.testing():
+        job = bare.using(delay="1d").enqueue("")
+        assert bare.enqueue(job.id).result() is True
+        assert nested.enqueue(job.id).result()["cancelled"] is False
+
+
+def in_a_batch(task):
+    with app.batch("new") as batch:
+        batch.add(task.call("new"))
+
+
+AT_ONCE = {
+    "enqueue": lambda task: task.enqueue("new"),
+    "aenqueue": lambda task: async_to_sync(task.aenqueue)("new"),
+    "many": lambda task: app.enqueue_many([task.call("new")]),
+    "async many": lambda task: async_to_sync(app.aenqueue_many)([task.call("new")]),
+}
+
+
+@pytest.mark.parametrize(
+    ("way", "enqueue"),
+    [*product(["cancel", "adelete", "purge"], AT_ONCE.values()), ("apurge", in_a_batch)],
+)
+def test_removal_that_waits_never_deletes_the_job_of_a_later_enqueue(quorker, way, enqueue):
+    old = old_reminder()
+    at_once = reminder.using(enqueue_on_commit=False)
+    same = at_once if enqueue is in_a_batch else at_once.using(unique="order:7")
+
+    @transaction.atomic
+    def move(**how):
+        with rolled_back():
+            REMOVALS[way](*old)
+        enqueue(at_once.using(queue="mail"))
+        REMOVALS[way](*old, **how)
+        enqueue(at_once.using(queue="mail"))
+        enqueue(same)
+
+    with pytest.raises(InvalidInput, match=r"would delete the job.*\(on_commit=False\)"):
+        move()
+    assert old[0].state() == "Scheduled"
+    move(on_commit=False)
+    assert (old[0].state(), states(quorker)[-1]) == ("Deleted", ("new", "Scheduled"))
+
+
+@pytest.mark.parametrize("result", [lambda job: job.result(), lambda job: async_to_sync(job.aresult)()])
+def test_result_is_refused_while_the_requeue_of_its_job_waits(quorker, result):
+    job = app_echo.enqueue(1)
+    quorker.drain()
+    with transaction.atomic():
+        with rolled_back():
+            job.requeue()
+        assert result(job) == 1
+        job.requeue()
+        with pytest.raises(InvalidInput, match=r"former outcome.*requeue\(on_commit=False\)"):
+            result(job)
+    assert (job.state(), result(job)) == ("Enqueued", 1)
 
 
 def test_cancel_of_a_job_that_is_gone_does_not_fail_the_commit(quorker, caplog):

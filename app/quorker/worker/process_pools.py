@@ -20,6 +20,7 @@ import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import cache, wraps
+from itertools import islice
 from multiprocessing.process import BaseProcess
 from typing import Any, Final
 from weakref import WeakKeyDictionary
@@ -64,9 +65,11 @@ def working_directory() -> str:
 
 
 def umask() -> int:
-    mask = os.umask(0o077)
-    os.umask(mask)
-    return mask
+    """Return the umask, which can only be read by setting it. No Python code runs between the two
+    calls, because another thread would read the temporary mask, and restore that one."""
+    masks = [0o077]
+    masks.extend(map(os.umask, islice(masks, 2)))
+    return masks[1]
 
 
 @cache

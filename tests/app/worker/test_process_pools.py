@@ -1,7 +1,11 @@
 """A process pool in a job never gets the environment of an earlier job."""
 
+import os
+import sys
+
 import pytest
 
+from quorker.worker.process_pools import umask
 from tests.app.worker.test_app_loading import run_project
 
 pytestmark = pytest.mark.slow
@@ -70,3 +74,21 @@ def test_kept_pool_with_the_environment_of_its_job_ends_with_its_worker_process(
     customers, _, processes = run_exports(tmp_path, method=method, is_kept=True)
     assert customers == CUSTOMERS
     assert processes[0] != processes[1] != processes[2] == processes[3]
+
+
+def test_no_other_thread_can_run_while_the_umask_is_being_read():
+    """Python changes threads between two instructions, so the tracer stands for a thread."""
+
+    def trace(frame, *_):
+        frame.f_trace_opcodes = True
+        seen.add(os.umask(0o027))
+        return trace
+
+    seen, before, tracer = set(), os.umask(0o027), sys.gettrace()
+    sys.settrace(trace)
+    try:
+        read = umask()
+    finally:
+        sys.settrace(tracer)
+        seen.add(os.umask(before))
+    assert (read, seen) == (0o027, {0o027})

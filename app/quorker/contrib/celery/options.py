@@ -38,6 +38,7 @@ SEPARATING_OPTION: Final = re.compile(
 )
 """Matches the options with which other transports choose where the queues are, and their usual
 misspellings."""
+DEFAULT_PLACES: Final = ("0", "/")  # the first database of Redis, and the usual virtual host
 QUEUE_ORDERS: Final = ("round_robin", "priority", "sorted")
 NOT_NEEDED: Final = frozenset(
     {
@@ -105,7 +106,7 @@ def _check_options(
         written = f"{setting}[{name!r}]"
         if options[name] and ENCRYPTION_OPTION.fullmatch(str(name)):
             _check_encryption(written, settings)
-        elif options[name] and options[name] is not True and SEPARATING_OPTION.fullmatch(str(name)):
+        elif _separates(str(name), options[name]):
             _refuse_separation(written)
         elif name == "visibility_timeout":
             _warn_once(written, "a worker keeps its tasks for as long as it renews its lease, so remove it")
@@ -113,6 +114,17 @@ def _check_options(
             _warn_once(written, "it is not needed, so remove it")
         else:
             _warn_once(written, f"the supported options are {', '.join(applied)}")
+
+
+def _separates(name: str, value: object) -> bool:
+    if name == "fanout_prefix":  # kombu reads it as a switch, unless it is text.
+        return isinstance(value, str) and value.lower() not in ("", "true", "false")
+    return (
+        bool(value)
+        and value is not True
+        and value not in DEFAULT_PLACES
+        and bool(SEPARATING_OPTION.fullmatch(name))
+    )
 
 
 def _refuse_separation(setting: str) -> NoReturn:

@@ -135,6 +135,14 @@ def test_setting_that_would_separate_projects_is_refused_and_the_remedy_separate
         assert other.default_channel.queue_declare("separated").message_count == 0
 
 
+@pytest.mark.parametrize(
+    "given", [{"fanout_prefix": 1}, {"fanout_prefix": "true"}, {"virtual_host": "/"}, {"db": "0"}], ids=str
+)
+def test_option_that_names_the_default_place_is_not_refused(url, given):
+    with Connection(url, transport_options=given) as connection:
+        assert connection.transport.prefix == ""
+
+
 @pytest.mark.parametrize(("strategy", "expected"), [("priority", "bbbaa"), ("sorted", "baabb")])
 def test_queue_order_strategy_decides_which_queue_comes_first(url, strategy, expected):
     settings, received = {"queue_order_strategy": strategy, "global_keyprefix": strategy}, []

@@ -337,7 +337,8 @@ class _NoticesReading:
 
         def __getattribute__(self, name: str) -> object:
             value = object.__getattribute__(self, name)
-            is_failure = name in FAILURE_FIELDS or (name == "state" and value in FAILURES)
+            states = value if name == "history" else (value,) if name == "state" else ()
+            is_failure = name in FAILURE_FIELDS or any(each in FAILURES for each in states)
             if is_failure and hasattr(self, "_on_failure_read"):
                 self._on_failure_read()
             return value

@@ -125,6 +125,7 @@ def raises(kind, call):
         (NO_RETRY, lambda quorker, job: raises(JobFailed, lambda: job.host.results([job]))),
         (NO_RETRY, lambda quorker, job: job.state() == "Failed"),
         (NO_RETRY, lambda quorker, job: quorker.jobs(state="failed")),
+        (NO_RETRY, lambda quorker, job: "Failed" in quorker.jobs()[0].history),
         (NO_RETRY, lambda quorker, job: quorker.jobs()[0].state == "Failed"),
         (NO_RETRY, lambda quorker, job: job.host.monitoring.jobs(state="failed").items),
         (Retry(max=3), lambda quorker, job: raises(JobPending, job.result)),

@@ -53,6 +53,7 @@ PATTERNS = {
 NEEDS_A_SHELL = re.compile("[|<>&\n]")
 PORTS = ("127.0.0.1:7701", "127.0.0.1:7702", "127.0.0.1:7703", "127.0.0.1:8000")
 LASTING = ("id", "port", "leader", "number")  # values that later commands refer to
+WAITS = "waits to learn whether its cluster exists"
 ABOUT_PEERS = " INFO quorker.transport.peers: "  # a member logs these lines at any moment of its start
 PATIENCE_SECONDS = 240  # the tutorial installs packages
 
@@ -140,6 +141,8 @@ class Session:
         self.background.append(process)
         assert process.stdout is not None
         lines = (line for line in iter(process.stdout.readline, "") if ABOUT_PEERS not in line)
+        if WAITS not in printed:  # The last member also waits, if it asks one that is just starting.
+            lines = (line for line in lines if WAITS not in line)
         # `quorker dev` relays a member's log and its output separately, so their order varies.
         lines = (line for line in lines if not re.match(r"n\d \| \S+ \S+ INFO ", line))
         self.compare(command, "".join(next(lines, "") for _ in printed.splitlines()), printed)

@@ -18,7 +18,7 @@ from typing import Any, Final, NoReturn
 
 from quorker.client.deferred_calls import DeferredCall
 from quorker.client.enqueueing import fits_one_command
-from quorker.client.gateway import ENQUEUING, Gateway, LoopGateway, SubmitOne
+from quorker.client.gateway import ENQUEUING, Gateway, LoopGateway, QueryRequest, SubmitOne
 from quorker.client.operations import Operation, OperationRequest, run_operation_sync
 from quorker.filters import CallHooks, call_hooks_blocking
 from quorker.values.folders import FolderUnavailable
@@ -100,6 +100,8 @@ class CommitRequests:
             raise NotApplied(
                 f"the request was not sent, because this commit has waited {silent:.1f} s for the cluster already"
             )
+        if isinstance(request, QueryRequest):
+            return QueryRequest(request.name, request.args, request.consistency, limit - silent)
         return SubmitOne(request.command, limit - silent) if isinstance(request, SubmitOne) else request
 
     def _wait_for_folder(self, call: DeferredCall, writing: Future[Any]) -> Decoded:

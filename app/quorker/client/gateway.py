@@ -62,11 +62,12 @@ class SubmitEach:
 
 @record
 class QueryRequest:
-    """Requests the value of a query."""
+    """Requests the value of a query. `timeout` is in seconds, and can only shorten the wait."""
 
     name: str
     args: dict[str, Decoded]
     consistency: Consistency = "local"
+    timeout: float | None = None
 
 
 @record
@@ -157,8 +158,12 @@ async def perform(connection: Connection, request: LoopRequest) -> Decoded:
             return await connection.submit(command, timeout=timeout)
         case SubmitEach(commands):
             return await _submit_each(connection, commands)
-        case QueryRequest(name, args, consistency):
+        case QueryRequest(name, args, consistency, None):
             return (await connection.query(name, args, consistency=consistency)).value
+        case QueryRequest(name, args, consistency, timeout):
+            with trio.move_on_after(timeout or 0):
+                return (await connection.query(name, args, consistency=consistency)).value
+            raise NotApplied(f"the cluster did not answer within {timeout:.1f} s")
         case WaitFinished(job_id, timeout):
             try:
                 if not request.may_lend:

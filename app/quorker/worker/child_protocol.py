@@ -145,8 +145,8 @@ def request_to_wire(request: Request) -> list[object]:
             return ["submit", encode(command), timeout]
         case SubmitEach(commands):
             return ["submit_each", list(map(encode, commands))]
-        case QueryRequest(name, args, consistency):
-            return ["query", name, args, consistency]
+        case QueryRequest(name, args, consistency, timeout):
+            return ["query", name, args, consistency, timeout]
         case WaitFinished(job_id, timeout, slot_of):
             return ["wait", job_id, timeout, slot_of]
         case TakeLock(lock):
@@ -174,8 +174,8 @@ def request_from_wire(wire: Decoded) -> Request:
             return SubmitOne(decode(command), timeout)
         case ["submit_each", commands]:
             return SubmitEach(tuple(map(decode, list_of(commands))))
-        case ["query", str(name), args, "local" | "linearizable" as consistency]:
-            return QueryRequest(name, args, consistency)
+        case ["query", str(name), args, "local" | "linearizable" as consistency, timeout]:
+            return QueryRequest(name, args, consistency, timeout)
         case ["wait", str(job_id), timeout, str(slot_of)]:
             return WaitFinished(job_id, timeout, slot_of)
         case ["lock", str(resource), int(ttl_ms), timeout] if ttl_ms > 0:

@@ -182,6 +182,17 @@ def test_outage_costs_a_commit_one_timeout(app, echo, monkeypatch):
     assert (len(sent), named_by(caught)) == (1, [f"not stored: echo({number})" for number in range(3)])
 
 
+def test_query_for_a_large_argument_waits_no_longer_than_an_enqueue(tmp_path):
+    app = App("large", large_values=str(tmp_path), enqueue_timeout=0.1)
+    echo = echo_of(app)
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        connection = app.connect(f"127.0.0.1:{closed.getsockname()[1]}", wait=False, timeout=20)
+        with connection, pytest.raises(NotApplied, match=r"did not answer within 0\.1 s") as caught:
+            commit_all(deferred(echo.call("x" * 100_000), echo.call("small")))
+    assert len(named_by(caught)) == 2
+
+
 def test_time_of_answered_requests_and_of_callbacks_does_not_count(quorker, cluster, echo):
     def slow_callback():
         cluster.now_ms += 3_600_000

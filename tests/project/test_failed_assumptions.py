@@ -10,6 +10,7 @@ import pytest
 import simpy
 import uvicorn.supervisors.basereload  # noqa: F401  # It has a reloader.
 from fakeredis._socket import FakeSocket
+from freezegun import freeze_time
 from sqlalchemy import create_engine
 from sqlalchemy.orm import Session
 
@@ -48,8 +49,12 @@ def run_job_in_a_thread():
 
 
 def run_crash_test():
-    @survives(App("shop"))
+    app = App("shop")
+    task = app.task(name="task")(lambda: None)
+
+    @survives(app)
     def test(world):
+        task.enqueue()
         world.run()
 
     test()
@@ -97,6 +102,13 @@ def test_feature_refuses_to_run(monkeypatch, check):
     fail(monkeypatch, check)
     with pytest.raises(ConfigurationError, match=r"cannot run, because .*it has changed\. Upgrade quorker"):
         FEATURES[check]()
+
+
+def test_freezegun_makes_no_assumption_of_a_crash_test_fail(monkeypatch):
+    monkeypatch.setattr(assumptions, "problems", {})
+    with freeze_time("2026-03-01"):
+        run_crash_test()
+    run_crash_test()
 
 
 def test_other_jobs_run_although_durable_tasks_are_refused(monkeypatch):

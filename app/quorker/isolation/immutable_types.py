@@ -75,8 +75,9 @@ def slots_can_be_replaced() -> bool:
     otherwise="its code would get real dates and locks",
 )
 def _methods_can_be_replaced() -> bool:
-    day = date(2023, 11, 14)
+    day = date.min  # freezegun replaces the name `date` with a class that is written in Python.
+    kind = type(day).__mro__[-2]
     before = day.ctime()
-    with _replacing(date, {"ctime": date.isoformat}):
+    with _replacing(kind, {"ctime": vars(kind)["isoformat"]}):
         during = day.ctime()
     return (during, day.ctime()) == (day.isoformat(), before)

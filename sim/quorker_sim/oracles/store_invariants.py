@@ -236,7 +236,7 @@ def _jobs(store: Tables) -> Iterator[str]:
         if not store.epoch and job.states and entries != sorted(entries):
             yield f"{job.id} came to its states at the entries {format_record(entries[1:-1])} of {store.applied_index}"
         parent_id = job.spec.parent_id
-        parent_state = store.state_of_parent(parent_id) if parent_id else None
+        parent_state = store.outcome_of_parent(parent_id) if parent_id else None
         if parent_state is not None and _overdue(store, job, parent_state):
             yield f"{job.id} still waits for {parent_id}, which is {parent_state}"
 

@@ -47,7 +47,7 @@ def create_continuation(tables: Tables, job_id: str, spec: NewJob, made: Sequenc
     if parent_id[0] == "#":
         parent_id = made[int(parent_id[1:])]
         spec = spec._replace(parent_id=parent_id)
-    state = tables.state_of_parent(parent_id)
+    state = tables.outcome_of_parent(parent_id)
     (job,) = create(tables, [job_id], [spec], AWAITING, (("parent_id", parent_id), ("on", on)))
     tables.start_by.put(job.id, spec.start.by_wt if spec.start else 0)
     if state is None:  # The parent was a duplicate of a unique job that has since been evicted.
@@ -65,7 +65,7 @@ def resolve(tables: Tables, budget: int) -> int:
     while tables.unresolved and spent < budget:
         parent_id = next(iter(tables.unresolved))
         parent = tables.jobs.get(parent_id)
-        state = parent.outcome if parent else tables.state_of_parent(parent_id) or ""
+        state = tables.outcome_of_parent(parent_id) or ""
         decided = _decided(tables, parent_id, state, budget - spent)
         for child in decided:
             if parent and _is_cancelled_with(tables, child, parent):

@@ -518,7 +518,7 @@ class ModelCommands:
             make_available(state, job)
         else:
             enter(state, job, "Awaiting")
-            parent_state = state.state_of(parent)
+            parent_state = state.outcome_of(parent)
             # The parent was an existing job with the same unique key, and was evicted.
             if parent_state is None:
                 enter(state, job, "Deleted")

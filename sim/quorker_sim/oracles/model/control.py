@@ -95,7 +95,7 @@ def _restore_refusal(state: ModelState, job: ModelJob, former: str) -> str:
         return ""
     if former not in (*WAITING, "Processing") or (former == "Scheduled" and not job.former_due[0]):
         return "not_restorable"
-    parent = state.state_of(job.parent)
+    parent = state.outcome_of(job.parent)
     if former == "Awaiting" and parent in {None, "Succeeded", "Deleted"} - {*RELEASES[job.spec.on]}:
         return "parent_deleted" if parent == "Deleted" else "not_restorable"
     if _needs_key(job) and state.key_holders(job.spec):
@@ -119,7 +119,7 @@ def _return_to(state: ModelState, job: ModelJob, former: str) -> None:
         state.stats["failed"] -= 1  # A restore is not another failure.
         state.ended["failed"] -= 1
     if former == "Awaiting":
-        decide(state, job, state.state_of(job.parent) or "")
+        decide(state, job, state.outcome_of(job.parent) or "")
     if former not in FAILURES and _needs_key(job):
         state.unique[state.key_name(job.spec)] = (job.id, 0)
 

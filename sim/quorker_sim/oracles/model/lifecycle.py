@@ -148,7 +148,7 @@ def resolve(state: ModelState, budget: int) -> int:
     while state.unresolved and spent < budget:
         parent_id = state.unresolved[0]
         parent = state.jobs.get(parent_id)
-        state_name = parent.outcome if parent else state.state_of(parent_id) or ""
+        state_name = state.outcome_of(parent_id) or ""
         decided = [child for child in state.children(parent_id) if is_decided(child, state_name)]
         for child in decided[: budget - spent]:
             if parent and parent.deleted_with_batch and parent.spec.batch_id == child.spec.batch_id:

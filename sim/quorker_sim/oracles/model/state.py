@@ -293,6 +293,9 @@ class ModelState:
         batch = self.batch_of(parent_id)
         return None if batch is None else batch.state()
 
+    def outcome_of(self, parent_id: str) -> str | None:
+        return self.jobs[parent_id].outcome if parent_id in self.jobs else self.state_of(parent_id)
+
     def children(self, parent_id: str) -> list[ModelJob]:
         jobs = self.jobs.values() if parent_id in self.parents else ()
         waiting = [job for job in jobs if job.state == "Awaiting" and job.parent == parent_id]

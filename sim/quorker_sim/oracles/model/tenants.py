@@ -157,7 +157,7 @@ def _creators(state: ModelState, jobs: Sequence[c.NewJob]) -> list[int | None]:
             outcomes.append(outcomes[twin])
         elif not in_line and (holder := holder_for(state, spec)):
             may_go = len(state.jobs) + len(jobs) > state.jobs_max and state.state_of(holder) in ENDED
-            outcomes.append(None if may_go else state.state_of(holder))
+            outcomes.append(None if may_go else state.outcome_of(holder))
         else:
             is_deleted = state.level >= 8 and _waits_in_vain(state, spec, outcomes)
             made[position] = spec._replace(unique_key="") if is_deleted and spec.unique_ms <= 0 else spec
@@ -169,7 +169,7 @@ def _creators(state: ModelState, jobs: Sequence[c.NewJob]) -> list[int | None]:
 def _waits_in_vain(state: ModelState, spec: c.NewJob, outcomes: Sequence[str | None]) -> bool:
     """Return whether a new job is a continuation whose condition can no longer be met."""
     parent = spec.parent_id
-    found = outcomes[int(parent[1:])] if parent[:1] == "#" else state.state_of(parent)
+    found = outcomes[int(parent[1:])] if parent[:1] == "#" else state.outcome_of(parent)
     return bool(parent) and found in (None, "Succeeded", "Deleted") and found not in RELEASES[spec.on]
 
 

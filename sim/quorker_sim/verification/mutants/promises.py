@@ -57,6 +57,8 @@ PROMISES: Final = (
         instead(children, "_waiting_for", _only_continuations), oracles=(SPARED,), case=linked_jobs),
     bug("deleted-successes-fail-batches", "A batch fails if one of its succeeded jobs is deleted.",
         instead(control, "HAD_SUCCEEDED", ("unknown", 1)), oracles=(SUCCESS_STAYS, AS_PREVIEWED), case=linked_jobs),
+    bug("deleted-successes-end-chains", "A new continuation is deleted if its parent was deleted after its success.",
+        instead(Tables, "outcome_of_parent", Tables.state_of_parent), oracles=(SUCCESS_STAYS,), case=linked_jobs),
     bug("deletes-start-selected-jobs", "A bulk delete takes the oldest jobs first, which starts selected continuations.",
         instead("quorker.admin.bulk", "delete_rounds", _in_one_round), oracles=(NOT_STARTED,), case=linked_jobs),
     bug("batch-cancels-start-their-jobs", "One command of a batch's cancel starts a job that the next one cancels.",

@@ -70,3 +70,27 @@ def test_first_command_of_a_cancel_starts_only_continuations_outside_of_the_batc
     lone.do(c.CancelBatch(batch_id))
     lone.maintain()
     assert (lone.state(last), lone.state(outside)) == (state, "Enqueued")
+
+
+@pytest.mark.parametrize(("level", "states"), [(9, ["Deleted", "Enqueued"]), (10, ["Enqueued", "Deleted"])])
+def test_chain_continues_after_a_duplicate_whose_success_was_deleted(level, states):
+    lone = LoneStore(level=level)
+    lone.worker()
+    once = JOB._replace(unique_key="import", unique_ms=60_000)
+    (parent,) = lone.enqueue(once)
+    lone.do(completion(lone))
+    lone.do(c.DeleteJob(parent))
+    following = c.NewJob("next", queue="idle", parent_id="#0")
+    _, *children = lone.enqueue(once, following, following._replace(on="deleted"))
+    assert [*map(lone.state, children)] == states
+
+
+def test_continuation_of_a_deleted_success_can_be_restored():
+    lone = LoneStore()
+    lone.worker()
+    parent, child = lone.enqueue(JOB, c.NewJob("next", queue="idle", parent_id="#0"))
+    lone.do(c.DeleteJob(child))
+    lone.do(completion(lone))
+    lone.do(c.DeleteJob(parent))
+    lone.do(c.RestoreJob(child))
+    assert lone.state(child) == "Enqueued"

@@ -27,6 +27,7 @@ def test_linked_jobs_keep_every_promise():
         ("chains-of-duplicates-are-torn", "parents come first [F6]"),
         ("shared-callbacks-are-lost", "second callers keep their job [W6]"),
         ("deleted-successes-fail-batches", "a success stays a success [D8]"),
+        ("deleted-successes-end-chains", "a success stays a success [D8]"),
         ("deletes-start-selected-jobs", "a delete starts no selected job [D8]"),
         ("batch-previews-are-empty", "changes are as previewed [D8]"),
     ],

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from quorker_core.jobs.commands import catalogue as c
+from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import ENDED
 from quorker_sim.workloads.store_alone.removals.trial_store import TrialStore, waits_for_parent
 from quorker_sim.world.violation import Violation
@@ -19,8 +20,8 @@ def check_removal(chunks: Sequence[bytes], job_ids: Sequence[str]) -> None:
     """Raise `Violation` if deleting these succeeded jobs makes a difference to any other."""
     trial = TrialStore(chunks)
     trial.apply(c.DeleteJobs(tuple(job_ids)))
-    outcomes = _outcomes(trial)
-    for name, expected in _outcomes(TrialStore(chunks)).items():
+    outcomes = _outcomes(trial, job_ids)
+    for name, expected in _outcomes(TrialStore(chunks), job_ids).items():
         if name not in job_ids and outcomes[name] != expected:
             raise Violation(
                 SUCCESS_STAYS,
@@ -30,15 +31,20 @@ def check_removal(chunks: Sequence[bytes], job_ids: Sequence[str]) -> None:
             )
 
 
-def _outcomes(trial: TrialStore) -> dict[str, str]:
-    """Describe each job and batch. It is no outcome whether a worker has taken a job yet."""
+def _outcomes(trial: TrialStore, parent_ids: Sequence[str]) -> dict[str, str]:
+    """Describe each job and batch, and a new continuation of each of these parents."""
     trial.settle()
-    outcomes = {
-        job.id: job.state if job.state in ENDED or waits_for_parent(job) else "under way"
-        for job in trial.jobs().values()
-    }
+    outcomes = {job.id: _outcome(job) for job in trial.jobs().values()}
     for batch_id in trial.store.batches:
         row: dict[str, object] = trial.query("batch", batch_id=batch_id)
         counts = ", ".join(f"{row[name]} {name}" for name in _COUNTS if row[name])
         outcomes[f"batch {batch_id}"] = f"{row['state']} ({counts})"
+    for parent_id in parent_ids:
+        (job_id,) = trial.apply(c.EnqueueJobs((c.NewJob("next", parent_id=parent_id),)))
+        outcomes[f"a new continuation of {parent_id}"] = _outcome(trial.store.jobs[job_id])
     return outcomes
+
+
+def _outcome(job: Job) -> str:
+    """It is no outcome whether a worker has taken a job yet."""
+    return job.state if job.state in ENDED or waits_for_parent(job) else "under way"

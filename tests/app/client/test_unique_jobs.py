@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from quorker import NO_RETRY, InvalidInput, JobFailed, current_job
+from quorker import NO_RETRY, Filter, InvalidInput, JobFailed, current_job
 
 
 @pytest.fixture
@@ -77,6 +77,34 @@ def test_job_that_enqueues_its_own_later_run_fails_with_a_remedy_that_works(app,
     declare("right", unique_while="queued").enqueue(1)
     quorker.run(hours=1)
     assert numbers == [1, 1, 2, 3]
+
+
+class Changing(Filter):
+    def __init__(self, **options):
+        self.options = options
+
+    def enqueuing(self, call):
+        call.change(**self.options)
+
+
+def test_own_later_run_is_refused_if_a_filter_gives_the_key(app, quorker):
+    @app.task(filters=[Changing(unique="poll")], retry=NO_RETRY)
+    def poll():
+        poll.using(delay=60).enqueue()
+
+    with pytest.raises(JobFailed, match="cannot enqueue a later run"):
+        poll.enqueue().result()
+
+
+def test_call_that_only_a_filter_delays_stays_a_duplicate_with_a_warning(app, quorker, caplog):
+    @app.task(unique="index", filters=[Changing(delay=1)])
+    def index():
+        return index.enqueue().existed
+
+    job = index.enqueue()
+    quorker.run(2)
+    assert job.result() is True
+    assert "the unique key that it holds itself" in caplog.text
 
 
 def test_job_whose_key_has_a_time_can_give_its_later_run_another_key(app, quorker):

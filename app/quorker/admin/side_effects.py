@@ -24,7 +24,7 @@ from quorker.client.operations import PAGE_ROWS, Operation
 from quorker_core.errors import Rejected
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_core.jobs.queries.rows import Effect, EffectRow, JobSummaryRow, WaitingRow
-from quorker_core.jobs.records.lifecycle import AWAITING, QUARANTINED, SUCCEEDED, UNFINISHED
+from quorker_core.jobs.records.lifecycle import AWAITING, FINISHED, QUARANTINED, SUCCEEDED, UNFINISHED
 
 EXAMINED_MAX: Final = 1000  # A page of the dashboard examines at most this many jobs.
 EFFECTS_MAX: Final = 5000  # If a page of jobs has more effects, their counts say "at least".
@@ -263,7 +263,9 @@ def _for_more_jobs(found: Preview, states: Collection[str]) -> Operation[Preview
     """Adapt the preview of the first jobs to all jobs, which are in these states."""
     stored = yield from reads.state_counts()
     may_depend = UNFINISHED if SUCCEEDED in states else (AWAITING,)
-    if not found.counts.by_effect.total() and not any(map(stored.get, may_depend)):
+    # An unfinished job can have a batch or children, although no job waits for it.
+    has_others = not FINISHED.issuperset(states or UNFINISHED) or any(map(stored.get, may_depend))
+    if not found.counts.by_effect.total() and not has_others:
         return found
     counts = found.counts.by_effect
     if AWAITING in states:  # The continuations may be among the other selected jobs.

@@ -8,6 +8,7 @@ from quorker import Rejected
 from quorker.admin import bulk, side_effects
 from quorker.admin.changes import CANCEL, DELETE
 from quorker.admin.reads import run
+from quorker.admin.search import JobSearch
 from quorker_core.jobs.commands import catalogue as c
 from tests.app.admin.test_bulk_ordered import at_once, by_id, in_steps
 
@@ -95,3 +96,15 @@ async def test_preview_of_a_member_of_the_previous_release_admits_that_it_is_inc
     answer_as_the_previous_release(connection, monkeypatch)
     found = await run(connection, side_effects.preview([parent], cancels=False))
     assert found.counts.text() == "also starts at least 1 continuation"
+
+
+async def test_preview_of_the_first_matches_admits_that_the_others_may_fail_a_batch(memory):
+    connection = memory.connect()
+    await connection.submit(c.EnqueueBatch("import", (LATER,)))
+    await enqueue(connection, LATER, LATER)
+    search = JobSearch(states=("Scheduled",))
+    first, everything = [
+        await run(connection, side_effects.preview_search(search, count, cancels=False)) for count in (2, 10)
+    ]
+    assert everything.counts.text() == "also fails 1 batch"
+    assert not first.counts.is_complete

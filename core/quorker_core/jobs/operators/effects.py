@@ -48,9 +48,12 @@ def delete_effects(
 
 def _effects(tables: Tables, job_ids: Iterable[str], cancels: bool) -> Iterator[EffectRow]:
     pending = deque(dict.fromkeys(job_ids))
+    selected = frozenset(pending)
     seen = set(pending)
     while pending:
-        for row in _effects_of(tables, pending.popleft(), cancels):
+        cause_id = pending.popleft()
+        # Only a selected job can refuse a cancel. The others end with their cause.
+        for row in _effects_of(tables, cause_id, cancels and cause_id in selected):
             yield row
             if row["effect"] in ("deleted", "cancelled", "batch") and row["id"] not in seen:
                 seen.add(row["id"])

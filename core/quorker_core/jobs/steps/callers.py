@@ -7,6 +7,7 @@ from contextlib import contextmanager
 from typing import Final
 
 from quorker_core.jobs.kernel.job_table import Jobs
+from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import AWAITING
 from quorker_core.jobs.records.table import FrozenRows, RowReaders, Table, require
 
@@ -17,10 +18,12 @@ SEVERAL: Final = ""
 
 class Callers(dict[str, str], Table):
     """Maps each child with a unique key to the durable job that created it, until another caller
-    enqueues that child too. It is then *shared*, and has the value `SEVERAL`."""
+    enqueues that child too. It is then *shared*, and has the value `SEVERAL`.
+    `shared_continuations` has the shared jobs that have a parent."""
 
     def __init__(self, jobs: Jobs) -> None:
         self._jobs = jobs
+        self.shared_continuations = set[str]()
         self._calling = ""  # the durable job whose command is being applied
 
     @contextmanager
@@ -44,8 +47,17 @@ class Callers(dict[str, str], Table):
             return
         job = self._jobs.get(job_id)
         while job is not None and not self.is_shared(job.id):
-            self[job.id] = SEVERAL
+            self._share(job)
             job = self._jobs.get(job.spec.parent_id) if job.state == AWAITING and not job.is_parked else None
+
+    def _share(self, job: Job) -> None:
+        self[job.id] = SEVERAL
+        if job.spec.parent_id:
+            self.shared_continuations.add(job.id)
+
+    def remove(self, job_id: str) -> None:
+        del self[job_id]
+        self.shared_continuations.discard(job_id)
 
     def is_shared(self, job_id: str) -> bool:
         return self.get(job_id) == SEVERAL
@@ -62,7 +74,10 @@ class Callers(dict[str, str], Table):
 
     def _read(self, job_id: str, caller: str) -> None:
         require(job_id in self._jobs, "a caller of no job")
-        self[job_id] = caller
+        if caller == SEVERAL:
+            self._share(self._jobs[job_id])
+        else:
+            self[job_id] = caller
 
     def problems(self) -> Iterator[str]:
         yield from (f"{job_id} is gone, but not its caller" for job_id in self if job_id not in self._jobs)

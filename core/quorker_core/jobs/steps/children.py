@@ -7,7 +7,7 @@ The data of the state Deleted says what happens to them, and how many steps were
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from typing import Final
 
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
@@ -26,7 +26,7 @@ def deletion_data(tables: Tables, job: Job) -> StateData:
     """Return the state data for deleting a job. For a durable job, it counts the steps that were
     not undone and the children that are unfinished."""
     durable = tables.steps.of(job.id)
-    if not tables.at_level.deletes_children or not durable.records or durable.progress.is_finished:
+    if not _is_half_done(tables, job):
         return ()
     undone = {
         place.removeprefix(UNDO)
@@ -37,6 +37,12 @@ def deletion_data(tables: Tables, job: Job) -> StateData:
     fate = "children_left" if KEEPS_CHILDREN in durable.records else CHILDREN_CANCELLED
     counts = ("steps_not_undone", steps), (fate, sum(1 for _ in cancellable_children(tables, job)))
     return tuple((name, count) for name, count in counts if count)
+
+
+def _is_half_done(tables: Tables, job: Job) -> bool:
+    """Return whether deleting this job has to deal with its steps and children."""
+    durable = tables.steps.of(job.id)
+    return tables.at_level.deletes_children and bool(durable.records) and not durable.progress.is_finished
 
 
 def has_cancelled_children(job: Job) -> bool:
@@ -67,14 +73,15 @@ def children_of(tables: Tables, job: Job) -> Iterator[Job]:
 def cancellable_children(tables: Tables, job: Job) -> Iterator[Job]:
     """Yield the children of a durable job that can be cancelled: they have not finished, committed
     or begun to undo their steps, and no other caller needs them."""
-    children = [child for child in children_of(tables, job) if not _is_settled(tables, child)]
-    needed = needed_by_others(tables, [child.id for child in children])
-    yield from (child for child in children if child.id not in needed)
+    needed = NeededJobs(tables)
+    for child in children_of(tables, job):
+        if not _is_settled(tables, child) and child.id not in needed:
+            yield child
 
 
 def ending_children(tables: Tables, job: Job) -> Iterator[Job]:
     """Yield the children that are cancelled if this job is deleted now."""
-    if CHILDREN_CANCELLED in dict(deletion_data(tables, job)):
+    if _is_half_done(tables, job) and KEEPS_CHILDREN not in tables.steps[job.id].records:
         yield from cancellable_children(tables, job)
 
 
@@ -83,30 +90,51 @@ def _is_settled(tables: Tables, child: Job) -> bool:
     return child.state in FINISHED or progress.committed or bool(progress.closing)
 
 
-def needed_by_others(tables: Tables, job_ids: Sequence[str]) -> set[str]:
-    """Return a set that has those of the jobs which are shared, or for which a shared job waits.
+class NeededJobs:
+    """Contains the jobs that are shared, or for which a shared job waits. It is valid until the
+    store changes.
 
     `Callers` marks the parents of a shared job, but not the jobs of a batch: they can be very many,
-    and more can join. So this function searches the jobs that wait for the given ones.
+    and more can join. So this class searches the jobs that wait for a given one. It visits each job
+    once, and none if no shared job has a parent.
     """
-    callers = tables.callers
-    if not callers or not tables.at_level.spares_awaited_batches:
-        return set(filter(callers.is_shared, job_ids))
-    awaited: dict[str, list[str]] = {job_id: [] for job_id in job_ids}  # what each job or batch waits for
-    pending = [*awaited]
-    while pending:
-        reference = pending.pop()
-        for waiter in _waiting_for(tables, reference):
-            if waiter not in awaited:
-                pending.append(waiter)
-            awaited.setdefault(waiter, []).append(reference)
-    needed = set[str]()
-    pending = [*filter(callers.is_shared, awaited)]
-    while pending:
-        reference = pending.pop()
-        needed.add(reference)
-        pending += awaited.pop(reference, ())
-    return needed
+
+    def __init__(self, tables: Tables) -> None:
+        self._tables = tables
+        self._awaited: dict[str, list[str]] = {}  # what each visited job or batch waits for
+        self._needed = set[str]()
+
+    def __contains__(self, job_id: str) -> bool:
+        callers = self._tables.callers
+        if not callers.shared_continuations or not self._tables.at_level.spares_awaited_batches:
+            return callers.is_shared(job_id)
+        if job_id not in self._awaited:
+            self._search(job_id)
+        return job_id in self._needed
+
+    def _search(self, job_id: str) -> None:
+        self._awaited[job_id] = []
+        pending = [job_id]
+        while pending:
+            reference = pending.pop()
+            if self._tables.callers.is_shared(reference):
+                self._mark(reference)
+                continue
+            for waiter in _waiting_for(self._tables, reference):
+                if waiter not in self._awaited:
+                    pending.append(waiter)
+                self._awaited.setdefault(waiter, []).append(reference)
+                if waiter in self._needed:
+                    self._mark(reference)
+
+    def _mark(self, reference: str) -> None:
+        """Mark a job or batch as needed, with all that it waits for."""
+        pending = [reference]
+        while pending:
+            reference = pending.pop()
+            if reference not in self._needed:
+                self._needed.add(reference)
+                pending += self._awaited[reference]
 
 
 def _waiting_for(tables: Tables, reference: str) -> Iterator[str]:

@@ -7,6 +7,7 @@ from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.new_job import STEPS_HEADER, steps_in
 from quorker_core.jobs.history import moving as history
 from quorker_core.jobs.kernel.dispatch import held_grants
+from quorker_core.jobs.records.job_map import JobMap
 from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.jobs.steps import commands as steps
 from quorker_core.jobs.store import JobStore
@@ -334,6 +335,48 @@ def test_shared_callback_is_spared_with_the_jobs_of_its_batch_and_their_parents(
     end_with_children(flow, how, (member, shared, parent, own))
     needed = ["Enqueued", "Awaiting"] if level == 10 else ["Deleted", "Deleted"]
     assert [*map(flow.state, (parent, member, shared, own))] == [*needed, "Awaiting", "Deleted"]
+
+
+@pytest.fixture
+def reads(monkeypatch):
+    """Lists the ids of the jobs that the store reads."""
+    ids = []
+    for name in ("get", "stored"):
+        read = getattr(JobMap, name)
+        monkeypatch.setattr(JobMap, name, lambda jobs, key, read=read: ids.append(key) or read(jobs, key))
+    return ids
+
+
+def test_delete_reads_only_a_piece_of_the_continuations_of_a_child(reads):
+    flow = Flow(StoreLimits(piece=10), {"careful": False})
+    (child,) = flow.spawn(UNIQUE_CHILDREN[0])
+    flow.enqueue(*[CHILD._replace(parent_id=child)] * 1000)
+    reads.clear()
+    flow.do(c.DeleteJob(flow.id))
+    assert flow.state(child) == "Deleted"
+    assert len(set(reads)) < 100
+
+
+@pytest.mark.parametrize("level", [9, 10])
+def test_preview_and_later_entries_of_a_delete_read_only_some_children(reads, level):
+    flow = Flow(StoreLimits(piece=10), {"careful": False, "level": level})
+    flow.spawn(*[CHILD] * 1000)
+    reads.clear()
+    assert len(flow.store.query("delete_effects", {"job_ids": [flow.id], "count": 10})) == 10
+    assert len(set(reads)) < 100
+    flow.do(c.DeleteJob(flow.id))
+    reads.clear()
+    flow.do(c.ReleaseDue())
+    assert 10 <= len(set(reads)) < 100
+
+
+def test_quarantined_child_does_not_refuse_the_cancel_of_its_parent():
+    flow = Flow()
+    (child,) = flow.spawn(CHILD)
+    (repair,) = flow.enqueue(CHILD._replace(parent_id=child, on="deleted"))
+    flow.do(c.SetJobState(child, "Quarantined", "", ()))
+    rows = flow.store.query("delete_effects", {"job_ids": [flow.id], "cancels": True})
+    assert {row["id"]: row["effect"] for row in rows} == {"": "slot", child: "cancelled", repair: "started"}
 
 
 def test_child_of_two_durable_jobs_is_spared_with_the_jobs_that_it_waits_for():

@@ -177,6 +177,9 @@ def _is_released(before: Job, after: Job) -> bool:
 
 def _check_selected(trial: TrialStore, change: _Change, before: dict[str, Job], undoing: set[str]) -> None:
     selected = [each for each in change.selected if each not in change.preview.refused]
+    strangers = sorted(change.preview.refused.difference(change.selected))
+    problem = f"the preview of {change.words} counts {listed(strangers)} among the selected jobs"
+    _require(not strangers, AS_PREVIEWED, problem, strangers)
     started = {each for each in selected if _is_released(before[each], trial.store.jobs[each])}
     if not change.batch_id:  # Workers can take the enqueued jobs of a batch until the last command.
         # A cancelled durable job runs once more, to undo its steps.

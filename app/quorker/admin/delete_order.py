@@ -13,11 +13,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import Final
 
 from quorker.admin.changes import States
 from quorker.admin.side_effects import EffectGraph, SideEffects
 from quorker_core.jobs.queries.rows import Effect
 from quorker_core.jobs.records.lifecycle import AWAITING, ENQUEUED
+
+HALVED_MIN: Final = 8
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,10 +56,24 @@ def delete_rounds(selection: Selection) -> list[list[str]]:
         ids = pending.pop()
         if earlier := next((each for each in _startable(selection, ids) if 0 < len(each) < len(ids)), None):
             pending.append([each for each in ids if each not in earlier])
-            pending.append([each for each in ids if each in earlier])
+            pending += _parts(selection, [each for each in ids if each in earlier])
         elif ids:
             rounds.append(ids)
     return rounds
+
+
+def _parts(selection: Selection, ids: list[str]) -> list[list[str]]:
+    """Halve a long list of jobs that start only their own continuations, which are newer. A chain
+    would otherwise be examined once for each of its jobs."""
+    if len(ids) < HALVED_MIN:
+        return [ids]
+    graph = selection.effects
+    effects = graph.of(ids)
+    if effects.of("cancelled", "woken", "slot", "key") or not effects.of("batch").isdisjoint(graph.by_cause):
+        return [ids]
+    oldest_first = sorted(ids)
+    half = len(ids) // 2
+    return [oldest_first[:half], oldest_first[half:]]
 
 
 def _cautious_rounds(selection: Selection) -> list[list[str]]:
@@ -83,12 +100,22 @@ def _startable(selection: Selection, ids: Sequence[str]) -> Iterator[set[str]]:
     """
     graph = selection.effects
     effects = graph.of(ids)
-    startable = effects.of("started", "woken").intersection(ids) | _next_in_line(selection, ids, effects)
+    started = _started(graph, ids, effects)
+    startable = (started | effects.of("woken")).intersection(ids) | _next_in_line(selection, ids, effects)
     yield startable
-    yield startable & effects.of("started")
+    yield startable & started
     parents = [each for each in ids if _has_effect(graph, each, "cancelled")]
     yield startable - effects.of("cancelled") - set(parents)
     yield startable - {each for each in parents if graph.of([each]).of("slot")} - effects.of("cancelled")
+
+
+def _started(graph: EffectGraph, ids: Sequence[str], effects: SideEffects) -> set[str]:
+    """Return the continuations that deleting these jobs starts. A durable job cancels all its
+    children before the end of one of them can start another."""
+    started = effects.of("started")
+    if children := started & effects.of("cancelled"):
+        started -= children - graph.without("cancelled").of(ids).of("started")
+    return started
 
 
 def _next_in_line(selection: Selection, ids: Sequence[str], effects: SideEffects) -> set[str]:

@@ -1,15 +1,19 @@
 """A delete starts no job that it has selected, and its preview names what else it changes."""
 
 from collections import Counter
+from itertools import pairwise
 
 import pytest
 
 from quorker import Rejected
 from quorker.admin import bulk, side_effects
 from quorker.admin.changes import CANCEL, DELETE
+from quorker.admin.delete_order import Selection, delete_rounds
 from quorker.admin.reads import run
 from quorker.admin.search import JobSearch
+from quorker.admin.side_effects import EffectGraph
 from quorker_core.jobs.commands import catalogue as c
+from quorker_core.jobs.queries.rows import EffectRow
 from tests.app.admin.test_bulk_ordered import at_once, by_id, in_steps
 
 pytestmark = pytest.mark.trio
@@ -108,3 +112,53 @@ async def test_preview_of_the_first_matches_admits_that_the_others_may_fail_a_ba
     ]
     assert everything.counts.text() == "also fails 1 batch"
     assert not first.counts.is_complete
+
+
+@pytest.mark.parametrize("change", [in_steps, at_once])
+async def test_later_page_leaves_an_older_job_that_the_delete_has_started(memory, change):
+    connection = memory.connect()
+    await enqueue(connection, *[c.NewJob("other")] * 20)
+    job = c.NewJob("export")
+    others = await enqueue(connection, *[job] * 3)
+    batch = c.EnqueueBatch("import", (job,), (job._replace(on="any"),))
+    batch_id, (first,), (callback,) = await connection.submit(batch)
+    members = await enqueue(connection, *[job._replace(batch_id=batch_id)] * 3)
+    await connection.submit(c.DeleteJob(first))
+    assert await change(connection, DELETE, "state:enqueued task:export", ()) == len(others + members)
+    assert memory.store.jobs.state_of(callback) == "Enqueued"
+
+
+@pytest.mark.parametrize("change", [by_id, in_steps, at_once])
+async def test_durable_job_is_not_woken_by_the_delete_of_its_chain(memory, monkeypatch, change):
+    for name in ("PAGE_ROWS", "ROWS_AT_A_TIME"):
+        monkeypatch.setattr(bulk, name, 1)
+    connection = memory.connect()
+    await connection.submit(c.Subscribe(("default",), 1, durable=(("flow", 1),)))
+    (flow,) = await enqueue(connection, c.NewJob("flow"))
+    lease = flow, memory.store.jobs[flow].token
+    children = c.EnqueueJobs((LATER, MAIL._replace(parent_id="#0")))
+    await connection.submit(c.WriteStep(*lease, c.StepRecord("enqueue#1", "command"), children))
+    ids = [job.id for job in memory.store.jobs.values()]
+    await connection.submit(c.WriteStep(*lease, c.StepRecord("result#1", "job", jobs=(ids[-1],))))
+    await connection.submit(c.EndRun(*lease, "park", ("result#1",)))
+    await change(connection, DELETE, "state:scheduled,awaiting", ids)
+    jobs = memory.store.jobs
+    assert [(jobs[each].state, jobs[each].states[-2].name) for each in ids] == [
+        ("Deleted", "Awaiting"),
+        ("Deleted", "Scheduled"),
+        ("Deleted", "Awaiting"),
+    ]
+
+
+async def test_order_of_a_long_chain_follows_each_effect_only_a_few_times(monkeypatch):
+    ids = [f"{number:04}" for number in range(1000)]
+    rows = {
+        one: [EffectRow.of({"id": other, "cause_id": one, "effect": "started"})]
+        for one, other in pairwise(ids)
+    }
+    followed = []
+    follow = EffectGraph.of
+    monkeypatch.setattr(EffectGraph, "of", lambda graph, ids: followed.extend(ids) or follow(graph, ids))
+    selection = Selection(dict.fromkeys(ids, ("Awaiting",)), {}, effects=EffectGraph(rows))
+    assert delete_rounds(selection) == [[each] for each in reversed(ids)]
+    assert len(followed) < 30 * len(ids)

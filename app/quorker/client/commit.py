@@ -37,6 +37,7 @@ class Commit:
         self._joined: list[DeferredCall] = []  # These calls will share the next command.
         self._errors: list[Exception] = []
         self._failed: list[tuple[Subject, Exception]] = []
+        self._stored: set[DeferredCall] = set()  # A later error of these calls loses no job.
 
     def do(self, works: Iterable[Work]) -> None:
         """Do the work in order, and keep its errors for `finish`."""
@@ -105,6 +106,8 @@ class Commit:
         while True:
             try:
                 step = partial(call.operation.send, answer())
+                if call.only_command():
+                    self._stored.add(call)
             except BaseException as error:  # noqa: BLE001  # raised again inside the operation
                 step = partial(call.operation.throw, error)
             try:
@@ -122,7 +125,8 @@ class Commit:
 
     def _fail(self, call: DeferredCall, error: Exception) -> None:
         self._errors.append(error)
-        self._failed.append((call.subject, error))
+        if call not in self._stored:
+            self._failed.append((call.subject, error))
 
 
 def commit_all(works: Iterable[Work]) -> None:

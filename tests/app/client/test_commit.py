@@ -7,7 +7,7 @@ from concurrent.futures import Future
 
 import pytest
 
-from quorker import App, Filter, JobNotFound, NotApplied, PartlyEnqueued, QuorkerError, Unknown
+from quorker import App, Filter, InvalidInput, JobNotFound, NotApplied, PartlyEnqueued, QuorkerError, Unknown
 from quorker.client import commit_requests, large_values
 from quorker.client.commit import NAMED_MAX, Commit, commit_all
 from quorker.client.gateway import LoopGateway
@@ -276,3 +276,17 @@ def test_error_of_a_callback_also_names_the_lost_jobs(cluster, echo):
     commit.do(deferred(echo.call(1)))
     with pytest.raises(ZeroDivisionError, match=r"not stored: echo\(1\)"):
         commit.finish()
+
+
+def test_jobs_that_were_stored_before_their_call_failed_are_not_named_as_lost(app, quorker):
+    notes = []
+
+    @app.task(unique="poll")
+    def poll():
+        with pytest.raises(InvalidInput, match="later run") as raised:
+            commit_all(deferred(poll.using(delay=60).call()))
+        notes.append(getattr(raised.value, "__notes__", []))
+
+    poll.enqueue()
+    quorker.drain()
+    assert notes == [[]]

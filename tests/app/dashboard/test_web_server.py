@@ -5,6 +5,7 @@ from functools import partial
 
 import pytest
 import trio
+import trio.testing
 from starlette.requests import Request
 from starlette.responses import PlainTextResponse, StreamingResponse
 
@@ -242,3 +243,22 @@ async def test_dashboard_refuses_a_hypercorn_that_works_differently(monkeypatch)
     monkeypatch.setattr(web_server, "_can_serve_one_connection", lambda: False)
     with pytest.raises(ConfigurationError, match=r"cannot run with Hypercorn .*: upgrade quorker"):
         Site()
+
+
+@pytest.mark.parametrize("method", ["GET", "POST"])
+async def test_client_that_stops_sending_after_its_request_gets_the_answer(method):
+    request = f"{method} /slow HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2\r\n\r\n{{}}"
+    async with serving() as site, site.request(request.encode()) as stream:
+        await stream.send_eof()
+        await site.begun.wait()
+        await trio.testing.wait_all_tasks_blocked()
+        site.may_end.set()
+        assert b"".join([data async for data in stream]).endswith(b"\r\n\r\nok")
+        await site.wait_open(0)
+
+
+async def test_client_that_stops_sending_after_its_form_gets_the_answer():
+    request = b"POST /form HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2\r\n\r\n{}"
+    async with serving() as site, site.request(request) as stream:
+        await stream.send_eof()
+        assert b"".join([data async for data in stream]).endswith(b"\r\n\r\nok")

@@ -88,6 +88,37 @@ def test_subclass_arrives_as_its_equal_base_class_at_any_depth(send, value, plai
         assert portrait(send(holder, wanted).item) == portrait(plain)
 
 
+class Money(Decimal):
+    __slots__ = ("currency",)
+
+    def __new__(cls, amount, currency="EUR"):
+        money = super().__new__(cls, amount)
+        money.currency = currency
+        return money
+
+
+class Page(list):
+    def __init__(self, items=(), total=0):
+        super().__init__(items)
+        self.total = total
+
+
+@pytest.mark.parametrize(
+    ("whole", "changed", "base"), [(Money(1), Money(1, "USD"), Decimal), (Page([1]), Page([1], 50), list)]
+)
+@pytest.mark.parametrize("place", [lambda hint, value: (value, hint), in_dataclass])
+def test_annotated_subclass_never_arrives_with_other_attributes(place, whole, changed, base):
+    kind = type(whole)
+    value, wanted = place(kind, whole)
+    assert portrait(as_argument(value, wanted)) == portrait(value)
+    with pytest.raises(BadPayload, match=f"annotate it as {base.__name__}"):
+        as_argument(*place(kind, changed))
+    with pytest.raises(ResultNotStored, match="other attributes"):
+        as_result(*place(kind, changed))
+    as_argument(*place(base, changed))
+    as_argument(*in_dataclass(tuple[base, str], (base(changed), "USD")))
+
+
 def test_plain_text_never_becomes_safe_html():
     assert type(as_argument(SafeString("<b>"), SafeString)) is SafeString
     assert type(as_argument("<b>", SafeString)) is str

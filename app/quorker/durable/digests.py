@@ -9,6 +9,7 @@ are sorted, arguments count by name, and parameters and fields that have their d
 from __future__ import annotations
 
 import inspect
+import re
 from collections.abc import Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
@@ -31,6 +32,7 @@ from quorker_core.packing import UserValue
 SCALARS: Final = frozenset({str, bytes, int, float, bool, type(None)})
 _EMPTY_FACTORIES: Final[tuple[Annotation, ...]] = (list, *DICTS, set, tuple, frozenset)
 _AS_TEXT: Final = (str, int, float, date, time, timedelta, Decimal, UUID)
+_NUMPY_NUMBER: Final = re.compile(r"bool|u?(int\d+|longlong)|float(16|32)")  # Its float64 is a float.
 _DIGEST_BYTES: Final = 8
 _NO_NOTES: Final[Mapping[str, AbstractSet[str]]] = MappingProxyType({})
 
@@ -164,6 +166,8 @@ class Digester:
             "pydantic",
         ):
             return "".join(str(value))  # A secret counts as its mask, as in a model.
+        if not self._is_in_model and kind.__module__ == "numpy" and _NUMPY_NUMBER.fullmatch(kind.__name__):
+            return value.item()
         raise BadPayload(
             f"a {kind.__name__} cannot be an argument of a step, because a replay could not compare it: pass "
             f"plain data or a dataclass, or pass a key and load the object in the step"

@@ -246,11 +246,12 @@ def sent_everywhere(value, hint):
     """Return the value as an argument, as a step's result, and as a result."""
     app, seen = App("shop", runs_in="thread"), []
 
-    def load():
+    def load(_passed):
         return value
 
     def flow(argument):
-        seen[:] = argument, step()
+        # A step copies its arguments, and only a query in the body could give it a memoryview.
+        seen[:] = argument, step(argument if "<memory at" in repr(value) else value)
         return value
 
     load.__annotations__["return"] = flow.__annotations__["return"] = flow.__annotations__["argument"] = hint

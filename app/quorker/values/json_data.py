@@ -11,7 +11,7 @@ from typing import Final
 from quorker.errors import BadPayload
 from quorker.values.exact import JsonText, needs_exact_form
 from quorker.values.payload import DEPTH_MAX, fault_of_scalar, measure_depth
-from quorker.values.reasons import entry_of
+from quorker.values.reasons import entry_of, remedy_for_json
 from quorker_core.packing import UserValue
 
 TAKES_JSON: Final = "quorker_takes_json"
@@ -35,7 +35,7 @@ def _converted(value: UserValue, where: str, depth: int) -> object:
     if issubclass(kind, Mapping):
         if hasattr(value, "getlist") and any(len(value.getlist(key)) > 1 for key in value):
             raise BadPayload(
-                f"{where} arrives with only one of the values of a key: pass dict(value.lists())"
+                f"{where} arrives with only one of the values of a key: {remedy_for_json(value)}"
             )
         return {
             _converted(key, where, depth + 1): _converted(each, entry_of(where, index), depth + 1)
@@ -43,5 +43,5 @@ def _converted(value: UserValue, where: str, depth: int) -> object:
         }
     if issubclass(kind, Sequence):
         return [_converted(each, f"{where}[{index}]", depth + 1) for index, each in enumerate(value)]
-    remedy = "pass str(value)" if needs_exact_form(kind) else "pass plain data, such as the id of an object"
+    remedy = "pass str(value)" if needs_exact_form(kind) else remedy_for_json(value)
     raise BadPayload(f"{where}: {kind.__name__} is no JSON data, which a task of Django needs; {remedy}")

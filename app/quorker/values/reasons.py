@@ -35,6 +35,10 @@ _REMEDIES: Final = {
     "__dataclass_fields__": "annotate its class, or pass dataclasses.asdict(value)",
     "__attrs_attrs__": "annotate its class, or pass attrs.asdict(value)",
     "_generate_next_value_": "annotate its class, or pass value.value",
+    "__struct_fields__": "annotate its class, or pass msgspec.structs.asdict(value)",
+    "multi_items": "pass value.multi_items()",  # the form data of Starlette; a dict would drop values
+    "getall": "pass list(value.items())",  # that of aiohttp
+    "lists": "pass dict(value.lists())",  # that of Django and Flask
     "keys": "pass dict(value)",
     "_proxy____cast": "pass str(value)",  # a lazy translation of Django
     "unicode_string": "pass str(value)",  # a URL of pydantic
@@ -51,6 +55,12 @@ def remedy_for(value: object) -> str:
     kind = type(value)
     names = {kind.__name__, *[name for each in kind.__mro__ for name in vars(each)]}
     return next((remedy for name, remedy in _REMEDIES.items() if name in names), _OTHERWISE)
+
+
+def remedy_for_json(value: object) -> str:
+    """Like `remedy_for`, where no annotation can help."""
+    remedy = remedy_for(value).removeprefix("annotate its class, or ")
+    return remedy if remedy.startswith("pass ") else _OTHERWISE
 
 
 def entry_of(where: str, index: int) -> str:

@@ -368,7 +368,16 @@ def test_task_of_django_accepts_what_its_own_backend_accepts(name):
             assert json.dumps(result.return_value) == json.dumps(expected)
 
 
-@pytest.mark.parametrize(("value", "instead"), [(ID, str(ID)), (QueryDict("a=1&a=2"), {"a": ["1", "2"]})])
+@pytest.mark.parametrize(
+    ("value", "instead"),
+    [
+        (ID, str(ID)),
+        (QueryDict("a=1&a=2"), {"a": ["1", "2"]}),
+        (gettext_lazy("Hi"), "Hi"),
+        ({1}, [1]),
+        (np.int64(1), 1),
+    ],
+)
 def test_task_of_django_refuses_other_values_with_a_remedy(value, instead):
     with django_app.testing():
         with pytest.raises(BadPayload, match=r"^args\[0\].*pass ") as raised:

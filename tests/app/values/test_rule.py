@@ -18,6 +18,7 @@ import msgspec
 import pytest
 from django.utils.safestring import SafeString
 from pydantic import BaseModel, Field, HttpUrl, SecretStr
+from starlette.datastructures import FormData
 from werkzeug.datastructures import MultiDict
 
 from quorker import App, BadPayload, ResultNotStored, current_job
@@ -284,14 +285,14 @@ Noted = dataclasses.make_dataclass("Noted", [("cents", int), ("note", str)])
 PASSED = [
     1j, App("shop").job("1"), {1}, deque([1]), range(2), {"a": 1}.keys(), Charge(1), Refund(cents=1), kinds.Tip(1),
     kinds.Color.RED, kinds.Width(1), HttpUrl("https://shop.example"), ipaddress.ip_network("10.0.0.0/8"), 2**64, math.nan,
-    type(vars(int))({"a": 1}), MultiDict({"size": ["S", "M"]}), COOKIE,
+    type(vars(int))({"a": 1}), MultiDict({"size": ["S", "M"]}), COOKIE, msgspec.defstruct("Spot", ["x"])(1),
 ]  # fmt: skip
 
 
 def followed(value, error):
     """Return the value that the last `pass ...` of an error describes."""
     code = str(error).rpartition("pass ")[2].partition(", and ")[0]
-    return eval(code, {"value": value, "dataclasses": dataclasses, "attrs": attrs})
+    return eval(code, {"value": value, "dataclasses": dataclasses, "attrs": attrs, "msgspec": msgspec})
 
 
 @pytest.mark.parametrize("value", PASSED, ids=lambda each: type(each).__name__)
@@ -303,6 +304,16 @@ def test_refusal_says_what_to_pass_instead(value, place):
     assert as_argument(instead, Any) == instead
     if "annotate its class" in str(raised.value):
         assert as_argument(value, type(value)) == value
+
+
+@pytest.mark.parametrize("kind", [FormData, MultiDict])
+@pytest.mark.parametrize("is_annotated", [False, True])
+def test_remedy_for_form_data_keeps_each_value(kind, is_annotated):
+    form = kind([("size", "S"), ("size", "M")])
+    with pytest.raises(BadPayload, match="pass ") as raised:
+        as_argument(form, kind if is_annotated else Any)
+    arrived = as_argument(followed(form, raised.value), Any)
+    assert arrived in ({"size": ["S", "M"]}, [["size", "S"], ["size", "M"]])
 
 
 REMEDIES = [

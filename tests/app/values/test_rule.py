@@ -1,6 +1,7 @@
 """A value arrives equal to what was sent, or as the annotated type of its plain data."""
 
 import dataclasses
+import gc
 import ipaddress
 import json
 import math
@@ -118,6 +119,23 @@ def test_annotated_subclass_never_arrives_with_other_attributes(place, whole, ch
         as_result(*place(kind, changed))
     as_argument(*place(base, changed))
     as_argument(*in_dataclass(tuple[base, str], (base(changed), "USD")))
+
+
+@dataclasses.dataclass
+class Output(dict):
+    """Has its fields as items too, like the outputs of Hugging Face's models."""
+
+    score: int
+
+    def __post_init__(self):
+        self["score"] = self.score
+
+
+@pytest.mark.parametrize(("value", "wanted"), [(Output(1), Output), ([Output(1)], list[Output])])
+def test_dataclass_that_is_a_dict_does_not_crash_the_interpreter(value, wanted):
+    arrived = as_argument(value, wanted)
+    gc.collect(0)
+    assert repr(arrived) == repr(value)
 
 
 def test_plain_text_never_becomes_safe_html():

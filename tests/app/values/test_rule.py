@@ -138,6 +138,11 @@ def test_dataclass_that_is_a_dict_does_not_crash_the_interpreter(value, wanted):
     assert repr(arrived) == repr(value)
 
 
+def test_plain_tuples_are_sent_without_a_trial(monkeypatch):
+    monkeypatch.delattr(typed_values, "_usual_or_exact")
+    assert as_argument({"a": (1, ("b",))}, Any) == {"a": [1, ["b"]]}
+
+
 def test_plain_text_never_becomes_safe_html():
     assert type(as_argument(SafeString("<b>"), SafeString)) is SafeString
     assert type(as_argument("<b>", SafeString)) is str

@@ -139,7 +139,8 @@ async def test_all_members_list_the_same_failed_jobs_after_an_upgrade_and_a_full
                 await cluster.wait_level(NEWEST)
                 fill_up(small_disk)
                 await cluster.wait_finding("disk_full")
-                await cluster.command("job", "delete", deleted)
+                leader = await cluster.wait_leader(SMALL)  # A member with a full disk would refuse.
+                await quorker(None, "job", "delete", deleted, "--address", cluster.addresses[leader])
                 await shop.wait_progress(60)
                 assert SMALL in cluster.running
                 (small_disk / "ballast").unlink()

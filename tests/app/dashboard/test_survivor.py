@@ -159,6 +159,13 @@ async def test_app_that_shares_its_connection_with_the_dashboard_gets_no_older_d
             assert (await client.query("statistics", {})).value["enqueued"] == 1
 
 
+async def require_cut_export(browser):
+    async with browser.stream("GET", "/api/v1/jobs.jsonl") as export:
+        assert "Quorker-Stale" not in export.headers
+        with pytest.raises(httpx2.ReadError):
+            await export.aread()
+
+
 async def test_export_that_began_with_current_data_is_cut_instead_of_going_on_with_older_data(
     tmp_path, open_dashboard_of, monkeypatch
 ):
@@ -177,10 +184,7 @@ async def test_export_that_began_with_current_data_is_cut_instead_of_going_on_wi
             await cluster.stop(3)
             for _ in range(2):
                 await enqueue_over_http(browser)
-            async with browser.stream("GET", "/api/v1/jobs.jsonl") as export:
-                assert "Quorker-Stale" not in export.headers
-                with pytest.raises(httpx2.ReadError):
-                    await export.aread()
+            await require_cut_export(browser)
 
 
 async def test_charts_count_no_job_twice_after_older_data(

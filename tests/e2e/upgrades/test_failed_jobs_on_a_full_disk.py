@@ -121,6 +121,14 @@ def fill_up(root):
         os.posix_fallocate(file.fileno(), 0, disk.f_bavail * disk.f_frsize - LEFT_FREE)
 
 
+async def upgrade(cluster, shop):
+    for node in cluster.addresses:
+        await cluster.replace(node)
+        await shop.wait_progress()
+    await cluster.command("upgrade", "finish")
+    await cluster.wait_level(NEWEST)
+
+
 async def test_all_members_list_the_same_failed_jobs_after_an_upgrade_and_a_full_disk(tmp_path, small_disk):
     shop = Shop()
     async with running(Cluster(tmp_path, small_disk)) as cluster:
@@ -132,11 +140,7 @@ async def test_all_members_list_the_same_failed_jobs_after_an_upgrade_and_a_full
             await cluster.wait_history(len(shop.failed))
             deleted, *_ = sorted(shop.failed)
             async with shop.load():
-                for node in cluster.addresses:
-                    await cluster.replace(node)
-                    await shop.wait_progress()
-                await cluster.command("upgrade", "finish")
-                await cluster.wait_level(NEWEST)
+                await upgrade(cluster, shop)
                 fill_up(small_disk)
                 await cluster.wait_finding("disk_full")
                 leader = await cluster.wait_leader(SMALL)  # A member with a full disk would refuse.

@@ -532,9 +532,12 @@ class AppWorkload(RealWorkload):
                 with suppress(OperationError):
                     await histories.recall_many(program, self._draw)
                 await trio.sleep(2 * histories.APPLY_SECONDS)
-                for scope in self._scopes_to_limit():
-                    if nodes := self._settled_nodes():
-                        await histories.check_size_limit(program, nodes, scope, self._draw)
+                await self._check_size_limits(program)
+
+    async def _check_size_limits(self, program: Program) -> None:
+        for scope in self._scopes_to_limit():
+            if nodes := self._settled_nodes():
+                await histories.check_size_limit(program, nodes, scope, self._draw)
 
     def _scopes_to_limit(self) -> Sequence[str]:
         """Return what the audit limits, one after the other. "" is the whole history."""

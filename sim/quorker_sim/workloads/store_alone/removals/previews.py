@@ -37,6 +37,7 @@ from quorker_sim.world.phrases import listed
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.violation import Violation
 from quorker_transport.connection import Connection, QueryResult
+from quorker_transport.task_order import tasks_ordered_by
 
 AS_PREVIEWED: Final = "changes are as previewed [D8]"
 NOT_STARTED: Final = "a delete starts no selected job [D8]"
@@ -82,6 +83,7 @@ def check_preview(chunks: Sequence[bytes], draw: Stream, foreign: Sequence[str] 
     with ExitStack() as undo:
         for name in ("PAGE_ROWS", "ROWS_AT_A_TIME"):
             undo.enter_context(patch.object(bulk, name, draw.choice((1, 2, 5, 500))))
+        undo.enter_context(tasks_ordered_by(Stream(trial.store.applied_index, "order of tasks")))
         trio.run(_check, trial, draw, clock=MockClock())
 
 

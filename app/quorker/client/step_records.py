@@ -18,7 +18,7 @@ from quorker.values.checks import checked_option
 from quorker.values.failure import Failure
 from quorker.values.marks import without_extras
 from quorker.values.payload import PAYLOAD_BYTES_MAX, decode_result, stored_result
-from quorker.values.typed_values import checked_value, packed_signal
+from quorker.values.typed_values import checked_value, packed_value
 from quorker_core.errors import InvalidInput
 from quorker_core.frozen import record
 from quorker_core.jobs.commands import bounds
@@ -150,7 +150,7 @@ def new_signal(job_id: str, name: str, value: object, unique: str | None) -> Sig
     """Return the command that sends a signal. Raises `InvalidInput`."""
     name = checked_option("signal(name)", name, bounds.NAME)
     key = "" if unique is None else checked_option("signal(unique)", unique, bounds.KEY)
-    packed = tell_body(packed_signal(value, f"signal {name}", bounds.INT64_MAX), value)
+    packed = tell_body(packed_value(value, f"signal {name}", bounds.INT64_MAX, is_signal=True), value)
     if len(packed) > PAYLOAD_BYTES_MAX:
         raise BadPayload(
             f"signal {name} has {len(packed)} bytes, at most {PAYLOAD_BYTES_MAX}: store the data elsewhere and "

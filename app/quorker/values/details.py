@@ -102,7 +102,8 @@ class _Walk:
             return map_groups(partial(self._of_records, wanted), keys, values, data)
         if issubclass(kind, _CONTAINERS) and kind not in _CONTAINERS:
             self.is_certain = False  # The receiver leaves a subclass, such as an OrderedDict, as it is.
-            if base_of(kind) is stored and is_writing_exactly.get():  # msgspec ignores its methods.
+            # msgspec ignores its methods. Release 0.12.0 has stored no form data in this way.
+            if base_of(kind) is stored and (is_writing_exactly.get() or hasattr(kind, "getlist")):
                 copies = [dict(each.items()) if stored is dict else [*each] for each in values]
                 data = [marked_data(each, wanted, "") for each in copies]
         if issubclass(kind, DICTS) and stored is dict:

@@ -7,6 +7,7 @@ import json
 import logging.handlers
 import sys
 from pathlib import Path
+from typing import Any
 
 sys.path.append(str(Path(__file__).parents[3]))
 
@@ -71,6 +72,10 @@ def outcomes(name, value, hint, given):
         "signal": (
             lambda: new_signal("1", "paid", value, None).value,
             lambda packed: checked_value(decode_result(packed), hint, "signal"),
+        ),
+        "untyped signal": (
+            lambda: new_signal("1", "paid", value, None).value,
+            lambda packed: checked_value(decode_result(packed), Any, "signal"),
         ),
     }
     return {f"{way}: {name}": outcome(*each, given.get(f"{way}: {name}")) for way, each in ways.items()}

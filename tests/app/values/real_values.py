@@ -35,6 +35,7 @@ from sqlalchemy.dialects.postgresql import JSONB
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
 from quorker import NO_RETRY, App, BadPayload, current_job
+from quorker.values.differences import is_plain
 
 django_app = App("site")
 sys.modules["site_jobs"] = types.SimpleNamespace(app=django_app)
@@ -280,8 +281,8 @@ def test_value_arrives_with_its_annotation_and_in_a_field(name, caplog):
     value, hint, expected = VALUES[name]
     assert [*map(described, sent_everywhere(value, hint))] == [described(expected)] * 3
     holder = dataclasses.make_dataclass("Holder", [("item", hint)])
-    arrived = [*sent_everywhere(holder(value), holder), signalled(holder(value), holder)]
-    assert [described(each.item) for each in arrived] == [described(expected)] * 4
+    arrived = sent_everywhere(holder(value), holder)
+    assert [described(each.item) for each in arrived] == [described(expected)] * 3
     assert not [each for each in caplog.records if each.name == "quorker.tasks"]
 
 
@@ -291,8 +292,25 @@ def test_value_arrives_with_its_annotation_and_in_a_field(name, caplog):
 def test_value_arrives_without_an_annotation(name):
     value, _, expected = VALUES[name]
     assert [*map(described, sent_everywhere(value, Any))] == [described(expected)] * 3
-    arrived = [*sent_everywhere(Loose(value), Loose), signalled(Loose(value), Loose)]
-    assert [described(each.item) for each in arrived] == [described(expected)] * 4
+    arrived = sent_everywhere(Loose(value), Loose)
+    assert [described(each.item) for each in arrived] == [described(expected)] * 3
+
+
+@pytest.mark.parametrize("name", VALUES)
+def test_field_of_a_signal_arrives_with_its_exact_type_and_otherwise_may_be_refused(name):
+    value, hint, expected = VALUES[name]
+    if name == "errors of a form":
+        with pytest.raises(BadPayload, match=r"pass list\(value\)"):
+            signalled(Loose(value), Loose)
+        value = {key: list(each) for key, each in value.items()}
+    typed = dataclasses.make_dataclass("Typed", [("item", exact_type(expected))])
+    item = signalled(typed(value), typed).item
+    assert described([*item] if type(item) is tuple else item) == described(expected)
+    if is_plain(expected):
+        assert described(signalled(Loose(value), Loose).item) == described(expected)
+    elif hint not in (Model, Record, Attrs):
+        with pytest.raises(BadPayload, match="annotate its field with only its class"):
+            signalled(Loose(value), Loose)
 
 
 @pytest.mark.parametrize("name", VALUES)

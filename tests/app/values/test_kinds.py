@@ -33,7 +33,12 @@ def as_result(value, wanted):
 
 
 def as_signal(value, wanted):
-    return checked_value(decode_result(packed_value(value, "signal", 2**16)), wanted, "signal")
+    packed = packed_value(value, "signal", 2**16, is_signal=True)
+    return checked_value(decode_result(packed), wanted, "signal")
+
+
+def as_published(value, wanted):
+    return checked_value(decode_result(packed_value(value, "published", 2**16)), wanted, "published")
 
 
 # The sender of a signal knows no annotation, so these classes have no place for their name.

@@ -7,7 +7,7 @@ import json
 import math
 import sys
 from collections import Counter, OrderedDict, defaultdict, deque
-from datetime import UTC, date, datetime
+from datetime import UTC, date, datetime, time
 from decimal import Decimal
 from http.cookies import SimpleCookie
 from pathlib import Path
@@ -16,6 +16,7 @@ from uuid import UUID
 
 import attrs
 import msgspec
+import numpy as np
 import pytest
 from django.utils.safestring import SafeString
 from pydantic import BaseModel, Field, HttpUrl, SecretStr
@@ -36,7 +37,7 @@ from quorker.values.payload import as_unchecked, decode_call, encode_call, reada
 from quorker.values.typed_values import packed_result, whole_result
 from quorker_core.errors import InvalidInput
 from tests.app.values.newer_kinds import NEWER, SINGLES
-from tests.app.values.test_kinds import annotated, as_argument, as_result, as_signal
+from tests.app.values.test_kinds import annotated, as_argument, as_published, as_result, as_signal
 from tests.support import value_kinds as kinds
 from tests.support.value_kinds import EQUAL, ID, NOON, Charge, Markup, in_dataclass, portrait
 
@@ -49,8 +50,14 @@ def test_value_needs_no_annotation_and_keeps_an_annotated_class(name, send, capl
 
 
 @pytest.mark.parametrize("name", [name for name in NEWER if "field" in name or "in a model" in name])
-def test_field_of_a_signal_arrives_as_it_was_sent(name):
+def test_field_of_a_published_value_arrives_as_it_was_sent(name):
+    assert portrait(as_published(*NEWER[name])) == portrait(NEWER[name][0])
+
+
+@pytest.mark.parametrize("name", ["OrderedDict in a field", "Counter in a field"])
+def test_field_of_a_signal_keeps_an_annotated_class(name, caplog):
     assert portrait(as_signal(*NEWER[name])) == portrait(NEWER[name][0])
+    assert not caplog.text
 
 
 @pytest.mark.parametrize("name", {**EQUAL, **NEWER})
@@ -337,6 +344,36 @@ def test_remedy_for_form_data_keeps_each_value(kind, is_annotated):
         as_argument(form, kind if is_annotated else Any)
     arrived = as_argument(followed(form, raised.value), Any)
     assert arrived in ({"size": ["S", "M"]}, [["size", "S"], ["size", "M"]])
+
+
+@pytest.mark.parametrize("value", [ID, Decimal(5), NOON.date(), Path("a")])
+@pytest.mark.parametrize("place", [in_dataclass, kinds.in_model])
+@pytest.mark.parametrize("is_union", [False, True])
+def test_signal_that_needs_the_exact_form_arrives_after_either_remedy(is_union, place, value):
+    hint = str | type(value) if is_union else Any
+    with pytest.raises(BadPayload, match="annotate its field with only its class, or pass ") as raised:
+        as_signal(*place(hint, value))
+    assert as_signal(*place(hint, followed(value, raised.value))).item == str(value)
+    assert portrait(as_signal(*place(type(value), value)).item) == portrait(value)
+
+
+def test_number_of_numpy_in_a_model_needs_no_exact_form():
+    assert portrait(as_signal(*kinds.in_model(Any, np.int64(5))).item) == portrait(5)
+
+
+def test_signal_with_a_time_in_a_named_zone_arrives_after_its_remedy():
+    value = time(9, tzinfo=kinds.BERLIN)
+    with pytest.raises(BadPayload, match="and the name of its zone beside it") as raised:
+        as_signal(value, time)
+    instead = followed(value, raised.value), "Europe/Berlin"
+    assert as_signal(instead, tuple[time, str]) == (time(9), "Europe/Berlin")
+
+
+def test_signal_whose_ordered_dict_would_be_sorted_arrives_after_its_remedy():
+    value = OrderedDict(b=1, a=2)
+    with pytest.raises(BadPayload, match=r"pass dict\(value\), and annotate that"):
+        as_signal(*in_dataclass(OrderedDict[str, int], value))
+    assert as_signal(*in_dataclass(dict[str, int], dict(value))).item == value
 
 
 REMEDIES = [

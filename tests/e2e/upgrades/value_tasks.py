@@ -12,6 +12,7 @@ app = App("values", runs_in="thread")
 ADDED = [] if os.environ.get("CODE") == "older" else [("cents", int | None, None)]
 Refund = dataclasses.make_dataclass("Refund", [("order", int), *ADDED], module="value_tasks")
 Event = dataclasses.make_dataclass("Event", [("data", Any)], module="value_tasks")
+Paid = dataclasses.make_dataclass("Paid", [("amount", Decimal)], module="value_tasks")
 
 
 @app.task(name="describe", retry=Retry(max=1000))
@@ -27,6 +28,11 @@ def price(is_exact: bool):
 @app.task(name="flow", durable=True)
 def flow(is_exact: bool) -> str:
     return repr((price(is_exact), current_job.receive("go", Event).data))
+
+
+@app.task(name="payments", durable=True)
+def payments() -> str:
+    return repr((current_job.receive("paid", Paid), current_job.receive("paid")))
 
 
 if __name__ == "__main__":

@@ -111,7 +111,7 @@ class _Walk:
         if stored not in _SEQUENCES or not issubclass(kind, (*_SEQUENCES, set, frozenset)):
             return data
         if any(split(each)[0] in (AbstractSet, MutableSet) for each in members(wanted)):
-            return data  # Release 0.4.0 makes a list of such a set if its items have marks.
+            return data  # The items of such a set have never had marks, and its bytes must stay.
         items = values if issubclass(kind, _SEQUENCES) else [*map(_in_order_of, data, values, strict=True)]
         is_whole = [len(one) == len(other) for one, other in zip(items, data, strict=True)]
         return map_groups(partial(self._of_lists, wanted), is_whole, items, data)
@@ -126,7 +126,7 @@ class _Walk:
         return zoned
 
     def _of_lists(self, wanted: Annotation, values: Column, data: Column) -> Column:
-        if len(values[0]) != len(data[0]):
+        if len(values[0]) != len(data[0]) or not any(data):
             return data
         hints = flat([item_hints(wanted, each) for each in values])
         parts = flat(data)

@@ -51,15 +51,26 @@ def run_renamed(tmp_path):
 
 def test_celery_warns_and_keeps_results(run_renamed):
     program = """
-import celery, celery.worker.consumer
+import celery
 app = celery.Celery(broker=URL, backend=URL)
 result = app.send_task("add")
 app.backend.mark_as_done(result.id, 7)
 assert app.GroupResult("a", [app.AsyncResult(result.id)]).get(timeout=60) == [result.get(timeout=60)] == [7]
 assert app.control.purge() == 1
 """
-    names = "_set_with_state _pending_results _pending_messages _size _purge compatible_transports"
-    assert run_renamed(names, program) == 4
+    assert run_renamed("_set_with_state _pending_results _pending_messages _purge", program) == 2
+
+
+@pytest.mark.parametrize(
+    ("name", "feature"), [("_size", "the transport for Celery"), ("compatible_transports", "a Celery worker")]
+)
+def test_celery_refuses_what_could_go_wrong(run_renamed, name, feature):
+    program = f"""
+import celery, celery.worker.consumer, pytest, quorker
+with pytest.raises(quorker.QuorkerError, match="{feature} cannot run"):
+    celery.Celery(broker=URL, backend=URL).send_task("add")
+"""
+    assert run_renamed(name, program) == 0
 
 
 def test_dramatiq_needs_no_private_name(run_renamed):
@@ -87,23 +98,17 @@ def test_subclass_can_override_the_method_that_dramatiq_documents():
     assert Recording._store.call_count == 2
 
 
-def test_django_warns_runs_tasks_and_returns_no_wrong_value(run_renamed):
+def test_django_backend_refuses_to_run_without_return_values(run_renamed):
     program = """
 import django.conf, pytest, quorker
 django.conf.settings.configure(TASKS={"default": {"BACKEND": "quorker.contrib.django.QuorkerBackend"}})
 django.setup()
 from django import tasks
 
-@tasks.task
 def echo(value):
     return value
 
-with echo.get_backend().app.testing() as store:
-    nothing, seven = echo.enqueue(None), echo.enqueue(7)
-    store.drain()
-    assert echo.get_result(nothing.id).return_value is None
-    with pytest.raises(quorker.QuorkerError, match="app.job"):
-        seven.refresh()
-    assert echo.get_backend().app.job(seven.id).result() == 7
+with pytest.raises(quorker.QuorkerError, match="the backend for Django's tasks cannot run"):
+    tasks.task(echo)
 """
-    assert run_renamed("_return_value", program) == 1
+    assert run_renamed("_return_value", program) == 0

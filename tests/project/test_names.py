@@ -74,9 +74,10 @@ OF_OTHERS = {
 @cache
 def texts_of(path):
     """Return the strings and docstrings of a Python file, with X for each inserted value, or the
-    whole text of another file. The newest upgrade steps name what is gone, and are left out."""
+    whole text of another file. The upgrade steps of this version and of the last release name what
+    is gone, and are left out."""
     if path.name == "CHANGELOG.md":
-        return [UPGRADE_STEPS.sub("", path.read_text(), count=1)]
+        return [UPGRADE_STEPS.sub("", path.read_text(), count=2)]
     if path.suffix != ".py":
         return [path.read_text()]
     found, parts = [], set()

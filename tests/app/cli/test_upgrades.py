@@ -62,7 +62,7 @@ async def test_operators_can_watch_delay_and_finish_an_upgrade(tmp_path, upgrade
         await start_newer(cluster, 3)
         code, text = await upgrade(cluster[3], "hold", "--reason", "until monday")
         assert code == EXIT_OK
-        assert "level 3 cannot be held: an upgraded leader raises it to 9 at once" in text
+        assert "level 3 cannot be held: an upgraded leader raises it to 8 at once" in text
         code, text = await upgrade(cluster[3], "finish")
         assert (code, text) == (EXIT_REFUSED, "quorker: the cluster stays at level 3: held: until monday\n")
         assert (await upgrade(cluster[3], "release"))[0] == EXIT_OK

@@ -76,10 +76,13 @@ class Adversary(RuleBasedStateMachine):
     @rule(target=messages, node=MEMBERS)
     def read(self, node: NodeId) -> object:
         """Request a read, which must see everything committed so far, whenever it is answered."""
+        self._ask(node)
+        return self._said(node)
+
+    def _ask(self, node: NodeId) -> None:
         self.asked += 1
         self.floors[self.asked] = max(self.cluster.committed, default=1)
         self.cluster[node].read(self.asked)
-        return self._said(node)
 
     @rule(target=messages, node=MEMBERS, kind=st.sampled_from((ChangeKind.ADD_LEARNER, ChangeKind.ADD_VOTER)))
     def change(self, node: NodeId, kind: ChangeKind) -> object:
@@ -113,10 +116,10 @@ class Adversary(RuleBasedStateMachine):
         self.cluster.settle(among)
         return self._said(*among)
 
-    @rule(target=messages, node=MEMBERS)
-    def overthrow(self, node: NodeId) -> object:
+    @rule(target=messages, node=MEMBERS, reads=st.booleans())
+    def overthrow(self, node: NodeId, reads: bool) -> object:
         """Let the other members elect a new leader and go on, while this one receives no
-        messages."""
+        messages. Then it may be asked for a read."""
         others = [other for other in (1, 2, 3) if other != node]
         for other in others:
             self.cluster[other].forget_leader()
@@ -124,7 +127,9 @@ class Adversary(RuleBasedStateMachine):
         self.cluster.settle(others)
         self.cluster[others[0]].propose([b"by the new"], 0)
         self.cluster.settle(others)
-        return self._said(*others)
+        if reads:
+            self._ask(node)
+        return self._said(*others, node)
 
     @rule(target=messages, among=GROUPS, rounds=st.integers(1, 4))
     def talk(self, among: tuple[NodeId, ...], rounds: int) -> object:

@@ -234,11 +234,11 @@ def test_batch_job_deleted_and_requeued_in_one_log_entry_is_still_pending(lone: 
     assert made.callback_states == "Enqueued Deleted Enqueued"
 
 
-def test_succeeded_batch_job_that_is_deleted_counts_as_deleted(lone: LoneStore) -> None:
+def test_succeeded_batch_job_that_is_deleted_still_counts_as_succeeded(lone: LoneStore) -> None:
     made = Made(lone, MEMBER, MEMBER)
     lone.do(DeleteJob(run(lone)))
     run(lone)
-    assert (made.batch.state, made.counts) == ("Failed", (0, 1, 0, 1, 0))
+    assert (made.batch.state, made.counts) == ("Succeeded", (0, 2, 0, 0, 0))
 
 
 def test_state_set_by_the_storage_api_counts_in_the_batch_of_the_job(lone: LoneStore) -> None:

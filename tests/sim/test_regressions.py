@@ -143,7 +143,9 @@ MISTAKES = {
             search,
             "_leading",
             lambda choose, tables, wanted, by: choose(tables, wanted, by or search.CHANGED),
-        )
+        ),
+        # The history made its own choice then.
+        instead(search, "sort_order", lambda _, wanted: search.CREATED if wanted.task else search.CHANGED),
     ],
     "lender-outlives-a-pause": [
         instead("quorker.client.lending._Wait", "watching_lease", always(nullcontext()))

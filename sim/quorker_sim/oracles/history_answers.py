@@ -151,6 +151,8 @@ def queries_about(whole: JobStore, store: JobStore, draw: Stream) -> Iterator[tu
         yield "job_details", {"job_id": job.id}
     for job in draw.sample([job for job in jobs if whole.unique_keys.held_by(job)], 2 * JOBS_MAX):
         yield "unique_key_holder", {"key": job.spec.unique_key, "task": job.spec.task}
+    for task in sorted({job.spec.task for job in jobs if not job.state}):  # No list of a state has them.
+        yield "search_jobs", {"task": task, "count": 500}
 
 
 def _telling_jobs(jobs: Sequence[Job], store: JobStore, draw: Stream) -> list[Job]:

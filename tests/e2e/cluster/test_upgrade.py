@@ -16,7 +16,7 @@ from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob, StartOptio
 from quorker_core.jobs.levels import NEWEST, OLDEST_SERVED
 from quorker_core.member.upgrade import finish, hold
 from quorker_jepsen_like.waiting import wait_until
-from quorker_transport.client.session_driver import LEVEL_HINT
+from quorker_transport.client.session_driver import LEVEL_HINT, RESUBSCRIBE_MS
 from tests.support.calls import count_up, read_counter
 from tests.support.local_cluster import LocalCluster, local_cluster
 
@@ -87,6 +87,24 @@ async def test_call_that_the_level_lacks_is_refused_with_the_level_that_it_needs
         "bad_command: this call needs a cluster at level 5 or higher: "
         f"StartRules: has 8 fields, not 0 to 7; {LEVEL_HINT}"
     )
+
+
+@pytest.mark.slow
+async def test_worker_that_the_level_refuses_gets_jobs_after_the_raise(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with old_cluster(tmp_path, raise_after_ms=0) as cluster:
+        await cluster.wait_leader()
+        (job_id,) = await cluster[1].submit(EnqueueJobs((NewJob("t"),)))
+        await upgrade(cluster, 1, 2, supports=NEWEST)
+        async with cluster[1].worker(["default"], 1, lambda *_: None, durable=[("t", 7)]) as worker:
+            await trio.sleep(2.5 * RESUBSCRIBE_MS / 1000)
+            assert not worker.takes_jobs
+            assert caplog.text.count("gets no jobs until the level rises") == 1
+            await upgrade(cluster, 3, supports=NEWEST)
+            with trio.fail_after(30):
+                (grant,) = await worker.receive()
+            assert (grant.job_id, grant.steps is not None) == (job_id, True)
 
 
 @pytest.mark.slow

@@ -23,7 +23,7 @@ from quorker_core.jobs.commands.wire_form import to_wire
 from quorker_core.jobs.history.failures import is_awaited_failed_batch, is_awaited_failure, stays_in_history
 from quorker_core.jobs.options.key_scopes import parts_of
 from quorker_core.jobs.records.jobs import Job, could_start_wt
-from quorker_core.jobs.records.lifecycle import AWAITING, RESTORED
+from quorker_core.jobs.records.lifecycle import AWAITING, FINAL, RESTORED
 from quorker_core.jobs.store import JobStore
 from quorker_core.packing import Decoded
 from quorker_sim.cases.case import QUEUES
@@ -126,6 +126,7 @@ class Survey:
         for part in (
             self._totals,
             self._waiting,
+            self._effects_on_waiting,
             self._schedules,
             self._sessions,
             self._locks,
@@ -205,6 +206,22 @@ class Survey:
             answer = self._ask("waiting_below", job_ids=ids)
             found = [(row["id"], row["parent_id"], row["is_started_by_delete"]) for row in answer]
             self._agree(f"waiting_below({ids})", sorted(found), sorted(rows))
+
+    def _effects_on_waiting(self) -> None:
+        """Check that the effects of a delete name each continuation of the selected jobs."""
+        ids = [job.id for job in self._jobs if job.state not in FINAL][:JOBS_PER_COMMAND_MAX]
+        selected = {*ids}
+        rows = [
+            (job.id, job.spec.parent_id, "started" if job.spec.on in STARTED_BY_DELETE else "deleted")
+            for job in self._jobs
+            if job.state == AWAITING and not job.is_parked and job.spec.parent_id in selected
+        ]
+        found = [
+            (row["id"], row["cause_id"], row["effect"])
+            for row in self._ask("delete_effects", job_ids=ids or [MISSING])
+            if row["cause_id"] in selected and row["effect"] in ("started", "deleted")
+        ]
+        self._agree(f"delete_effects({ids})", sorted(found), sorted(rows))
 
     def _unique_keys(self) -> None:
         """Check that a key leads to its holder, and is ambiguous only if it has several."""

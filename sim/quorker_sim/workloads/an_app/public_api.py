@@ -31,6 +31,10 @@ NOT_SIMULATED: Final[Mapping[str, str]] = {
     **dict.fromkeys(
         ("App.on_process_start", "App.on_process_stop", "App.load_imports"), "a run has no worker processes"
     ),
+    **dict.fromkeys(
+        ("Task.deferred", "Call.deferred"),
+        "only a database's commit needs it, and these runs have no database",
+    ),
     "App.step": "it only makes a `Step`, and the steps of all runs are made once, without an App",
     "App.connected_cluster": "only calls that mix two Apps need it, and each process has one",
     "App.testing": "it replaces the cluster with a store in memory",

@@ -50,9 +50,10 @@ def with_timing(keys: CaseKeys, written: Table, where: str) -> CaseKeys:
             **unwritten("jobs", retransmit=timing.retransmit_ms, stuck=stuck_ms(keys.jobs.ttl_ms))
         )
     # An operation without options means `amount = 1`, whose patience suits only fast timeouts.
-    ops = zip(keys.ops, written.get("ops", ()), strict=True)
+    written_ops: list[Table] = written.get("ops", [])
+    ops = zip(keys.ops, written_ops, strict=True)
     keys = replace(
-        keys, ops=tuple(Op(op.at_ns, op.kind, op.node) if {*keys} == BARE else op for op, keys in ops)
+        keys, ops=tuple(Op(op.at_ns, op.kind, op.node) if {*names} == BARE else op for op, names in ops)
     )
     # A new leader renews all sessions, so that of a dead client may last twice its time to live.
     needed_ms = ELECTIONS_IN_RECOVERY * keys.raft.election_ms + (2 * keys.jobs.ttl_ms if keys.jobs else 0)

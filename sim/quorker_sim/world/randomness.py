@@ -48,7 +48,7 @@ class Stream:
 
     def between(self, low: int, high: int) -> int:
         """Return an integer in low..high, both included."""
-        if low % 1 or high % 1 or (high == 1 and isinstance(high, float)):
+        if low % 1 or high % 1 or (high == 1 and isinstance(high, float)):  # pyright: ignore[reportUnnecessaryIsInstance]
             raise InvalidInput(
                 f"between({low}, {high}) draws only in steps of 1: use whole numbers of a smaller unit"
             )

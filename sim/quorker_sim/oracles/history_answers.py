@@ -27,7 +27,7 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.packing import Decoded
 from quorker_sim.cases.units import is_list
 from quorker_sim.oracles.general.copies import SAME_ANSWERS
-from quorker_sim.oracles.queries import MISSING, Having, difference
+from quorker_sim.oracles.queries import MISSING, RIGHT_ANSWERS, Having, difference
 from quorker_sim.stories.foreign_text import JOB
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.violation import Violation
@@ -119,15 +119,25 @@ def _all_matches(ask: Ask, name: str, args: Arguments) -> Decoded:
     while True:
         page = ask(name, {**args, "after": after})
         rows += page["rows"]
-        if (after := page["next"]) is None:
+        if page["next"] is None:
             return sorted(rows, key=lambda row: row["id"])
+        if after is not None and page["next"][1] >= after[1]:
+            raise _no_progress(name, args)
+        after = page["next"]
 
 
 def _all_results(ask: Ask, name: str, args: Arguments) -> list[Decoded]:
     rows = list[Decoded]()
     while rest := args["job_ids"][len(rows) :]:
-        rows += ask(name, {"job_ids": rest})
+        page = ask(name, {"job_ids": rest})
+        if not page:
+            raise _no_progress(name, args)
+        rows += page
     return rows
+
+
+def _no_progress(name: str, args: Arguments) -> Violation:
+    return Violation(RIGHT_ANSWERS, f"the pages of {name}({args}) never end")
 
 
 _PAGED: Final = {"search_jobs": _all_matches, "job_results": _all_results}

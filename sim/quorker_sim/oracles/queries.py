@@ -38,6 +38,7 @@ from quorker_sim.world.violation import Violation
 
 SURVEY: Final = "survey"
 """A query of this name makes a member check its answers to all kinds of queries (see `Survey`)."""
+RIGHT_ANSWERS: Final = "queries match the records"
 MISSING: Final = "missing"  # Nothing has this name or id.
 STARTED_BY_DELETE: Final = ("deleted", "any")
 HALF: Final = 500_000
@@ -156,7 +157,7 @@ class Survey:
     def _agree(self, what: str, actual: object, expected: object) -> None:
         if found := difference(actual, expected):
             raise Violation(
-                "queries match the records",
+                RIGHT_ANSWERS,
                 f"the store answers a query wrongly: {what}{found}",
                 blames=LOG,
                 entry=self._store.applied_index,

@@ -16,6 +16,7 @@ from quorker_sim.cases.case import RunReport
 from quorker_sim.verification.mutants.mutant import Mutant
 from quorker_sim.world.violation import plain_name
 
+PREVIEWS: Final = ("quorker.admin.bulk", "quorker.admin.side_effects")  # The store's fuzzer runs these.
 BEYOND_TWINS: Final = (
     "quorker.",
     "quorker_transport.",
@@ -50,7 +51,7 @@ class Guarantee:
     @property
     def real_code(self) -> list[str]:
         """Return the part of its code that needs a run on the real stack."""
-        return [name for name in self.code if name.startswith(BEYOND_TWINS)]
+        return [name for name in self.code if name.startswith(BEYOND_TWINS) and name not in PREVIEWS]
 
     @property
     def condition(self) -> str:

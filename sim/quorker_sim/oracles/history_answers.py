@@ -68,11 +68,16 @@ def check_answers(who: str, whole: JobStore, store: JobStore, archive: Archive, 
         # A limit of bytes ends a page early, but must not change what all pages have together.
         is_cut = name in _PAGED and "count_by" not in args and draw.below(2)
         most = moved * draw.between(60, 300) if is_cut else 1 << 30
-        with patch.multiple(reads, EXAMINED_BYTES_MAX=most, RESULTS_BYTES_MAX=most):
-            answer = ask(partial(from_both, store, archive))
-        if found := difference(answer, _expected(ask(whole.query))):
+        try:
+            with patch.multiple(reads, EXAMINED_BYTES_MAX=most, RESULTS_BYTES_MAX=most):
+                answer = ask(partial(from_both, store, archive))
+            expected = _expected(ask(whole.query))
+        except Violation as violation:
+            violation.about(entry=store.applied_index)
+            raise
+        if found := difference(answer, expected):
             problem = f"{who} answers differently with jobs in its history: {name}({args}){found}"
-            raise Violation(SAME_ANSWERS, problem, job=JOB.findall(problem))
+            raise Violation(SAME_ANSWERS, problem, job=JOB.findall(problem), entry=store.applied_index)
 
 
 def check_inexact_counts(who: str, whole: JobStore, store: JobStore, archive: Archive) -> None:

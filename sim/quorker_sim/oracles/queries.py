@@ -59,6 +59,8 @@ def difference(actual: Decoded, expected: Decoded) -> str:
     parts: list[tuple[str | int, Decoded, Decoded]]
     if expected.__class__ is Having and issubclass(actual.__class__, dict):
         parts = [(name, actual.get(name, MISSING), value) for name, value in expected.items()]
+    elif {actual.__class__, expected.__class__} == {dict} and actual.keys() == expected.keys():
+        parts = [(name, actual[name], value) for name, value in expected.items()]
     elif {actual.__class__, expected.__class__} <= {list, tuple} and len(actual) == len(expected):
         parts = [(position, actual[position], value) for position, value in enumerate(expected)]
     else:

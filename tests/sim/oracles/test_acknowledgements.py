@@ -16,6 +16,10 @@ def test_planted_loss_is_found_by_the_expected_oracle(name):
     assert hunt(MUTANTS[name]).violation.oracle == MUTANTS[name].oracles[0]
 
 
+def test_backlog_that_evicts_results_is_noticed():
+    assert hunt(MUTANTS["backlog-evicts-results"]).violation.oracle == "results stay"
+
+
 @pytest.mark.parametrize(
     ("case", "situation"), [(results_and_backlog, "result evicted"), (unfit_signals, "signal received")]
 )

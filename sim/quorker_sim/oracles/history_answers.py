@@ -72,9 +72,9 @@ def check_answers(who: str, whole: JobStore, store: JobStore, archive: Archive, 
             with patch.multiple(reads, EXAMINED_BYTES_MAX=most, RESULTS_BYTES_MAX=most):
                 answer = ask(partial(from_both, store, archive))
             expected = _expected(ask(whole.query))
-        except Violation as violation:
-            violation.about(entry=store.applied_index)
-            raise
+        except _EndlessPagesError:
+            problem = f"the pages of {name}({args}) never end"
+            raise Violation(RIGHT_ANSWERS, problem, entry=store.applied_index) from None
         if found := difference(answer, expected):
             problem = f"{who} answers differently with jobs in its history: {name}({args}){found}"
             raise Violation(SAME_ANSWERS, problem, job=JOB.findall(problem), entry=store.applied_index)
@@ -106,6 +106,10 @@ def _expected(answer: Decoded) -> Decoded:
 # Pages ------------------------------------------------------------------------------------------
 
 
+class _EndlessPagesError(Exception):
+    """A page does not get beyond the one before it."""
+
+
 def _one_page(ask: Ask, name: str, args: Arguments) -> Decoded:
     try:
         return ask(name, args)
@@ -127,7 +131,7 @@ def _all_matches(ask: Ask, name: str, args: Arguments) -> Decoded:
         if page["next"] is None:
             return sorted(rows, key=lambda row: row["id"])
         if after is not None and page["next"][1] >= after[1]:
-            raise _no_progress(name, args)
+            raise _EndlessPagesError
         after = page["next"]
 
 
@@ -136,13 +140,9 @@ def _all_results(ask: Ask, name: str, args: Arguments) -> list[Decoded]:
     while rest := args["job_ids"][len(rows) :]:
         page = ask(name, {"job_ids": rest})
         if not page:
-            raise _no_progress(name, args)
+            raise _EndlessPagesError
         rows += page
     return rows
-
-
-def _no_progress(name: str, args: Arguments) -> Violation:
-    return Violation(RIGHT_ANSWERS, f"the pages of {name}({args}) never end")
 
 
 _PAGED: Final = {"search_jobs": _all_matches, "job_results": _all_results}

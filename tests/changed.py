@@ -69,6 +69,7 @@ ALSO = {
     "core/quorker_core/jobs/*": ["sim/workloads/store_alone/*", "sim/oracles/model/*"],
     "core/quorker_core/raft/*": ["sim/campaigns/exhaustive/*"],
     "transport/*": [*SIMULATED_CLUSTER, *REAL_CLUSTER, *ON_STACK, "platforms/*"],
+    "transport/quorker_transport/assumptions.py": ["project/test_failed_assumptions.py"],
     "app/*": [
         "project/test_guide.py",
         "project/test_shared_objects.py",

@@ -35,7 +35,7 @@ PROGRESS_SECONDS: Final = 10  # between two lines about a long search
 FRUITFUL_ONE_IN: Final = 10  # runs must have a successful request. Faults can spoil most others.
 SEEDS: Final = 100  # by default. A shorter search goes on until this many runs if something is missing.
 SEEDS_END: Final = 1 << 63
-SEEDS_MIN: Final = 20  # A pass of fewer seeds says that it is short.
+SEEDS_MIN: Final = 20  # A pass of fewer seeds says that it is short, and no time limit may cause one.
 CHEAP_SEEDS: Final = 1_000  # on the command line, for state machines and `Hosts`
 REPEATED_FIRST: Final = 3  # which of the runs that pass a search repeats
 REPEATED_EVERY: Final = 10
@@ -138,11 +138,20 @@ class Search:
             self.failure = result.failure
             result.failure.search_number = self._number
 
-    def conclude(self, blind_spots: Sequence[str]) -> None:
+    def conclude(self, blind_spots: Sequence[str], least_runs: int = 0) -> None:
+        """End the search. It is not tested if its time limit has left it below `least_runs`."""
+        if self.failure is not None:
+            return
         # These are no warnings, because a test may be short on purpose, and fail on any warning.
-        if self.failure is None:
+        self.notes = [*blind_spots]
+        if self.runs < least_runs:
+            self._gaps["time limit"] = (
+                f"the time limit ended the search after {self.runs} of the {least_runs} runs that a pass "
+                "needs: allow more time, or give only a number of seeds"
+            )
+        elif self.runs < SEEDS_MIN:
             short = f"this search is short, and may miss common bugs: run at least {SEEDS_MIN} seeds"
-            self.notes = [short, *blind_spots] if self.runs < SEEDS_MIN else [*blind_spots]
+            self.notes.insert(0, short)
 
     def should_repeat(self, number: int) -> bool:
         """Return whether to repeat the run with this number, from 0, even if it passes."""

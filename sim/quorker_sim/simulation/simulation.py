@@ -9,6 +9,7 @@ import warnings
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from functools import partial
+from itertools import chain, islice
 from pathlib import Path
 from types import FrameType
 from typing import TYPE_CHECKING, Any
@@ -443,7 +444,8 @@ class Simulation:
                 limit with `time`. The options of pytest replace a number, but not a list or range.
             time: The real time after which no run begins: seconds, a `timedelta`, or a text such as
                 "10m". With `seeds` too, the search ends at the first limit. It runs at least one
-                seed, and finishes the runs that it has begun. Shrinking takes extra time.
+                seed, and finishes the runs that it has begun. Shrinking takes extra time. If the
+                time ends a search before 20 runs, the verdict is "not tested".
             jobs: The number of processes. Each imports the file of the simulation anew, and does
                 not see what a test has patched. They start after one second, so a short search does
                 not wait for them. They import one after the other, so use fewer for a short search
@@ -477,10 +479,12 @@ class Simulation:
         return search
 
     def _run_seeds(self, search: Search, budget: Budget, *, goes_on: bool = True) -> None:
-        SeedRuns(self, search, budget, simulation_at).run()
+        seeds = iter(budget.seeds)
+        needed = [] if budget.seconds is None else [*islice(seeds, SEEDS_MIN)]  # for a pass
+        SeedRuns(self, search, replace(budget, seeds=chain(needed, seeds)), simulation_at).run()
         if goes_on and search.runs:
             self._go_on(search, budget.is_stopped)
-        search.conclude(self.subject.blind_spots(self._faults))
+        search.conclude(self.subject.blind_spots(self._faults), 0 if budget.is_stopped() else len(needed))
 
     def _go_on(self, search: Search, is_stopped: Callable[[], bool] = lambda: False) -> None:
         """Run further seeds while a short search lacks something that chance may have withheld.

@@ -509,6 +509,11 @@ RULES: Final[Mapping[FaultKind, FaultRule]] = {
         "a message of {who} is held back for {time}",
         on=On.HOSTS | On.PROGRAMS,
     ),
+    K.THREAD_PAUSE: FaultRule(
+        "one thread stops at the target's next switch point, while the other threads go on",
+        "a thread of {who} pauses for {time}",
+        on=On.PROGRAMS,
+    ),
     K.DIVERGE: FaultRule(
         "the target's state changes in memory",
         "a number changes in the memory of {who}",

@@ -78,6 +78,7 @@ class Timeline:
         self._plan = [*map(resolve, cluster.case.plan)]
         self._origin_ns: int | None = None  # the end of the setup
         self.steps = StepFaults(self._on_step_fault)
+        self.on_waiting: Callable[[Fault], None] = lambda _: None  # when a fault begins to wait for a step
         self._faults_until_ns = 0  # the end of the faults that may outlast the duration
         self._takes_faults = True
         self.injected: list[Fault] = []
@@ -149,6 +150,7 @@ class Timeline:
     def _begin(self, fault: Fault, position: int | None = None) -> None:
         if fault.waits:
             self.steps.add(fault, position)
+            self.on_waiting(fault)
             return
         shutdown_ns = SHUTDOWN_NS if fault.kind is FaultKind.STOP else 0
         self.cluster.note_fault(shutdown_ns + fault.for_ns if rule_of(fault.kind).lasts else 0)

@@ -122,8 +122,9 @@ class SimulatedCode(ABC):
 
     def with_faults(self, case: Case, kinds: Sequence[FaultKind] | None) -> Case:
         """Add the faults at fixed times to a case that has its requests. `kinds` limits them."""
-        if kinds is not None and K.HOLD in kinds:
-            self._require_step(Fault(0, K.HOLD, 0))
+        for fault in (Fault(0, kind, 0) for kind in kinds or ()):
+            if fault.waits:
+                self._require_step(fault)
         kinds = at_fixed_times(kinds)
         return _with_aimed_faults(case if kinds is None else _with_chosen_faults(case, kinds), kinds)
 
@@ -138,8 +139,8 @@ class SimulatedCode(ABC):
 
 
 def at_fixed_times(kinds: Sequence[FaultKind] | None) -> Sequence[FaultKind] | None:
-    """Return the user's kinds of faults without the one that always waits for a step."""
-    return kinds and [kind for kind in kinds if kind is not K.HOLD]
+    """Return the user's kinds of faults without those that always wait for a step."""
+    return kinds and [kind for kind in kinds if not Fault(0, kind, 0).waits]
 
 
 def _with_chosen_faults(case: Case, kinds: Sequence[FaultKind]) -> Case:

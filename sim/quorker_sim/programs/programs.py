@@ -112,6 +112,8 @@ from quorker_sim.programs.storage_api.calls import watching_storage
 from quorker_sim.programs.storage_api.drawing import with_call_faults, with_gentle_call_faults
 from quorker_sim.programs.storage_api.liveness import is_of_api
 from quorker_sim.programs.storage_api.story import StorageStory
+from quorker_sim.programs.threading.long_pauses import LONG_PAUSES
+from quorker_sim.programs.threading.pause_drawing import with_thread_pauses
 from quorker_sim.programs.time.recovery import reset_clocks, tell_wrong_clocks
 from quorker_sim.programs.verdict.before_faults import is_plain
 from quorker_sim.programs.verdict.ending import judge_ending
@@ -211,6 +213,9 @@ class Programs(SimulatedCode):
             Also name a library that keeps the state of your program in its variables, together with
             its plugins. Do not name a package with a C extension, because many cannot be imported
             twice.
+        free_threaded: Whether your programs are deployed on a Python without the GIL. Threads then
+            also switch at each line of your code, and before each assignment to an attribute, an
+            item or a global variable. By default, they switch only where the GIL lets them.
         expected_errors: The classes of errors that the programs raise or log on purpose, and the
             HTTP statuses from 500 to 599 with which they answer on purpose. Such an error makes a
             call unknown, and restarts a host whose program it ends. A program that ends normally
@@ -248,6 +253,7 @@ class Programs(SimulatedCode):
         app: App | None = None,
         workers_on: Sequence[str] = (),
         own_packages: Sequence[str] = (),
+        free_threaded: bool = False,
         expected_errors: ExpectedErrors = (),
         strict_errors: bool = False,
         spared: Sequence[str] = (),
@@ -260,8 +266,9 @@ class Programs(SimulatedCode):
             raise InvalidInput(f'runs_in is {runs_in!r}: it must be "asyncio" or "trio"')
         if app is not None and not hasattr(app, "task_queues"):
             raise InvalidInput(f"app is {app!r}: it must be a quorker.App")
-        if type(strict_errors) is not bool:
-            raise InvalidInput(f"strict_errors is {strict_errors!r}: it must be True or False")
+        for name, flag in (("free_threaded", free_threaded), ("strict_errors", strict_errors)):
+            if type(flag) is not bool:
+                raise InvalidInput(f"{name} is {flag!r}: it must be True or False")
         if decode is not None and not callable(decode):
             raise InvalidInput(f"decode is {decode!r:.80}: pass a function that takes the bytes of a message")
         self._has_strict_errors = strict_errors
@@ -278,6 +285,7 @@ class Programs(SimulatedCode):
             expected_classes(expected_errors),
             tuple(workers_on),
             own_packages=checked_packages(own_packages),
+            is_free_threaded=free_threaded,
             copy_on_write=checked_paths(copy_on_write),
             decode=decode,
             keeping_variables=hosts_keeping_variables(mains, keeps_variables, spared),
@@ -287,6 +295,7 @@ class Programs(SimulatedCode):
         if self._has_database:
             self.steps = (*self.steps, Step.BEFORE_STATEMENT)
         self._steps_without_calls = self.steps
+        self.steps = (*self.steps, Step.SWITCH_POINT)
         if app is not None:
             self.steps = (*self.steps, *CALL_STEPS)
         self.has_outages = app is None
@@ -325,7 +334,7 @@ class Programs(SimulatedCode):
 
     def gentle(self, case: Case) -> Case:
         case = with_gentle_faults(case, self._faults, self._steps_without_calls)
-        return case if self._app is None else with_gentle_call_faults(case)
+        return with_thread_pauses(case if self._app is None else with_gentle_call_faults(case), None)
 
     def with_faults(self, case: Case, kinds: Sequence[FaultKind] | None) -> Case:
         if kinds is not None and not kinds:
@@ -350,7 +359,7 @@ class Programs(SimulatedCode):
 
     def _intensified(self, case: Case, kinds: Sequence[FaultKind] | None, duration_ns: int) -> Case:
         case = self._with_step_faults(case, kinds)
-        return case if self._app is None else with_call_faults(case, kinds)
+        return with_thread_pauses(case if self._app is None else with_call_faults(case, kinds), kinds)
 
     def _with_step_faults(self, case: Case, kinds: Sequence[FaultKind] | None) -> Case:
         """Add faults at steps. Even seeds get crashes. Of the others, half have only held
@@ -478,6 +487,7 @@ class ProgramRun(RealRun):
             trace.story.is_of_programs = bool(installation.mains)
         self._app = app
         self.stack.steps = self.timeline.steps
+        self.timeline.on_waiting = LONG_PAUSES.on_waiting
         self.timeline.steps.counts_calls = self.case.subject.counts_calls
         self._storage_story = StorageStory(self.stack)
         self._connections = AppConnections(app, self.stack, self.timeline.cluster.evidence.proofs)
@@ -531,6 +541,7 @@ class ProgramRun(RealRun):
             of_storage = watching_storage(self.stack, self._storage_story)
         with (
             owning(self.stack.installation.own_packages),
+            LONG_PAUSES.during_run(is_free_threaded=self.stack.installation.is_free_threaded),
             simulated_drivers(),
             simulated_library(self.site.case.seed, {**self._connections.replacements(), **of_storage}),
             self._connections.simulating(),

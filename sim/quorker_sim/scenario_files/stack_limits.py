@@ -30,6 +30,7 @@ OF_APPLICATIONS: Final = (K.USE, K.CLOSE)
 REASONS: Final[dict[str, str]] = {
     F.FILTER: "TCP cannot lose one kind of message",
     F.HOLD: "it strikes only a simulation of Programs or Hosts",
+    F.THREAD_PAUSE: "it strikes only a simulation of Programs",
     **dict.fromkeys({*FaultKind} - {*KINDS}, "only a file with [cluster] has this fault"),
     F.DISK_LOW: "its members measure their free space, which file-full lowers",
     **dict.fromkeys((F.SLOW_NODE, F.SLOW_APPLIER), "code in its event loop takes no time"),

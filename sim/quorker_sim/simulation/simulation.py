@@ -399,7 +399,7 @@ class Simulation:
             demands.expect(UNDECIDED)
         if any(issubclass(_class_of(self._parts[step.name]), Workload) for step in case.subject.custom):
             # A fault at a step is aimed at a request, which has then reached the code under test.
-            is_aimed = any(fault.waits for fault in case.plan)
+            is_aimed = any(fault.waits and fault.kind is not FaultKind.THREAD_PAUSE for fault in case.plan)
             demands.expect(NO_SUCCESS, met=is_aimed or not evidence.is_fruitless)
         return replace(report, demands=dict(demands)), cluster
 

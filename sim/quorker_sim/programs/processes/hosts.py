@@ -54,6 +54,7 @@ class Installation:
     expected_errors: tuple[ExpectedError, ...]
     workers_on: tuple[str, ...]  # the hosts that have a worker; none means the clients
     own_packages: tuple[str, ...] = ()
+    is_free_threaded: bool = False
     copy_on_write: tuple[str, ...] = ()
     decode: Callable[[bytes], object] | None = None
     allow_real: AllowedReal = NOTHING_REAL

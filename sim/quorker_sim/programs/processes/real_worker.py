@@ -23,6 +23,7 @@ from quorker.worker.worker import OpenExecutor, open_worker_on
 from quorker_sim.programs.app_process import narrated_executor, needs_worker_processes
 from quorker_sim.programs.processes.process import here
 from quorker_sim.programs.standard_library import Replacements
+from quorker_sim.programs.threading.long_pauses import LONG_PAUSES
 from quorker_sim.programs.threading.threads import in_thread
 
 logger = logging.getLogger("quorker.worker")
@@ -48,6 +49,7 @@ async def _open_executor(
 ) -> AsyncGenerator[OpenExecutor]:
     has_processes = needs_worker_processes(app)
     if has_processes:
+        LONG_PAUSES.on_worker_processes(here())
         for hook in app.at_process_start:
             while not await _succeeds(hook):  # noqa: ASYNC110  # A real worker would try another process.
                 await trio.sleep(RETRY_SECONDS)

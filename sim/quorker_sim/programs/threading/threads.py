@@ -20,6 +20,7 @@ from quorker.client.job_threads import shares_objects
 from quorker.isolation.error_rule import fails_test
 from quorker_sim.harness.user_lines import this_thread, users_line
 from quorker_sim.programs.processes.process import ProgramProcess, here, refuse
+from quorker_sim.programs.threading.long_pauses import LONG_PAUSES
 from quorker_sim.programs.threading.switching import die, pause, wait_until, wake
 from quorker_sim.stack_engine.threads import PATIENCE_SECONDS, Nap, SimulatedThread, in_loop
 from quorker_sim.world.violation import Violation
@@ -61,6 +62,7 @@ def _begin(
         simulated = SimulatedThread(main, partial(_on_stuck, process))
     simulated.start(thread, first)
     process.threads[thread] = simulated
+    LONG_PAUSES.on_thread(process)
 
 
 async def _finish(process: ProgramProcess, thread: threading.Thread) -> Any:

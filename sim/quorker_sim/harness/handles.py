@@ -84,6 +84,47 @@ class ClientCall:
         return f"c{self.client} {request_words(self)} -> {_outcome_words(self)}"
 
 
+class StartedCall(simpy.Event):
+    """Happens when a call returns, and then gives its `ClientCall` to whoever has yielded it.
+
+    Every simpy event has an `ok` and a `value` of its own, which would let a check of the call
+    always pass. Here they are those of the call. simpy itself reads the private fields.
+    """
+
+    def __init__(self, env: simpy.Environment, call: ClientCall) -> None:
+        super().__init__(env)
+        self.defused = True  # The event never fails, so the kernel must not take `value` for its error.
+        self._call = call
+
+    @property
+    def ok(self) -> bool:
+        return self._returned().ok
+
+    @property
+    def unknown(self) -> bool:
+        return self._returned().unknown
+
+    @property
+    def failed(self) -> bool:
+        return self._returned().failed
+
+    @property
+    def value(self) -> UserValue:
+        return self._returned().value
+
+    @property
+    def error(self) -> Exception | None:
+        return self._returned().error
+
+    def _returned(self) -> ClientCall:
+        if not self.triggered:
+            raise InvalidInput(
+                f"the outcome of {request_words(self._call)} is read before the call has returned: "
+                "a `yield` is missing, as in `call = yield client.submit(...)`"
+            )
+        return self._call
+
+
 def request_words(call: ClientCall) -> str:
     if call.verb != "call":
         return format_value(call.request) + (f" of n{call.host}" if call.host else "")
@@ -265,10 +306,10 @@ class SimulatedCluster(ABC):
 
     def start_call(
         self, client: int, verb: Verb, request: object, timeout_ms: int | None, host: int = 0
-    ) -> simpy.Event:
+    ) -> StartedCall:
         """Start a call for `SimulatedClient`, and return the event of its return."""
         call = ClientCall(client, verb, request, self.env.now, host=host)
-        returned = self.env.event()
+        returned = StartedCall(self.env, call)
         if timeout_ms is not None and timeout_ms < 1:
             raise InvalidInput(f"timeout_ms is {timeout_ms}: it must be at least 1")
         began = self._tell(call, NOTHING)
@@ -305,7 +346,8 @@ class SimulatedCluster(ABC):
 
 class SimulatedClient:
     """Makes calls to the cluster. Each method returns a simpy event, and yielding that event gives
-    the finished `ClientCall`. Errors of the cluster are not raised, but kept in the call.
+    the finished `ClientCall`. Errors of the cluster are not raised, but kept in the call. Once
+    the call has returned, the event has its `ok`, `failed`, `unknown`, `value` and `error` too.
 
     The default timeout is one second, and 20 seconds in `setup` and `check`.
     """
@@ -317,11 +359,11 @@ class SimulatedClient:
         self.id = number
         self._cluster = cluster
 
-    def submit(self, command: object, *, timeout_ms: int | None = None) -> simpy.Event:
+    def submit(self, command: object, *, timeout_ms: int | None = None) -> StartedCall:
         """Send a command to the state machine. The client retries it safely until the timeout."""
         return self._cluster.start_call(self.id, "submit", command, timeout_ms)
 
-    def read(self, query: object, *, local: bool = False, timeout_ms: int | None = None) -> simpy.Event:
+    def read(self, query: object, *, local: bool = False, timeout_ms: int | None = None) -> StartedCall:
         """Send a query to the state machine.
 
         Args:
@@ -333,7 +375,7 @@ class SimulatedClient:
 
     def call(
         self, function: Callable[..., object] | str, *args: object, timeout_ms: int | None = None
-    ) -> simpy.Event:
+    ) -> StartedCall:
         """Call a sync or async function in the client's process, which reaches the App or the
         programs. The outcome is `Unknown` if the process dies or the time runs out. With
         `Programs`, it is also `Unknown` if the function raises an I/O error or that of a library.
@@ -351,7 +393,7 @@ class SimulatedClient:
         `timeout_ms` below 5,000, the call counts as a poll, and only stays `unknown`.
         `expected_errors=[TimeoutError]` allows all timeouts.
         """
-        if any(isinstance(each, ClientCall) for each in args):
+        if any(isinstance(each, ClientCall | StartedCall) for each in args):
             raise InvalidInput(
                 "an argument of `client.call` is another call, not its result: "
                 "check `call.ok`, and pass `call.value`"
@@ -360,7 +402,7 @@ class SimulatedClient:
             function = self._cluster.named_function(function)
         return self._cluster.start_call(self.id, "call", (function, *args), timeout_ms)
 
-    def ask(self, host: int, request: object, *, timeout_ms: int | None = None) -> simpy.Event:
+    def ask(self, host: int, request: object, *, timeout_ms: int | None = None) -> StartedCall:
         """Send a request once to the `on_request` of a `Host`. The outcome is `Unknown` if no reply
         arrives in time.
 

@@ -117,6 +117,7 @@ from quorker_sim.programs.threading.pause_drawing import with_thread_pauses
 from quorker_sim.programs.time.recovery import reset_clocks, tell_wrong_clocks
 from quorker_sim.programs.verdict.before_faults import is_plain
 from quorker_sim.programs.verdict.ending import judge_ending
+from quorker_sim.programs.verdict.errors import exit_classes
 from quorker_sim.stack_engine.devices import Process
 from quorker_sim.stack_engine.faults import Strike
 from quorker_sim.stack_engine.report import report_of_real
@@ -169,7 +170,8 @@ class Programs(SimulatedCode):
     A server must answer again. If a client's last call of a function is unknown, the client repeats
     calls that once succeeded, after the checks. The run fails if they get no answer for two
     minutes, or for a longer `wait_seconds`. These calls are not in the history, and their effects
-    are not judged.
+    are not judged. Likewise, the run fails if a method and path that a call has requested with
+    HTTP/1 keep getting a status 5xx that is not in `expected_errors`.
 
     With a `Postgres` or a `Redis`, a host restarts if a driver's connection error ends its program
     after a fault, and the error is counted. The same holds for `sys.exit(1)` in the handler of such
@@ -218,9 +220,11 @@ class Programs(SimulatedCode):
             item or a global variable. By default, they switch only where the GIL lets them.
         expected_errors: The classes of errors that the programs raise or log on purpose, and the
             HTTP statuses from 500 to 599 with which they answer on purpose. Such an error makes a
-            call unknown, and restarts a host whose program it ends. A program that ends normally
+            call unknown. If it ends a program after a fault or during its start, the host restarts.
+        expected_exits: The classes of errors that may end a program even without a fault, which
+            restarts its host. They count as `expected_errors` too. A program that ends normally
             stays down, as Procrastinate's worker does when it loses its database. To restart it,
-            call `sys.exit(1)` at its end, and add `SystemExit` to this list.
+            call `sys.exit(1)` at its end, and add `SystemExit` to either list.
         strict_errors: Whether every other error or status 5xx fails the run, even after a fault.
             That includes the error of a job that is retried. A call that runs out of time or is
             cancelled stays unknown. Begin with `expected_errors=[OSError, EOFError]`, and add the
@@ -255,6 +259,7 @@ class Programs(SimulatedCode):
         own_packages: Sequence[str] = (),
         free_threaded: bool = False,
         expected_errors: ExpectedErrors = (),
+        expected_exits: type[BaseException] | Sequence[type[BaseException]] = (),
         strict_errors: bool = False,
         spared: Sequence[str] = (),
         keeps_variables: Sequence[str] = (),
@@ -272,6 +277,7 @@ class Programs(SimulatedCode):
         if decode is not None and not callable(decode):
             raise InvalidInput(f"decode is {decode!r:.80}: pass a function that takes the bytes of a message")
         self._has_strict_errors = strict_errors
+        self._expected_exits = exit_classes(expected_exits)
         mains = {name: program_of(name, each) for name, each in hosts.items()}
         _refuse_unusable_workers(mains, app, workers_on)
         self._app = app
@@ -282,7 +288,7 @@ class Programs(SimulatedCode):
             runs_in,
             str(Path(data_dir).absolute()),
             app is not None,
-            expected_classes(expected_errors),
+            (*expected_classes(expected_errors), *self._expected_exits),
             tuple(workers_on),
             own_packages=checked_packages(own_packages),
             is_free_threaded=free_threaded,
@@ -419,6 +425,7 @@ class Programs(SimulatedCode):
     def run(self, case: Case, trace: Trace, parts: Mapping[str, Part]) -> tuple[RunReport, SimulatedCluster]:
         run = ProgramRun(case, trace, self._installation, self._app, parts, self.resolved)
         run.stack.errors.is_strict = self._has_strict_errors
+        run.stack.errors.expected_exits = self._expected_exits
         run.timeline.steps.spared = {self._hosts[number - 1] for number in self.sparing.spared}
         return run.timeline.concluded(run.report_with_services())
 

@@ -51,7 +51,7 @@ class Caller(Protocol):
     @property
     def is_running(self) -> bool: ...
 
-    def call(self, function: Callable[[], object], seconds: float, done: Done) -> None: ...
+    def call(self, call: ClientCall, seconds: float, done: Done) -> None: ...
 
 
 class RealRun(StackRun, ABC):
@@ -286,6 +286,6 @@ class _AppHandle(SimulatedCluster):
 
         process = self._run.processes[call.client]
         if process.is_running:
-            process.call(partial(*call.request), timeout_ms / 1000, post)
+            process.call(call, timeout_ms / 1000, post)
         else:
             post(None, NotApplied("the client is not running"))

@@ -14,8 +14,16 @@ import trio
 from quorker.isolation.error_rule import leaves_of
 from quorker_core.errors import InvalidInput, NotApplied, Rejected, Unknown
 from quorker_sim.harness.evidence import ANSWERED, IF_INTENDED
-from quorker_sim.harness.handles import TIMEOUT_MS, Done, SimulatedCluster
+from quorker_sim.harness.handles import (
+    PATIENT_MS,
+    TIMEOUT_MS,
+    ClientCall,
+    Done,
+    SimulatedCluster,
+    request_words,
+)
 from quorker_sim.harness.user_lines import class_and_line
+from quorker_sim.programs.network.http_exchanges import Exchange, recorded
 from quorker_sim.programs.processes.hosts import ProgramStack
 from quorker_sim.programs.processes.process import ProgramProcess
 from quorker_sim.programs.verdict.hanging_tasks import Stack, place_of, stack_of, trio_stacks
@@ -38,23 +46,27 @@ class Caller:
         self._cluster = cluster
         self._open: list[Done] = []
         self._is_repeating = False
+        self.repeated_exchanges: list[Exchange] = []  # the HTTP requests of the last `repeat`
         process.at_end.append(self._on_died)
 
     @property
     def is_running(self) -> bool:
         return self._process.is_running
 
-    def call(self, function: Callable[[], object], seconds: float, done: Done) -> None:
+    def call(self, call: ClientCall, seconds: float, done: Done) -> None:
+        self._start(call, seconds, done, self._stack.errors.exchanges.setdefault(call, []))
+
+    def _start(self, call: ClientCall, seconds: float, done: Done, exchanges: list[Exchange]) -> None:
         self._open.append(done)
-        self._process.spawn(partial(self._call, function, seconds, done))
+        self._process.spawn(partial(self._call, partial(*call.request), seconds, done, exchanges))
 
     @property
     def contacted(self) -> frozenset[str]:
         """Return the hosts that the client has tried to reach since its last `repeat` began."""
         return frozenset(self._process.contacted).intersection(self._stack.hosts)
 
-    async def repeat(self, function: Callable[[], object], words: str, seconds: float) -> Exception | None:
-        """After the checks, make a call that is not in the history, and return its error."""
+    async def repeat(self, call: ClientCall) -> Exception | None:
+        """After the checks, make a call again, outside of the history, and return its error."""
         ended = trio.Event()
         errors = list[Exception | None]()
 
@@ -62,16 +74,22 @@ class Caller:
             errors.append(error)
             ended.set()
 
+        self.repeated_exchanges = []
         if not self.is_running:
             return NotApplied("the client is not running")
         self._is_repeating = True
         self._process.contacted.clear()
-        self._process.note(EventKind.NOTE, f"repeats {words}, to see whether it is still answered")
-        self.call(function, seconds, done)
+        self._process.note(
+            EventKind.NOTE, f"repeats {request_words(call)}, to see whether it is still answered"
+        )
+        self._start(call, PATIENT_MS / 1000, done, self.repeated_exchanges)
         await ended.wait()
         return errors[0]
 
-    async def _call(self, function: Callable[[], object], seconds: float, done: Done) -> None:
+    async def _call(
+        self, function: Callable[[], object], seconds: float, done: Done, exchanges: list[Exchange]
+    ) -> None:
+        recorded.set(exchanges)
         process = self._process
         site = self._process.site
         errors = self._stack.errors

@@ -21,7 +21,7 @@ import trio
 from quorker_core.errors import Unknown
 from quorker_sim.cases.units import duration_text
 from quorker_sim.harness.evidence import ANSWERED, IF_INTENDED, PATIENCE_NS
-from quorker_sim.harness.handles import PATIENT_MS, ClientCall, SimulatedCluster, request_words
+from quorker_sim.harness.handles import ClientCall, SimulatedCluster, request_words
 from quorker_sim.programs.processes.caller import Caller, tell_waits
 from quorker_sim.programs.processes.hosts import ProgramStack
 from quorker_sim.world.violation import Violation
@@ -93,7 +93,7 @@ class Recovery:
 
     async def _repeat(self, client: int, call: ClientCall) -> _Failure | None:
         caller = self._callers[client]
-        error = await caller.repeat(partial(*call.request), request_words(call), PATIENT_MS / 1000)
+        error = await caller.repeat(call)
         if not isinstance(error, Unknown):
             return None
         cause = error.__cause__

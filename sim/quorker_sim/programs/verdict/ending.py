@@ -12,11 +12,12 @@ from quorker_sim.programs.processes.caller import Caller
 from quorker_sim.programs.processes.hosts import ProgramStack
 from quorker_sim.programs.verdict.answering_again import Recovery
 from quorker_sim.programs.verdict.before_faults import START_SECONDS, WORKING
+from quorker_sim.programs.verdict.server_errors import ServerErrors
 from quorker_sim.world.violation import Violation
 
 
 async def judge_ending(stack: ProgramStack, cluster: SimulatedCluster, callers: Mapping[int, Caller]) -> None:
-    """Fail the run for a forgotten error, an incident, or a server that never answers again."""
+    """Fail the run for a forgotten error, an incident, or a server that does not recover."""
     errors = stack.errors
     site = stack.site
     errors.judge_tasks()
@@ -28,7 +29,8 @@ async def judge_ending(stack: ProgramStack, cluster: SimulatedCluster, callers: 
         incident = errors.incidents.first()
     if incident is not None:
         site.fail(Violation(WORKING, incident.text, blames=incident.name))
-    elif stack.hosts and not (site.is_over or errors.expects_timeouts):
-        violation = await Recovery(stack, cluster, callers).violation()
+    elif stack.hosts and not site.is_over:
+        violation = None if errors.expects_timeouts else await Recovery(stack, cluster, callers).violation()
+        violation = violation or await ServerErrors(stack, cluster, callers).violation()
         if violation is not None:
             site.fail(violation)

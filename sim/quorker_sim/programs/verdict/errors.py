@@ -8,6 +8,9 @@ fails the run only if no fault can explain its class.
 These rules cannot know every bug. So the judge counts each error that it excuses, and each HTTP
 answer with status 5xx. Those that no fault precedes are incidents, which `before_faults` judges. A
 strict judge excuses only what the user expects.
+
+A class is often expected because the program handles it. So an expected error that ends a host's
+program without a fault is an incident too, unless the user expects that exit.
 """
 
 from __future__ import annotations
@@ -37,8 +40,11 @@ from quorker.isolation.error_rule import (
     is_expected,
     leaves_of,
 )
+from quorker_core.errors import InvalidInput
 from quorker_sim.harness.evidence import Evidence
+from quorker_sim.harness.handles import ClientCall
 from quorker_sim.harness.user_lines import class_and_line, line_of
+from quorker_sim.programs.network.http_exchanges import Exchange
 from quorker_sim.programs.verdict.before_faults import Incidents, has_healthy_world
 from quorker_sim.programs.verdict.hanging_tasks import is_users_frame
 from quorker_sim.stack_engine.devices import Process
@@ -50,6 +56,7 @@ from quorker_transport.assumptions import assumption
 OF_OTHER_LOOP: Final = ("bad yield", "no running event loop", "must be called from async context")
 RESTART_SECONDS: Final = 0.1
 REMEDY: Final = "if the program does that on purpose, name the class in `expected_errors`"
+EXIT_REMEDY: Final = "if the program ends so on purpose, name the class in the `expected_exits` of Programs"
 UNAVAILABLE: Final = 503
 OF_JOBS: Final = (JobFailed, StepFailed)
 """These errors only pass on the error of an attempt, which the judge has seen."""
@@ -66,7 +73,9 @@ class ErrorJudge:
         self.undeclared: set[str] = set()  # the counted errors that the user does not expect
         self.expects_timeouts = TimeoutError in expected
         self.evidence = Evidence()
+        self.exchanges: dict[ClientCall, list[Exchange]] = {}  # the HTTP requests of each call
         self.is_strict = False
+        self.expected_exits: ErrorClasses = ()
         self.is_healthy: Callable[[], bool] = lambda: True  # whether no fault has begun yet
         self.is_outage: Callable[[Process, BaseException], bool] = lambda _, __: False
         self.remark_on: Callable[[Process, BaseException], str] = lambda _, __: ""  # ends a message
@@ -77,6 +86,8 @@ class ErrorJudge:
         self._expected = {*expected}
         self._is_judging = True
         self._has_restarted = False  # For its peers, a host that ends with an expected error is a fault.
+        self._exited_on_purpose: set[str] = set()  # the hosts
+        self._hosts = hosts
         self._tasks: dict[Process, WeakValueDictionary[int, asyncio.Task[Any]]] = {}
         self._numbers = count()
 
@@ -110,7 +121,10 @@ class ErrorJudge:
     def is_undisturbed(self, process: Process) -> bool:
         """Return whether a running process must still work, because nothing has disturbed the
         run."""
-        if process.is_dead or process.site.is_over or self._has_restarted:
+        return not self._has_restarted and self._is_before_faults(process)
+
+    def _is_before_faults(self, process: Process) -> bool:
+        if process.is_dead or process.site.is_over:
             return False
         return self._is_judging and self.is_healthy() and has_healthy_world(process.site.case)
 
@@ -138,7 +152,7 @@ class ErrorJudge:
     def on_uncaught(self, process: Process, error: BaseException) -> None:
         """End the process for an error that the program did not catch. Unless the program exits
         normally, a disk fault or an outage explains the error, or the user expects it, the run
-        fails."""
+        fails at once."""
         is_outage = self.is_outage(process, error)
         is_explained = is_outage or (process.has_disk_error and isinstance(error, OSError))
         if isinstance(error, SystemExit) and not error.code:
@@ -147,11 +161,21 @@ class ErrorJudge:
             _fail(process, error, f" ({STRICT_REMEDY})" if is_explained else self.remark_on(process, error))
         else:
             self._count(process, error)
+            self._judge_exit(process, error)
             self._has_restarted = True
             if is_outage and not process.is_dead:
                 self.ended_by_outage.add(process.name)
             process.restart_seconds = process.restart_seconds or RESTART_SECONDS
             process.kill(f"ends with {error_repr(error)}")
+
+    def _judge_exit(self, process: Process, error: BaseException) -> None:
+        """`SystemExit` is no handled error, so it declares an exit in `expected_errors` too."""
+        if all(is_expected(each, (SystemExit, *self.expected_exits)) for each in leaves_of(error)):
+            self._exited_on_purpose.add(process.name)
+            return
+        has_lost_peer = bool(self._exited_on_purpose - {process.name})
+        if process.name in self._hosts and self._is_before_faults(process) and not has_lost_peer:
+            self.incidents.add(process, _event_words(process, error, "ends with"), EXIT_REMEDY)
 
     def on_unhandled(self, process: Process, error: BaseException | None) -> None:
         """Judge the error of a task, callback or thread, which does not end the process."""
@@ -276,6 +300,15 @@ class ErrorJudge:
             for each in self._unexpected(error):
                 self._weigh(process, each, verb, fatal)
             self._count(process, error)
+
+
+def exit_classes(given: Any) -> ErrorClasses:
+    """Return the user's `expected_exits` as a tuple. Raises `InvalidInput`."""
+    classes: tuple[Any, ...] = (*given,) if type(given) in (list, tuple, set, frozenset) else (given,)
+    for each in classes:
+        if not (isinstance(each, type) and issubclass(each, BaseException)):
+            raise InvalidInput(f"expected_exits has {each!r}: pass classes of errors, as in [MemoryError]")
+    return classes
 
 
 def _event_words(process: Process, error: BaseException, verb: str) -> str:

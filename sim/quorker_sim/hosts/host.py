@@ -8,6 +8,7 @@ quorker. The same faults strike both.
 from __future__ import annotations
 
 import inspect
+import logging
 from abc import ABC, abstractmethod
 from collections import Counter, deque
 from collections.abc import Callable
@@ -28,6 +29,7 @@ from quorker_sim.core_engine.network.recording import inbox_for
 from quorker_sim.disks.crash_states import ForgetfulFileSystem
 from quorker_sim.disks.file_disk import Trouble
 from quorker_sim.disks.record_disk import SimDisk
+from quorker_sim.harness.log_records import note_of
 from quorker_sim.harness.step_faults import StepFaults
 from quorker_sim.harness.user_lines import class_and_line, line_of
 from quorker_sim.stories.events import NEMESIS, NOTHING, EventKind, FileChange
@@ -86,8 +88,14 @@ class Host(ABC):
 
     The run fails if a host connects, starts a process or changes a real file. It also fails for any
     error that a host does not catch, except the `OSError` of a disk fault and the `expected_errors`
-    of the `Simulation`. Those restart the host.
+    of the `Simulation`. Those restart the host. What a host logs with `logging` goes into the
+    story, instead of a stream or a file.
     """
+
+    may_stay_silent: bool = False
+    """Whether this host may stop answering requests for good, as a deposed primary does. Set it in
+    the class, or on `self` when the host steps down. Otherwise such a silence makes the verdict
+    "not tested". A run in which no host answers again fails in any case."""
 
     def __init__(self, machine: ServiceMachine) -> None:
         self.machine = machine
@@ -374,6 +382,12 @@ class ServiceMachine:
         send(self.world, self.id, to, message, held_ns)
         self.sent_ns.append(self.world.kernel.now)
         self._reach(Step.AFTER_SEND)
+
+    def tell_logged(self, record: logging.LogRecord) -> None:
+        has_crashed = self._is_handling and self.process is None  # Its `finally` blocks still run.
+        if self._story is not None and not has_crashed:
+            is_grave = record.levelno >= logging.ERROR
+            self._story.add(f"n{self.id}", EventKind.NOTE, note_of(record), outlined=int(is_grave))
 
     def _before_call(self, operation: str, path: str) -> None:
         self._require(self.process)

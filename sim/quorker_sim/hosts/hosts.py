@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from itertools import count
@@ -53,6 +52,7 @@ from quorker_sim.harness.step_drawing import at_steps, in_bursts, with_crashes, 
 from quorker_sim.harness.tracebacks import FOLDERS
 from quorker_sim.hosts.clocks import JUMPS, HostClocks, with_jumps
 from quorker_sim.hosts.host import CLIENT, Host, ServiceMachine, calling_machine, send
+from quorker_sim.hosts.logs import logging_to_story
 from quorker_sim.hosts.silence import SilentHosts
 from quorker_sim.hosts.storms import with_storm
 from quorker_sim.stories.trace import Trace, What
@@ -238,7 +238,7 @@ class HostRun(FastStage[Any]):
         and line that raised the error."""
         self._clocks.tell_errors()
         try:
-            with replacing(), following(_calling_clock):
+            with replacing(), logging_to_story(), following(_calling_clock):
                 self._guard.run(self.live)
         except Violation, InvalidInput:
             raise
@@ -247,12 +247,8 @@ class HostRun(FastStage[Any]):
 
     def live(self) -> None:
         super().live()
-        silent = SilentHosts(self.handle, self._hosts.classes, self.handle.ask)
-        if silent.is_suspect and TimeoutError not in self._hosts.expected_errors:
-            with suppress(Exception):  # A repeated request may rightly break an assertion.
-                self.finish(silent.confirm())
-        if silent.violation is not None:
-            raise silent.violation
+        if TimeoutError not in self._hosts.expected_errors:
+            SilentHosts(self.handle, self._hosts.classes, self.handle.ask).judge(self.finish)
 
     def begin(self) -> None:
         """Do nothing, because the client has no process."""

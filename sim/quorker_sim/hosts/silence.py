@@ -4,20 +4,27 @@ If the last request of a run has got no answer, and no request of the checks has
 it, and the first and the last requests that succeeded. These repetitions are not in the history,
 and their effects are not judged.
 
-A single host may rightly be silent, as a backup is, and a single request may rightly wait, as for a
-lock. So each request goes to all hosts of the class that first got it, and any answer is enough.
+A single request may rightly wait, as for a lock, so any answer is enough. Each request goes to all
+hosts of the class that first got it, and the run fails if none of them answers.
+
+The same is then done for each single host, with its own requests. Its silence may be a bug, as in
+a shard, or right, as in a deposed primary. Only the user knows, so it leaves the run not tested,
+unless the host has set `may_stay_silent`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from typing import Final
+from collections.abc import Callable, Generator, Sequence
+from contextlib import suppress
+from typing import Any, Final
 
+import simpy
 from simpy.events import ProcessGenerator
 
 from quorker_sim.cases.units import duration_text
 from quorker_sim.harness.evidence import ANSWERED, IF_INTENDED, PATIENCE_NS
 from quorker_sim.harness.handles import ClientCall, Done, SimulatedCluster, request_words
+from quorker_sim.hosts.host import Host
 from quorker_sim.world.units import MS, SECOND
 from quorker_sim.world.violation import Violation
 
@@ -30,54 +37,89 @@ class SilentHosts:
     def __init__(
         self,
         cluster: SimulatedCluster,
-        classes: Sequence[type],
+        classes: Sequence[type[Host]],
         ask: Callable[[int, object, int, Done], None],
     ) -> None:
         self._cluster = cluster
-        self._classes = classes
+        self._classes = dict(enumerate(classes, 1))
         self._ask = ask
-        working = [call for call in cluster.history if call.ok]
-        self._working = [*dict.fromkeys(working[:REPEATED] + working[-REPEATED:])]
-        self._answered = cluster.env.event()
-        self.violation: Violation | None = None
+        self._patience_ns = max(PATIENCE_NS, cluster.case.calm_ns)
+        self._violation: Violation | None = None
 
-    @property
-    def is_suspect(self) -> bool:
+    def judge(self, finish: Callable[[ProcessGenerator], None]) -> None:
+        """Raise a `Violation` if no host answers, and note a gap if a single host does not.
+        `finish` runs the world until a script has ended."""
+        with suppress(Exception):  # A repeated request may rightly break an assertion.
+            if calls := self._calls_to_repeat(*self._classes):
+                finish(self._confirm_all(calls))
+            for host in self._classes:
+                if (
+                    self._violation is None
+                    and not self._may_stay_silent(host)
+                    and (calls := self._calls_to_repeat(host))
+                ):
+                    finish(self._confirm_one(host, calls))
+        if self._violation is not None:
+            raise self._violation
+
+    def _calls_to_repeat(self, *hosts: int) -> list[ClientCall]:
+        """Return some calls of these hosts that have succeeded, and then their last call. Return
+        none if the hosts are not suspect."""
         history = self._cluster.history
-        has_answered = any(call.ok for call in history[self._cluster.calls_before_checks :])
-        return bool(self._working) and history[-1].unknown and not has_answered
+        calls = [call for call in history if call.host in hosts]
+        working = [call for call in calls if call.ok]
+        in_checks = history[self._cluster.calls_before_checks :]
+        if not working or calls[-1].ok or working[-1] in in_checks:
+            return []
+        return [*dict.fromkeys(working[:REPEATED] + working[-REPEATED:]), calls[-1]]
 
-    def confirm(self) -> ProcessGenerator:
-        """Set `violation` unless a host answers."""
-        cluster = self._cluster
-        patience_ns = max(PATIENCE_NS, cluster.case.calm_ns)
-        end_ns = cluster.env.now + patience_ns
+    def _may_stay_silent(self, host: int) -> bool:
+        return bool(self._cluster.hosts.get(host, self._classes[host]).may_stay_silent)
+
+    def _confirm_all(self, calls: Sequence[ClientCall]) -> ProcessGenerator:
+        kinds = self._classes
+        requests = [
+            (host, call.request) for call in calls for host in kinds if kinds[host] is kinds[call.host]
+        ]
+        if (yield from self._stays_silent(requests, "its last request")):
+            call = calls[-2]
+            self._violation = Violation(
+                ANSWERED, f"{self._words(call)}; {IF_INTENDED}", blames=f"n{call.host}"
+            )
+
+    def _confirm_one(self, host: int, calls: Sequence[ClientCall]) -> ProcessGenerator:
+        requests = [(host, call.request) for call in calls]
+        is_silent = yield from self._stays_silent(requests, f"its last request to n{host}")
+        if is_silent and not self._may_stay_silent(host):
+            self._cluster.evidence.gaps.setdefault(
+                "silent host",
+                f"{self._words(calls[-2])}; if that is right, as for a deposed primary, write "
+                f"`may_stay_silent = True` in the class {self._classes[host].__name__}",
+            )
+
+    def _stays_silent(
+        self, requests: Sequence[tuple[int, object]], last: str
+    ) -> Generator[simpy.Event, Any, bool]:
+        env = self._cluster.env
+        answered = env.event()
+        end_ns = env.now + self._patience_ns
         wait_ns = SECOND
-        while not self._answered.triggered:
-            if cluster.env.now >= end_ns:
-                self.violation = _violation(self._working[-1], patience_ns)
-                return
-            cluster.log("the client repeats earlier requests, because its last request got no answer")
-            for call in (*self._working, cluster.history[-1]):
-                self._repeat(call, patience_ns // MS)
-            yield self._answered | cluster.env.timeout(wait_ns)
+
+        def on_done(_: object, error: Exception | None) -> None:
+            if error is None and not answered.triggered:
+                answered.succeed()
+
+        while not answered.triggered and env.now < end_ns:
+            self._cluster.log(f"the client repeats earlier requests, because {last} got no answer")
+            for host, request in requests:
+                self._ask(host, request, self._patience_ns // MS, on_done)
+            yield answered | env.timeout(wait_ns)
             wait_ns *= 2
+        return not answered.triggered
 
-    def _repeat(self, call: ClientCall, timeout_ms: int) -> None:
-        for host, kind in enumerate(self._classes, 1):
-            if kind is self._classes[call.host - 1]:
-                self._ask(host, call.request, timeout_ms, self._on_done)
-
-    def _on_done(self, _: object, error: Exception | None) -> None:
-        if error is None and not self._answered.triggered:
-            self._answered.succeed()
-
-
-def _violation(call: ClientCall, patience_ns: int) -> Violation:
-    return Violation(
-        ANSWERED,
-        f"n{call.host} never answers again: {request_words(call)} has succeeded before, but the client repeats "
-        f"it in vain for {duration_text(patience_ns)} after the checks. If the recovery takes longer, "
-        f"raise `wait_seconds`; {IF_INTENDED}",
-        blames=f"n{call.host}",
-    )
+    def _words(self, call: ClientCall) -> str:
+        return (
+            f"n{call.host} never answers again: {request_words(call)} has succeeded before, but the client repeats "
+            f"it in vain for {duration_text(self._patience_ns)} after the checks. If the recovery takes longer, "
+            "raise `wait_seconds`"
+        )

@@ -7,11 +7,11 @@ from __future__ import annotations
 
 import logging
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from quorker_sim.harness.user_lines import is_users
+from quorker_sim.harness.log_records import acting_handlers, note_of
 from quorker_sim.programs.processes.process import here
 from quorker_sim.stack_engine.threads import in_loop
 from quorker_sim.stories.events import EventKind, Note, Trait
@@ -37,32 +37,13 @@ def _handle(real: Any, logger: logging.Logger, record: logging.LogRecord) -> Non
         in_loop(partial(here().errors.on_failed_attempt, here(), error))
 
 
-def _handlers_of(logger: logging.Logger | None, level: int) -> Iterator[logging.Handler]:
-    while logger is not None:
-        yield from (each for each in logger.handlers if level >= each.level)
-        logger = logger.parent if logger.propagate else None
-
-
-def _only_prints(kind: type[logging.Handler]) -> bool:
-    """Return whether the story replaces all that a handler does."""
-    codes = (getattr(getattr(kind, name), "__code__", None) for name in ("handle", "emit"))
-    is_plain = issubclass(kind, logging.StreamHandler | logging.NullHandler)
-    return is_plain and not any(code and is_users(code.co_filename) for code in codes)
-
-
 def _call_handlers(_: Any, logger: logging.Logger, record: logging.LogRecord) -> None:
-    for kind in (type(each) for each in _handlers_of(logger, record.levelno)):
-        if not _only_prints(kind):
-            here().errors.evidence.skipped_handlers.add(f"{kind.__module__}.{kind.__name__}")
+    for kind in (type(each) for each in acting_handlers(logger, record)):
+        here().errors.evidence.skipped_handlers.add(f"{kind.__module__}.{kind.__name__}")
     if record.name == REDIRECTED:
         here().on_print(record.getMessage())
     elif here().site.trace.story is not None:
-        error = record.exc_info[1] if record.exc_info else None
-        cause = f": {error_repr(error)}" if error is not None else ""
-        _tell(
-            Note(f"{record.getMessage().strip()}{cause}", Trait.LOGGED | Trait.ERROR, "logs: "),
-            is_grave=record.levelno >= logging.ERROR,
-        )
+        _tell(note_of(record), is_grave=record.levelno >= logging.ERROR)
 
 
 def _print_error(*_: object) -> None:

@@ -6,6 +6,7 @@ from collections import Counter
 from dataclasses import dataclass, field
 from typing import Final
 
+from quorker_sim.harness.step_faults import StepFaults
 from quorker_sim.world.units import SECOND
 
 ANSWERED: Final = "calls end after the faults"
@@ -47,6 +48,9 @@ class Evidence:
     server_errors: Counter[str] = field(default_factory=Counter[str])  # by status and host
     jobs: Counter[str] = field(default_factory=Counter[str])  # by their last state
     skipped_handlers: set[str] = field(default_factory=set[str])  # of `logging`, by their class
+    steps: set[int] = field(default_factory=set[int])  # the distinct steps at which a fault could strike
+    struck_steps: set[int] = field(default_factory=set[int])
+    surveyed: StepFaults | None = None  # only of a run with probes
     is_disturbed: bool = False  # whether the case cannot show that programs work without faults
     is_fruitless: bool = False  # whether no call has succeeded between `setup` and `check`
 

@@ -23,7 +23,7 @@ from typing import Final, Protocol, TypeAlias
 
 from simpy.events import ProcessGenerator
 
-from quorker_sim.cases.case import DURATION_MAX_NS, Fault, FaultKind, RunReport, by_time
+from quorker_sim.cases.case import DURATION_MAX_NS, MANY, Fault, FaultKind, RunReport, by_time
 from quorker_sim.cases.fault_rules import PAUSE_ENDED, length_of
 from quorker_sim.cases.fault_table import rule_of
 from quorker_sim.cases.subjects import UsersSimulation
@@ -96,6 +96,7 @@ class Timeline:
         yield from self._chaos()
         yield from self._wait_for_timeouts()
         yield from self._stage.recover()
+        self.steps.close()
         evidence = self.cluster.evidence
         evidence.is_fruitless = not any(call.ok for call in self.cluster.history[first:])
         yield from self._hooks("check", self.director.check(), calm_ns)
@@ -192,6 +193,9 @@ class Timeline:
         """Complete the engine's report and the cluster's evidence, and return both."""
         evidence = self.cluster.evidence
         report = self._with_step_faults(report)
+        evidence.steps = self.steps.distinct()
+        evidence.struck_steps = self.steps.log.struck
+        evidence.surveyed = self.steps if any(fault.nth == MANY for fault in self._plan) else None
         evidence.unknown.update(cause_of(call.error) for call in self.cluster.history if call.unknown)
         for what, count in report.sometimes.items():
             if what.startswith("fault "):

@@ -19,6 +19,7 @@ from quorker_sim.harness.director import Part
 from quorker_sim.harness.durations import within_duration
 from quorker_sim.harness.handles import SimulatedCluster
 from quorker_sim.harness.sparing import Sparing
+from quorker_sim.harness.step_drawing import in_bursts
 from quorker_sim.scenario_files.limits import check_fault
 from quorker_sim.stories.outline import outline
 from quorker_sim.stories.story import Story
@@ -119,6 +120,15 @@ class SimulatedCode(ABC):
     def gentle(self, case: Case) -> Case:
         """Return a case that has its requests with few faults, or with none."""
         return case
+
+    def undisturbed(self, case: Case) -> Case:
+        """Return the case for a survey of steps, which has no fault, and overlapping requests."""
+        network = replace(case.network, median_ns=min(case.network.median_ns, MS))
+        return in_bursts(_with_chosen_faults(replace(case, network=network), ()), longest=2)
+
+    def swept_kind(self, seed: int) -> FaultKind | None:
+        """Return the kind of fault that this seed of a default search sweeps over long requests."""
+        return None
 
     def with_faults(self, case: Case, kinds: Sequence[FaultKind] | None) -> Case:
         """Add the faults at fixed times to a case that has its requests. `kinds` limits them."""

@@ -7,6 +7,9 @@ handler. `Programs` and `Hosts` therefore report each step here, and perform the
 Each fault counts the steps for itself, so that shrinking can remove it without moving the others.
 A waiting fault has no timer and draws no random number: up to its step, a run is the same with and
 without it. A fault that never reaches its step appears in neither the story nor the evidence.
+
+From the first fault on, the steps of the kinds for which faults have waited are also logged. That
+goes on after the duration, so that the summary knows the steps that no fault could reach.
 """
 
 from __future__ import annotations
@@ -18,8 +21,10 @@ from typing import Any, Final
 from quorker_sim.cases.case import Case, Fault, FaultKind, Step, Target
 from quorker_sim.cases.fault_rules import CALL_STEPS, steps_of
 from quorker_sim.cases.fault_words import FaultStart, describe_step_fault
+from quorker_sim.harness.step_log import Spot, StepLog, identity_of
 
 OF_LINKS: Final = (FaultKind.HOLD, FaultKind.CONNECTION_RESET)
+OF_DISKS: Final = (FaultKind.FSYNC_ERROR, FaultKind.FILE_ERROR)
 
 
 @dataclass(slots=True, eq=False)
@@ -51,29 +56,44 @@ class StepFaults:
         self._counted_ns: dict[int | None, list[int]] = {}  # of the faults that struck, by position
         self._waiting: list[_Waiting] = []
         self._on_due = on_due
+        self.log = StepLog()
+        self._logged: set[Step] = set()
+        self._added: set[Fault] = set()  # without what does not decide which steps they count
         self.spared: Collection[str] = ()  # the hosts that only a fault with their name strikes
         self.cuts_power = True  # whether the crash of a program loses its unsynced files
         self.counts_calls = False  # whether the step "any" includes the calls of the storage API
 
     def add(self, fault: Fault, position: int | None) -> None:
-        steps = steps_of(fault)
-        if fault.step is Step.ANY and not self.counts_calls:
-            steps = tuple(step for step in steps if step not in CALL_STEPS)
+        steps = self._steps_of(fault)
         self._waiting.append(_Waiting(fault, position, steps, []))
+        self._logged.update(steps)
+        self._added.add(replace(fault, at_ns=0, for_ns=0, nth=1))
+
+    def _steps_of(self, fault: Fault) -> tuple[Step, ...]:
+        if fault.step is Step.ANY and not self.counts_calls:
+            return tuple(step for step in steps_of(fault) if step not in CALL_STEPS)
+        return steps_of(fault)
 
     def clear(self) -> None:
         self._waiting.clear()
+
+    def close(self) -> None:
+        """Log no further steps, because the requests have ended."""
+        self._logged.clear()
 
     def reach(
         self, step: Step, who: str, now_ns: int, *, is_client: bool = False, has_link: bool = True
     ) -> Due | None:
         """Count a step of the process `who`, and return the fault that the caller must perform. If
-        several are due, the others take their next step. Without a link, only a crash strikes."""
+        several are due, the others take their next step. A step with a link uses no disk."""
+        if step not in self._logged:
+            return None
+        spot = (step, who, is_client, has_link)
+        identity = identity_of(step)
+        self.log.passed.append((now_ns, spot, identity))
         due = None
         for each in self._waiting:
-            is_possible = step in each.steps and (has_link or each.fault.kind not in OF_LINKS)
-            is_spared = each.fault.target is Target.ALL and who in self.spared
-            if is_possible and not is_spared and _aims_at(each.fault, who, is_client=is_client):
+            if step in each.steps and self._can_strike(each.fault, spot):
                 each.counted_ns.append(now_ns)
                 if len(each.counted_ns) >= each.fault.nth and due is None:
                     due = each
@@ -81,9 +101,32 @@ class StepFaults:
             return None
         self._waiting.remove(due)
         self.struck.append((due.fault, due.position))
+        self.log.struck.add(identity)
         self._counted_ns[due.position] = due.counted_ns
         self._on_due(due.fault, now_ns)
         return Due(due.fault, step, describe_step_fault(due.fault, who, step))
+
+    def _can_strike(self, fault: Fault, spot: Spot) -> bool:
+        _, who, is_client, has_link = spot
+        if fault.kind in (OF_DISKS if has_link else OF_LINKS):
+            return False
+        is_spared = fault.target is Target.ALL and who in self.spared
+        return not is_spared and _aims_at(fault, who, is_client=is_client)
+
+    def counted_by(self, *faults: Fault) -> list[tuple[int, int]]:
+        """Return the time and the identity of each logged step that one of these faults counts."""
+        spots = {spot for _, spot, _ in self.log.passed}
+        counted = set[Spot]()
+        for fault in faults:
+            steps = self._steps_of(fault)
+            counted |= {
+                spot for spot in spots - counted if spot[0] in steps and self._can_strike(fault, spot)
+            }
+        return [(at_ns, identity) for at_ns, spot, identity in self.log.passed if spot in counted]
+
+    def distinct(self) -> set[int]:
+        """Return the identities of the steps at which a fault like those of this run can strike."""
+        return {identity for _, identity in self.counted_by(*self._added)}
 
     def recounted(self, case: Case, origin_ns: int) -> Iterator[Fault]:
         """Yield the plan without the faults that waited in vain. The others count from the last
@@ -102,5 +145,5 @@ def _aims_at(fault: Fault, who: str, *, is_client: bool) -> bool:
     if fault.kind is FaultKind.CLIENT_CRASH:
         return is_client and (fault.target is Target.ALL or who == f"c{fault.client}")
     if fault.target is Target.ALL:
-        return not (is_client and fault.kind in (FaultKind.CRASH, FaultKind.PAUSE))
+        return not (is_client and fault.kind in (FaultKind.CRASH, FaultKind.PAUSE, *OF_DISKS))
     return who == (fault.host or f"n{fault.node}")

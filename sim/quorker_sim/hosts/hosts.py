@@ -42,7 +42,7 @@ from quorker_sim.disks.record_disk import SimDisk
 from quorker_sim.generators.cases import Profile, raft_case
 from quorker_sim.harness.core_stage import FastStage
 from quorker_sim.harness.director import Part
-from quorker_sim.harness.durations import with_long_run
+from quorker_sim.harness.durations import FIRST_LONG, LONG_EVERY, with_long_run
 from quorker_sim.harness.handles import ClientCall, Done, SimulatedCluster
 from quorker_sim.harness.phases import Timeline
 from quorker_sim.harness.refusals import refusal
@@ -73,6 +73,8 @@ KINDS: Final = kinds_on(On.HOSTS)
 """Lists the kinds of faults that strike hosts of any protocol."""
 FAULTS: Final = tuple(kind for kind in KINDS if kind not in (K.HOLD, *JUMPS))
 """Lists the kinds that `drawn` plans. Held messages and jumps of clocks have draws of their own."""
+SWEPT_EVERY: Final = 20  # seeds
+SWEPT: Final = {5: K.HOLD, 10: K.CRASH}  # These seeds have no storm.
 
 
 class Hosts(SimulatedCode):
@@ -107,6 +109,9 @@ class Hosts(SimulatedCode):
         return case.turned_into(
             SimulationOnCore, jobs=ONE_CLIENT, ops=(), resets_clocks=True, monotonic_restarts=True
         )
+
+    def swept_kind(self, seed: int) -> FaultKind | None:
+        return None if seed % LONG_EVERY == FIRST_LONG else SWEPT.get(seed % SWEPT_EVERY)
 
     def with_faults(self, case: Case, kinds: Sequence[FaultKind] | None) -> Case:
         if kinds is None:

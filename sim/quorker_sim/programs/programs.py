@@ -86,6 +86,7 @@ from quorker_sim.programs.faults.gentle_seeds import (
     LONG_HOLD_NS,
     Mix,
     mix_of,
+    swept_kind,
     with_gentle_faults,
     with_slow_and_fast_periods,
     without_faults,
@@ -301,7 +302,7 @@ class Programs(SimulatedCode):
         if self._has_database:
             self.steps = (*self.steps, Step.BEFORE_STATEMENT)
         self._steps_without_calls = self.steps
-        self.steps = (*self.steps, Step.SWITCH_POINT)
+        self.steps = (*self.steps, Step.BEFORE_WRITE, Step.SWITCH_POINT)
         if app is not None:
             self.steps = (*self.steps, *CALL_STEPS)
         self.has_outages = app is None
@@ -341,6 +342,12 @@ class Programs(SimulatedCode):
     def gentle(self, case: Case) -> Case:
         case = with_gentle_faults(case, self._faults, self._steps_without_calls)
         return with_thread_pauses(case if self._app is None else with_gentle_call_faults(case), None)
+
+    def undisturbed(self, case: Case) -> Case:
+        return without_faults(case)
+
+    def swept_kind(self, seed: int) -> FaultKind | None:
+        return swept_kind(seed, has_database=self._has_database)
 
     def with_faults(self, case: Case, kinds: Sequence[FaultKind] | None) -> Case:
         if kinds is not None and not kinds:

@@ -48,6 +48,8 @@ from quorker_sim.harness.handles import SimulatedCluster
 from quorker_sim.harness.injection import Duration, fault_kind, read_duration
 from quorker_sim.harness.phases import no_effect_words
 from quorker_sim.harness.simulated_code import SimulatedCode
+from quorker_sim.harness.step_survey import Survey, with_probes
+from quorker_sim.harness.step_sweeps import Sweeps
 from quorker_sim.harness.summary import harmless
 from quorker_sim.scenario_files.case_keys import CaseKeys
 from quorker_sim.scenario_files.changed_course import (
@@ -145,6 +147,7 @@ class Simulation:
         self._parts = named(parts)
         self._members = members
         self._faults = None if faults is None else tuple(map(fault_kind, faults))
+        self._sweeps: dict[tuple[FaultKind, ...] | None, Sweeps] = {}  # by the kinds of faults
         self._sometimes = tuple(sometimes)
         self.requires_determinism = require_determinism
         self._wait_ns = (wait_seconds or 0) * SECOND
@@ -177,17 +180,41 @@ class Simulation:
         partition of 6 to 65 seconds, which exceeds the usual timeouts of libraries. If a program's
         retries pile up meanwhile, such a seed can take many seconds of CPU time. Beside an App, or
         for longer timeouts, set `duration`.
+
+        For `Programs` and `Hosts`, this method may run the code once without faults, to count the
+        steps of a request. One such run serves 50 consecutive seeds. If a request has many steps,
+        consecutive seeds spread their faults over all of them, and last as long as that takes.
         """
         return self.subject.sparing(self._drawn(checked_seed(seed, "seed"), self._faults, self._members))
 
     def _drawn(self, seed: int, faults: tuple[FaultKind, ...] | None, members: int) -> Case:
+        case = self._with_faults(seed, faults, members)
+        if not self.subject.steps:
+            return case
+        if faults not in self._sweeps:
+            survey = partial(self._survey, faults)
+            self._sweeps[faults] = Sweeps(self.subject, faults, self._workloads(), survey)
+        return self._sweeps[faults].aimed(case, may_last_longer=not self._duration_ns)
+
+    def _survey(self, faults: tuple[FaultKind, ...] | None, seed: int) -> Survey:
+        """Run the requests of a seed without faults. This run is no part of a search."""
+        case = self._with_requests(seed, self._members, is_gentle=True)
+        requests = tuple(step for step in case.subject.custom if step.name in self._workloads())
+        case = self.subject.undisturbed(case.changed(custom=requests))
+        report, cluster = self._run(with_probes(case, self.subject.steps, faults), Trace())
+        return Survey(cluster, report.setup_ns)
+
+    def _with_requests(self, seed: int, members: int, *, is_gentle: bool) -> Case:
         case = self.subject.case(seed, members)
         case = replace(
             stretched(case, self._duration_ns or case.chaos_ns), calm_ns=max(case.calm_ns, self._wait_ns)
         )
-        is_gentle = faults is None and self.subject.is_gentle(seed)
         steps = by_time(self._draw_steps(case, is_gentle=is_gentle))
-        case = case.changed(custom=steps, simulation=self.reference)
+        return case.changed(custom=steps, simulation=self.reference)
+
+    def _with_faults(self, seed: int, faults: tuple[FaultKind, ...] | None, members: int) -> Case:
+        is_gentle = faults is None and self.subject.is_gentle(seed)
+        case = self._with_requests(seed, members, is_gentle=is_gentle)
         if is_gentle:
             case = self.subject.gentle(case)
             return as_it_happens(within_duration(with_long_faults(case)) if self._duration_ns else case)
@@ -227,15 +254,18 @@ class Simulation:
                 counts[name] = getattr(part, "requests" if issubclass(kind, Workload) else "strikes")
         return counts
 
-    def _draw_steps(self, case: Case, *, is_gentle: bool) -> Iterator[CustomStep]:
+    def _workloads(self) -> dict[str, int]:
+        counts = self._counts().items()
+        return {name: most for name, most in counts if issubclass(_class_of(self._parts[name]), Workload)}
 
+    def _draw_steps(self, case: Case, *, is_gentle: bool) -> Iterator[CustomStep]:
         # A short run gives its faults a head start.
         first_ms = 0 if self._duration_ns else case.chaos_ns // MS // 4
         for name, most in self._counts().items():
             draw = Stream(case.seed, "custom", name)
             count = draw.between(most // 2, most)
-            if is_gentle and issubclass(_class_of(self._parts[name]), Workload):
-                count = self.subject.gentle_requests(case.seed, most)
+            if issubclass(_class_of(self._parts[name]), Workload):
+                count = self.subject.gentle_requests(case.seed, most) if is_gentle else count or most
             for _ in range(count):
                 at_ns = draw.between(first_ms, case.chaos_ns // MS - 1) * MS
                 yield CustomStep(at_ns, name, draw.between(1, case.subject.clients), draw.below(DRAW_MAX))
@@ -502,6 +532,7 @@ class Simulation:
     def _begin_search(self) -> Search:
         """Return an empty search, or a finished search with the run that pytest should replay."""
         require_assertions()
+        self._sweeps.clear()  # A test may have patched the code since the last survey.
         source = STEERING.begin_search(self.reference)
         search = Search(_requires_determinism=self.requires_determinism, _number=STEERING.searches)
         if source:

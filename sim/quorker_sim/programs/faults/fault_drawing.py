@@ -9,9 +9,10 @@ from typing import Final
 from quorker_sim.cases.case import Case, Fault, FaultKind, Target, by_time
 from quorker_sim.cases.fault_table import OF_CLIENTS, OF_PAIRS, On, kinds_on
 from quorker_sim.generators.on_stack import disturbs_clients, draw_fault
+from quorker_sim.harness.step_survey import LEAD_NS
 from quorker_sim.programs.faults.host_faults import OF_ONE_HOST
 from quorker_sim.world.randomness import Stream
-from quorker_sim.world.units import MS, US
+from quorker_sim.world.units import MS
 
 K = FaultKind
 CLIENTS: Final = 2
@@ -29,7 +30,6 @@ HOPS: Final = (4, 8, 16)  # An aimed fault begins up to this many packets' times
 OF_NETWORK_CLIENTS: Final = (K.SILENT_CRASH, K.CLIENT_ISOLATE, K.CLIENT_CANCEL)
 """By default, these faults come from a stream of their own, and only in some seeds."""
 CANCELS_MAX: Final = 8
-LEAD_NS: Final = 10 * US  # A cancellation begins this long before its request.
 MOMENTS_MAX: Final = (
     4,
     8,

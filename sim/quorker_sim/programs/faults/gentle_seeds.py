@@ -19,6 +19,7 @@ from typing import Final
 
 from quorker_sim.cases.case import Case, FaultKind, Step, by_time
 from quorker_sim.cases.fault_rules import without_idle_faults
+from quorker_sim.harness.durations import QUIET_EVERY
 from quorker_sim.harness.step_drawing import (
     at_steps,
     in_bursts,
@@ -77,6 +78,24 @@ FAST_EVERY: Final = 20  # With `faults=[]`, these seeds get the network and the 
 def mix_of(seed: int) -> Mix:
     place = seed % OPENING_EVERY
     return OPENING[place] if place < len(OPENING) else LATER[place % len(LATER)]
+
+
+def swept_kind(seed: int, *, has_database: bool) -> FaultKind | None:
+    """Return the kind of fault that a seed sweeps over long requests. Only the seeds that have no
+    rare fault to lose do that."""
+    match mix_of(seed):
+        case M.HOLDS:
+            return FaultKind.HOLD
+        case M.HARSH if seed % QUIET_EVERY == 1:
+            return FaultKind.HOLD
+        case M.CANCELS:
+            return FaultKind.CLIENT_CANCEL
+        case M.CRASHES | M.ONE_FAULT:
+            return FaultKind.CRASH
+        case M.LOST_REPLIES if not has_database:
+            return FaultKind.CRASH
+        case _:
+            return None
 
 
 def without_faults(case: Case) -> Case:

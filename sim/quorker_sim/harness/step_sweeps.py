@@ -1,0 +1,180 @@
+"""Spreads the faults of consecutive seeds over all steps of a long request.
+
+Seeds draw their faults among the first few steps of a request, because most requests have no more.
+If a survey shows a longer request, the drawn case is changed in one of two ways:
+
+* Some seeds *sweep* one kind of fault. Each takes the next few steps from an order that has every
+  step once, and that leaps through the request, so that a few seeds already reach all its parts.
+  Such a seed has the survey's network and no faults at fixed times, which would end the request
+  before its late steps.
+* In the other seeds, a third of the faults at steps move to any step.
+
+Only the number of a seed and the survey decide this, and not the seeds that have run before. The
+result is an ordinary case, which needs no survey to be replayed or shrunk.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator, Sequence
+from dataclasses import replace
+from itertools import count
+from math import gcd
+from typing import Final
+
+from quorker_sim.cases.case import DURATION_MAX_NS, Case, CustomStep, Fault, FaultKind, Step, Target, by_time
+from quorker_sim.harness.durations import within_duration
+from quorker_sim.harness.simulated_code import SimulatedCode
+from quorker_sim.harness.step_survey import LEAD_NS, Aim, Survey
+from quorker_sim.world.randomness import Stream
+from quorker_sim.world.units import MS
+
+K = FaultKind
+PERIOD: Final = 1_000  # seeds, after which the kinds of their sweeps repeat
+FIRST_AIMED: Final = 8  # Most bugs show in the first seeds of a search, so these pay for no survey.
+SURVEY_EVERY: Final = 50  # seeds; one survey may lack a rare kind of request
+SURVEYED: Final = 10  # Of those seeds, this one lends its requests to the survey.
+NEAR: Final = {
+    K.HOLD: 8,
+    K.CRASH: 16,
+    K.CLIENT_CANCEL: 16,
+    K.CLIENT_CRASH: 1,
+    K.FSYNC_ERROR: 1,
+    K.FILE_ERROR: 1,
+}
+"""Lists the kinds that seeds sweep, with the number of steps that they reach well without that."""
+NEAR_OF_STEPS: Final = {Step.NONE: 8, Step.ANY: 16, Step.SWITCH_POINT: 128}  # the same by a fault's step
+NEAR_OF_RARE_STEPS: Final = 4  # such as commits
+WIDTH_MAX: Final = 6  # the most steps that one seed sweeps
+STEPS_PER_HOLD: Final = 12  # So many seeds sweep holds in a default search.
+LEAP: Final = 0.382  # of a request. Multiples of the golden section leave the most even gaps.
+SLACK_NS: Final = 50 * MS
+
+
+class Sweeps:
+    """Aims the faults of one simulation. `kinds` are the user's kinds of faults, `workloads` has
+    the highest number of requests of each workload, and `survey` runs the survey of a seed."""
+
+    def __init__(
+        self,
+        subject: SimulatedCode,
+        kinds: Sequence[FaultKind] | None,
+        workloads: dict[str, int],
+        survey: Callable[[int], Survey],
+    ) -> None:
+        self._order = [_swept_kind(seed, subject, kinds) for seed in range(PERIOD)]
+        self._workloads = workloads
+        self._run_survey = survey
+        self._surveys: dict[int, Survey] = {}
+
+    def aimed(self, case: Case, *, may_last_longer: bool) -> Case:
+        """Return the drawn case of a seed with its faults at all steps."""
+        laps, place = divmod(case.seed, PERIOD)
+        if place < FIRST_AIMED or not any(self._workloads.values()):
+            return case
+        if (kind := self._order[place]) is not None:
+            survey = self._survey(case.seed)
+            if len(aims := survey.aims(_like(kind))) > NEAR[kind]:
+                turn = laps * self._order.count(kind) + self._order[:place].count(kind)
+                chosen = _in_turn(aims, turn, self._width(kind, len(aims)))
+                case = _on_network_of(survey, case)
+                return _swept(case, kind, chosen, self._workloads, may_last_longer=may_last_longer)
+        draw = Stream(case.seed, "far steps")
+        return replace(case, plan=tuple(self._moved(fault, case.seed, draw) for fault in case.plan))
+
+    def _survey(self, seed: int) -> Survey:
+        surveyed = seed - seed % SURVEY_EVERY + SURVEYED
+        if surveyed not in self._surveys:
+            self._surveys = {surveyed: self._run_survey(surveyed)}  # A long search needs only the last.
+        return self._surveys[surveyed]
+
+    def _width(self, kind: FaultKind, steps: int) -> int:
+        """Return how many steps a seed sweeps. Each needs a request of its own, unless it is only
+        held, because the other faults end their request."""
+        width = max(1, sum(self._workloads.values()) // 4)
+        if kind is K.HOLD:
+            width = max(width, -(-steps // STEPS_PER_HOLD))
+        return min(width, WIDTH_MAX, steps)
+
+    def _moved(self, fault: Fault, seed: int, draw: Stream) -> Fault:
+        if not (fault.waits and fault.target is Target.ALL) or draw.below(3):
+            return fault
+        steps = len(self._survey(seed).aims(fault))
+        near = NEAR_OF_STEPS.get(fault.step, NEAR_OF_RARE_STEPS)
+        return replace(fault, nth=draw.between(1, steps)) if steps > near else fault
+
+
+def _swept_kind(seed: int, subject: SimulatedCode, kinds: Sequence[FaultKind] | None) -> FaultKind | None:
+    """The kinds that the user has named take turns in every second seed. If some of them cannot be
+    swept, that is every fourth seed."""
+    if seed < FIRST_AIMED:
+        return None
+    if kinds is None:
+        return subject.swept_kind(seed)
+    named = [kind for kind in NEAR if kind in kinds]
+    turn, rest = divmod(seed, 2 if {*named} == {*kinds} else 4)
+    return named[turn % len(named)] if named and rest == 1 else None
+
+
+def _in_turn(aims: Sequence[Aim], turn: int, width: int) -> list[Aim]:
+    """Return the aims of a turn. Consecutive turns take each aim once before they repeat one."""
+    leap = next(each for each in count(round(len(aims) * LEAP)) if gcd(each, len(aims)) == 1)
+    return [aims[number * leap % len(aims)] for number in range(turn * width, (turn + 1) * width)]
+
+
+def _like(kind: FaultKind) -> Fault:
+    """Return a fault of the form that seeds sweep, without its time and its step."""
+    if kind is K.CLIENT_CANCEL:
+        return Fault(0, kind, 0)
+    return Fault(0, kind, 0, Target.ALL, step=Step.NONE if kind is K.HOLD else Step.ANY)
+
+
+def _on_network_of(survey: Survey, case: Case) -> Case:
+    network = replace(case.network, latency=survey.network.latency, median_ns=survey.network.median_ns)
+    return case.changed(network=network, traps=())
+
+
+def _swept(
+    case: Case, kind: FaultKind, aims: Sequence[Aim], workloads: Collection[str], *, may_last_longer: bool
+) -> Case:
+    """Return the case with faults at these aims. They replace the faults of their requests, and
+    prefer the requests that have drawn a fault of their kind, behind which others may follow."""
+    draw = Stream(case.seed, "sweep")
+    plan = [fault for fault in case.plan if fault.waits or fault.kind is kind is K.CLIENT_CANCEL]
+    drawn = {_request_ns(fault): fault for fault in plan if fault.kind is kind}
+    requests = [step for step in case.subject.custom if step.name in workloads]
+    draw.shuffle(requests)
+    requests = sorted(requests, key=lambda request: request.at_ns not in drawn)[: len(aims)]
+    starts = {request.at_ns for request in requests}
+    plan = [fault for fault in plan if _request_ns(fault) not in starts or fault.kind is K.THREAD_PAUSE]
+    until_ns = 0
+    for number, request in enumerate(requests):
+        own = sorted(aims[number :: len(requests)], key=lambda aim: aim.nth)
+        faults = [*_faults_at(request, kind, own, drawn.get(request.at_ns), draw)]
+        delay_ns = sum(fault.for_ns for fault in faults[:-1])
+        until_ns = max(until_ns, request.at_ns + delay_ns + own[-1].until_ns * 3 // 2 + SLACK_NS)
+        plan += faults
+    if may_last_longer:  # No fault strikes after the duration.
+        return replace(case, chaos_ns=min(max(case.chaos_ns, until_ns), DURATION_MAX_NS), plan=by_time(plan))
+    return within_duration(replace(case, plan=by_time(each for each in plan if each.at_ns < case.chaos_ns)))
+
+
+def _request_ns(fault: Fault) -> int:
+    return fault.at_ns + (LEAD_NS if fault.kind is K.CLIENT_CANCEL else 0)
+
+
+def _faults_at(
+    request: CustomStep, kind: FaultKind, aims: Sequence[Aim], drawn: Fault | None, draw: Stream
+) -> Iterator[Fault]:
+    """Yield the faults of one request. Only its last hold is long, so that the call does not run
+    out of time before it."""
+    for aim in aims:
+        fault = replace(_like(kind), at_ns=max(0, request.at_ns + aim.since_ns))
+        if kind is K.CLIENT_CANCEL:
+            yield replace(fault, for_ns=aim.until_ns - aim.since_ns, amount=aim.nth, client=request.client)
+        elif kind is not K.HOLD:
+            is_crash = kind in (K.CRASH, K.CLIENT_CRASH)
+            yield replace(fault, for_ns=draw.log_uniform(1, 30) * MS if is_crash else 0, nth=aim.nth)
+        elif aim is not aims[-1]:
+            yield replace(fault, for_ns=draw.between(20, 150) * MS, nth=aim.nth)
+        else:
+            yield replace(fault, for_ns=drawn.for_ns if drawn else draw.between(100, 1_500) * MS, nth=aim.nth)

@@ -165,8 +165,9 @@ def _request_ns(fault: Fault) -> int:
 def _faults_at(
     request: CustomStep, kind: FaultKind, aims: Sequence[Aim], drawn: Fault | None, draw: Stream
 ) -> Iterator[Fault]:
-    """Yield the faults of one request. Only its last hold is long, so that the call does not run
-    out of time before it."""
+    """Yield the faults of one request. Several holds are short, so that the call ends in time.
+    Only the last may be long."""
+    is_long = len(aims) == 1 or not draw.below(4)
     for aim in aims:
         fault = replace(_like(kind), at_ns=max(0, request.at_ns + aim.since_ns))
         if kind is K.CLIENT_CANCEL:
@@ -174,7 +175,7 @@ def _faults_at(
         elif kind is not K.HOLD:
             is_crash = kind in (K.CRASH, K.CLIENT_CRASH)
             yield replace(fault, for_ns=draw.log_uniform(1, 30) * MS if is_crash else 0, nth=aim.nth)
-        elif aim is not aims[-1]:
-            yield replace(fault, for_ns=draw.between(20, 150) * MS, nth=aim.nth)
+        elif not (is_long and aim is aims[-1]):
+            yield replace(fault, for_ns=draw.between(20, 130) * MS, nth=aim.nth)
         else:
             yield replace(fault, for_ns=drawn.for_ns if drawn else draw.between(100, 1_500) * MS, nth=aim.nth)

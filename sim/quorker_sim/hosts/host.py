@@ -439,6 +439,9 @@ class ServiceMachine:
             self._story.begin(NEMESIS, EventKind.FAULT, due.start, node=self.id, **due.details)
         if due.fault.kind is FaultKind.HOLD:
             return due.fault.for_ns
+        if due.fault.kind is FaultKind.FSYNC_ERROR:
+            self.fail_fsync()
+            return 0
         self.crash(due.fault.for_ns, power=self.may_lose_power(), at_step=True)
         raise HostCrashed
 

@@ -96,6 +96,8 @@ class Search:
     _remarks: Counter[str] = field(default_factory=Counter[str], repr=False)
     _switches: Counter[int] = field(default_factory=Counter[int], repr=False)
     _demands: Demands = field(default_factory=Demands, repr=False)
+    _steps: set[int] = field(default_factory=set[int], repr=False)  # at which a fault could strike
+    _struck_steps: set[int] = field(default_factory=set[int], repr=False)
     _next_seed: int = field(default=0, repr=False)  # after the highest that has run
     _shown_at: float = field(default_factory=time.monotonic, repr=False, compare=False)
     _journals: list[bytes] = field(default_factory=list[bytes], repr=False)
@@ -175,6 +177,8 @@ class Search:
             self.runs_without_success += 1
         self.faults += evidence.struck.total()
         self.struck.update(evidence.struck)
+        self._steps |= evidence.steps
+        self._struck_steps |= evidence.struck_steps
         self.sometimes.update({name: min(1, count) for name, count in evidence.sometimes.items()})
         self._remarks.update(evidence.remarks)
         self._switches.update({version: int(is_done) for version, is_done in evidence.switches.items()})
@@ -237,12 +241,13 @@ class Search:
 
     def evidence(self) -> str:
         """Return lines about what was tested and what went wrong: the calls, the faults that
-        struck, errors, jobs, and the situations of `sometimes`. Long lists show their highest
+        struck and their steps, errors, jobs, and the situations of `sometimes`. Long lists show their highest
         counts, and the attributes have all."""
         causes = Counter({f"({cause})": count for cause, count in self.unknown.items()})
         lines = [
             self._counts(),
             *(count_lines("faults that struck", self.struck, 2) or ["faults that struck: none"]),
+            *self._step_lines(),
             *count_lines("excused errors", self.errors, 3),
             *count_lines("unknown calls", causes, 2),
             *count_lines("HTTP server errors", self.server_errors, 1),
@@ -255,6 +260,10 @@ class Search:
         ]
         lines += [f"in {runs} runs, {remark}" for remark, runs in sorted(self._remarks.items())]
         return "\n".join(map(harmless, lines + self.notes + [f"not tested: {each}" for each in self.missing]))
+
+    def _step_lines(self) -> list[str]:
+        counts = f"{len(self._struck_steps)} of the {len(self._steps)} distinct steps that these runs took"
+        return [f"steps that a fault struck: {counts}"] if self._steps else []
 
     def repeat_in_other_processes(self, *, was_remote: bool = False) -> None:
         """Repeat the commands of a state machine, or some runs, in processes with other hash seeds.

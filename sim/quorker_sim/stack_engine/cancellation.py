@@ -48,11 +48,15 @@ def cancellable[T](
             f"cancels a call at the {'start' if moment % 2 else 'end'} of its wait {(moment + 1) // 2}"
         )
 
-    return partial(cancelled_at, moments[-1], start, partial(on_cancel, moments[-1]))
+    on_moment = partial(process.on_moment, process.site.now_ns())
+    return partial(cancelled_at, moments[-1], start, partial(on_cancel, moments[-1]), on_moment)
 
 
 async def cancelled_at[T](
-    moment: int, start: Callable[[], Awaitable[T]], on_cancel: Callable[[], object]
+    moment: int,
+    start: Callable[[], Awaitable[T]],
+    on_cancel: Callable[[], object],
+    on_moment: Callable[[int], object] = ignore,
 ) -> T:
     """Return the result of `start()`, or raise `CallCancelled` if the call reaches this moment."""
 
@@ -62,12 +66,12 @@ async def cancelled_at[T](
     task = asyncio.current_task() if async_library() == "asyncio" else None
     if task is None:
         with trio.CancelScope() as scope:
-            moments = _Moments(moment, scope.cancel, on_cancel)
+            moments = _Moments(moment, scope.cancel, on_cancel, on_moment)
             steps = _Steps(call(), moments)
             with _TrioSubtasks(moments):
                 return cast("T", await steps.run(steps.raise_on_trio))
     else:
-        moments = _Moments(moment, task.cancel, on_cancel)
+        moments = _Moments(moment, task.cancel, on_cancel, on_moment)
         _MOMENTS.set(moments)
         try:
             return cast("T", await _Steps(call(), moments).run(partial(asyncio.sleep, 0)))
@@ -103,8 +107,16 @@ def stepped_by(frame: types.FrameType) -> object:
 class _Moments:
     """Counts down the moments of one call."""
 
-    def __init__(self, moment: int, cancel: Callable[[], object], on_cancel: Callable[[], object]) -> None:
+    def __init__(
+        self,
+        moment: int,
+        cancel: Callable[[], object],
+        on_cancel: Callable[[], object],
+        on_moment: Callable[[int], object],
+    ) -> None:
         self.left = moment
+        self._last = moment
+        self._on_moment = on_moment
         self._cancel = cancel
         self._on_cancel = on_cancel
         self.has_cancelled = False
@@ -112,6 +124,8 @@ class _Moments:
     def cancel_if_due(self) -> bool:
         """Count one moment, and return whether it has cancelled the call."""
         self.left -= 1
+        if self.left >= 0:
+            self._on_moment(self._last - self.left)
         if not self.left:
             self.has_cancelled = True
             self._on_cancel()

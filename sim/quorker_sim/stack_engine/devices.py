@@ -279,6 +279,7 @@ class Process:
         self.held_back: list[tuple[Socket, bytes, Sequence[Sent]]] | None = None  # during a slow sync
         self.on_io: Callable[[], None] = lambda: None
         self.on_trouble: Callable[[Trouble], None] = lambda _: None
+        self.on_moment: Callable[[int, int], None] = lambda _called_ns, _moment: None  # of a cancellable call
         self.before_call: dict[str, Callable[[], None]] = {}  # runs once before the named file operation
         self._last_disk_call = trio.Event()
         self._last_disk_call.set()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import errno
 from collections.abc import Awaitable, Callable, Generator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
@@ -21,7 +20,8 @@ from quorker_sim.cases.fault_words import MEMBERS, NO_HOLDER, FaultStart, descri
 from quorker_sim.disks.crash_states import UNLIMITED
 from quorker_sim.disks.damage import DAMAGE
 from quorker_sim.stack_engine.devices import Harm, Process
-from quorker_sim.stack_engine.repairs import RESTART_SECONDS, DirectoryCopy, damage_files
+from quorker_sim.stack_engine.disk_errors import fail_next
+from quorker_sim.stack_engine.repairs import DirectoryCopy, damage_files
 from quorker_sim.stack_engine.stack import Stack, address_of
 from quorker_sim.stories.events import NEMESIS, NOTHING, EventKind
 from quorker_sim.world.clock import STOPPED_PPM
@@ -325,22 +325,10 @@ class Strike:
             self._undo.callback(setattr, self._process.history, "is_full", False)
 
     async def fsync_error(self) -> None:
-        self._fail_next("fdatasync")
+        fail_next(self._process, K.FSYNC_ERROR)
 
     async def file_error(self) -> None:
-        self._fail_next("pwrite")
-
-    def _fail_next(self, operation: str) -> None:
-        def fail() -> None:
-            if not self._site.is_calm:
-                self._process.has_disk_error = True
-                self._process.restart_seconds = RESTART_SECONDS
-                self._site.note("fsync failed" if operation == "fdatasync" else "write failed")
-                if operation == "fdatasync" and self._site.subject.disk_trial:
-                    self._site.note("fsync of a file failed")
-                raise OSError(errno.EIO, "Input/output error")
-
-        self._process.before_call[operation] = fail
+        fail_next(self._process, K.FILE_ERROR)
 
     # ------------------------------------------------------------------ clocks
 

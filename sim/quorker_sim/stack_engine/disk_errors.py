@@ -1,0 +1,28 @@
+"""Makes the next sync or write of a process fail, for `fsync-error` and `file-error`."""
+
+from __future__ import annotations
+
+import errno
+from typing import Final
+
+from quorker_sim.cases.case import FaultKind
+from quorker_sim.stack_engine.devices import Process
+from quorker_sim.stack_engine.repairs import RESTART_SECONDS
+
+OPERATIONS: Final = {FaultKind.FSYNC_ERROR: "fdatasync", FaultKind.FILE_ERROR: "pwrite"}
+
+
+def fail_next(process: Process, kind: FaultKind) -> None:
+    site = process.site
+    is_sync = kind is FaultKind.FSYNC_ERROR
+
+    def fail() -> None:
+        if not site.is_calm:
+            process.has_disk_error = True
+            process.restart_seconds = RESTART_SECONDS
+            site.note("fsync failed" if is_sync else "write failed")
+            if is_sync and site.subject.disk_trial:
+                site.note("fsync of a file failed")
+            raise OSError(errno.EIO, "Input/output error")
+
+    process.before_call[OPERATIONS[kind]] = fail

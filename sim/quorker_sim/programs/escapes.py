@@ -9,6 +9,7 @@ from typing import Any, Final, NoReturn
 
 from quorker_sim.programs.network.sockets import USE_A_FAKE, refuse_real_socket
 from quorker_sim.programs.processes.process import refuse
+from quorker_sim.programs.processes.sent_signals import SIGNAL_BY_ID
 
 WITHOUT_FORK: Final = 'For a job queue, see "Run a worker of RQ or Celery" in docs/simulate/programs.md'
 REFUSED: Final = {
@@ -16,13 +17,15 @@ REFUSED: Final = {
         "_thread:start_new_thread trio.lowlevel:start_thread_soon"
     ),
     (
-        "starts or signals a real process",
+        "starts a real process",
         f"turn off reloaders and worker processes, or {USE_A_FAKE}. {WITHOUT_FORK}",
     ): (
         "subprocess:Popen.__init__ multiprocessing.process:BaseProcess.start trio:run_process "
         "concurrent.futures.process:ProcessPoolExecutor.submit trio.lowlevel:open_process os:system os:fork "
-        "os:forkpty os:posix_spawn os:posix_spawnp os:execv os:execve os:kill os:killpg os:_exit"
+        "os:forkpty os:posix_spawn os:posix_spawnp os:execv os:execve os:_exit"
     ),
+    ("signals a group of processes", SIGNAL_BY_ID): "os:killpg",
+    ("signals a real process", SIGNAL_BY_ID): "signal:pidfd_send_signal",
     ("calls its event loop from a thread", "return to the event loop first"): (
         "trio.from_thread:run trio.from_thread:run_sync anyio.from_thread:run anyio.from_thread:run_sync"
     ),

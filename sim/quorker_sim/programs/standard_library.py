@@ -38,6 +38,8 @@ from quorker_sim.programs.network.trio_sockets import TrioSocket
 from quorker_sim.programs.processes.code_cache import OF_LOADERS
 from quorker_sim.programs.processes.named_programs import OF_MEMORY
 from quorker_sim.programs.processes.process import block, block_for, current, here
+from quorker_sim.programs.processes.process_ids import PROCESS_IDS
+from quorker_sim.programs.processes.sent_signals import SENT_SIGNALS
 from quorker_sim.programs.processes.signals import SIGNALS
 from quorker_sim.programs.threading.django_threads import number_threads
 from quorker_sim.programs.threading.locks import simulated_locks
@@ -258,6 +260,8 @@ REPLACEMENTS: Final[Replacements] = {
     **OF_MEMORY,
     **OF_TEMPFILE,
     **OF_THREADS,
+    **PROCESS_IDS,
+    **SENT_SIGNALS,
     **dict.fromkeys(("platform:_Processor.get", "platform:architecture"), outside),  # They start processes.
     **{name: instead(function) for name, function in _SIMULATED.items()},
     **{f"os:{name}": function for name, function in files.OF_OS.items()},

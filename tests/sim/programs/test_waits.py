@@ -15,6 +15,7 @@ import time
 from concurrent.futures import Future
 from contextlib import closing, suppress
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -265,11 +266,11 @@ def test_many_calls_in_one_instant_are_no_spinning():
 
 
 def test_ctrl_c_ends_a_run_whose_program_catches_it():
-    main = threading.get_ident()
+    ctrl_c = partial(signal.pthread_kill, threading.get_ident(), signal.SIGINT)  # the real function
 
     def catch():
         with suppress(KeyboardInterrupt):
-            in_loop(lambda: signal.pthread_kill(main, signal.SIGINT))
+            in_loop(ctrl_c)
 
     before = signal.signal(signal.SIGINT, signal.default_int_handler)
     try:

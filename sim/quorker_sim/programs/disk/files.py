@@ -33,6 +33,7 @@ from quorker_sim.programs.network.message_words import shown
 from quorker_sim.programs.network.tcp import error_of
 from quorker_sim.programs.processes.memory import STDERR, STDOUT
 from quorker_sim.programs.processes.process import FIRST_DESCRIPTOR, here, refuse
+from quorker_sim.programs.processes.process_ids import real_path
 from quorker_sim.programs.threading.switching import crash_point, die, pause
 from quorker_sim.stack_engine.repairs import RESTART_SECONDS
 from quorker_sim.stack_engine.threads import in_loop
@@ -328,7 +329,7 @@ def open_file(
         open_path: Any = opener or partial(os.open, mode=0o666)
         number = open_path(os.fspath(file), flags)
     else:
-        return real(file, mode, buffering, encoding, errors, newline, closefd)
+        return real(real_path(file), mode, buffering, encoding, errors, newline, closefd)
     if not _is_simulated(number):
         return real(file, mode, buffering, encoding, errors, newline, closefd, lambda *_: number)  # pyright: ignore[reportUnknownLambdaType]
     raw = _RawFile(_descriptor(number), file if isinstance(file, int) else os.fspath(file), mode, closefd)
@@ -465,7 +466,7 @@ def _reading(act: Any, real: Any, path: Any = ".", *args: Any, **named: Any) -> 
         name = _mixed_directory(whole)
     if name is None:
         reads.report(f"os.{real.__name__}", (whole,))
-        return real(path if directory is None else whole, *args, **named)
+        return real(real_path(path) if directory is None else whole, *args, **named)
     _require_support(act, real)
     if act is _open or not name.startswith(ROOT):  # Caches look at real paths only in the first run.
         pause()

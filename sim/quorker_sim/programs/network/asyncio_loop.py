@@ -15,7 +15,9 @@ from __future__ import annotations
 import asyncio
 import math
 import selectors
+import signal
 import sys
+import threading
 from collections.abc import Awaitable, Callable
 from contextlib import nullcontext, suppress
 from contextvars import Context, copy_context
@@ -328,7 +330,9 @@ class ProgramLoop(asyncio.SelectorEventLoop):
         self.process.handlers[sig] = handle
 
     def remove_signal_handler(self, sig: int) -> bool:
-        return self.process.handlers.pop(sig, None) is not None
+        before = self.process.handlers.pop(sig, None)
+        self.process.handlers.setdefault(signal.SIGINT, signal.default_int_handler)
+        return before not in (None, signal.default_int_handler)
 
     def default_exception_handler(self, context: dict[str, Any]) -> None:
         self.process.errors.on_unhandled(self.process, context.get("exception"))
@@ -368,13 +372,28 @@ def _run_trio(_: object, main: Any, /, *args: Any, **__: object) -> object:
     if not is_simulated_thread():
         refuse("starts another event loop", "await the function, or start the loop in a thread")
 
+    scope = trio.CancelScope()
+    handlers = here().handlers
+
     async def run() -> tuple[object, KeyboardInterrupt | None]:
         try:
-            return await main(*args), None
+            with scope:
+                return await main(*args), None
         except KeyboardInterrupt as error:  # The program may catch it, but `block` would end the run.
             return None, error
+        return None, KeyboardInterrupt()
 
-    result, interrupt = block("trio.run", run)
+    def cancel(*_: object) -> None:
+        in_loop(scope.cancel)
+
+    is_main = threading.current_thread() is threading.main_thread()
+    if is_main and handlers.get(signal.SIGINT) is signal.default_int_handler:
+        handlers[signal.SIGINT] = cancel
+    try:
+        result, interrupt = block("trio.run", run)
+    finally:
+        if handlers.get(signal.SIGINT) is cancel:
+            handlers[signal.SIGINT] = signal.default_int_handler
     if interrupt is not None:
         raise interrupt
     return result

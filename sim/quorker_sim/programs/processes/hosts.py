@@ -26,6 +26,7 @@ from quorker_sim.programs.processes.memory import MemorySwitch
 from quorker_sim.programs.processes.named_programs import Main, SeveralPrograms
 from quorker_sim.programs.processes.own_packages import hints_of_sharing
 from quorker_sim.programs.processes.process import ProgramProcess
+from quorker_sim.programs.processes.sent_signals import as_outermost
 from quorker_sim.programs.threading.locks import release_all
 from quorker_sim.programs.threading.threads import as_main_thread, in_thread
 from quorker_sim.programs.verdict.errors import ErrorJudge
@@ -199,7 +200,7 @@ class ProgramStack(Stack):
         `around` wraps the async function."""
         result = None
         if not inspect.iscoroutinefunction(function):
-            result = await in_thread(function)()
+            result = await in_thread(partial(as_outermost, function))()
             if not inspect.isawaitable(result):
                 return result
         start = function if result is None else lambda: result

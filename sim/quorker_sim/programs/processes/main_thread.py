@@ -14,32 +14,35 @@ T = TypeVar("T")
 class MainThread:
     """Keeps the signals that are pending for `thread`. Code takes no simulated time, so a signal
     always finds the thread in a wait or in a pause. Some waits cannot be interrupted, such as
-    `trio.run` and the calls of an App."""
+    `trio.run` and the calls of an App.
+
+    Each call of a client is its own main thread, so `thread` can change while others wait."""
 
     def __init__(self, handle: Callable[[int], None]) -> None:
         self.thread: threading.Thread | None = None
         self._handle = handle
-        self._pending: list[int] = []
-        self._interrupt: Callable[[], None] | None = None
+        self._pending: dict[threading.Thread, list[int]] = {}
+        self._interrupts: dict[threading.Thread, Callable[[], None] | None] = {}  # of those that wait
 
     def signal(self, number: int) -> bool:
         """From the event loop, make the thread handle a signal. Return False if it cannot."""
-        if self.thread is None or self._interrupt is None:
+        if self.thread is None or (interrupt := self._interrupts.get(self.thread)) is None:
             return False
-        if number not in self._pending:
-            self._pending.append(number)
-        self._interrupt()
+        if number not in (pending := self._pending.setdefault(self.thread, [])):
+            pending.append(number)
+        interrupt()
         return True
 
     def run_handlers(self) -> None:
-        """Handle the pending signals, if the caller is the main thread."""
-        while self._pending and self.thread is threading.current_thread():
-            self._handle(self._pending.pop(0))
+        """Handle the signals that are pending for the calling thread."""
+        while self._pending and (pending := self._pending.get(own := threading.current_thread())):
+            number = pending.pop(0)
+            if not pending:
+                del self._pending[own]
+            self._handle(number)
 
     def waiting(self, wait: Callable[[], T], interrupt: Callable[[], None] | None) -> T:
         """Call `wait`. If the caller is the main thread, a signal ends the wait by `interrupt`."""
-        if self.thread is None or self.thread is not threading.current_thread():
-            return wait()
         self.run_handlers()
         result = self._interruptible(wait, interrupt)
         self.run_handlers()
@@ -47,11 +50,11 @@ class MainThread:
 
     def pausing(self, pause: Callable[[], T]) -> T:
         """Call `pause`, which ends soon by itself. A signal stays pending until `run_handlers`."""
-        return self._interruptible(pause, ignore) if self.thread is threading.current_thread() else pause()
+        return self._interruptible(pause, ignore)
 
     def _interruptible(self, wait: Callable[[], T], interrupt: Callable[[], None] | None) -> T:
-        self._interrupt = interrupt
+        self._interrupts[own := threading.current_thread()] = interrupt
         try:
             return wait()
         finally:
-            self._interrupt = None
+            self._interrupts.pop(own, None)

@@ -97,7 +97,7 @@ class ProgramProcess(Process):
         self.ports: dict[int, Any] = {}
         self.uuid_time = 0  # of the newest result of `uuid1`
         self.uuid_count = 0  # the time and the counter of the newest result of `uuid7`
-        self.handlers: dict[int, Any] = {}
+        self.handlers: dict[int, Any] = {signal.SIGINT: signal.default_int_handler}
         self.timers: dict[str, Any] = {}
         self.signal_waiters: dict[Callable[[int], None], frozenset[int]] = {}  # with the signals they accept
         self.main_thread = MainThread(self.on_signal)
@@ -234,7 +234,16 @@ class ProgramProcess(Process):
         an error that the main thread catches, as RQ's worker does to stop."""
         main = self.main_thread
         if not (callable(self.handlers.get(number)) and main.thread in self.threads and main.signal(number)):
-            self.in_main_thread(partial(self.on_signal, number))
+            self.in_main_thread(partial(self.ending_on_interrupt, partial(self.on_signal, number)))
+
+    def ending_on_interrupt[T](self, main: Callable[[], T]) -> T:
+        """Call the outermost function of a program. Its `KeyboardInterrupt` is an error like any
+        other, which must not pass for the user's Ctrl-C."""
+        try:
+            return main()
+        except KeyboardInterrupt as error:
+            in_loop(partial(self.on_uncaught, error))
+        raise ProcessCrashed
 
     def on_signal(self, number: int) -> None:
         handler = self.handlers.get(number, signal.SIG_DFL)

@@ -151,10 +151,6 @@ def _sigtimedwait(numbers: Iterable[int], timeout: float | None = None, /) -> ob
     return None if number is None else vars(signal)["struct_siginfo"]((number, 0, 0, 0, 0, 0, 0))
 
 
-def _raise_signal(number: int) -> None:
-    here().on_signal(number)
-
-
 def _set_handler(number: int, handler: object) -> object:
     before = _get_handler(number)
     here().handlers[number] = handler
@@ -168,7 +164,6 @@ def _get_handler(number: int) -> object:
 SIGNALS: Final[dict[str, Callable[..., Any]]] = {
     "signal:signal": _set_handler,
     "signal:getsignal": _get_handler,
-    "signal:raise_signal": _raise_signal,
     "signal:alarm": _alarm,
     "signal:setitimer": _setitimer,
     "signal:getitimer": _getitimer,

@@ -1,0 +1,188 @@
+"""Each start has its own process id, and the signals that it sends stay in the simulation."""
+
+import _thread
+import asyncio
+import os
+import signal
+import threading
+import time
+from contextlib import suppress
+from multiprocessing.util import Finalize
+
+import psutil
+import pytest
+import trio
+
+from quorker_sim import Programs, Simulation
+from tests.sim.programs.running import Idle, run_call, run_script, value_of
+
+pytestmark = pytest.mark.slow
+INTERRUPTS = {
+    "interrupt_main": lambda: _thread.interrupt_main(),
+    "kill": lambda: os.kill(os.getpid(), signal.SIGINT),
+    "raise_signal": lambda: signal.raise_signal(signal.SIGINT),
+    "pthread_kill": lambda: signal.pthread_kill(threading.main_thread().ident, signal.SIGINT),
+}
+WAITS = {
+    "sleep": lambda: time.sleep(5),
+    "asyncio": lambda: asyncio.run(asyncio.sleep(5)),
+    "trio": lambda: trio.run(trio.sleep, 5),
+}
+
+
+def run_host(main, **options):
+    return run_call(lambda: time.sleep(10), {"server": main}, **options)
+
+
+def seconds_until_interrupt(interrupt, wait=WAITS["sleep"], after=1):
+    began = time.monotonic()
+    threading.Timer(after, interrupt).start()
+    with suppress(KeyboardInterrupt):
+        wait()
+    return round(time.monotonic() - began)
+
+
+@pytest.mark.parametrize(
+    ("interrupt", "wait"),
+    [*((each, "sleep") for each in INTERRUPTS), ("interrupt_main", "asyncio"), ("interrupt_main", "trio")],
+)
+def test_thread_interrupts_the_main_thread_of_its_program(interrupt, wait):
+    seen = []
+    run = run_host(lambda: seen.append(seconds_until_interrupt(INTERRUPTS[interrupt], WAITS[wait]))).check()
+    assert seen == [1]
+    assert "sends SIGINT to itself at test_sent_signals.py:" in run.outline()
+
+
+def test_interrupt_reaches_the_call_that_has_started_the_thread():
+    def script(cluster, client):
+        interrupt = INTERRUPTS["interrupt_main"]
+        first = client.call(lambda: time.sleep(4), timeout_ms=9_000)
+        others = [
+            client.call(seconds_until_interrupt, interrupt, WAITS["sleep"], after, timeout_ms=9_000)
+            for after in (3, 1, 1)
+        ]
+        yield from (first, *others)
+
+    assert [call.value for call in run_script(script).check().history] == [None, 3, 1, 1]
+
+
+def sync_program():
+    threading.Timer(1, _thread.interrupt_main).start()
+    time.sleep(5)
+
+
+async def async_program():
+    await asyncio.sleep(1)
+    _thread.interrupt_main()
+    await asyncio.sleep(5)
+
+
+@pytest.mark.parametrize("main", [sync_program, async_program])
+def test_uncaught_interrupt_is_an_error_of_the_program(main):
+    assert "KeyboardInterrupt in server" in run_host(main).violation.detail
+    assert "KeyboardInterrupt in c1" in run_call(main).violation.detail
+
+
+def test_interrupt_without_a_handler_does_nothing():
+    def call():
+        signal.signal(signal.SIGINT, signal.SIG_DFL)
+        _thread.interrupt_main()
+        os.kill(os.getpid(), signal.SIGWINCH)
+        return "alive"
+
+    assert value_of(call) == "alive"
+
+
+@pytest.mark.parametrize(
+    ("end", "name"), [(lambda: os.abort(), "SIGABRT"), (lambda: os.kill(os.getpid(), 9), "SIGKILL")]
+)
+def test_program_can_end_itself(end, name):
+    seen = []
+    assert f"ends on {name}" in run_host(lambda: seen.append(end())).outline()
+    assert seen == []
+
+
+@pytest.mark.parametrize(
+    ("send", "words"),
+    [
+        (lambda: os.kill(0, 0), "signals a group of processes"),
+        (lambda: os.killpg(os.getpid(), 0), "signals a group of processes"),
+        (lambda: os.kill(os.getppid(), signal.SIGWINCH), "signals its parent process"),
+        (lambda: os.kill(os.getpid(), signal.SIGSTOP), "sends SIGSTOP"),
+    ],
+)
+def test_other_signals_are_refused(send, words):
+    assert words in run_call(send).violation.detail
+
+
+def lives(pid):
+    try:
+        os.kill(pid, 0)
+    except ProcessLookupError:
+        return False
+    return True
+
+
+def test_each_start_has_its_own_id_which_lives_only_on_its_host():
+    real = os.getpid()
+
+    def ids_of_run():
+        ids, alive = [], []
+
+        def main():
+            ids.append(os.getpid())
+            alive[:] = [*map(lives, [*ids, os.getppid(), real])]
+            time.sleep(100)
+
+        def script(cluster, client):
+            cluster.inject("crash", "server", ms=100)
+            yield cluster.sleep(1_000)
+            yield client.call(lambda: lives(ids[-1]))
+
+        (call,) = run_script(script, {"server": main}).check().history
+        assert (call.value, alive) == (False, [False, True, True, False])
+        return ids
+
+    assert ids_of_run() == ids_of_run()
+
+
+def test_process_signals_another_process_of_its_host(tmp_path):
+    (tmp_path / "worker.py").write_text("""
+import os, pathlib, signal, sys, time
+signal.signal(signal.SIGUSR1, lambda *_: sys.exit())
+pathlib.Path("/data/pid").write_text(str(os.getpid()))
+time.sleep(100)
+""")
+    (tmp_path / "manager.py").write_text("""
+import os, pathlib, psutil, signal, time
+time.sleep(0.03)
+pid = int(pathlib.Path("/data/pid").read_text())
+assert pid != os.getpid() and psutil.pid_exists(pid)
+os.kill(pid, signal.SIGUSR1)
+time.sleep(0.03)
+assert not psutil.pid_exists(pid)
+print("the worker has ended")
+""")
+    programs = Programs({"web": [f"{tmp_path}/worker.py &", f"{tmp_path}/manager.py"]})
+    story = Simulation(programs, Idle, faults=[]).run(0).check().outline(full=True)
+    assert "sends SIGUSR1 to `worker.py`" in story
+    assert "the worker has ended" in story
+
+
+def test_psutil_describes_the_calling_process():
+    def call():
+        process = psutil.Process()
+        return process.pid == os.getpid(), process.memory_info().rss > 0, process.num_fds() > 0
+
+    assert value_of(call) == (True, True, True)
+
+
+def test_shared_module_that_notices_forks_sees_none():
+    assert value_of(lambda: Finalize(None, lambda: "called", exitpriority=0)()) == "called"
+
+
+def test_interrupt_from_a_thread_of_an_async_call_ends_only_its_client():
+    async def call():
+        await asyncio.to_thread(sync_program)
+
+    assert "KeyboardInterrupt in c1" in run_call(call).violation.detail

@@ -22,6 +22,7 @@ PAUSES_MAX: Final = 16
 OVERTAKING_MAX: Final = 3  # requests
 REQUEST_MS: Final = (5, 500)  # what a pause allows for the last of them
 LONGEST_NS: Final = 6 * SECOND
+MILD: Final = (Mix.ONE_FAULT, Mix.ONE_CRASH, Mix.SILENCE, Mix.CANCELS)
 HARSH_EVERY: Final = 3
 
 
@@ -33,9 +34,9 @@ def with_thread_pauses(case: Case, kinds: Sequence[FaultKind] | None) -> Case:
 
 
 def _has_pauses(seed: int) -> bool:
-    """Crashes would end most pauses, and a seed with one fault keeps its short story."""
+    """Many crashes would end most pauses, and many held messages would keep requests apart."""
     mix = mix_of(seed)
-    return mix in (Mix.HOLDS, Mix.CANCELS) or (mix is Mix.HARSH and not seed % HARSH_EVERY)
+    return mix in MILD or (mix is Mix.HARSH and not seed % HARSH_EVERY)
 
 
 def _pauses(case: Case) -> Iterator[Fault]:

@@ -32,7 +32,7 @@ class _Waiting:
     fault: Fault
     position: int | None  # in the plan
     steps: tuple[Step, ...]
-    counted_ns: list[int]  # the times of its steps so far
+    counted: list[tuple[int, str]]  # the time and the function of each of its steps so far
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +53,7 @@ class StepFaults:
 
     def __init__(self, on_due: Callable[[Fault, int], None]) -> None:
         self.struck: list[tuple[Fault, int | None]] = []  # each with its position in the plan
-        self._counted_ns: dict[int | None, list[int]] = {}  # of the faults that struck, by position
+        self._counted: dict[int | None, list[tuple[int, str]]] = {}  # of the faults that struck, by position
         self._waiting: list[_Waiting] = []
         self._on_due = on_due
         self.log = StepLog()
@@ -82,7 +82,14 @@ class StepFaults:
         self._logged.clear()
 
     def reach(
-        self, step: Step, who: str, now_ns: int, *, is_client: bool = False, has_link: bool = True
+        self,
+        step: Step,
+        who: str,
+        now_ns: int,
+        *,
+        is_client: bool = False,
+        has_link: bool = True,
+        function: str = "",
     ) -> Due | None:
         """Count a step of the process `who`, and return the fault that the caller must perform. If
         several are due, the others take their next step. A step with a link uses no disk."""
@@ -93,16 +100,20 @@ class StepFaults:
         self.log.passed.append((now_ns, spot, identity))
         due = None
         for each in self._waiting:
-            if step in each.steps and self._can_strike(each.fault, spot):
-                each.counted_ns.append(now_ns)
-                if len(each.counted_ns) >= each.fault.nth and due is None:
+            if (
+                step in each.steps
+                and each.fault.function in ("", function)
+                and self._can_strike(each.fault, spot)
+            ):
+                each.counted.append((now_ns, function))
+                if len(each.counted) >= each.fault.nth and due is None:
                     due = each
         if due is None:
             return None
         self._waiting.remove(due)
         self.struck.append((due.fault, due.position))
         self.log.struck.add(identity)
-        self._counted_ns[due.position] = due.counted_ns
+        self._counted[due.position] = due.counted
         self._on_due(due.fault, now_ns)
         return Due(due.fault, step, describe_step_fault(due.fault, who, step))
 
@@ -130,15 +141,20 @@ class StepFaults:
 
     def recounted(self, case: Case, origin_ns: int) -> Iterator[Fault]:
         """Yield the plan without the faults that waited in vain. The others count from the last
-        request before they struck, so that they do not need the steps of earlier requests."""
+        request before they struck, so that they do not need the steps of earlier requests. A pause
+        counts only in the function in which it struck, so it does not need those of other threads."""
         for position, fault in enumerate(case.plan):
             if not fault.waits:
                 yield fault
-            elif times := [at_ns - origin_ns for at_ns in self._counted_ns.get(position, ())]:
+            elif counted := self._counted.get(position):
+                function = counted[-1][1]
+                times = [at_ns - origin_ns for at_ns, each in counted if each == function]
                 since_ns = max(
                     [fault.at_ns, *(each.at_ns for each in case.subject.custom if each.at_ns <= times[-1])]
                 )
-                yield replace(fault, at_ns=since_ns, nth=sum(at_ns >= since_ns for at_ns in times))
+                yield replace(
+                    fault, at_ns=since_ns, nth=sum(at_ns >= since_ns for at_ns in times), function=function
+                )
 
 
 def _aims_at(fault: Fault, who: str, *, is_client: bool) -> bool:

@@ -164,7 +164,13 @@ def _is_cached(frame: FrameType) -> bool:
 def _pause_if_due(process: ProgramProcess, frame: FrameType) -> None:
     """The pause is optional, so that an event loop which needs a lock of this thread can end it."""
     site = process.site
-    due = process.steps.reach(Step.SWITCH_POINT, process.name, site.now_ns(), is_client=process.is_client)
+    due = process.steps.reach(
+        Step.SWITCH_POINT,
+        process.name,
+        site.now_ns(),
+        is_client=process.is_client,
+        function=frame.f_code.co_qualname,
+    )
     if due is None:
         return
     line = line_with_caller(walk_stack(frame))

@@ -14,6 +14,8 @@ BACKUP = 2
 
 
 class Primary(DurableHost):
+    may_stay_silent = True  # once it is deposed
+
     def boot(self):
         self.load({"number": 0})
         self.waiting = {}  # each request with its reply, by number

@@ -1,7 +1,8 @@
 """Makes the clocks of `time` and `datetime` follow a simulated machine.
 
 `Programs`, `Hosts` and `@survives` share these replacements. Programs switch the functions with
-all their others. The rest use `following`.
+all their others. The rest use `following`. `stored_clocks` reaches the functions that were stored
+before the run.
 """
 
 from __future__ import annotations
@@ -20,6 +21,8 @@ from quorker.isolation import is_of_simulator
 from quorker.isolation.immutable_types import replaced_methods
 from quorker.isolation.imported_names import ImportedNames
 from quorker.isolation.replacements import Replacements, replace
+from quorker.isolation.stored_clocks import redirecting
+from quorker.isolation.timed_uuids import VERSIONS, TimedUuids
 
 ReadClock: TypeAlias = Callable[[bool, str], int]
 """Returns the nanoseconds of the wall clock, or else of the monotonic clock. The second argument
@@ -97,15 +100,18 @@ def simulated_dates(read: ReadClock, is_simulated: Callable[[], object]) -> Gene
 
 
 class Clock(NamedTuple):
-    """Stands for the clocks of one simulated machine. Without `sleep`, `time.sleep` is real."""
+    """Stands for the clocks of one simulated machine. Without `sleep`, `time.sleep` is real.
+    `process` returns an object that stands for the calling process, which has its own UUIDs."""
 
     read: ReadClock
     sleep: Callable[[float], object] | None = None
+    process: Callable[[], object] = lambda: None
 
 
 FindClock: TypeAlias = Callable[[], Clock | None]
 """Returns the clock of the calling code, or None if that code is not simulated."""
 _finder: Final = ContextVar[FindClock]("the finder of a simulated clock", default=lambda: None)
+_uuids: Final = ContextVar[dict[int, tuple[object, TimedUuids]]]("each process with its UUIDs, by its id")
 _IMPORTED: Final = ImportedNames(
     lambda name, _: not (name.partition(".")[0] in NOT_SEARCHED or is_of_simulator(name))
 )
@@ -127,6 +133,14 @@ def _sleep(real: Any, seconds: float) -> None:
     sleep(seconds)
 
 
+def _new_uuid(version: str, _: object, /, *args: Any) -> Any:
+    clock = _clock()
+    assert clock is not None, "only simulated code gets here"
+    process = clock.process()
+    new = process, TimedUuids(partial(_read, True, "uuid"))
+    return getattr(_uuids.get().setdefault(id(process), new)[1], version)(*args)
+
+
 def _waits_for_process(caller: FrameType) -> bool:
     """`multiprocessing` waits for real processes, and would spin on a clock that stands still."""
     return str(caller.f_globals.get("__name__")).startswith("multiprocessing.")
@@ -142,9 +156,19 @@ def _switch(real: Any, simulated: Replacement) -> object:
 
 
 _OF_TIME: Final[dict[str, Replacement]] = {**of_time(_read), "sleep": _sleep}
+_OF_STORED: Final[dict[str, Replacement]] = {
+    **_OF_TIME,
+    **{each: partial(_new_uuid, each) for each in VERSIONS},
+}
+
+
+def _instead_of_stored(name: str, package: str) -> Replacement | None:
+    times_real_waits = package in NOT_SEARCHED and name not in VERSIONS
+    return None if times_real_waits or _clock() is None else _OF_STORED[name]
 
 
 def _install(undo: ExitStack) -> None:
+    undo.enter_context(redirecting(_instead_of_stored))
     by_name = {
         name: _switch(getattr(time, name), each) for name, each in _OF_TIME.items() if hasattr(time, name)
     }
@@ -159,11 +183,7 @@ _replacements: Final = Replacements(_install)
 
 @contextmanager
 def following(find_clock: FindClock) -> Generator[None]:
-    """Let `time` and `datetime` read the clock that `find_clock` returns, during the block. That
-    includes the functions that modules have imported by name. Other threads keep the real time."""
-    with _replacements():
-        token = _finder.set(find_clock)
-        try:
-            yield
-        finally:
-            _finder.reset(token)
+    """Let `time`, `datetime` and `uuid` read the clock that `find_clock` returns, during the block.
+    That includes imported and stored functions. Other threads keep the real time."""
+    with _replacements(), _finder.set(find_clock), _uuids.set({}):
+        yield

@@ -27,6 +27,7 @@ from quorker.application import App, load_app
 from quorker.isolation.dates import Clock, following
 from quorker.isolation.effects import STARTING_PROCESS, Effect
 from quorker.isolation.guard import Guard, guarded_frames
+from quorker.isolation.stored_clocks import expect_subject
 from quorker_core.errors import QuorkerError
 from quorker_sim.cases.case import DeploymentKnobs
 from quorker_sim.cases.deployments.task_calls import AppRefused
@@ -109,6 +110,7 @@ class GuardedApp:
 
     def run(self, simulate: Callable[[App], None]) -> None:
         """Import the App, and pass it to `simulate`. Raises `AppRefused`."""
+        expect_subject((self._folder, self._knobs.app))
         with _first_on_path(self._folder), replacing(), following(self._clock):
             try:
                 self._guard.run(lambda: simulate(self._import()))

@@ -355,7 +355,9 @@ def _calling_host() -> str:
 
 def _calling_clock() -> Clock | None:
     machine = calling_machine()
-    return None if machine is None else Clock(machine.read_clock)
+    if machine is None:
+        return None
+    return Clock(machine.read_clock, process=lambda: machine if machine.process is None else machine.process)
 
 
 def _crash(node: Any, fault: Fault) -> End | None:

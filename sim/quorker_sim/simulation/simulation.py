@@ -13,10 +13,12 @@ from itertools import chain, islice
 from pathlib import Path
 from types import FrameType
 from typing import TYPE_CHECKING, Any
+from weakref import ref
 
 from quorker.isolation.effects import AllowedReal, RealThings
 from quorker.isolation.error_rule import ExpectedErrors, expected_classes
 from quorker.isolation.not_tested import require_assertions, require_tested
+from quorker.isolation.stored_clocks import expect_subject
 from quorker_core import self_checks
 from quorker_core.errors import InvalidInput
 from quorker_core.member.state_machine import StateMachine
@@ -413,6 +415,7 @@ class Simulation:
         if case.of(UsersSimulation).subject.monotonic_restarts and not self.subject.can_restart_clocks:
             raise InvalidInput(ONLY_OF_HOSTS.format("monotonic_restarts"))
         with self_checks.switched(on=True):
+            expect_subject(ref(self))
             self.subject.prepare(case)
             with watched(case.seed, trace):
                 report, cluster = self.subject.run(self.subject.sparing(case), trace, self._parts)

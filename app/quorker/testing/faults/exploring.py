@@ -14,10 +14,12 @@ from contextlib import contextmanager, redirect_stderr, redirect_stdout
 from dataclasses import dataclass
 from itertools import chain, takewhile
 from typing import Any, Final, TypeAlias, overload
+from weakref import ref
 
 from quorker.isolation.effects import AllowedReal, RealThings
 from quorker.isolation.error_rule import ExpectedErrors, expected_classes
 from quorker.isolation.not_tested import require_assertions
+from quorker.isolation.stored_clocks import expect_subject
 from quorker.tasks import AppHost
 from quorker.testing.draining import TestingStopped
 from quorker.testing.faults.plan import FAULTS, FaultPoint, Plan, from_replay, to_replay
@@ -123,6 +125,7 @@ class Explorer:
         self._seen: list[object] = []
         self._runs = 0
         self._draw = random.Random(0)
+        expect_subject(ref(self))
 
     def explore(self, runs: int, seconds: float) -> Tried:
         """Try all single faults, then some pairs, then more faults at a time."""

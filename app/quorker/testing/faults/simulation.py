@@ -226,7 +226,7 @@ class FaultSimulation:
             return (start_wt + _read_clock(self._ms, name)) * MS if is_wall else began_ns + self._ms * MS
 
         judging = replaced([(reports, "log_failure", self._judge_attempt)])
-        with tasks_ordered_by(InOrder()), virtual_time(Clock(read, _sleep)), judging:
+        with tasks_ordered_by(InOrder()), virtual_time(Clock(read, _sleep, _calling_process)), judging:
             self._context = copy_context()
             try:
                 trio.run(self._run, requests, least_ms, clock, clock=clock)
@@ -376,6 +376,11 @@ def _read_clock(now_ms: int, name: str) -> int:
     if is_called_by_user():
         caller.reach("before", f"{name}()", "clock")
     return now_ms + caller.process.ahead_ms
+
+
+def _calling_process() -> object:
+    caller = here.get(None)
+    return None if caller is None else caller.process
 
 
 def _sleep(seconds: float) -> None:

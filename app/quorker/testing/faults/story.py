@@ -81,8 +81,11 @@ class RunStory:
 
 
 def is_called_by_user() -> bool:
-    """Return whether user code calls quorker, without a library in between."""
+    """Return whether user code calls quorker, without a library in between. A constructor does not
+    count, because that of a dataclass or a model calls the user's `default_factory`."""
     frame = _caller_outside(_OWN)
+    if frame and frame.f_code.co_name == "__init__" and frame.f_code.co_filename.startswith(_NOT_OF_USERS):
+        frame = frame.f_back
     return frame is not None and not frame.f_code.co_filename.startswith(_NOT_OF_USERS)
 
 

@@ -15,6 +15,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import Context
 from functools import partial
+from ipaddress import IPv4Address
 from itertools import count
 from random import Random
 from traceback import walk_stack
@@ -25,6 +26,7 @@ import trio
 
 from quorker.isolation.effects import NOTHING_REAL
 from quorker.isolation.error_rule import leaves_of
+from quorker.isolation.timed_uuids import TimedUuids
 from quorker_sim.cases.case import Fault, Step
 from quorker_sim.harness.step_faults import StepFaults
 from quorker_sim.harness.summary import harmless
@@ -95,8 +97,7 @@ class ProgramProcess(Process):
         self.last_command_begins = trio.Event()
         self.descriptors: dict[int, Any] = {}
         self.ports: dict[int, Any] = {}
-        self.uuid_time = 0  # of the newest result of `uuid1`
-        self.uuid_count = 0  # the time and the counter of the newest result of `uuid7`
+        self.uuids = TimedUuids(self.time_ns, self.machine.random.getrandbits, self._node_of_uuids)
         self.handlers: dict[int, Any] = {signal.SIGINT: signal.default_int_handler}
         self.timers: dict[str, Any] = {}
         self.signal_waiters: dict[Callable[[int], None], frozenset[int]] = {}  # with the signals they accept
@@ -132,6 +133,9 @@ class ProgramProcess(Process):
     @property
     def address(self) -> str:
         return f"10.0.0.{[*self.peers].index(self.name) + 1}"
+
+    def _node_of_uuids(self) -> int:
+        return int(IPv4Address(self.address))
 
     @property
     def family(self) -> list[ProgramProcess]:

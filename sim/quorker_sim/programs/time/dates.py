@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+import time
+from collections.abc import Generator
+from contextlib import contextmanager
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from quorker.isolation import dates
+from quorker.isolation.stored_clocks import redirecting
+from quorker.isolation.timed_uuids import VERSIONS
 from quorker_sim.programs.processes.process import count_call, current, here
 from quorker_sim.programs.time.standstill import LOOKS
 
@@ -15,5 +20,28 @@ def _read(is_wall: bool, _: str) -> int:
     return here().time_ns() if is_wall else here().machine.monotonic_ns()
 
 
+def _sleep(_: object, seconds: float) -> None:
+    time.sleep(seconds)  # During a run, this name has the simulated function.
+
+
+def _new_uuid(version: str, _: object, /, *args: Any) -> Any:
+    return getattr(here().uuids, version)(*args)
+
+
 OF_TIME: Final = dates.of_time(_read)
-simulated_dates: Final = partial(dates.simulated_dates, _read, current)
+_OF_STORED: Final[dict[str, dates.Replacement]] = {
+    **OF_TIME,
+    "sleep": _sleep,
+    **{each: partial(_new_uuid, each) for each in VERSIONS},
+}
+
+
+def _instead_of_stored(name: str, _: str) -> dates.Replacement | None:
+    return None if current() is None else _OF_STORED[name]
+
+
+@contextmanager
+def simulated_dates() -> Generator[None]:
+    """Let `datetime`, `uuid` and stored functions of `time` follow the hosts during the block."""
+    with dates.simulated_dates(_read, current), redirecting(_instead_of_stored):
+        yield

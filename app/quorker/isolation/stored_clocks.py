@@ -1,0 +1,145 @@
+"""Lets a clock function that was stored before a run follow the simulated clock.
+
+A default such as `default_factory=time.time` holds the real function, so the function object itself
+is redirected during a run. That reaches every holder without a search. The exception is a method
+such as `datetime.now`, which is a new object each time that somebody looks it up. Only the garbage
+collector can list those objects. That is too slow for each run, so it happens once for a subject.
+"""
+
+from __future__ import annotations
+
+import atexit
+import gc
+import sys
+import time
+import uuid
+from collections.abc import Callable, Generator, Iterator
+from contextlib import ExitStack, contextmanager
+from datetime import date
+from functools import partial
+from types import BuiltinFunctionType, FunctionType
+from typing import Any, Final, TypeAlias
+
+from quorker.isolation.redirection import Function, Redirection
+from quorker.isolation.replacements import Replacements
+from quorker.isolation.timed_uuids import VERSIONS
+
+FindReplacement: TypeAlias = Callable[[str, str], Function | None]
+"""Gets a name such as "time_ns" or "uuid7", and the package whose code calls. Returns a function
+that gets the real one first, or None if the call is not simulated."""
+OF_TIME: Final = frozenset(
+    [
+        "time",
+        "time_ns",
+        "monotonic",
+        "monotonic_ns",
+        "perf_counter",
+        "perf_counter_ns",
+        "clock_gettime",
+        "clock_gettime_ns",
+        "gmtime",
+        "localtime",
+        "ctime",
+        "asctime",
+        "strftime",
+        "sleep",
+    ]
+)
+OF_DATES: Final = ("now", "utcnow", "today")
+MEASURING: Final = frozenset({"quorker", "quorker_sim", "quorker_transport", "trio", "_pytest"})
+"""What these packages have stored is meant to be the real clock."""
+_DATE: Final = type(date.min).__mro__[-2]  # freezegun replaces the name `date` with a subclass.
+_OF_UUID: Final = {name: getattr(uuid, name) for name in VERSIONS}
+_finders: Final[list[FindReplacement]] = []
+
+
+def _switch(name: str, real: Function) -> Function:
+    def call(*args: Any) -> Any:
+        caller = sys._getframe().f_back  # pyright: ignore[reportPrivateUsage]
+        package = str(caller and caller.f_globals.get("__name__")).partition(".")[0]
+        for find in () if package in MEASURING else _finders.copy():
+            if simulated := find(name, package):
+                return simulated(real, *args)
+        return real(*args)
+
+    return call
+
+
+def _looked_up_again(stored: Any) -> Function:
+    """Call the method that the class in C has now, which is a switch during a run."""
+    name, kind = stored.__name__, stored.__self__
+    owner = next(each for each in reversed(kind.__mro__) if name in vars(each))
+
+    def call(*args: Any, **named: Any) -> Any:
+        return vars(owner)[name].__get__(None, kind)(*args, **named)
+
+    return call
+
+
+class _Search:
+    """Holds a redirection for each clock function that exists."""
+
+    def __init__(self) -> None:
+        self.subject: object = None
+        self._found: list[Redirection] | None = None
+
+    def forget(self) -> None:
+        self._found = None
+
+    def apply(self, undo: ExitStack) -> None:
+        if self._found is None:
+            self._found = [*_redirections()]
+        for each in self._found:
+            each.apply(undo)
+
+
+def _redirections() -> Iterator[Redirection]:
+    for function in _functions_of(time, *_with_subclasses(_DATE)):
+        if function.__self__ is time and function.__name__ in OF_TIME:
+            yield Redirection(function, partial(_switch, function.__name__))
+        elif isinstance(function.__self__, type) and function.__name__ in OF_DATES:
+            yield Redirection(function, _looked_up_again)
+    for name, of_uuid in _OF_UUID.items():
+        if type(of_uuid) is FunctionType and of_uuid.__globals__ is vars(uuid):  # It may be a mock.
+            yield Redirection(of_uuid, partial(_switch, name))
+
+
+def _with_subclasses(kind: type) -> list[type]:
+    return [kind, *(each for subclass in type.__subclasses__(kind) for each in _with_subclasses(subclass))]
+
+
+def _functions_of(*owners: object) -> list[BuiltinFunctionType]:
+    """Return the functions in C that refer to these objects, even if `gc.freeze` has hidden them,
+    as it does in the processes of a search. More objects are frozen afterwards, so all are thawed
+    at the exit, where Python would not finalize them otherwise."""
+    is_frozen = gc.get_freeze_count() > 0
+    gc.unfreeze()
+    found = gc.get_referrers(*owners)
+    if is_frozen:
+        gc.freeze()
+        atexit.unregister(gc.unfreeze)
+        atexit.register(gc.unfreeze)
+    return [each for each in found if type(each) is BuiltinFunctionType]
+
+
+_search: Final = _Search()
+_redirected: Final = Replacements(_search.apply)
+
+
+def expect_subject(key: object) -> None:
+    """Let the next run search for stored methods, unless the last subject had an equal key. The key
+    is kept, so pass a weak reference to a large object."""
+    if key != _search.subject:
+        _search.subject = key
+        _search.forget()
+
+
+@contextmanager
+def redirecting(find: FindReplacement) -> Generator[None]:
+    """Redirect the stored functions of `time`, `datetime` and `uuid` during the block."""
+    with _redirected():
+        _finders.append(find)
+        try:
+            yield
+        finally:
+            _finders.remove(find)

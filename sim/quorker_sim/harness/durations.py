@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from itertools import pairwise
 from typing import Final
 
-from quorker_sim.cases.case import Case, Fault, FaultKind, Target, TimedT, by_time
+from quorker_sim.cases.case import Case, CustomStep, Fault, FaultKind, Target, TimedT, by_time
 from quorker_sim.cases.fault_rules import length_of, struck_client
 from quorker_sim.cases.fault_table import OF_CLIENTS, rule_of
 from quorker_sim.world.randomness import Stream
@@ -19,9 +20,10 @@ OUTAGE_SECONDS: Final = (12, 65, 6, 35)  # Each is a little more than a common t
 QUIET_EVERY: Final = 4  # seeds
 OUTAGE_EVERY: Final = 8  # seeds
 QUIET_NS: Final = 3 * SECOND
+EDGE_NS: Final = 300 * MS  # at the start and at the end of an outage
 LONG_EVERY: Final = 25  # seeds of `Hosts`; such a seed costs as much as four others of a busy protocol
 FIRST_LONG: Final = 15  # Like each fifth seed, it has no storm.
-LONG_SECONDS: Final = (6, 12, 6, 6)
+LONG_SECONDS: Final = (6, 12, 12, 6)
 OF_LONG_RUNS: Final = (K.ISOLATE, K.PAUSE, K.ISOLATE, K.CRASH)
 
 
@@ -81,14 +83,27 @@ def with_long_run(case: Case, kinds: Sequence[FaultKind] | None) -> Case | None:
     draw = Stream(case.seed, "long run")
     outage_ns = LONG_SECONDS[turn % len(LONG_SECONDS)] * SECOND
     case = stretched(case, outage_ns + QUIET_NS)
-    steps = (replace(step, at_ns=draw.below(case.chaos_ns // MS) * MS) for step in case.subject.custom)
+    steps: Iterator[CustomStep] = (
+        replace(step, at_ns=draw.below(case.chaos_ns // MS) * MS) for step in case.subject.custom
+    )
     plan = [] if kinds is None else [*case.plan]
     wanted = OF_LONG_RUNS if kinds is None else [kind for kind in kinds if kind in OUTAGES]
     if choices := [kind for kind in wanted if rule_of(kind).members <= len(case.nodes)]:
         at_ns = draw.between(QUIET_NS // 3, QUIET_NS // 2) // MS * MS
         outage = Fault(at_ns, choices[turn % len(choices)], outage_ns, node=draw.choice(case.nodes))
         plan.append(replace(outage, target=Target.BUSIEST, node=1) if (turn + 1) % 3 else outage)
+        steps = _around(outage, case, draw) if outage.kind is K.ISOLATE else steps
     return case.changed(plan=by_time(plan), custom=by_time(steps))
+
+
+def _around(outage: Fault, case: Case, draw: Stream) -> Iterator[CustomStep]:
+    """Yield the requests, with many at both ends of the outage. What the first ones lose is then as
+    old as possible when the last ones come."""
+    begin_ns, end_ns = outage.at_ns, outage.at_ns + outage.for_ns
+    edges = (0, begin_ns, begin_ns + EDGE_NS, end_ns - EDGE_NS, end_ns, case.chaos_ns)
+    for step in case.subject.custom:
+        since_ns, until_ns = draw.choice([*pairwise(edges)])
+        yield replace(step, at_ns=draw.between(since_ns // MS, until_ns // MS - 1) * MS)
 
 
 def within_duration(case: Case) -> Case:

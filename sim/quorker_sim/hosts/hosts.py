@@ -51,6 +51,7 @@ from quorker_sim.harness.sparing import Sparing, numbers_of
 from quorker_sim.harness.step_drawing import at_steps, in_bursts, with_crashes, with_holds
 from quorker_sim.harness.tracebacks import FOLDERS
 from quorker_sim.hosts.clocks import JUMPS, HostClocks, with_jumps
+from quorker_sim.hosts.expiries import with_clocks_set_back
 from quorker_sim.hosts.host import CLIENT, Host, ServiceMachine, calling_machine, send
 from quorker_sim.hosts.logs import logging_to_story
 from quorker_sim.hosts.silence import SilentHosts
@@ -139,7 +140,7 @@ class Hosts(SimulatedCode):
             case = with_crashes(case, self.steps) if K.CRASH in at_steps(kinds) and not has_holds else case
         if has_holds or K.HOLD in (kinds or ()):
             case = with_holds(case, case.chaos_ns)
-        return with_jumps(case) if kinds is None else case
+        return with_clocks_set_back(with_jumps(case) if kinds is None else case, kinds)
 
     def require(self, fault: Fault) -> None:
         super().require(fault)

@@ -97,12 +97,13 @@ def with_long_run(case: Case, kinds: Sequence[FaultKind] | None) -> Case | None:
 
 
 def _around(outage: Fault, case: Case, draw: Stream) -> Iterator[CustomStep]:
-    """Yield the requests, with many at both ends of the outage. What the first ones lose is then as
-    old as possible when the last ones come."""
+    """Yield the requests, most of them before the outage and at both its ends. What the outage
+    loses first is then as old as possible when the last ones come."""
     begin_ns, end_ns = outage.at_ns, outage.at_ns + outage.for_ns
     edges = (0, begin_ns, begin_ns + EDGE_NS, end_ns - EDGE_NS, end_ns, case.chaos_ns)
+    before, start, middle, end, after = pairwise(edges)
     for step in case.subject.custom:
-        since_ns, until_ns = draw.choice([*pairwise(edges)])
+        since_ns, until_ns = draw.choice((before, before, start, start, middle, end, end, after))
         yield replace(step, at_ns=draw.between(since_ns // MS, until_ns // MS - 1) * MS)
 
 

@@ -194,6 +194,7 @@ class SimulationOnStack(OnStack, UsersSimulation):
 
     waits_for_servers: bool = False
     counts_calls: bool = False
+    loses_commits: bool = False
 
     overlapping = OF_SWITCHES | {
         K.CRASH,

@@ -44,6 +44,7 @@ KEPT: Final = (
     "monotonic_restarts",
     "waits_for_servers",
     "counts_calls",
+    "loses_commits",
 )
 
 

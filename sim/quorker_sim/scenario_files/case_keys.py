@@ -93,6 +93,7 @@ class CaseKeys:
     deployment: DeploymentKnobs | None = None
     round_trips: tuple[RoundTrip, ...] = ()
     monotonic_restarts: bool = False  # with `Hosts`: a monotonic clock begins anew when its host loses power
+    loses_commits: bool = False  # with `Programs`: a loss of power undoes commits that SQLite has not synced
 
     @classmethod
     def of(cls, case: Case) -> CaseKeys:

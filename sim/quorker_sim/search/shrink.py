@@ -66,6 +66,7 @@ FLAGS: Final = {
     "restores": False,
     "prompt": False,
     "monotonic_restarts": False,
+    "loses_commits": False,
     "election_ms": 0,
 }
 COUNTED: Final = ("clients", "colocated")

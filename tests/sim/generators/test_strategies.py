@@ -107,6 +107,7 @@ OTHERS: Final = {
     "monotonic_restarts",
     "waits_for_servers",
     "counts_calls",
+    "loses_commits",
     "fast_periods",
     "keep_going",
     "rejoin_if_empty",

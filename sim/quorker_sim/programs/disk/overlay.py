@@ -28,6 +28,7 @@ from typing import Any, Final, NoReturn
 
 from quorker_core.errors import InvalidInput
 from quorker_sim.programs.disk import reads
+from quorker_sim.programs.disk.sqlite_syncs import UnsyncedCommits
 from quorker_sim.programs.processes.process import here, refuse
 from quorker_transport.machine import REAL, running_on
 
@@ -45,6 +46,7 @@ class Inode:
     changed_ns: int
     mode: int
     is_database: bool = False
+    commits: UnsyncedCommits | None = None  # of a database whose commits a loss of power may undo
     locks: list[Any] = field(default_factory=list[Any])
 
 

@@ -2,8 +2,8 @@
 without hosts, all clients share their databases, because nothing else could hold an App's data.
 
 The real SQLite runs on files in the scratch directory of the run, and not on the simulated disk,
-because Python cannot give it another file system. A crash rolls back the open transactions and
-keeps the committed ones, which is what `synchronous=FULL` promises.
+because Python cannot give it another file system. A crash rolls back the open transactions.
+`sqlite_syncs` decides which commits a loss of power undoes too.
 
 A database begins as a copy of the file that the host sees, which SQLite never changes. A new
 database gets an empty file on the simulated disk, so that `os` can find and remove it.
@@ -31,13 +31,16 @@ from weakref import WeakSet, ref
 from quorker.isolation.effects import Effect
 from quorker.isolation.immutable_types import replaced_methods
 from quorker_sim.cases.case import Step
+from quorker_sim.cases.subjects import SimulationOnStack
 from quorker_sim.programs.disk import files, guard, overlay
 from quorker_sim.programs.disk.sqlite_attach import EXPLAINS_ATTACH, Authorizer, authorize, with_literals
+from quorker_sim.programs.disk.sqlite_syncs import FULL, SUFFIXES, UnsyncedCommits
 from quorker_sim.programs.processes.process import ProgramProcess, here, refuse
 from quorker_sim.programs.threading.switching import crash_point, die, pause, wait_until, wake
 from quorker_sim.programs.time.timeouts import duration_of
 from quorker_sim.stack_engine.threads import in_loop
 from quorker_sim.stories.events import EventKind, Note, Trait
+from quorker_sim.world.randomness import key
 from quorker_sim.world.text import Tag, tagged
 from quorker_sim.world.units import SECOND
 from quorker_transport.machine import REAL, running_on
@@ -55,6 +58,8 @@ OF_SCHEMA: Final = re.compile(r"\s*(create|drop|alter)\b", re.IGNORECASE)
 WITHOUT_DATA: Final = re.compile(r"\s*(pragma\b|select\b(?!.*\bfrom\b))", re.IGNORECASE | re.DOTALL)
 RELEASING: Final = re.compile(r"\s*release\b", re.IGNORECASE)  # The outermost savepoint commits.
 COMMITTING: Final = re.compile(r"\s*(commit|end)\b", re.IGNORECASE)
+ROLLING_BACK: Final = re.compile(r"\s*(rollback\b|$)", re.IGNORECASE)
+SETTING_SYNCS: Final = re.compile(r"\bpragma\b[^;]*\bsynchronous\b", re.IGNORECASE)
 READING: Final = re.compile(r"\bfrom\b", re.IGNORECASE)
 RETURNING: Final = re.compile(r"\breturning\b", re.IGNORECASE)
 SETTING_TIMEOUT: Final = re.compile(r"pragma\s+(?:\w+\.)?busy_timeout\s*[=(]\s*['\"]?(\d+)", re.IGNORECASE)
@@ -126,14 +131,24 @@ class _Connection(sqlite3.Connection):
     """Makes each statement a point at which other threads may run, and a crash may strike."""
 
     _own_authorizer: Authorizer | None = None
+    _own_tracer: Callable[[str], object] | None = None
+    _unsynced: UnsyncedCommits | None = None
+    _has_set_syncs = False  # in the constructor of a subclass
 
     @cached_property
     def cursors(self) -> WeakSet[sqlite3.Cursor]:
         return WeakSet()
 
     def begin_simulation(
-        self, process: ProgramProcess, timeout: float, *, checks_thread: bool, is_in_memory: bool
+        self,
+        process: ProgramProcess,
+        timeout: float,
+        unsynced: UnsyncedCommits | None,
+        *,
+        checks_thread: bool,
+        is_in_memory: bool,
     ) -> None:
+        self._unsynced = unsynced
         self._is_in_memory = is_in_memory
         self._process = process
         self._busy_seconds = timeout
@@ -144,6 +159,28 @@ class _Connection(sqlite3.Connection):
         _replace_functions(self, process)
         if process.site.trace.story is not None:
             self.set_trace_callback(partial(_narrate, process))
+        if unsynced is not None:
+            unsynced.set_level(self, self._sync_level() if self._has_set_syncs else FULL)
+
+    def set_trace_callback(self, trace_callback: Callable[[str], object] | None) -> None:
+        super().set_trace_callback(trace_callback)
+        self._own_tracer = trace_callback
+
+    @contextmanager
+    def _tracing(self, tracer: Callable[[str], object] | None) -> Generator[None]:
+        """Use another tracer during the block. None hides the simulator's own statements."""
+        super().set_trace_callback(tracer)
+        try:
+            yield
+        finally:
+            with suppress(sqlite3.ProgrammingError):  # A crash has closed the connection.
+                super().set_trace_callback(self._own_tracer)
+
+    def _sync_level(self) -> int:
+        with suppress(sqlite3.Error), self._tracing(None):
+            rows = _real_execute(sqlite3.Cursor(self), "pragma main.synchronous").fetchall()
+            return int(rows[0][0]) if rows else FULL
+        return FULL
 
     def set_authorizer(self, authorizer_callback: Authorizer | None) -> None:
         _REAL_METHODS["set_authorizer"](self, partial(authorize, authorizer_callback))
@@ -190,8 +227,29 @@ class _Connection(sqlite3.Connection):
             self.perform("", super().rollback)
 
     def close(self) -> None:
-        super().close()
+        with self._closing():
+            super().close()
         wake(self._process.computer.name)
+
+    def abandon(self) -> None:
+        """Close the connection of a dead process. An open cursor would keep its locks."""
+        with suppress(sqlite3.ProgrammingError):  # It is closed.
+            sqlite3.Connection.set_trace_callback(self, None)
+        for cursor in [*self.cursors]:
+            with suppress(sqlite3.ProgrammingError):
+                sqlite3.Cursor.close(cursor)
+        with self._closing():
+            sqlite3.Connection.close(self)
+
+    @contextmanager
+    def _closing(self) -> Generator[None]:
+        unsynced = self._unsynced
+        self._unsynced = None
+        if unsynced is not None:
+            unsynced.before_call(self)
+        yield
+        if unsynced is not None:
+            unsynced.after_call(self, may_commit=False, has_closed=True)
 
     def __exit__(self, kind: object, *_: object) -> Any:
         if kind is None:
@@ -221,6 +279,7 @@ class _Connection(sqlite3.Connection):
     def perform(self, sql: str, call: Callable[[], T], *, is_script: bool = False) -> T:
         """Make the call that executes `sql`."""
         if not hasattr(self, "_process"):
+            self._has_set_syncs |= bool(SETTING_SYNCS.search(sql))
             return call()
         self._require_use()
         if not WITHOUT_DATA.match(sql):
@@ -230,25 +289,45 @@ class _Connection(sqlite3.Connection):
             crash_point(self._process, Step.BEFORE_COMMIT)
         if writes_alone or COMMITTING.match(sql):
             self._meet_fault()
-        if writes_alone and RETURNING.search(
-            sql
-        ):  # It commits when its rows are fetched, and cannot wait then.
-            self._repeat_while_busy(partial(super().executescript, "begin exclusive; commit"), may_wait=True)
+        if writes_alone and RETURNING.search(sql):  # It commits with its last row, and cannot wait then.
+            self._repeat_while_busy(self._try_lock, may_wait=True)
         # SQLite does not let a reader wait to become a writer, because two of them would deadlock.
         may_wait = not (self.in_transaction and self._has_read) or bool(COMMITTING.match(sql))
         changes = self.total_changes
         releases = bool(RELEASING.match(sql))
-        result = self._repeat_while_busy(call, may_wait=may_wait)
+        result = self._repeat_while_busy(partial(self._watched, sql, call, is_script), may_wait=may_wait)
         commits |= not self.in_transaction and (releases or self.total_changes != changes)
         self._has_read = self.in_transaction and (self._has_read or bool(READING.search(sql)))
         if found := SETTING_TIMEOUT.search(sql):
             self._busy_seconds = int(found[1]) / 1000
-            super().execute("pragma busy_timeout = 0")
+            with self._tracing(None):
+                super().execute("pragma busy_timeout = 0")
         if not self.in_transaction:
             wake(self._process.computer.name)
         if commits and not RETURNING.search(sql):
             crash_point(self._process, Step.AFTER_COMMIT)
         return result
+
+    def _try_lock(self) -> None:
+        with self._tracing(None):
+            sqlite3.Cursor(self).executescript("begin exclusive; commit")
+
+    def _watched(self, sql: str, call: Callable[[], T], is_script: bool) -> T:
+        """Make the call, and find out what it has left unsynced."""
+        if (unsynced := self._unsynced) is None:
+            return call()
+        sets_level = bool(SETTING_SYNCS.search(sql))
+        if sets_level:  # A script may commit before it lowers the level.
+            unsynced.set_level(self, FULL)
+        unsynced.before_call(self)
+        try:
+            return call()
+        finally:
+            if self._unsynced is not None:  # Otherwise it was closed during a callback.
+                has_ended = is_script or not self.in_transaction or bool(COMMITTING.match(sql))
+                unsynced.after_call(self, may_commit=has_ended and not ROLLING_BACK.match(sql))
+            if self._unsynced is not None and sets_level:
+                unsynced.set_level(self, self._sync_level())
 
     def _commits(self, sql: str, *, is_script: bool) -> bool:
         """Return whether `sql` commits. By default, Python begins a transaction before a statement
@@ -266,7 +345,8 @@ class _Connection(sqlite3.Connection):
             try:
                 in_loop(strike)
             except OSError as error:
-                super().rollback()
+                with self._tracing(None):
+                    self._watched("rollback", super().rollback, is_script=False)
                 raise sqlite3.OperationalError("disk I/O error") from error
         self._require_use()
 
@@ -329,12 +409,8 @@ def _subclass(*bases: Any) -> type:
 
 
 def _abandon(reference: ref[_Connection]) -> None:
-    """Close a connection of a dead process. A cursor that is still open would keep its locks."""
     if (connection := reference()) is not None:
-        for cursor in [*connection.cursors]:
-            with suppress(sqlite3.ProgrammingError):
-                sqlite3.Cursor.close(cursor)
-        sqlite3.Connection.close(connection)
+        _Connection.abandon(connection)
 
 
 def _narrate(process: ProgramProcess, sql: str) -> None:
@@ -388,7 +464,7 @@ def _open(real: Any, database: Any, *args: Any, **named: Any) -> sqlite3.Connect
         die()
     timeout = options.get("timeout", 5.0)
     checks_thread = options.get("check_same_thread", True)
-    target = _target(process, os.fsdecode(database), is_uri=options.get("uri", False))
+    target, unsynced = _target(process, os.fsdecode(database), is_uri=options.get("uri", False))
     factory = options.get("factory", sqlite3.Connection)
     is_in_memory = "mode=memory" in target
     if is_in_memory and not isinstance(factory, type):  # It needs neither the disk nor a lock.
@@ -396,7 +472,9 @@ def _open(real: Any, database: Any, *args: Any, **named: Any) -> sqlite3.Connect
         return plain
     options.update(timeout=0, check_same_thread=False, factory=_with_base(factory, _Connection), uri=True)
     connection: _Connection = real(target, **options)
-    connection.begin_simulation(process, timeout, checks_thread=checks_thread, is_in_memory=is_in_memory)
+    connection.begin_simulation(
+        process, timeout, unsynced, checks_thread=checks_thread, is_in_memory=is_in_memory
+    )
     return connection
 
 
@@ -433,8 +511,10 @@ def _check_other_copies(process: ProgramProcess, path: str) -> None:
             process.errors.evidence.gaps.setdefault("two databases", text)
 
 
-def _target(process: ProgramProcess, path: str, *, is_uri: bool) -> str:
-    """Return the URI under which the real SQLite opens a database of this host."""
+def _target(process: ProgramProcess, path: str, *, is_uri: bool) -> tuple[str, UnsyncedCommits | None]:
+    """Return the URI under which the real SQLite opens a database of this host, and its commits if
+    a loss of power may undo some."""
+    unsynced = None
     options: dict[str, str] = {}
     if is_uri and path.startswith("file:"):
         parts = urlsplit(path)
@@ -451,7 +531,20 @@ def _target(process: ProgramProcess, path: str, *, is_uri: bool) -> str:
         if not process.is_without_hosts:
             _check_other_copies(process, path)
         _prepare(overlay.name_of(path), file, creates=options.get("mode", "rwc") == "rwc")
-    return f"file:{quote(str(file))}?{urlencode(options)}"
+        unsynced = _unsynced_commits(process, overlay.name_of(path), file)
+    return f"file:{quote(str(file))}?{urlencode(options)}", unsynced
+
+
+def _unsynced_commits(process: ProgramProcess, name: str, file: Path) -> UnsyncedCommits | None:
+    """A database that all clients share stands for a server, which no client's crash strikes."""
+    site = process.site
+    if process.is_without_hosts or not site.case.of(SimulationOnStack).subject.loses_commits:
+        return None
+    inode = overlay.inode_of(name)
+    if inode.commits is None:
+        seed = key(site.case.seed, "unsynced commits", process.name, os.path.basename(name))
+        inode.commits = UnsyncedCommits(file, seed, site.run_ns)
+    return inode.commits
 
 
 def _prepare(name: str, file: Path, *, creates: bool) -> None:
@@ -468,7 +561,7 @@ def _prepare(name: str, file: Path, *, creates: bool) -> None:
         raise sqlite3.OperationalError(CANNOT_OPEN) from error
     if not is_new or (here().is_without_hosts and _exists(file)):
         return
-    for suffix in ("", "-wal", "-shm", "-journal"):
+    for suffix in SUFFIXES:
         contents = overlay.contents_of(name + suffix)
         copy = Path(f"{file}{suffix}")
         with running_on(REAL):

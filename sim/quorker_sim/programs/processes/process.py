@@ -28,9 +28,11 @@ from quorker.isolation.effects import NOTHING_REAL
 from quorker.isolation.error_rule import leaves_of
 from quorker.isolation.timed_uuids import TimedUuids
 from quorker_sim.cases.case import Fault, Step
+from quorker_sim.disks.crash_states import Image
 from quorker_sim.harness.step_faults import StepFaults
 from quorker_sim.harness.summary import harmless
 from quorker_sim.harness.user_lines import place_of_call, this_thread
+from quorker_sim.programs.disk.sqlite_syncs import Rollback
 from quorker_sim.programs.processes.main_thread import MainThread
 from quorker_sim.programs.processes.memory import Memory, MemorySwitch
 from quorker_sim.programs.time.standstill import LIMITS, POLLS, Standstill
@@ -201,14 +203,30 @@ class ProgramProcess(Process):
             return
         files = self.files
         before = self.files.image()
+        databases = {name: each.commits for name, each in self.inodes.items() if each.commits}
+        cut = databases if how == POWER_LOSS and not self.site.is_over else {}
+        rollbacks = {name: each.draw_rollback() for name, each in cut.items()}
         self.site.frozen.add(self)
         Context().run(super().kill, how)  # Tasks that this starts must not belong to the dead process.
         self.files = Directory(before)  # takes whatever the process still writes
         self._left_behind = None if how == POWER_LOSS else files
+        for name, rollback in rollbacks.items():
+            databases[name].end_power_loss(rollback)
+        if how == POWER_LOSS:
+            self._tell_losses(before, {name: each for name, each in rollbacks.items() if each})
+
+    def _tell_losses(self, before: Image, rollbacks: Mapping[str, Rollback]) -> None:
         after = self.computer.image or {}
-        if how == POWER_LOSS and (lost := [path for path in before if before[path] != after.get(path, 0)]):
-            self.lost_files = lost
-            self.site.tell(self.name, EventKind.NOTE, f"loses unsynced data of {', '.join(lost)}", outlined=1)
+        lost = [path for path in before if path not in after or before[path] != after[path]]
+        back = [path for path in after if path not in before]
+        lines = [each.words(name) for name, each in rollbacks.items()]
+        if lost:
+            lines.append(f"loses unsynced data of {', '.join(lost)}")
+        if back:
+            lines.append(f"has {', '.join(back)} again, because a removal or a rename was not synced")
+        for line in lines:
+            self.site.tell(self.name, EventKind.NOTE, line, outlined=1)
+        self.lost_files = [*rollbacks, *lost, *back] or self.lost_files
 
     def drop_objects(self) -> None:
         """After the run, let go of the program's objects."""

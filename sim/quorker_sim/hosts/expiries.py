@@ -27,11 +27,11 @@ SMALLEST_MS: Final = 60_000
 
 
 def with_clocks_set_back(case: Case, kinds: Sequence[FaultKind] | None) -> Case:
-    """Add such jumps around the loss that ends last, if the user's `kinds` allow them."""
+    """Add such jumps for a long loss, or else the last one, if the user's `kinds` allow them."""
     losses = [fault for fault in case.plan if fault.kind in LOSSES and fault.at_ns]
     if not losses or (kinds is not None and K.WALL_JUMP not in kinds):
         return case
-    loss = max(losses, key=lambda fault: fault.at_ns + fault.for_ns)
+    loss = max(losses, key=lambda fault: (fault.for_ns >= LONG_NS, fault.at_ns + fault.for_ns))
     draw = Stream(case.seed, "clocks set back")
     if loss.for_ns < LONG_NS and draw.below(SET_BACK_EVERY):
         return case

@@ -3,11 +3,12 @@
 import asyncio
 from functools import partial
 
+import redis_lock_users
 import subscriber
 import tickets
 from workloads import Echoes
 
-from quorker_sim import Programs, Simulation, Workload
+from quorker_sim import Programs, Redis, Simulation, Workload
 
 
 class Tickets(Workload):
@@ -31,6 +32,17 @@ class Subscribed(Workload):
         assert subscriber.subscribers, "nobody has subscribed again"
 
 
+class Contenders(Workload):
+    requests = 1
+
+    def setup(self, client):
+        redis_lock_users.holders.clear()
+
+    def request(self, client, draw):
+        for call in [each.call(redis_lock_users.work, timeout_ms=12_000) for each in self.cluster.clients]:
+            yield call
+
+
 def subscription(keepalive):
     hosts = {"cache": subscriber.serve, "listener": partial(subscriber.listen, keepalive)}
     return Programs(hosts, keeps_variables=[*hosts])  # The check reads `subscribers`.
@@ -43,5 +55,6 @@ httpx_pool = Simulation(Programs({"web": "servers:http"}), Echoes("httpx_client:
 aiohttp_pool = Simulation(Programs({"web": "servers:http"}), Echoes("aiohttp_client:echo", (1_000, 100_000)))
 smtp = Simulation(Programs({"mail": "mail:serve"}), Echoes("mail:echo"))
 tinydb = Simulation(Programs({"tickets": "tickets:serve"}), Tickets)
+redis_lock = Simulation(Programs({"cache": Redis()}), Contenders)
 half_open = Simulation(subscription(keepalive=False), Subscribed)
 with_keepalive = Simulation(subscription(keepalive=True), Subscribed)

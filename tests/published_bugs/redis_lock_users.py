@@ -15,7 +15,7 @@ def work():
     import redis
 
     with (
-        suppress(portalocker.AlreadyLocked),
+        suppress(portalocker.AlreadyLocked, KeyboardInterrupt),  # The latter means that the lock is lost.
         redis.Redis("cache") as cache,
         portalocker.RedisLock("jobs", connection=cache, timeout=3) as lock,
     ):

@@ -39,8 +39,7 @@ class Contenders(Workload):
         redis_lock_users.holders.clear()
 
     def request(self, client, draw):
-        for call in [each.call(redis_lock_users.work, timeout_ms=12_000) for each in self.cluster.clients]:
-            yield call
+        yield from [each.call(redis_lock_users.work, timeout_ms=12_000) for each in self.cluster.clients]
 
 
 def subscription(keepalive):

@@ -18,7 +18,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import replace
 from itertools import count
-from math import gcd
+from math import ceil, gcd
 from typing import Final
 
 from quorker_sim.cases.case import DURATION_MAX_NS, Case, CustomStep, Fault, FaultKind, Step, Target, by_time
@@ -44,8 +44,9 @@ NEAR: Final = {
 """Lists the kinds that seeds sweep, with the number of steps that they reach well without that."""
 NEAR_OF_STEPS: Final = {Step.NONE: 8, Step.ANY: 16, Step.SWITCH_POINT: 128}  # the same by a fault's step
 NEAR_OF_RARE_STEPS: Final = 4  # such as commits
-WIDTH_MAX: Final = 6  # the most steps that one seed sweeps
-STEPS_PER_HOLD: Final = 12  # So many seeds sweep holds in a default search.
+WIDTH: Final = 6  # steps that one seed sweeps
+TURNS: Final = 12  # So many seeds of a default search of programs sweep holds.
+SHORT_MS: Final = (20, 130)  # `WIDTH` such holds fit into the default timeout of a call.
 LEAP: Final = 0.382  # of a request. Multiples of the golden section leave the most even gaps.
 SLACK_NS: Final = 50 * MS
 
@@ -75,7 +76,7 @@ class Sweeps:
             survey = self._survey(case.seed)
             if len(aims := survey.aims(_like(kind))) > NEAR[kind]:
                 turn = laps * self._order.count(kind) + self._order[:place].count(kind)
-                chosen = _in_turn(aims, turn, self._width(kind, len(aims)))
+                chosen = _in_turn(aims, turn, self._width(kind, aims))
                 case = _on_network_of(survey, case)
                 return _swept(case, kind, chosen, self._workloads, may_last_longer=may_last_longer)
         draw = Stream(case.seed, "far steps")
@@ -87,13 +88,15 @@ class Sweeps:
             self._surveys = {surveyed: self._run_survey(surveyed)}  # A long search needs only the last.
         return self._surveys[surveyed]
 
-    def _width(self, kind: FaultKind, steps: int) -> int:
+    def _width(self, kind: FaultKind, aims: Sequence[Aim]) -> int:
         """Return how many steps a seed sweeps. Each needs a request of its own, unless it is only
-        held, because the other faults end their request."""
-        width = max(1, sum(self._workloads.values()) // 4)
-        if kind is K.HOLD:
-            width = max(width, -(-steps // STEPS_PER_HOLD))
-        return min(width, WIDTH_MAX, steps)
+        held, because the other faults end their request. A slow request has a long timeout, so it
+        can take more holds."""
+        width = min(max(1, sum(self._workloads.values()) // 4), WIDTH, len(aims))
+        if kind is not K.HOLD:
+            return width
+        bearable = max(WIDTH, aims[-1].until_ns // (SHORT_MS[1] * MS))
+        return max(width, min(ceil(len(aims) / TURNS), bearable))
 
     def _moved(self, fault: Fault, seed: int, draw: Stream) -> Fault:
         if not (fault.waits and fault.target is Target.ALL) or draw.below(3):
@@ -176,6 +179,6 @@ def _faults_at(
             is_crash = kind in (K.CRASH, K.CLIENT_CRASH)
             yield replace(fault, for_ns=draw.log_uniform(1, 30) * MS if is_crash else 0, nth=aim.nth)
         elif not (is_long and aim is aims[-1]):
-            yield replace(fault, for_ns=draw.between(20, 130) * MS, nth=aim.nth)
+            yield replace(fault, for_ns=draw.between(*SHORT_MS) * MS, nth=aim.nth)
         else:
             yield replace(fault, for_ns=drawn.for_ns if drawn else draw.between(100, 1_500) * MS, nth=aim.nth)

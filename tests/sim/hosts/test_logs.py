@@ -1,0 +1,79 @@
+"""What a `Host` logs goes into the story, and is not printed."""
+
+import logging
+from logging.handlers import BufferingHandler
+
+import pytest
+
+from quorker_sim import Host, Hosts, Simulation, Workload
+from quorker_sim.cases.case import CustomStep
+from quorker_sim.world.units import MS
+
+log = logging.getLogger("test_logs")
+
+
+class Asks(Workload):
+    requests = 1
+
+    def request(self, client, draw):
+        yield client.ask(2, "hello")
+
+
+def logged_by(act, workload=Asks):
+    """Return the lines of the story for what a host logs in one request."""
+
+    class Node(Host):
+        def on_message(self, source, message): ...
+
+        def on_request(self, request, reply):
+            act(self)
+            reply("ok")
+
+    simulation = Simulation(Hosts(Node, Node), workload, faults=[])
+    case = simulation.case(0).changed(custom=(CustomStep(100 * MS, workload.__name__, 1),))
+    run = simulation.run_with_story(case)
+    assert run.violation is None
+    return [(each.lane, each.text) for each in run.story.events if each.text.startswith("logs: ")]
+
+
+@pytest.mark.parametrize("has_handlers", [True, False])
+def test_record_goes_into_the_story_instead_of_a_stream(has_handlers, caplog, capsys, monkeypatch):
+    monkeypatch.setattr(log, "propagate", has_handlers)
+    assert logged_by(lambda host: log.warning("n%d is late", host.id)) == [("n2", "logs: n2 is late")]
+    assert (caplog.records, capsys.readouterr().err) == ([], "")
+
+
+def test_workload_and_test_log_as_usual(caplog):
+    class Logs(Asks):
+        def check(self, client):
+            log.warning("in the workload")
+
+    assert logged_by(lambda _: None, Logs) == []
+    log.warning("in the test")
+    assert caplog.messages == ["in the workload", "in the test"]
+
+
+def test_handler_that_does_more_than_printing_gets_the_record(monkeypatch):
+    monkeypatch.setattr(log, "handlers", [handler := BufferingHandler(10)])
+    logged_by(lambda _: log.error("kept"))
+    assert [each.funcName for each in handler.buffer] == ["<lambda>"]
+
+
+def test_wrong_format_raises_no_error():
+    [(_, text)] = logged_by(lambda _: log.warning("%d items", "no"))
+    assert text.startswith("logs: %d items (cannot be formatted: TypeError(")
+
+
+def test_outline_of_a_failure_has_the_errors():
+    class Failing(Host):
+        def on_message(self, source, message): ...
+
+        def on_request(self, request, reply):
+            try:
+                int(request)
+            except ValueError:
+                log.exception("bad request")
+            raise AssertionError("gives up")
+
+    outline = Simulation(Hosts(Failing, Failing), Asks, faults=[]).search(20).failure.outline()
+    assert "logs: bad request: ValueError(" in outline

@@ -114,7 +114,7 @@ if sys.platform == "linux":
 WITHOUT_ROW = {
     "take a time that is no timeout of a program": """
         stack_run.Caller.call
-        caller.Caller.call caller.Caller._call caller.Caller._on_timeout caller.Caller.repeat
+        caller.Caller.call caller.Caller._call caller.Caller._on_timeout caller.Caller._start
         process.ProgramProcess.stop
         tcp.Connection._delay_arrivals""",
     "wait without a timeout": "file_locks.apply threads._exit relay.Relay.cancel",

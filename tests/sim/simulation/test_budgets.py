@@ -416,7 +416,7 @@ def test_time_limit_keeps_the_real_clock_while_a_run_replaces_it(monkeypatch):
 def test_stalled_run_is_named_and_may_finish_after_the_time_limit(checking, monkeypatch, capsys):
     monkeypatch.setattr(stalls, "STALL_SECONDS", 0.05)
     checking("while 'seed 4 has made no progress' not in os.sys.stderr.getvalue(): time.sleep(0.2)")
-    assert main(["sim", "test", FILE, "--first", "4", "--time", "1ms"]) == 0
+    assert main(["sim", "test", FILE, "--first", "4", "--seeds", "1", "--time", "1ms"]) == 0
     assert "may hang" in capsys.readouterr().err
 
 

@@ -109,12 +109,19 @@ def test_failures_are_saved_under_xdist_and_each_command_replays_its_own_search(
 
 @pytest.mark.parametrize(
     ("options", "seeds"),
-    [("--quorker-seeds=3 --quorker-first=7 --quorker-time=600", {7, 8, 9}), ("--quorker-time=1ns", {0})],
+    [("--quorker-seeds=3 --quorker-first=7 --quorker-time=600", {7, 8, 9}), ("--quorker-seeds=1", {0})],
 )
 def test_options_replace_a_count_but_not_a_list_of_seeds(run, options, seeds):
     tests = f"def test(): asking().check(2); asking().check([20, 21]); assert seen == {seeds | {20, 21}}"
     code, printed = run(f"pytest {options}", tests)
     assert code == 0, printed
+
+
+def test_time_that_ends_a_search_early_fails_the_test_until_it_is_left_out(run):
+    tests = "def test(): asking().check(2)"
+    code, printed = run("pytest --quorker-time=1ns", tests)
+    assert (code, "the time limit ended the search after 1 of the 20 runs" in printed) == (1, True), printed
+    assert run("pytest --quorker-seeds=2", tests)[0] == 0
 
 
 def test_folder_that_cannot_be_written_does_not_hide_the_failure(run):

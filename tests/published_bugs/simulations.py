@@ -39,7 +39,8 @@ class Contenders(Workload):
         redis_lock_users.holders.clear()
 
     def request(self, client, draw):
-        yield from [each.call(redis_lock_users.work, timeout_ms=12_000) for each in self.cluster.clients]
+        calls = [each.call(redis_lock_users.work, timeout_ms=12_000) for each in self.cluster.clients]
+        yield self.cluster.env.all_of(calls)
 
 
 def subscription(keepalive):

@@ -29,7 +29,7 @@ from quorker.isolation.error_rule import leaves_of
 from quorker.isolation.timed_uuids import TimedUuids
 from quorker_sim.cases.case import Fault, Step
 from quorker_sim.disks.crash_states import Image
-from quorker_sim.harness.step_faults import StepFaults
+from quorker_sim.harness.step_faults import OF_DISKS, StepFaults
 from quorker_sim.harness.summary import harmless
 from quorker_sim.harness.user_lines import place_of_call, this_thread
 from quorker_sim.programs.disk.sqlite_syncs import Rollback
@@ -39,6 +39,7 @@ from quorker_sim.programs.time.standstill import LIMITS, POLLS, Standstill
 from quorker_sim.programs.time.timeouts import duration_of
 from quorker_sim.programs.verdict.errors import ErrorJudge
 from quorker_sim.stack_engine.devices import Computer, Directory, Process, Site
+from quorker_sim.stack_engine.disk_errors import fail_next
 from quorker_sim.stack_engine.threads import (
     SimulatedThread,
     call_in_loop,
@@ -82,6 +83,7 @@ class ProgramProcess(Process):
     ):
         super().__init__(site, computer)
         self.steps = steps
+        self.on_moment = steps.log.add_moment
         self.is_client = is_client
         self.peers = peers
         self.data_dir = os.path.abspath(data_dir)
@@ -295,6 +297,9 @@ class ProgramProcess(Process):
             return None
         self.site.struck.add(self.name)
         self.site.tell(NEMESIS, EventKind.FAULT, due.start, node=0, host=self.name, **due.details)
+        if due.fault.kind in OF_DISKS:
+            fail_next(self.host, due.fault.kind)  # The caller is about to make that call.
+            return None
         return due.fault
 
     def crash_for(self, fault: Fault) -> None:

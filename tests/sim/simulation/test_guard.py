@@ -12,6 +12,7 @@ import time
 from contextlib import closing, suppress
 from datetime import datetime
 from itertools import count
+from logging.handlers import BufferingHandler
 from time import monotonic_ns
 
 import pytest
@@ -208,7 +209,9 @@ def test_error_fails_the_run_unless_it_is_declared(simulation_of, kind):
 
 @both
 @pytest.mark.parametrize(("kind", "fails"), [(NameError, True), (AssertionError, False)])
-def test_typo_fails_the_run_although_it_is_caught_and_logged(simulation_of, kind, fails, caplog):
+def test_typo_fails_the_run_although_it_is_caught_and_logged(simulation_of, kind, fails, monkeypatch):
+    monkeypatch.setattr(logging.getLogger("guarded"), "handlers", [handler := BufferingHandler(1000)])
+
     def act(_):
         try:
             raise kind("is only logged")
@@ -217,7 +220,7 @@ def test_typo_fails_the_run_although_it_is_caught_and_logged(simulation_of, kind
 
     assert ("is only logged" in str(simulation_of(act).run(0).violation)) is fails
     simulation_of(act, expected_errors=[kind]).run(0).check()
-    assert {record.funcName for record in caplog.records} == {"act"}
+    assert {record.funcName for record in handler.buffer} == {"act"}
 
 
 async def awaiting(*_): ...

@@ -232,6 +232,7 @@ def _document(found: Search, warnings: list[str]) -> dict[str, object]:
         "errors": dict(found.errors),
         "unknown": dict(found.unknown),
         "server_errors": dict(found.server_errors),
+        "datagrams": dict(found.datagrams),
         "jobs": dict(found.jobs),
         "runs_without_success": found.runs_without_success,
         "notes": found.notes,

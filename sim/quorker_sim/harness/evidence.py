@@ -46,6 +46,7 @@ class Evidence:
     errors: Counter[str] = field(default_factory=Counter[str])  # the excused ones, by class and line
     unknown: Counter[str] = field(default_factory=Counter[str])  # the calls, by cause
     server_errors: Counter[str] = field(default_factory=Counter[str])  # by status and host
+    datagrams: Counter[str] = field(default_factory=Counter[str])  # the dropped ones, by address
     jobs: Counter[str] = field(default_factory=Counter[str])  # by their last state
     skipped_handlers: set[str] = field(default_factory=set[str])  # of `logging`, by their class
     steps: set[int] = field(default_factory=set[int])  # the distinct steps at which a fault could strike

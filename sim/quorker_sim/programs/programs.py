@@ -97,6 +97,7 @@ from quorker_sim.programs.network.starting_servers import StartingServers
 from quorker_sim.programs.network.trio_sockets import TrioSockets
 from quorker_sim.programs.processes.beside_app import AppConnections
 from quorker_sim.programs.processes.caller import Caller, tell_waits
+from quorker_sim.programs.processes.helper_commands import Commands, answering, checked_answers
 from quorker_sim.programs.processes.hosts import Installation, ProgramStack
 from quorker_sim.programs.processes.named_programs import (
     Main,
@@ -238,6 +239,11 @@ class Programs(SimulatedCode):
             variables your checks read. Only these hosts and the spared ones may run a function
             without arguments instead of a command, or only the modules of installed packages. Such
             a function uses the modules of your test, so reset their variables for each run.
+        commands: The answers of helper commands, by their first words, as in `{"alembic": 0, "git
+            rev-parse": "1a2b3c", "ping": (1, "no answer")}`. An answer is an exit code, an output,
+            or both, and the longest key that fits decides. The command does not run, takes no time
+            and has no effect. This applies to `subprocess`, `os.system`, asyncio and
+            `trio.run_process`. Any other command fails the run.
         decode: A function such as `msgpack.unpackb` that describes messages in stories. It gets the
             bytes of each send, except with TLS or a service, and must have no side effects. If it
             returns None, the story shows the start of a text, or the size of a binary message.
@@ -264,6 +270,7 @@ class Programs(SimulatedCode):
         strict_errors: bool = False,
         spared: Sequence[str] = (),
         keeps_variables: Sequence[str] = (),
+        commands: Commands | None = None,
         decode: Callable[[bytes], object] | None = None,
     ) -> None:
         refuse_windows("a simulation of Programs")
@@ -294,6 +301,7 @@ class Programs(SimulatedCode):
             own_packages=checked_packages(own_packages),
             is_free_threaded=free_threaded,
             copy_on_write=checked_paths(copy_on_write),
+            commands=checked_answers({} if commands is None else commands),
             decode=decode,
             keeping_variables=hosts_keeping_variables(mains, keeps_variables, spared),
         )
@@ -550,6 +558,7 @@ class ProgramRun(RealRun):
     def _simulating(self) -> Generator[None]:
         asyncio_loop.prepare()
         warnings = self.timeline.cluster.evidence.suspicions
+        of_commands = answering(self.stack.installation.commands)
         of_storage: Mapping[str, Callable[..., Any]] = {}
         if self._app is not None:
             of_storage = watching_storage(self.stack, self._storage_story)
@@ -557,7 +566,9 @@ class ProgramRun(RealRun):
             owning(self.stack.installation.own_packages),
             LONG_PAUSES.during_run(is_free_threaded=self.stack.installation.is_free_threaded),
             simulated_drivers(),
-            simulated_library(self.site.case.seed, {**self._connections.replacements(), **of_storage}),
+            simulated_library(
+                self.site.case.seed, {**self._connections.replacements(), **of_storage, **of_commands}
+            ),
             self._connections.simulating(),
             guarding_real_machine(
                 self.stack.memories, self._drop_objects, warnings, frees_garbage=self.frees_garbage

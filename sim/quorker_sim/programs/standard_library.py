@@ -16,7 +16,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from functools import cache, partial
 from importlib import import_module
 from types import MethodType, ModuleType
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias, cast
 
 import trio
 
@@ -31,12 +31,13 @@ from quorker_sim.programs.disk.leftovers import OF_LEFTOVERS
 from quorker_sim.programs.disk.temporary import OF_TEMPFILE, simulated_removal
 from quorker_sim.programs.disk.terminal import without_terminal
 from quorker_sim.programs.escapes import ESCAPES
-from quorker_sim.programs.network import sockets, tls
+from quorker_sim.programs.network import datagrams, sockets, tls
 from quorker_sim.programs.network.asyncio_loop import OF_LOOPS
 from quorker_sim.programs.network.polling import POLLING
 from quorker_sim.programs.network.trio_sockets import TrioSocket
 from quorker_sim.programs.processes.code_cache import OF_LOADERS
 from quorker_sim.programs.processes.named_programs import OF_MEMORY
+from quorker_sim.programs.processes.pipes import PIPES
 from quorker_sim.programs.processes.process import block, block_for, current, here
 from quorker_sim.programs.processes.process_ids import PROCESS_IDS
 from quorker_sim.programs.processes.sent_signals import SENT_SIGNALS
@@ -62,6 +63,8 @@ IMPORTERS: Final = (
     *("builtins:__import__", "importlib:__import__", "importlib:import_module"),
     *("importlib.metadata:import_module", "logging.config:BaseConfigurator.importer"),  # unseen aliases
 )
+ASKING_THE_SYSTEM: Final = ("platform:_Processor.get", "platform:architecture", "ctypes.util:find_library")
+"""These functions run tools of the real system, such as ldconfig, which only describe it."""
 IMPORTING: Final = (__name__, outside.__module__)  # the modules between an import and Python's own code
 
 
@@ -141,8 +144,8 @@ def instead(function: Callable[..., Any]) -> Callable[..., Any]:
     return lambda _, /, *args, **named: function(*args, **named)  # pyright: ignore[reportUnknownLambdaType, reportUnknownVariableType]
 
 
-def _new_socket(real: Any, kind: type, /, *_: object, **__: object) -> Any:
-    return real(sockets.ProgramSocket if kind is socket.socket else kind)
+def _new_socket(real: Any, kind: type, /, *args: Any, **named: Any) -> Any:
+    return real(datagrams.class_for(*args, **named) if kind is socket.socket else kind)
 
 
 def _seed(real: Any, generator: Any, a: object = None, version: int = 2) -> None:
@@ -187,8 +190,8 @@ def _absolute(
     return variables.get("__package__") or name if level else name
 
 
-def _own_address(_: object) -> str:
-    return here().address
+def _hardware_address() -> int:
+    return int.from_bytes(socket.inet_aton(here().address))
 
 
 def _sleep(seconds: float) -> None:
@@ -218,7 +221,7 @@ def _name_info(address: sockets.Address, _: int) -> tuple[str, str]:
 
 
 def _for_trio(sock: socket.socket) -> TrioSocket:
-    return TrioSocket(sockets.socket_of(here(), sock))
+    return TrioSocket(cast("sockets.ProgramSocket", sockets.waitable_of(here(), sock)))
 
 
 _SIMULATED: Final[dict[str, Callable[..., Any]]] = {
@@ -226,14 +229,14 @@ _SIMULATED: Final[dict[str, Callable[..., Any]]] = {
     "uuid:uuid1": uuids.uuid1,
     "uuid:uuid6": uuids.uuid6,
     "uuid:uuid7": uuids.uuid7,
+    "uuid:getnode": _hardware_address,
     "os:urandom": _random_bytes,
     "os:reload_environ": lambda: None,  # A process has no other environment than `os.environ`.
     "pathlib._os:copyfileobj": shutil.copyfileobj,  # `Path.copy` would let the kernel copy the file.
-    "socket:getaddrinfo": sockets.getaddrinfo,
+    "socket:getaddrinfo": datagrams.getaddrinfo,
     "socket:socketpair": sockets.socket_pair,
     "socket:gethostbyname": sockets.resolve,
     "socket:gethostname": lambda: str(here().name),
-    "werkzeug.serving:get_interface_ip": _own_address,  # It asks through a UDP socket.
     **dict.fromkeys(("socket:gethostbyaddr", "socket:gethostbyname_ex"), sockets.describe_host),
     "socket:getfqdn": _full_name,
     "socket:getnameinfo": _name_info,
@@ -262,7 +265,8 @@ REPLACEMENTS: Final[Replacements] = {
     **OF_THREADS,
     **PROCESS_IDS,
     **SENT_SIGNALS,
-    **dict.fromkeys(("platform:_Processor.get", "platform:architecture"), outside),  # They start processes.
+    **PIPES,
+    **dict.fromkeys(ASKING_THE_SYSTEM, outside),
     **{name: instead(function) for name, function in _SIMULATED.items()},
     **{f"os:{name}": function for name, function in files.OF_OS.items()},
     **{f"fcntl:{name}": function for name, function in files.OF_FCNTL.items()},

@@ -113,6 +113,8 @@ class Search:
     server_errors: Counter[str] = field(default_factory=Counter[str])
     """The number of HTTP answers with status 5xx, by status and host, also over the TLS of Python's
     `ssl`. HTTP/2 is not read, nor an answer that begins in the middle of a write."""
+    datagrams: Counter[str] = field(default_factory=Counter[str])
+    """The number of UDP datagrams that programs have sent, by address. All of them were dropped."""
     jobs: Counter[str] = field(default_factory=Counter[str])
     """The number of jobs by their last state, such as "succeeded" or "failed"."""
     runs_without_success: int = 0
@@ -171,6 +173,7 @@ class Search:
         self.errors.update(evidence.errors)
         self.unknown.update(evidence.unknown)
         self.server_errors.update(evidence.server_errors)
+        self.datagrams.update(evidence.datagrams)
         self.jobs.update(evidence.jobs)
         self.has_plain_run |= not evidence.is_disturbed
         if evidence.is_fruitless:
@@ -241,8 +244,8 @@ class Search:
 
     def evidence(self) -> str:
         """Return lines about what was tested and what went wrong: the calls, the faults that
-        struck and their steps, errors, jobs, and the situations of `sometimes`. Long lists show their highest
-        counts, and the attributes have all."""
+        struck and their steps, errors, jobs, and the situations of `sometimes`. Long lists show
+        their highest counts, and the attributes have all."""
         causes = Counter({f"({cause})": count for cause, count in self.unknown.items()})
         lines = [
             self._counts(),
@@ -251,6 +254,7 @@ class Search:
             *count_lines("excused errors", self.errors, 3),
             *count_lines("unknown calls", causes, 2),
             *count_lines("HTTP server errors", self.server_errors, 1),
+            *count_lines("dropped datagrams", self.datagrams, 1),
             *count_lines("jobs", self.jobs, 1),
         ]
         if self.runs_without_success:

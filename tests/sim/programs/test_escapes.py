@@ -52,7 +52,7 @@ class OwnFile(io.FileIO):
 
 ATTEMPTS = {
     "uses a real socket": lambda real: real.client.connect(real.address),
-    "not for TCP": lambda real: socket.socket(type=socket.SOCK_DGRAM),
+    "not for TCP": lambda real: socket.socket(socket.AF_UNIX),
     "real file descriptor": lambda real: asyncio.get_running_loop().add_reader(real.server, print),
     "looks for the host 'nowhere.invalid'": lambda real: socket.gethostbyname("nowhere.invalid"),
     "starts a real thread": lambda real: _thread.start_new_thread(real.path.touch, ()),

@@ -7,7 +7,9 @@ import signal
 import threading
 import time
 from contextlib import suppress
+from functools import reduce
 from multiprocessing.util import Finalize
+from operator import and_
 
 import psutil
 import pytest
@@ -61,7 +63,7 @@ def test_interrupt_reaches_the_call_that_has_started_the_thread():
             client.call(seconds_until_interrupt, interrupt, WAITS["sleep"], after, timeout_ms=9_000)
             for after in (3, 1, 1)
         ]
-        yield from (first, *others)
+        yield reduce(and_, others, first)
 
     assert [call.value for call in run_script(script).check().history] == [None, 3, 1, 1]
 
@@ -186,3 +188,16 @@ def test_interrupt_from_a_thread_of_an_async_call_ends_only_its_client():
         await asyncio.to_thread(sync_program)
 
     assert "KeyboardInterrupt in c1" in run_call(call).violation.detail
+
+
+def test_exit_without_cleanup_ends_only_the_program():
+    seen = []
+
+    def main():
+        try:
+            os._exit(0)
+        finally:
+            seen.append("cleanup")
+
+    assert value_of(lambda: [*seen], {"server": main}) == []
+    assert "SystemExit in server" in run_host(lambda: os._exit(3)).violation.detail

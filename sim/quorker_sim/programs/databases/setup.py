@@ -32,7 +32,7 @@ def _caches(usual: Installation) -> dict[str, Service]:
 
 def surroundings(usual: Installation) -> dict[str, object]:
     """Return all that a setup can notice of the installation, by the names that a user knows."""
-    options = ("runs_in", "data_dir", "own_packages", "copy_on_write")
+    options = ("runs_in", "data_dir", "own_packages", "copy_on_write", "commands")
     caches = [(name, type(each), vars(each)) for name, each in _caches(usual).items()]
     return {"the hosts with Redis": caches, **{f"`{name}`": getattr(usual, name) for name in options}}
 

@@ -28,10 +28,11 @@ from quorker_core.disk.filesystem import SECTOR_BYTES, DiskFull
 from quorker_sim.cases.case import Step
 from quorker_sim.programs.disk import file_locks, finalizers, overlay, reads, terminal
 from quorker_sim.programs.disk.overlay import ROOT, Inode, fail, inode_of, simulated_name
-from quorker_sim.programs.escapes import WITHOUT_FORK
 from quorker_sim.programs.network.message_words import shown
 from quorker_sim.programs.network.tcp import error_of
+from quorker_sim.programs.processes.helper_commands import WITHOUT_FORK
 from quorker_sim.programs.processes.memory import STDERR, STDOUT
+from quorker_sim.programs.processes.pipes import PipeEnd
 from quorker_sim.programs.processes.process import FIRST_DESCRIPTOR, here, refuse
 from quorker_sim.programs.processes.process_ids import real_path
 from quorker_sim.programs.threading.switching import crash_point, die, pause
@@ -56,6 +57,10 @@ SET_INHERITANCE = 2
 GET_FLAGS = 3
 SET_FLAGS = 4
 FULL_SYNC: Final = 51  # `F_FULLFSYNC` of macOS
+DISK_BYTES: Final = 100 << 30
+BLOCK_BYTES: Final = 8 * SECTOR_BYTES
+INODES: Final = 1 << 24
+LINKS: Final = {"link": "hard", "symlink": "symbolic"}
 FOLLOWING_LINKS: Final = ("open", "truncate", "chmod", "chown", "utime", "setxattr", "removexattr")
 
 
@@ -237,7 +242,7 @@ class Descriptor:
 class _RawFile(io.RawIOBase):
     is_buffered = False
 
-    def __init__(self, descriptor: Descriptor, name: Any, mode: str, closes: bool) -> None:
+    def __init__(self, descriptor: Descriptor | PipeEnd, name: Any, mode: str, closes: bool) -> None:
         self._descriptor = descriptor
         self.name = name
         self.mode = mode
@@ -253,22 +258,28 @@ class _RawFile(io.RawIOBase):
         return "r" not in self.mode or "+" in self.mode
 
     def seekable(self) -> bool:
-        return True
+        return isinstance(self._descriptor, Descriptor)
 
-    def readinto(self, buffer: Any, /) -> int:
+    def readinto(self, buffer: Any, /) -> int | None:
+        return self._transfer(self._descriptor.readinto, buffer)
+
+    def write(self, data: Any, /) -> int | None:
+        return self._transfer(self._descriptor.write, data)
+
+    def _transfer(self, call: Callable[[Any], int], data: Any) -> int | None:
         if not self.is_buffered:
             pause()
-        return self._descriptor.readinto(buffer)
-
-    def write(self, data: Any, /) -> int:
-        if not self.is_buffered:
-            pause()
-        return self._descriptor.write(data)
+        try:
+            return call(data)
+        except BlockingIOError:  # of a pipe
+            return None
 
     def seek(self, offset: int, whence: int = os.SEEK_SET, /) -> int:
         return self._descriptor.lseek(offset, whence)
 
     def truncate(self, size: int | None = None, /) -> int:
+        if isinstance(self._descriptor, PipeEnd):
+            raise error_of(errno.EINVAL)
         self._descriptor.ftruncate(size := self.tell() if size is None else size)
         return size
 
@@ -333,7 +344,8 @@ def open_file(
     if not _is_simulated(number):
         return real(file, mode, buffering, encoding, errors, newline, closefd, lambda *_: number)  # pyright: ignore[reportUnknownLambdaType]
     raw = _RawFile(_descriptor(number), file if isinstance(file, int) else os.fspath(file), mode, closefd)
-    raw.seek(0, os.SEEK_END if "a" in mode else os.SEEK_CUR)
+    if raw.seekable():
+        raw.seek(0, os.SEEK_END if "a" in mode else os.SEEK_CUR)
     if buffering == 0:
         return raw
     raw.is_buffered = True
@@ -383,9 +395,9 @@ def _is_simulated(file: Any) -> bool:
     return file >= FIRST_DESCRIPTOR if isinstance(file, int) else simulated_name(file) is not None
 
 
-def _descriptor(number: int) -> Descriptor:
+def _descriptor(number: int) -> Descriptor | PipeEnd:
     found = here().descriptors.get(number)
-    if not isinstance(found, Descriptor):
+    if not isinstance(found, Descriptor | PipeEnd):
         raise error_of(errno.EBADF)
     return found
 
@@ -422,9 +434,9 @@ def _on_descriptor(method: str, real: Any, file: Any, *args: Any) -> Any:
     if not _is_simulated(number):
         return _on_real_descriptor(method, real, number, *args)
     pause()
-    if not hasattr(Descriptor, method):
+    if not hasattr(PipeEnd if isinstance(here().descriptors.get(number), PipeEnd) else Descriptor, method):
         refuse(
-            f"calls {method} for a simulated file or socket",
+            f"calls {method} for a simulated file, pipe or socket",
             "the simulation lacks it; use plain reads and writes",
         )
     return getattr(_descriptor(number), method)(*args)
@@ -438,12 +450,12 @@ def _control(real: Any, file: Any, command: int, flags: Any = 0, /) -> Any:
         return _on_descriptor("fsync", real, file) or 0
     if found is not None and command in (GET_INHERITANCE, SET_INHERITANCE):
         return 0
-    if not isinstance(found, socket.socket) or command not in (GET_FLAGS, SET_FLAGS):
+    if not isinstance(found, socket.socket | PipeEnd) or command not in (GET_FLAGS, SET_FLAGS):
         return _on_descriptor("fcntl", real, file, command, flags)
     if command == SET_FLAGS:
         found.setblocking(not flags & os.O_NONBLOCK)
         return 0
-    return os.O_RDWR if found.gettimeout() is None else os.O_RDWR | os.O_NONBLOCK
+    return os.O_RDWR if found.getblocking() else os.O_RDWR | os.O_NONBLOCK
 
 
 def _whole_path(path: Any, directory: int | None) -> Any:
@@ -451,7 +463,9 @@ def _whole_path(path: Any, directory: int | None) -> Any:
     if not isinstance(path, int):
         return path if directory is None else os.path.join(_whole_path(directory, None), os.fsdecode(path))
     if _is_simulated(path):
-        return os.path.join(here().data_dir, _descriptor(path).name)
+        if isinstance(found := _descriptor(path), PipeEnd):
+            raise error_of(errno.ENOTDIR)
+        return os.path.join(here().data_dir, found.name)
     return overlay.real_path_of(path)
 
 
@@ -496,6 +510,9 @@ def _changing(act: Any, real: Any, path: Any = None, *args: Any, **named: Any) -
 
 
 def _require_support(act: object, real: Any) -> None:
+    if kind := LINKS.get(real.__name__):
+        remedy = "the simulated disk has no links; use os.replace to switch files, or O_EXCL to take a lock"
+        refuse(f"calls os.{real.__name__} to make a {kind} link", remedy)
     if act is None:
         refuse(f"calls os.{real.__name__}, which the simulated disk lacks", "use plain files and directories")
 
@@ -526,13 +543,22 @@ def _status(size: int | None, inode: Inode) -> os.stat_result:
         f"st_{each}time{unit}": value for each in "amc" for unit, value in (("", ns / SECOND), ("_ns", ns))
     }
     fields = (mode, inode.number, 0, 1, os.geteuid(), os.getegid(), size or 0, *[ns // SECOND] * 3)
-    return os.stat_result(fields, {**times, "st_blksize": 8 * SECTOR_BYTES})
+    return os.stat_result(fields, {**times, "st_blksize": BLOCK_BYTES})
 
 
 def _stat(name: str, **_: object) -> os.stat_result:
     opened = Descriptor(name, os.O_RDONLY)
     opened.discard()
     return opened.fstat()
+
+
+def _statvfs(_: object, path: Any) -> os.statvfs_result:
+    """Describe the host's disk, for any path that exists. The fault `file-full` takes its space."""
+    os.stat(path)
+    files = here().files
+    free = max(min(files.capacity, DISK_BYTES) - files.used_bytes, 0) // BLOCK_BYTES
+    blocks = DISK_BYTES // BLOCK_BYTES
+    return os.statvfs_result((BLOCK_BYTES, BLOCK_BYTES, blocks, free, free, INODES, INODES, INODES, 0, 255))
 
 
 def _listdir(name: str) -> list[str]:
@@ -696,7 +722,7 @@ def _readlink(name: str, **_: object) -> NoReturn:
 
 _OF_DESCRIPTORS: Final = (
     "read readinto write pread pwrite lseek ftruncate fstat fsync fdatasync close fchmod fchown posix_fallocate "
-    "dup dup2 readv writev preadv pwritev fstatvfs fchdir"  # These are refused.
+    "dup dup2 readv writev preadv pwritev fchdir"  # These are refused.
 )
 _READING: Final[dict[str, Any]] = {
     "stat": _stat,
@@ -704,7 +730,7 @@ _READING: Final[dict[str, Any]] = {
     "listdir": _listdir,
     "listxattr": _nothing,
     "readlink": _readlink,
-    **dict.fromkeys(("statvfs", "getxattr")),
+    "getxattr": None,
 }
 _WRITING: Final[dict[str, Any]] = {
     "mkdir": _mkdir,
@@ -717,7 +743,7 @@ _WRITING: Final[dict[str, Any]] = {
     "chmod": _chmod,
     "utime": _utime,
     **dict.fromkeys(("chown", "lchown", "chflags"), _nothing),
-    **dict.fromkeys(("link", "symlink", "mkfifo", "mknod")),
+    **dict.fromkeys((*LINKS, "mkfifo", "mknod")),
     **dict.fromkeys(("setxattr", "removexattr"), _unsupported),
 }
 OF_OS: Final[dict[str, Callable[..., Any]]] = {
@@ -728,6 +754,7 @@ OF_OS: Final[dict[str, Callable[..., Any]]] = {
     "access": _access,
     "scandir": _scandir,
     "chdir": _chdir,
+    **dict.fromkeys(("statvfs", "fstatvfs"), _statvfs),
 }
 """Holds the replacements of the functions of `os`. Each gets the real function first."""
 OF_FCNTL: Final[dict[str, Callable[..., Any]]] = {

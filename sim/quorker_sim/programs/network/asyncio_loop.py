@@ -33,7 +33,8 @@ from quorker.client.gateway import sync_code
 from quorker.testing.loop_state import as_trio_task, current_state
 from quorker.testing.stepped_loop import outside_of_loops
 from quorker.worker.loops import AsyncioLoop
-from quorker_sim.programs.network.sockets import getaddrinfo, socket_of
+from quorker_sim.programs.network.datagrams import getaddrinfo
+from quorker_sim.programs.network.sockets import waitable_of
 from quorker_sim.programs.processes.process import ProgramProcess, block, count_call, current, here, refuse
 from quorker_sim.programs.threading.switching import hurry
 from quorker_sim.programs.threading.threads import in_thread
@@ -66,7 +67,7 @@ class _Selector(selectors.SelectSelector):
         self._on_poll = on_poll
 
     def register(self, fileobj: Any, events: int, data: Any = None) -> selectors.SelectorKey:
-        socket_of(self._process, fileobj)
+        waitable_of(self._process, fileobj)
         return super().register(fileobj, events, data)
 
     def _watched(self) -> list[tuple[selectors.SelectorKey, Any]]:
@@ -121,6 +122,7 @@ class ProgramLoop(asyncio.SelectorEventLoop):
         self._polling = _Selector(process, self._on_poll)
         super().__init__(self._polling)
         super().set_debug(False)
+        self._watcher = self  # of child processes
         self._clock_resolution = RESOLUTION_SECONDS
         self._idle_seconds = 0.0
         self._polled_at = 0.0
@@ -322,6 +324,10 @@ class ProgramLoop(asyncio.SelectorEventLoop):
 
         in_loop(lambda: Context().run(self.process.spawn, run))
         return future
+
+    def add_child_handler(self, pid: int, callback: Any, transport: Any) -> None:
+        """Report the end of a helper command, whose declared exit code is known at its start."""
+        self.call_soon(callback, pid, transport.get_extra_info("subprocess").returncode, transport)
 
     def add_signal_handler(self, sig: int, callback: Any, *args: Any) -> None:  # type: ignore[override]
         def handle(*_: object) -> None:

@@ -1,4 +1,4 @@
-"""Lets the modules `select` and `selectors` wait for simulated sockets."""
+"""Lets the modules `select` and `selectors` wait for simulated sockets and pipes."""
 
 from __future__ import annotations
 
@@ -9,29 +9,30 @@ from collections.abc import Callable, Sequence
 from selectors import EVENT_READ, EVENT_WRITE
 from typing import Any, Final, Self
 
-from quorker_sim.programs.network.sockets import ProgramSocket, socket_of
+from quorker_sim.programs.network.sockets import Waitable, waitable_of
 from quorker_sim.programs.network.tcp import error_of
 from quorker_sim.programs.processes.process import block_for, count_call, here, refuse
 from quorker_sim.programs.time.standstill import POLLS
+from quorker_sim.stack_engine.threads import is_simulated_thread
 
 ALL_EVENTS: Final[int] = sum(getattr(select, f"POLL{name}", 0) for name in ("IN", "PRI", "OUT"))
 
 
-def _wait(is_ready: Callable[[], object], sockets: Sequence[ProgramSocket], seconds: float | None) -> None:
+def _wait(is_ready: Callable[[], object], sockets: Sequence[Waitable], seconds: float | None) -> None:
     process = here()
 
     async def wait() -> None:
         while not is_ready():
             await process.sleep_until(min((each.next_change() for each in sockets), default=math.inf))
 
-    if seconds == 0:
+    if seconds == 0 or (not is_simulated_thread() and is_ready()):
         count_call(POLLS)
     else:
         block_for("select", wait, seconds)
 
 
 def _select(readers: Any, writers: Any, _: Any, timeout: float | None = None, /) -> Any:
-    sockets = {file: socket_of(here(), file) for file in (*readers, *writers)}
+    sockets = {file: waitable_of(here(), file) for file in (*readers, *writers)}
 
     def ready() -> Any:
         wanted = ((readers, EVENT_READ), (writers, EVENT_WRITE), ((), 0))
@@ -52,10 +53,10 @@ class Poll:
     _for_closed: int = getattr(select, "POLLNVAL", 0)
 
     def __init__(self) -> None:
-        self._watched: dict[int, tuple[ProgramSocket, int]] = {}
+        self._watched: dict[int, tuple[Waitable, int]] = {}
 
     def register(self, file: Any, mask: int = ALL_EVENTS) -> None:
-        self._watched[_number_of(file)] = socket_of(here(), file), mask
+        self._watched[_number_of(file)] = waitable_of(here(), file), mask
 
     def modify(self, file: Any, mask: int) -> None:
         if _number_of(file) not in self._watched:
@@ -79,7 +80,7 @@ class Poll:
         found = ((number, self._events(*each)) for number, each in self._watched.items())
         return [(number, events) for number, events in found if events]
 
-    def _events(self, sock: ProgramSocket, mask: int) -> int:
+    def _events(self, sock: Waitable, mask: int) -> int:
         if sock.fileno() < 0:
             return self._for_closed
         events = sock.events()

@@ -1,6 +1,6 @@
 """Gives simulated connections the interface of the module `socket`.
 
-Each host and client has a name and the IPv4 address 10.0.0.N. There is only TCP.
+Each host and client has a name and the IPv4 address 10.0.0.N. These sockets are for TCP.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ from quorker_sim.programs.network.tcp import (
     Connection,
     error_of,
 )
+from quorker_sim.programs.processes.pipes import PipeEnd
 from quorker_sim.programs.processes.process import (
     FIRST_DESCRIPTOR,
     ProgramProcess,
@@ -60,7 +61,7 @@ def resolve(host: str | bytes | None) -> str:
     would hide it."""
     name = (host.decode() if isinstance(host, bytes) else host or "").lower()
     process = here()
-    if name in (known := _simulated_addresses(process)):
+    if name in (known := simulated_addresses(process)):
         return known[name]
     if not real_servers.is_allowed(process, name, None):
         hosts = f"add a program of that name; there are {', '.join(process.peers)}"
@@ -69,7 +70,7 @@ def resolve(host: str | bytes | None) -> str:
     return real_servers.real_address(name)
 
 
-def _simulated_addresses(process: ProgramProcess) -> dict[str, str]:
+def simulated_addresses(process: ProgramProcess) -> dict[str, str]:
     peers = process.peers.values()
     return {**{key: each.address for each in peers for key in (each.name, each.address)}, **ALIASES}
 
@@ -112,8 +113,8 @@ class ProgramSocket(socket.socket):
         self._closed = False
         if family == socket.AF_INET6:
             raise error_of(errno.EAFNOSUPPORT)
-        if family not in (-1, socket.AF_INET) or type not in (-1, socket.SOCK_STREAM) or fileno is not None:
-            refuse("opens a socket that is not for TCP", USE_A_FAKE)
+        if family not in (-1, socket.AF_INET) or type not in (-1, self.type) or fileno is not None:
+            refuse("opens a socket that is not for TCP or UDP", USE_A_FAKE)
         self.process = here()
         self.connection: Connection | None = None
         self._number = next(self.process.numbers)
@@ -171,7 +172,7 @@ class ProgramSocket(socket.socket):
         values = {
             socket.SO_ERROR: self._error,
             socket.SO_ACCEPTCONN: int(self._backlog is not None),
-            socket.SO_TYPE: socket.SOCK_STREAM,
+            socket.SO_TYPE: self.type,
             **dict.fromkeys((socket.SO_SNDBUF, socket.SO_RCVBUF), WINDOW_BYTES),
         }
         kept = self._options.get((level, name), 0)
@@ -274,13 +275,13 @@ class ProgramSocket(socket.socket):
     def _way_to(self, name: Any, port: int) -> Callable[[float], Awaitable[None]]:
         """Return the function that connects to a simulated server, or to an allowed real one."""
         process = self.process
-        host = _simulated_addresses(process).get(name)
+        host = simulated_addresses(process).get(name)
         is_simulated = host is not None and (host != LOOPBACK or port in process.host.listened_ports)
         if not is_simulated and real_servers.is_allowed(process, name, port):
             return partial(self._dial_real, name, port)
         host = resolve(name)
         if_real = IF_REAL.format(f"{name}:{port}")
-        if host not in _simulated_addresses(process):
+        if host not in simulated_addresses(process):
             refuse(f"connects to port {port} of the real server {name!r}", f"{USE_A_FAKE}. {if_real}")
         if host == LOOPBACK and port not in process.ports:
             act = f"connects to port {port} of localhost, which is its own simulated host,"
@@ -443,14 +444,17 @@ def socket_pair(_: int | None = None, type: int = socket.SOCK_STREAM, proto: int
     return one, other
 
 
-def socket_of(process: ProgramProcess, file: Any) -> ProgramSocket:
-    """Return the simulated socket for a descriptor, or for an object with `fileno`."""
+Waitable: TypeAlias = ProgramSocket | PipeEnd
+
+
+def waitable_of(process: ProgramProcess, file: Any) -> Waitable:
+    """Return the simulated socket or pipe for a descriptor, or for an object with `fileno`."""
     number = file if isinstance(file, int) else file.fileno()
     if number < 0:
         raise ValueError(f"file descriptor cannot be a negative integer ({number})")
     found = process.descriptors.get(number)
     if found is None and number >= FIRST_DESCRIPTOR:
         raise error_of(errno.EBADF)
-    if not isinstance(found, ProgramSocket):
+    if not isinstance(found, ProgramSocket | PipeEnd):
         refuse("waits for a real file descriptor", USE_A_FAKE)
     return found

@@ -11,6 +11,7 @@ from typing import Any, Self, TypeVar
 
 import trio
 
+from quorker_sim.programs.network.datagrams import class_for
 from quorker_sim.programs.network.sockets import ProgramSocket
 from quorker_sim.programs.network.tcp import error_of
 
@@ -21,7 +22,7 @@ class TrioSockets(trio.abc.SocketFactory):
     """Makes all trio sockets of a run. quorker's own code asks for none."""
 
     def socket(self, *args: Any, **named: Any) -> TrioSocket:
-        return TrioSocket(ProgramSocket(*args, **named))
+        return TrioSocket(class_for(*args, **named)(*args, **named))
 
 
 def _passed_on(name: str) -> Any:
@@ -85,6 +86,12 @@ class TrioSocket(trio.socket.SocketType):
     async def send(self, data: Any, flags: int = 0, /) -> int:
         return await self._perform(EVENT_WRITE, partial(self.plain.send, data, flags))
 
+    async def sendto(self, *args: Any) -> int:
+        return await self._perform(EVENT_WRITE, partial(self.plain.sendto, *args))
+
+    async def recvfrom(self, *args: Any) -> Any:
+        return self.plain.recvfrom(*args)
+
     async def recv(self, size: int, flags: int = 0, /) -> bytes:
         return await self._perform(EVENT_READ, partial(self.plain.recv, size, flags))
 
@@ -94,7 +101,8 @@ class TrioSocket(trio.socket.SocketType):
     async def _perform(self, event: int, call: Callable[[], T]) -> T:
         await trio.lowlevel.checkpoint()
         was_open = self.plain.fileno() >= 0
-        await self.plain.wait(event)
+        if self.plain.type == socket.SOCK_STREAM:  # Reading a datagram is refused at once.
+            await self.plain.wait(event)
         if was_open and self.plain.fileno() < 0:
             raise trio.ClosedResourceError("another task closed this socket")
         return call()

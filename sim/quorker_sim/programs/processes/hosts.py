@@ -20,6 +20,7 @@ from quorker_sim.programs.disk.turns import TURNS
 from quorker_sim.programs.network.asyncio_loop import ProgramLoop
 from quorker_sim.programs.processes.backoff import Backoff
 from quorker_sim.programs.processes.children import ChildProcess, run_children
+from quorker_sim.programs.processes.helper_commands import Answer
 from quorker_sim.programs.processes.in_member import Guest
 from quorker_sim.programs.processes.later_imports import note_starts, remark_on
 from quorker_sim.programs.processes.memory import MemorySwitch
@@ -57,6 +58,7 @@ class Installation:
     own_packages: tuple[str, ...] = ()
     is_free_threaded: bool = False
     copy_on_write: tuple[str, ...] = ()
+    commands: tuple[Answer, ...] = ()
     decode: Callable[[bytes], object] | None = None
     allow_real: AllowedReal = NOTHING_REAL
     keeping_variables: frozenset[str] = frozenset()  # the hosts whose variables may survive a crash

@@ -126,8 +126,14 @@ def _abort(_: object) -> None:
     _send(here(), signal.SIGABRT)
 
 
+def _exit(_: object, status: int) -> None:
+    in_loop(partial(here().on_uncaught, SystemExit(status)))
+    die()
+
+
 SENT_SIGNALS: Final[dict[str, Callable[..., Any]]] = {
     "_thread:interrupt_main": _interrupt_main,
+    "os:_exit": _exit,
     "os:abort": _abort,
     "os:kill": _kill,
     "signal:pthread_kill": _signal_thread,

@@ -1,0 +1,105 @@
+"""The pipes of `os.pipe` work with threads, `select` and event loops."""
+
+import asyncio
+import fcntl
+import os
+import select
+import selectors
+import threading
+import time
+from multiprocessing import Pipe
+
+import pytest
+
+from tests.sim.programs.running import run_call, value_of
+
+pytestmark = pytest.mark.slow
+
+
+def wait_in_selector(reader):
+    with selectors.DefaultSelector() as selector:
+        selector.register(reader, selectors.EVENT_READ)
+        assert selector.select(5)
+
+
+async def wait_in_loop(reader):
+    asyncio.get_running_loop().add_reader(reader, (ready := asyncio.Event()).set)
+    await ready.wait()
+
+
+WAITS = {
+    "read": lambda _: None,
+    "select": lambda reader: select.select([reader], [], [], 5),
+    "selectors": wait_in_selector,
+    "asyncio": lambda reader: asyncio.run(wait_in_loop(reader)),
+}
+
+
+@pytest.mark.parametrize("wait", WAITS.values(), ids=WAITS)
+def test_thread_wakes_another_through_a_pipe(wait):
+    def call():
+        reader, writer = os.pipe()
+        began = time.monotonic()
+        assert select.select([reader], [writer], [], 0) == ([], [writer], [])
+        threading.Timer(2, os.write, (writer, b"x")).start()
+        wait(reader)
+        return os.read(reader, 9), round(time.monotonic() - began)
+
+    assert value_of(call) == (b"x", 2)
+
+
+def test_files_of_a_pipe_pass_more_than_it_holds():
+    def write(writer):
+        with open(writer, "w") as file:
+            file.writelines(f"{number}\n" for number in range(50_000))
+
+    def call():
+        reader, writer = os.pipe()
+        threading.Thread(target=write, args=(writer,)).start()
+        with os.fdopen(reader) as file:
+            return [*map(int, file)] == [*range(50_000)]
+
+    assert value_of(call)
+
+
+def error_of(call, *args):
+    with pytest.raises(OSError) as caught:  # noqa: PT011
+        call(*args)
+    return caught.value.errno
+
+
+def limits_of_a_pipe():
+    reader, writer = os.pipe()
+    os.set_blocking(reader, False)
+    fcntl.fcntl(writer, fcntl.F_SETFL, os.O_NONBLOCK)
+    seen = [os.get_blocking(writer), error_of(os.read, reader, 1), error_of(os.read, writer, 1)]
+    seen += [os.write(writer, bytes(100_000)), error_of(os.write, writer, b"x")]
+    seen += [select.select([], [writer], [], 0)[1], error_of(os.lseek, reader, 0, 0)]
+    os.close(reader)
+    seen.append(error_of(os.write, writer, b"x"))
+    os.close(writer)
+    return [*seen, error_of(os.close, writer)]
+
+
+def test_pipe_has_the_limits_of_a_real_one():
+    assert value_of(limits_of_a_pipe) == limits_of_a_pipe()
+
+
+def test_async_function_may_read_a_pipe_but_not_wait_for_it():
+    async def call():
+        reader, writer = os.pipe()
+        os.write(writer, b"x")
+        assert os.read(reader, 1) == b"x"
+        os.read(reader, 1)
+
+    assert "blocks its event loop in a pipe" in run_call(call).violation.detail
+
+
+def test_pipe_of_multiprocessing_stays_real():
+    def call():
+        reader, writer = Pipe(duplex=False)
+        with reader, writer:
+            writer.send([1, 2])
+            return reader.recv()
+
+    assert value_of(call) == [1, 2]

@@ -33,20 +33,23 @@ class CallCancelled(Unknown):
 
 
 def cancellable[T](
-    process: Process, start: Callable[[], Awaitable[T]], before: Callable[[], None] = ignore
+    process: Process,
+    start: Callable[[], Awaitable[T]],
+    before: Callable[[], None] = ignore,
+    place_of: Callable[[object], str] = lambda _: "",
 ) -> Callable[[], Awaitable[T]]:
     """Return `start`, which the process is about to call, with the cancellation that a fault asks
-    for. `before` runs just before it. If it ends the call, that raises `CallCancelled`."""
+    for. `before` runs just before it. If it ends the call, that raises `CallCancelled`.
+    `place_of` tells the story where a coroutine waits."""
     if not (moments := process.computer.cancels_at):
         return start
 
-    def on_cancel(moment: int) -> None:
+    def on_cancel(moment: int, waiting: object) -> None:
         process.on_trouble(Trouble.CANCELLED)
         before()
         process.site.note("fault client-cancel")
-        process.tell(
-            f"cancels a call at the {'start' if moment % 2 else 'end'} of its wait {(moment + 1) // 2}"
-        )
+        words = f"cancels a call at the {'start' if moment % 2 else 'end'} of its wait {(moment + 1) // 2}"
+        process.tell(f"{words}, in {place}" if (place := place_of(waiting)) else words)
 
     on_moment = partial(process.on_moment, process.site.now_ns())
     return partial(cancelled_at, moments[-1], start, partial(on_cancel, moments[-1]), on_moment)
@@ -55,10 +58,11 @@ def cancellable[T](
 async def cancelled_at[T](
     moment: int,
     start: Callable[[], Awaitable[T]],
-    on_cancel: Callable[[], object],
+    on_cancel: Callable[[object], object],
     on_moment: Callable[[int], object] = ignore,
 ) -> T:
-    """Return the result of `start()`, or raise `CallCancelled` if the call reaches this moment."""
+    """Return the result of `start()`, or raise `CallCancelled` if the call reaches this moment.
+    `on_cancel` gets the coroutine whose wait that is."""
 
     async def call() -> T:
         return await start()
@@ -111,7 +115,7 @@ class _Moments:
         self,
         moment: int,
         cancel: Callable[[], object],
-        on_cancel: Callable[[], object],
+        on_cancel: Callable[[object], object],
         on_moment: Callable[[int], object],
     ) -> None:
         self.left = moment
@@ -121,14 +125,14 @@ class _Moments:
         self._on_cancel = on_cancel
         self.has_cancelled = False
 
-    def cancel_if_due(self) -> bool:
+    def cancel_if_due(self, waiting: object) -> bool:
         """Count one moment, and return whether it has cancelled the call."""
         self.left -= 1
         if self.left >= 0:
             self._on_moment(self._last - self.left)
         if not self.left:
             self.has_cancelled = True
-            self._on_cancel()
+            self._on_cancel(waiting)
             self._cancel()
         return not self.left
 
@@ -155,7 +159,7 @@ class _TrioSubtasks(trio.abc.Instrument):
         while nursery is not None and nursery.parent_task is not self._parent:
             nursery = nursery.parent_task.parent_nursery
         if nursery is not None and nursery not in self._outer:
-            self._moments.cancel_if_due()
+            self._moments.cancel_if_due(task.coro)
 
     after_task_step = before_task_step
 
@@ -175,10 +179,10 @@ class _Steps:
                 request = resume()
             except StopIteration as end:
                 return end.value
-            self._moments.cancel_if_due()
+            self._moments.cancel_if_due(self.coroutine)
             try:
                 resume = partial(self.coroutine.send, (yield request))
-                if self._moments.cancel_if_due():
+                if self._moments.cancel_if_due(self.coroutine):
                     yield from raise_now().__await__()
             except BaseException as error:  # noqa: BLE001  # It is raised again inside the call.
                 resume = partial(self.coroutine.throw, error)

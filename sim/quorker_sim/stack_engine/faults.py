@@ -25,6 +25,7 @@ from quorker_sim.stack_engine.repairs import DirectoryCopy, damage_files
 from quorker_sim.stack_engine.stack import Stack, address_of
 from quorker_sim.stories.events import NEMESIS, NOTHING, EventKind
 from quorker_sim.world.clock import STOPPED_PPM
+from quorker_sim.world.kernel import ignore
 from quorker_sim.world.process_ids import ProcessId, member_id
 from quorker_sim.world.randomness import MILLION, mix
 from quorker_sim.world.units import MS, SECOND
@@ -35,6 +36,7 @@ K = FaultKind
 SYNC_WAIT_SECONDS: Final = 0.05
 TRANSFER_WAIT_SECONDS: Final = 1.0
 TRANSFER_POLL_SECONDS: Final = 0.002
+WAITING_FOR_SYNC: Final = (K.CRASH, K.CLIENT_CRASH, K.POWER_CUT)
 OF_PROCESSES: Final = (
     K.CRASH, K.STOP, K.PAUSE, K.CLIENT_CRASH, K.CLIENT_PAUSE, K.CAMPAIGN, K.SNAPSHOT, K.FILE_FULL, K.FILE_ERROR,
     K.FSYNC_ERROR, K.CONNECTION_RESET, K.LINE_RESET, K.LINE_DROP, K.CONNECTION_DROP, K.SILENT_CRASH,
@@ -47,6 +49,8 @@ class Strike:
 
     _process: Process  # the process that the fault strikes
     _length_ns: int
+    _began: int  # the event that tells its start
+    _end_text: str
 
     def __init__(self, stack: Stack, fault: Fault) -> None:
         self._stack = stack
@@ -56,6 +60,7 @@ class Strike:
         self._node_words = MEMBERS
         self._draw = draws_of(fault, self._site.case.seed)
         self._undo = ExitStack()
+        self._untold: Callable[[], object] = ignore
 
     async def perform(self, length_ns: int, position: int | None = None) -> None:
         """Start the fault at its time, and end it after its duration or when cancelled. `length_ns`
@@ -77,22 +82,40 @@ class Strike:
         if name not in self._stack.processes:  # a member can be added before it starts
             return
         self._process = self._stack.processes[name]
-        start, details = self._words(name)
-        if self._misses():
-            details["missed"] = 1
-        else:
+        misses = self._misses()
+        if not misses:
             self._count(name, position)
-        began = site.tell(NEMESIS, EventKind.FAULT, start, NOTHING, **details)
-        if "missed" in details and fault.kind in HARMFUL:
+        self._untold = partial(self._tell_start, name, site.now_ns(), misses=misses)
+        if misses or fault.kind not in WAITING_FOR_SYNC:
+            self._announce()
+        if misses and fault.kind in HARMFUL:
             return
-        if "missed" in details and site.subject.skips_missed_faults:
+        if misses and site.subject.skips_missed_faults:
             return  # The end of a crash would restart a process that another fault keeps down.
         target = frozenset(self._pair()) if fault.kind in OF_PAIRS else fault.kind is K.POWER_CUT or name
         with ExitStack() as ending, trio.move_on_after(fault.for_ns / SECOND):
             ending.callback(site.overlaps.begin(fault.kind, target, self._undo.close))
-            self._undo.callback(site.tell, NEMESIS, EventKind.FAULT_END, start.end_text, began, began=began)
+            self._undo.callback(self._tell_end)
             await self._ways()[fault.kind]()
             await trio.sleep_forever()
+
+    def _announce(self) -> None:
+        """Tell that the fault begins, unless the story has that already."""
+        tell = self._untold
+        self._untold = ignore
+        tell()
+
+    def _tell_start(self, name: ProcessId, due_ns: int, *, misses: bool) -> None:
+        """A crash that waits for a sync is told when it strikes, with the time that remains."""
+        site = self._site
+        self._length_ns = max(0, self._length_ns - (site.now_ns() - due_ns))
+        start, details = self._words(name)
+        missed = {"missed": 1} if misses else {}
+        self._began = site.tell(NEMESIS, EventKind.FAULT, start, NOTHING, **details | missed)
+        self._end_text = start.end_text
+
+    def _tell_end(self) -> None:
+        self._site.tell(NEMESIS, EventKind.FAULT_END, self._end_text, self._began, began=self._began)
 
     def _ways(self) -> dict[FaultKind, Callable[[], Awaitable[None]]]:
         """Return the method that starts each kind of fault."""
@@ -199,7 +222,12 @@ class Strike:
     async def _cut_power(self, names: Sequence[ProcessId]) -> None:
         """Kill the processes `names` between the target's next write and its fsync, or after a
         short wait if the target writes nothing."""
-        kill = self._process.before_call["fdatasync"] = partial(self._stack.kill, *names)
+
+        def kill() -> None:
+            self._announce()
+            self._stack.kill(*names)
+
+        self._process.before_call["fdatasync"] = kill
         self._undo.callback(self._stack.start, *names)
         try:
             await trio.sleep(SYNC_WAIT_SECONDS)

@@ -25,7 +25,7 @@ async def two_waits(library, start_soon, moment):
         return "done"
 
     try:
-        ended = await cancelled_at(moment, call, partial(cancels.append, moment))
+        ended = await cancelled_at(moment, call, lambda _: cancels.append(moment))
     except CallCancelled:
         ended = "cancelled"
     result = ended, sum(event.is_set() for event in events), len(seen), len(cancels)
@@ -67,7 +67,7 @@ def test_trio_lock_that_was_handed_over_is_not_lost(moment):
             nursery.start_soon(use)
             await trio.lowlevel.checkpoint()
             with pytest.raises(CallCancelled):
-                await cancelled_at(moment, partial(then_wait, use), list)
+                await cancelled_at(moment, partial(then_wait, use), id)
         assert not lock.locked()
 
     async def then_wait(work):
@@ -80,7 +80,7 @@ def test_trio_lock_that_was_handed_over_is_not_lost(moment):
 def test_cancellation_by_somebody_else_passes_through():
     async def main():
         async with asyncio.timeout(0):
-            await cancelled_at(5, asyncio.Event().wait, list)
+            await cancelled_at(5, asyncio.Event().wait, id)
 
     with pytest.raises(TimeoutError):
         asyncio.run(main())

@@ -20,7 +20,7 @@ import sqlite3
 import stat
 import threading
 from collections.abc import Callable, Generator, Iterable
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager, nullcontext, suppress
 from functools import cached_property, lru_cache, partial, partialmethod, wraps
 from hashlib import sha256
 from pathlib import Path
@@ -157,8 +157,9 @@ class _Connection(sqlite3.Connection):
         process.at_end.append(partial(_abandon, ref(self)))
         _Connection.set_authorizer(self, self._own_authorizer)  # A constructor may have set one.
         _replace_functions(self, process)
+        self._narrator = partial(_narrate, process)
         if process.site.trace.story is not None:
-            self.set_trace_callback(partial(_narrate, process))
+            self.set_trace_callback(self._narrator)
         if unsynced is not None:
             unsynced.set_level(self, self._sync_level() if self._has_set_syncs else FULL)
 
@@ -175,6 +176,17 @@ class _Connection(sqlite3.Connection):
         finally:
             with suppress(sqlite3.ProgrammingError):  # A crash has closed the connection.
                 super().set_trace_callback(self._own_tracer)
+
+    @contextmanager
+    def _narrating_afterwards(self) -> Generator[list[str]]:
+        """Collect the statements of the block, and tell those that are left at its end."""
+        statements = list[str]()
+        try:
+            with self._tracing(statements.append) if self._own_tracer is self._narrator else nullcontext():
+                yield statements
+        finally:
+            for sql in statements:
+                self._narrator(sql)
 
     def _sync_level(self) -> int:
         with suppress(sqlite3.Error), self._tracing(None):
@@ -357,12 +369,14 @@ class _Connection(sqlite3.Connection):
 
         def attempt() -> bool:
             self._require_use()
-            try:
-                results.append(call())
-            except sqlite3.OperationalError as error:
-                is_busy = getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_BUSY
-                if not is_busy or not may_wait or site.seconds() >= deadline:
-                    raise
+            with self._narrating_afterwards() as statements:
+                try:
+                    results.append(call())
+                except sqlite3.OperationalError as error:
+                    is_busy = getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_BUSY
+                    if not is_busy or not may_wait or site.seconds() >= deadline:
+                        raise
+                    del statements[-1:]  # The program runs it only once.
             return bool(results)
 
         while not results:
@@ -414,7 +428,7 @@ def _abandon(reference: ref[_Connection]) -> None:
 
 
 def _narrate(process: ProgramProcess, sql: str) -> None:
-    if not WITHOUT_DATA.match(sql):
+    if not (WITHOUT_DATA.match(sql) or process.is_dead):
         text = re.sub(r'"\w+"\.(?=")|"', "", " ".join(sql.split()))
         half = CHARACTERS_SHOWN // 2  # A statement ends with its condition.
         shown = text if len(text) <= CHARACTERS_SHOWN else f"{text[:half]}...{text[-half:]}"

@@ -176,7 +176,12 @@ class _Call:
             self._awaited = awaited = start()
             return awaited
 
-        return cancellable(self._process, begin)
+        return cancellable(self._process, begin, place_of=self._place_of_wait)
+
+    def _place_of_wait(self, waiting: object) -> str:
+        """A subtask may have ended, or run only code of Python or of quorker."""
+        places = (place_of(stack_of(each), in_each_library=True) for each in (waiting, self._awaited))
+        return next(filter(None, places), "")
 
 
 def tell_waits(stack: ProgramStack, known: str = "") -> None:

@@ -51,10 +51,12 @@ def trio_stacks(process: Process) -> Iterator[Stack]:
             yield stack_of(task.coro)
 
 
-def place_of(stack: Stack) -> str:
+def place_of(stack: Stack, *, in_each_library: bool = False) -> str:
     """Return the user's last line, a library's last line after it, and what they wait for. Return
-    "" for a task of Python or of quorker."""
-    users = library = primitive = ""
+    "" for a task of Python or of quorker. `in_each_library` adds the libraries between the two,
+    such as a pool that calls a driver."""
+    users = primitive = ""
+    libraries: dict[str, str] = {}
     for frame, line in stack:
         name = frame.f_code.co_qualname.rpartition("<locals>.")[2]
         package = _package_of(frame)
@@ -63,9 +65,9 @@ def place_of(stack: Stack) -> str:
             primitive = primitive or ("" if "__" in name else name)
         elif is_users_frame(frame):
             users = place
-            library = ""
+            libraries.clear()
             primitive = ""
         elif not _is_quorkers(frame) and package != "outcome":
-            library = place
+            libraries[package if in_each_library else ""] = place
             primitive = ""
-    return ", in ".join(filter(None, (users, library, primitive))) if users or library else ""
+    return ", in ".join(filter(None, (users, *libraries.values(), primitive))) if users or libraries else ""

@@ -22,6 +22,7 @@ from quorker_sim.cases.case import (
     ClockKnobs,
     CustomStep,
     Fault,
+    FaultKind,
     JobsKnobs,
     NetworkKnobs,
     Op,
@@ -55,6 +56,7 @@ BUDGET_ORACLE: Final = "event budget"
 LISTS: Final = ("plan", "traps", "ops", "custom", "moves")
 SECTIONS: Final = ("raft", "network", "disk", "machine", "jobs", "sizes", "store", "deployment")
 LAST_REQUESTS: Final = (1, 2, 4)
+SUSPECTED_PAUSES: Final = 3
 STRIDE: Final = 2  # Shrinking tries durations that grow by a factor of 2 ** STRIDE.
 SHIFTS: Final = (16, 8, 4, 2, 1)
 """To shrink a number, it is shifted right by each of these bit counts, the smallest result
@@ -194,6 +196,7 @@ class _Shrinker:
     def _take_large_steps(self) -> None:
         if self.case.plan or self.case.subject.traps:
             self._try(self.case.changed(plan=(), traps=(), clocks=()), "no faults", self.reseeds)
+        self._first_of(_single_pauses(self.report), 0)
         self._first_of(_last_requests(self._cut_short()), 0)
 
     def _leave_out_all(self) -> None:
@@ -442,6 +445,19 @@ def _towards_zero(number: int) -> Iterator[int]:
 
 def _has_slow_runs(case: Case) -> bool:
     return case.subject.has_users_code and case.subject.has_production_code
+
+
+def _single_pauses(report: RunReport) -> Candidates[Case]:
+    """Yield the case with only one of the thread pauses that end nearest to the violation. Another
+    pause may have delayed its thread, so it is also tried from the request before."""
+    case = report.case
+    end_ns = report.true_ns - report.setup_ns
+    pauses = [fault for fault in report.simpler_plan or () if fault.kind is FaultKind.THREAD_PAUSE]
+    pauses.sort(key=lambda each: abs(each.at_ns + each.for_ns - end_ns))
+    for pause in pauses[:SUSPECTED_PAUSES]:
+        before = [step.at_ns for step in case.subject.custom if step.at_ns < pause.at_ns]
+        for at_ns in (pause.at_ns, *before[-1:]):
+            yield replace(case, plan=(replace(pause, at_ns=at_ns),)), "only one thread-pause"
 
 
 def _last_requests(case: Case) -> Candidates[Case]:

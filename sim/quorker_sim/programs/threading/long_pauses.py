@@ -81,8 +81,9 @@ class LongPauses:
             self._watch()
 
     def on_thread(self, process: ProgramProcess) -> None:
-        """Note that a process has started a thread. Before it is up, the first is its main one."""
-        is_second = process.up.is_set() or len(process.threads) > 1
+        """Note that a process has started a thread. A host that is up has a main thread or an event
+        loop beside it, but a client may only make one call after the other."""
+        is_second = len(process.threads) > 1 or (process.up.is_set() and not process.is_client)
         if is_second and not (process.is_client and process.memory is None):
             self._threaded.add(process)
             self._watch()

@@ -18,7 +18,7 @@ from quorker_sim.world.randomness import Stream
 from quorker_sim.world.units import MS, SECOND
 
 POINTS_MAX: Final = (8, 16, 32, 128)  # Most requests pass a few points, but some far more.
-PAUSES_MAX: Final = 16
+PAUSES_MAX: Final = 24
 OVERTAKING_MAX: Final = 3  # requests
 REQUEST_MS: Final = (5, 500)  # what a pause allows for the last of them
 LONGEST_NS: Final = 6 * SECOND
@@ -40,10 +40,10 @@ def _has_pauses(seed: int) -> bool:
 
 
 def _pauses(case: Case) -> Iterator[Fault]:
-    """Leave some requests without a pause, so that they can overtake the others."""
+    """Yield a pause for each request. If that has too few points, the pause strikes a later one."""
     draw = Stream(case.seed, "thread pauses")
     times = sorted(each.at_ns for each in case.subject.custom) or [draw.between(0, case.chaos_ns)]
-    for number in draw.sample(range(len(times)), min(PAUSES_MAX, (2 * len(times) + 2) // 3)):
+    for number in draw.sample(range(len(times)), PAUSES_MAX):
         last = min(number + draw.between(1, OVERTAKING_MAX), len(times) - 1)
         for_ns = (times[last] - times[number]) // MS * MS + draw.log_uniform(*REQUEST_MS) * MS
         nth = draw.between(1, draw.choice(POINTS_MAX))

@@ -2,13 +2,17 @@
 
 import asyncio
 from functools import partial
+from importlib.util import find_spec
 
+import price_client
 import redis_lock_users
 import subscriber
 import tickets
 from workloads import Echoes
 
 from quorker_sim import Programs, Redis, Simulation, Workload
+
+CACHETOOLS = ["cachetools"] if find_spec("cachetools") else []  # Each search installs only its own library.
 
 
 class Tickets(Workload):
@@ -43,6 +47,10 @@ class Contenders(Workload):
         yield self.cluster.env.all_of(calls)
 
 
+def prices(command):
+    return Simulation(Programs({"prices": command}, own_packages=CACHETOOLS), Echoes(price_client.echo))
+
+
 def subscription(keepalive):
     hosts = {"cache": subscriber.serve, "listener": partial(subscriber.listen, keepalive)}
     return Programs(hosts, keeps_variables=[*hosts])  # The check reads `subscribers`.
@@ -56,5 +64,7 @@ aiohttp_pool = Simulation(Programs({"web": "servers:http"}), Echoes("aiohttp_cli
 smtp = Simulation(Programs({"mail": "mail:serve"}), Echoes("mail:echo"))
 tinydb = Simulation(Programs({"tickets": "tickets:serve"}), Tickets)
 redis_lock = Simulation(Programs({"cache": Redis()}), Contenders)
+unlocked_cache = prices("prices.py")
+locked_cache = prices("prices.py --lock")
 half_open = Simulation(subscription(keepalive=False), Subscribed)
 with_keepalive = Simulation(subscription(keepalive=True), Subscribed)

@@ -14,6 +14,7 @@ BUGS = {  # a simulation with packages, the words of its failure, and the same f
     "tinydb": ("tinydb tinydb==3.8.1", "issued twice", "tinydb tinydb==3.9.0"),
     "smtp": ("smtp aiosmtplib==3.0.1 aiosmtpd", "SMTP.connect", "smtp aiosmtplib==5.1.3 aiosmtpd"),
     "httpcore-1.0": ("httpx_pool httpx==0.28.1 httpcore==1.0.9", "PoolTimeout", "httpx_pool httpx2"),
+    "cachetools": ("unlocked_cache cachetools==8.0.6", "KeyError", "locked_cache cachetools==8.0.6"),
     "portalocker": ("redis_lock portalocker==4.1.0", "two holders", "redis_lock portalocker==4.2.0"),
     "aiohttp": ("aiohttp_pool aiohttp==3.10.10", HANGS, ""),  # Later versions lose a wake-up too.
 }

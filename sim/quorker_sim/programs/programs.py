@@ -329,9 +329,11 @@ class Programs(SimulatedCode):
         case = app_case(seed, len(self._hosts) if self._app is None else members)
         jobs = JobsKnobs(clients=CLIENTS, colocated=0)
         if self._app is not None:
-            return case.changed(jobs=jobs, resets_clocks=True, waits_for_servers=True, counts_calls=True)
+            return case.changed(
+                jobs=jobs, resets_clocks=True, waits_for_servers=True, counts_calls=True, loses_commits=True
+            )
         hosts = SimulationOnStack(
-            voters=len(self._hosts), jobs=jobs, resets_clocks=True, waits_for_servers=True
+            voters=len(self._hosts), jobs=jobs, resets_clocks=True, waits_for_servers=True, loses_commits=True
         )
         return Case(hosts, seed, case.chaos_ns, case.calm_ns, network=case.network, clocks=case.clocks)
 

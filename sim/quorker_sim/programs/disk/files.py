@@ -203,6 +203,8 @@ class Descriptor:
             self._files.fsync_dir(name.removesuffix(ROOT))
         else:
             self._files.fdatasync(self._handle)
+        if self.inode.commits is not None:
+            self.inode.commits.on_sync()
         _save_name(name)
         path = self._name or str(process.data_dir)
         process.note(EventKind.DURABLE, FileChange(f"syncs {path}", path))

@@ -86,6 +86,7 @@ def test_search_in_python_runs_100_seeds_in_its_own_process(checking):
 
 
 @pytest.mark.parametrize(("seeds", "limit", "runs"), [(None, "2m", 120), (7, 120, 7), (7, 3, 3), (7, 0.1, 1)])
+@pytest.mark.filterwarnings("ignore:.*the time limit ended the search")
 def test_search_ends_at_its_time_or_its_count(checking, monkeypatch, seeds, limit, runs):
     monkeypatch.setattr(seed_runs, "time", SimpleNamespace(monotonic=itertools.count().__next__))
     assert checking().search(seeds, time=limit).runs == runs
@@ -388,6 +389,7 @@ def test_ctrl_c_ends_an_import_that_hangs(checking, capsys):
     assert "to continue, pass --first 1" in capsys.readouterr().out
 
 
+@pytest.mark.filterwarnings("ignore:.*the time limit ended the search")
 def test_time_limit_ends_an_import_that_hangs_with_a_warning(checking, monkeypatch):
     monkeypatch.setattr(seed_runs, "time", SimpleNamespace(monotonic=itertools.count().__next__))
     with pytest.warns(SimulationWarning, match="time ran out during the imports"):

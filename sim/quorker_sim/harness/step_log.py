@@ -7,13 +7,15 @@ known by a number that is the same in each process, so a search can unite the st
 
 from __future__ import annotations
 
-import sys
 from dataclasses import dataclass, field
+from types import FrameType
 from typing import Final, TypeAlias
 
 from quorker_sim.cases.case import Step
 from quorker_sim.harness.tracebacks import FOLDERS
+from quorker_sim.stack_engine.threads import acting_frame
 
+LOOPS: Final = frozenset({"SimKernel.step", "unrolled_run"})  # of `Hosts`, and of trio
 NUMBERS: Final = {step: number for number, step in enumerate(Step)}
 Spot: TypeAlias = tuple[Step, str, bool, bool]
 """Holds what decides whether a fault counts a step: its kind, its process, whether that is a
@@ -34,13 +36,12 @@ class StepLog:
 
 
 def identity_of(step: Step) -> int:
-    """Return the identity of the step that the caller takes. It comes from the innermost frames
-    that are not the simulator's, up to the frame of the simulator that has called them."""
+    """Return the identity of the step that the caller takes. It comes from the frames that are
+    not the simulator's, up to the loop that runs the code."""
     lines = [NUMBERS[step]]
-    frame = sys._getframe(1)  # pyright: ignore[reportPrivateUsage]
-    while frame is not None and frame.f_code.co_filename.startswith(FOLDERS):
-        frame = frame.f_back
-    while frame is not None and not (code := frame.f_code).co_filename.startswith(FOLDERS):
-        lines += (code.co_firstlineno, frame.f_lineno or 0)
+    frame: FrameType | None = acting_frame()
+    while frame is not None and (code := frame.f_code).co_qualname not in LOOPS:
+        if not code.co_filename.startswith(FOLDERS):
+            lines += (code.co_firstlineno, frame.f_lineno or 0)
         frame = frame.f_back
     return hash(tuple(lines))  # Unlike that of a text, the hash of numbers has no random seed.

@@ -7,7 +7,8 @@ If a survey shows a longer request, the drawn case is changed in one of two ways
   step once, and that leaps through the request, so that a few seeds already reach all its parts.
   Such a seed has the survey's network and no faults at fixed times, which would end the request
   before its late steps.
-* In the other seeds, a third of the faults at steps move to any step.
+* In the other seeds, a third of the faults at steps move to any step. If one seed must sweep
+  several holds in a request, the harsh seeds also get short holds, which displace no other fault.
 
 Only the number of a seed and the survey decide this, and not the seeds that have run before. The
 result is an ordinary case, which needs no survey to be replayed or shrunk.
@@ -24,6 +25,7 @@ from typing import Final
 from quorker_sim.cases.case import DURATION_MAX_NS, Case, CustomStep, Fault, FaultKind, Step, Target, by_time
 from quorker_sim.harness.durations import within_duration
 from quorker_sim.harness.simulated_code import SimulatedCode
+from quorker_sim.harness.step_drawing import with_added
 from quorker_sim.harness.step_survey import LEAD_NS, Aim, Survey
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.units import MS
@@ -63,7 +65,9 @@ class Sweeps:
         survey: Callable[[int], Survey],
     ) -> None:
         self._order = [_swept_kind(seed, subject, kinds) for seed in range(PERIOD)]
+        self._is_harsh = [kinds is None and not subject.is_gentle(seed) for seed in range(PERIOD)]
         self._workloads = workloads
+        self._requests = min(max(1, sum(workloads.values()) // 4), WIDTH)  # that one seed sweeps
         self._run_survey = survey
         self._surveys: dict[int, Survey] = {}
 
@@ -80,7 +84,9 @@ class Sweeps:
                 case = _on_network_of(survey, case)
                 return _swept(case, kind, chosen, self._workloads, may_last_longer=may_last_longer)
         draw = Stream(case.seed, "far steps")
-        return replace(case, plan=tuple(self._moved(fault, case.seed, draw) for fault in case.plan))
+        case = replace(case, plan=tuple(self._moved(fault, case.seed, draw) for fault in case.plan))
+        case = with_added(case, self._short_holds(case, draw)) if self._is_harsh[place] else case
+        return case if may_last_longer else within_duration(case)
 
     def _survey(self, seed: int) -> Survey:
         surveyed = seed - seed % SURVEY_EVERY + SURVEYED
@@ -92,11 +98,21 @@ class Sweeps:
         """Return how many steps a seed sweeps. Each needs a request of its own, unless it is only
         held, because the other faults end their request. A slow request has a long timeout, so it
         can take more holds."""
-        width = min(max(1, sum(self._workloads.values()) // 4), WIDTH, len(aims))
+        width = min(self._requests, len(aims))
         if kind is not K.HOLD:
             return width
         bearable = max(WIDTH, aims[-1].until_ns // (SHORT_MS[1] * MS))
         return max(width, min(ceil(len(aims) / TURNS), bearable))
+
+    def _short_holds(self, case: Case, draw: Stream) -> Iterator[Fault]:
+        """Yield half as many holds as a sweep has, if that has more holds than requests."""
+        aims = self._survey(case.seed).aims(_like(K.HOLD))
+        if not aims or (width := self._width(K.HOLD, aims)) <= self._requests:
+            return
+        starts = [step.at_ns for step in case.subject.custom if step.name in self._workloads]
+        for aim in _in_turn(aims, case.seed, width // 2):
+            for_ns = draw.between(*SHORT_MS) * MS
+            yield replace(_like(K.HOLD), at_ns=draw.choice(starts), for_ns=for_ns, nth=aim.nth)
 
     def _moved(self, fault: Fault, seed: int, draw: Stream) -> Fault:
         if not (fault.waits and fault.target is Target.ALL) or draw.below(3):

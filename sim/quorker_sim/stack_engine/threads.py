@@ -18,6 +18,7 @@ import threading
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar, copy_context
 from dataclasses import dataclass
+from functools import partial
 from itertools import count
 from queue import Empty, SimpleQueue
 from time import process_time
@@ -40,6 +41,8 @@ _queues_at_end: Final[ContextVar[Any]] = ContextVar("queues_at_end", default=Non
 # A run of ordinary programs replaces these methods.
 _get: Final[Any] = vars(SimpleQueue)["get"]
 _put: Final[Any] = vars(SimpleQueue)["put"]
+_get_ident: Final = threading.get_ident
+_served: Final[list[int]] = []  # the threads for which the loop is making a call
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -243,5 +246,22 @@ def call_in_loop[T](start: Callable[[], Awaitable[T]]) -> T:
 
 def in_loop[T](call: Callable[[], T]) -> T:
     """Make a call that touches trio, which a simulated thread must leave to the event loop."""
-    result: Any = call_in_loop(_Call(call)) if is_simulated_thread() else call()
+    if not is_simulated_thread():
+        return call()
+    result: Any = call_in_loop(_Call(partial(_serve, _get_ident(), call)))
     return result  # type: ignore[no-any-return]
+
+
+def _serve(ident: int, call: Callable[[], object]) -> object:
+    _served.append(ident)
+    try:
+        return call()
+    finally:
+        _served.pop()
+
+
+def acting_frame() -> FrameType:
+    """Return the caller's frame, or that of the thread for which the loop makes the call."""
+    if _served and not is_simulated_thread():
+        return sys._current_frames()[_served[-1]]  # pyright: ignore[reportPrivateUsage]
+    return sys._getframe(1)  # pyright: ignore[reportPrivateUsage]

@@ -3,6 +3,7 @@
 import asyncio
 import os
 import re
+import socket
 import sqlite3
 from collections import Counter
 from contextlib import closing
@@ -95,11 +96,18 @@ def test_duration_of_the_user_stays():
 @pytest.mark.parametrize("first", [0, 7_000])
 def test_default_search_holds_each_message_of_a_long_request(first):
     simulation = chatting(30)
-    plans = (simulation.case(first + seed).plan for seed in range(100))
+    seeds = (seed for seed in range(first + FIRST_AIMED, first + 100) if simulation.subject.swept_kind(seed))
+    plans = (simulation.case(seed).plan for seed in seeds)
     held = {
         fault.nth for plan in plans for fault in plan if fault.kind is FaultKind.HOLD and fault.step == "none"
     }
     assert held == {*range(1, 61)}
+
+
+@pytest.mark.parametrize(("trips", "has_holds"), [(2, False), (TRIPS, True)])
+def test_harsh_seeds_hold_messages_only_of_long_requests(trips, has_holds):
+    plans = [chatting(trips).case(seed).plan for seed in range(23, 100, 20)]
+    assert {any(fault.kind is FaultKind.HOLD for fault in plan) for plan in plans} == {has_holds}
 
 
 def test_a_few_seeds_reach_all_parts_of_a_request():
@@ -264,10 +272,27 @@ async def three_lines():
         await reader.read(100)
 
 
-def test_summary_unites_the_distinct_steps_of_its_runs():
-    simulation = Simulation(with_functions({"web": echo}), Calls(three_lines), faults=["hold"])
+def three_lines_in_a_thread():
+    with socket.create_connection(("web", 80)) as web:
+        web.sendall(b"1")
+        web.recv(1)
+        for _ in range(TRIPS):
+            web.sendall(b"2")
+            web.recv(1)
+        web.sendall(b"3")
+        web.recv(1)
+
+
+@pytest.mark.parametrize("call", [three_lines, three_lines_in_a_thread])
+def test_summary_unites_the_distinct_steps_of_its_runs(call):
+    simulation = Simulation(with_functions({"web": echo}), Calls(call), faults=["hold"])
     assert steps_in(simulation.search([0])) == (1, 4)  # The fourth is the server's answer.
     assert steps_in(simulation.search(sweeping(11))) == (4, 4)
+
+
+def test_summary_counts_the_steps_of_hosts_by_their_lines():
+    search = Simulation(Hosts(Storing), Asks, faults=["hold"]).search(sweeping(12))
+    assert steps_in(search) == (3, 3)  # a heartbeat, the work and the reply
 
 
 def test_summary_counts_the_steps_that_come_too_late_for_a_fault():

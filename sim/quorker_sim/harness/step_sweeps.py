@@ -8,7 +8,7 @@ If a survey shows a longer request, the drawn case is changed in one of two ways
   Such a seed has the survey's network and no faults at fixed times, which would end the request
   before its late steps.
 * In the other seeds, a third of the faults at steps move to any step. If one seed must sweep
-  several holds in a request, the harsh seeds also get short holds, which displace no other fault.
+  several holds in a request, most harsh seeds also get short holds, which displace no other fault.
 
 Only the number of a seed and the survey decide this, and not the seeds that have run before. The
 result is an ordinary case, which needs no survey to be replayed or shrunk.
@@ -23,7 +23,7 @@ from math import ceil, gcd
 from typing import Final
 
 from quorker_sim.cases.case import DURATION_MAX_NS, Case, CustomStep, Fault, FaultKind, Step, Target, by_time
-from quorker_sim.harness.durations import within_duration
+from quorker_sim.harness.durations import QUIET_EVERY, within_duration
 from quorker_sim.harness.simulated_code import SimulatedCode
 from quorker_sim.harness.step_drawing import with_added
 from quorker_sim.harness.step_survey import LEAD_NS, Aim, Survey
@@ -65,7 +65,7 @@ class Sweeps:
         survey: Callable[[int], Survey],
     ) -> None:
         self._order = [_swept_kind(seed, subject, kinds) for seed in range(PERIOD)]
-        self._is_harsh = [kinds is None and not subject.is_gentle(seed) for seed in range(PERIOD)]
+        self._takes_holds = [kinds is None and _takes_holds(seed, subject) for seed in range(PERIOD)]
         self._workloads = workloads
         self._requests = min(max(1, sum(workloads.values()) // 4), WIDTH)  # that one seed sweeps
         self._run_survey = survey
@@ -85,7 +85,7 @@ class Sweeps:
                 return _swept(case, kind, chosen, self._workloads, may_last_longer=may_last_longer)
         draw = Stream(case.seed, "far steps")
         case = replace(case, plan=tuple(self._moved(fault, case.seed, draw) for fault in case.plan))
-        case = with_added(case, self._short_holds(case, draw)) if self._is_harsh[place] else case
+        case = with_added(case, self._short_holds(case, draw)) if self._takes_holds[place] else case
         return case if may_last_longer else within_duration(case)
 
     def _survey(self, seed: int) -> Survey:
@@ -132,6 +132,11 @@ def _swept_kind(seed: int, subject: SimulatedCode, kinds: Sequence[FaultKind] | 
     named = [kind for kind in NEAR if kind in kinds]
     turn, rest = divmod(seed, 2 if {*named} == {*kinds} else 4)
     return named[turn % len(named)] if named and rest == 1 else None
+
+
+def _takes_holds(seed: int, subject: SimulatedCode) -> bool:
+    """No fault may wait in a seed that ends with a quiet period."""
+    return not subject.is_gentle(seed) and (seed + 1) % QUIET_EVERY > 0
 
 
 def _in_turn(aims: Sequence[Aim], turn: int, width: int) -> list[Aim]:

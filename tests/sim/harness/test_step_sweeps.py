@@ -75,6 +75,10 @@ def struck_steps(simulation, seeds):
     return sorted(fault.nth for plan, missed in plans for at, fault in plan if at not in missed)
 
 
+def is_plain_hold(fault):
+    return fault.kind is FaultKind.HOLD and fault.step == "none"
+
+
 def test_each_message_is_held_once_before_any_is_held_again():
     assert struck_steps(chatting(faults=["hold"]), sweeping(10)) == [*range(1, 2 * TRIPS + 1)]
 
@@ -98,16 +102,14 @@ def test_default_search_holds_each_message_of_a_long_request(first):
     simulation = chatting(30)
     seeds = (seed for seed in range(first + FIRST_AIMED, first + 100) if simulation.subject.swept_kind(seed))
     plans = (simulation.case(seed).plan for seed in seeds)
-    held = {
-        fault.nth for plan in plans for fault in plan if fault.kind is FaultKind.HOLD and fault.step == "none"
-    }
+    held = {fault.nth for plan in plans for fault in plan if is_plain_hold(fault)}
     assert held == {*range(1, 61)}
 
 
 @pytest.mark.parametrize(("trips", "has_holds"), [(2, False), (TRIPS, True)])
 def test_harsh_seeds_hold_messages_only_of_long_requests(trips, has_holds):
-    plans = [chatting(trips).case(seed).plan for seed in range(23, 100, 20)]
-    assert {any(fault.kind is FaultKind.HOLD for fault in plan) for plan in plans} == {has_holds}
+    plans = [chatting(trips).case(seed).plan for seed in range(22, 100, 20)]
+    assert {any(map(is_plain_hold, plan)) for plan in plans} == {has_holds}
 
 
 def test_a_few_seeds_reach_all_parts_of_a_request():

@@ -154,6 +154,7 @@ class Descriptor:
             if self.inode.is_database:
                 _refuse_database("writes", self._name)
             self.inode.changed_ns = process.time_ns()
+            crash_point(process, Step.BEFORE_WRITE)
             try:
                 self._files.pwrite(handle, content, offset)
             except DiskFull:

@@ -82,6 +82,7 @@ EXPECTED = {  # the arguments besides target 2, the symptom, who has it, and fro
     "client-throttle": ({"amount": 1_000}, "link", {("c2", node) for node in NODES}, LASTS),
     "client-cancel": ({"amount": 1}, "cancelled", {"c2"}, LASTS),
     "diverge": ({}, "damage", {2}, ONCE),
+    "thread-pause": ({}, "", (), None),  # It needs threads, so test_thread_pauses.py injects it.
     "hold": ({}, "link", [{link} for link in OUT_OF], LASTS),
 }
 OF_MEMBERS = On.MACHINE | On.APP
@@ -179,7 +180,7 @@ def cells(*, supported):
         pytest.param(on, str(kind), id=f"{kind}-{on.name}", marks=pytest.mark.slow)
         for on in (On.MACHINE, On.HOSTS, On.APP, On.PROGRAMS)
         for kind in KINDS
-        if (on in RULES[kind].on) == supported
+        if (on in RULES[kind].on) == supported and (on, kind) != (On.PROGRAMS, "thread-pause")
     ]
 
 

@@ -35,6 +35,7 @@ def test_campaign_reaches_all_required_rare_situations() -> None:
         FaultKind.DISK_LOW,
         FaultKind.DIVERGE,
         FaultKind.HOLD,
+        FaultKind.THREAD_PAUSE,
         FaultKind.SILENT_CRASH,
         FaultKind.STOP,
         FaultKind.UPGRADE,

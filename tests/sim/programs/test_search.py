@@ -21,7 +21,7 @@ from tests.sim.programs.planted import BUGS, FIXED, Writes, count, tallies, tall
 from tests.sim.programs.running import idle, run_script
 from tests.support.function_hosts import with_functions
 
-NEED_CALLS = ("client-cancel", "hold")
+NEED_CALLS = ("client-cancel", "hold", "thread-pause")
 
 
 @pytest.mark.slow

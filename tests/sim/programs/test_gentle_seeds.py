@@ -56,7 +56,7 @@ class Calls(Workload):
 def test_search_begins_gently_and_keeps_harsh_seeds(first, app, duration):
     simulation = Simulation(with_functions({"web": echo}, app=app), Calls(chat), duration=duration)
     cases = [simulation.case(first + number) for number in range(100)]
-    assert [len(case.plan) for case in cases[:3]] == [0, 1, 1]
+    assert [sum(fault.kind != "thread-pause" for fault in case.plan) for case in cases[:3]] == [0, 1, 1]
     for case, kind in zip(cases[3:5], ["hold", "crash"], strict=True):
         assert sum(fault.kind == kind for fault in case.plan) >= 5
     assert [len(case.subject.custom) for case in cases[:4]] == [10, 20, 20, 20]

@@ -44,7 +44,7 @@ SEEDS: Final = {
     "published": (100, 300),
 }
 """The seeds of a default search, and how far this version goes on if it finds nothing in them."""
-LIMITS: Final = {"threaded:race_on_variable"}  # Documented limits have a row, but are not summed up.
+NEW_FILES: Final = ("free_threaded:",)  # The last release cannot import these, so they are not summed up.
 VERSIONS: Final = {"this": "this version", "release": LAST_RELEASE}
 Trial = dict[str, Any]
 
@@ -155,7 +155,7 @@ def cells(trials: list[Trial]) -> list[str]:
 
 
 def summary(results: dict[Row, list[Trial]]) -> Iterator[tuple[str, str]]:
-    counted = [row for row in results if not row.is_correct and row.name not in LIMITS]
+    counted = [row for row in results if not row.is_correct and not row.name.startswith(NEW_FILES)]
     for group in dict.fromkeys(row.group for row in counted):
         bugs = [results[row] for row in counted if row.group == group]
         by_first_seed = [*zip(*bugs, strict=True)]
@@ -216,7 +216,8 @@ def main(scratch: Path) -> str | None:
     options.results.mkdir(parents=True, exist_ok=True)
     for row in rows:
         for version in VERSIONS if options.measure is None else options.measure:
-            measure(row, version, options)
+            if version == "this" or not row.name.startswith(NEW_FILES):
+                measure(row, version, options)
     results = {version: trials for version in VERSIONS if (trials := saved(rows, version, options))}
     if not results:
         return f"{options.results} has no trials of these rows and first seeds: leave out --measure"

@@ -36,6 +36,7 @@ from quorker_sim.programs.network.asyncio_loop import OF_LOOPS
 from quorker_sim.programs.network.polling import POLLING
 from quorker_sim.programs.network.trio_sockets import TrioSocket
 from quorker_sim.programs.processes.code_cache import OF_LOADERS
+from quorker_sim.programs.processes.debugger import debugging_programs
 from quorker_sim.programs.processes.named_programs import OF_MEMORY
 from quorker_sim.programs.processes.pipes import PIPES
 from quorker_sim.programs.processes.process import block, block_for, current, here
@@ -319,6 +320,7 @@ def simulated_library(seed: int, more: Replacements) -> Generator[None]:
             setattr(owner, name, replacement)
         with (
             dates.simulated_dates(),
+            debugging_programs(),
             _claiming_lazy_imports(),
             switching_threads(),
             simulated_locks(),

@@ -72,6 +72,7 @@ class Connection(Socket):
         self._is_encrypted: bool | None = None
         self._is_within_message = False  # whether the last send took only a part of its data
         self._is_held = False  # whether a fault delays the next bytes
+        self._has_told_half_open = False
         self._http = HttpStory()
         self._words = MessageWords(process.host.decode)
 
@@ -146,11 +147,20 @@ class Connection(Socket):
         return self.is_broken or other._unread < WINDOW_BYTES
 
     def next_change(self) -> float:
-        """Return when time alone may make this end ready."""
+        """Return when time alone may make this end ready. Call this before waiting for it."""
+        self._tell_if_half_open()
         now = self._site.seconds()
         times = (self._inbox[0][0] if self._inbox else math.inf, self._reset_at)
         again = now + RETRANSMIT_SECONDS if self._is_cut else math.inf
         return min(self._probe_at, *(due if due > now else again for due in times))
+
+    def _tell_if_half_open(self) -> None:
+        """Tell once that the process waits for a peer that has died without a word."""
+        if self.other._is_half_open and not (self._has_told_half_open or self._inbox or self.is_closed):
+            self._has_told_half_open = True
+            peer = self.other.process.name
+            words = f"waits on a half-open connection to {peer}, whose crash it has not noticed"
+            self.process.note(EventKind.NOTE, words)
 
     # ------------------------------------------------------------------ keepalive
 

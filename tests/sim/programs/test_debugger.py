@@ -166,7 +166,7 @@ def test_next_gets_past_an_await_of_an_async_function(project):
 import asyncio, test_web
 async def wait():
     breakpoint()
-    await asyncio.sleep(1)
+    await asyncio.sleep(0.1)
     return 1
 test_web.ask = wait
 test_web.simulation.run(0).check()

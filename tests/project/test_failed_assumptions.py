@@ -87,6 +87,7 @@ FEATURES = {
     "quorker.durable.alarms:open_blocks_can_be_seen": lambda: run_job(durable=True),
     "quorker.durable.threads:threads_call_their_own_run": lambda: run_job(durable=True),
     "quorker.isolation.immutable_types:_methods_can_be_replaced": run_crash_test,
+    "quorker.isolation.redirection:_functions_can_be_redirected": run_crash_test,
     "quorker.testing.loop_state:_trio_task_can_be_hidden": run_job,
     "quorker.worker.reloaders:_reloaders_are_known": run_job_in_a_thread,
     "quorker_sim.programs.databases.redis.host:_fakeredis_is_known": lambda: run_call(

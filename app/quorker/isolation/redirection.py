@@ -18,6 +18,7 @@ from functools import cache
 from types import CodeType, FunctionType
 from typing import Any, Final, TypeAlias
 
+from quorker_core.errors import ConfigurationError
 from quorker_transport.assumptions import assumption
 
 Function: TypeAlias = Callable[..., Any]
@@ -106,7 +107,12 @@ def _set_fields(function: Function, values: list[int]) -> None:
 @cache
 def _forwarding_definition(address: int) -> _Definition:
     real = _Definition.from_address(address)
-    forwarder = getattr(ctypes.pythonapi, FORWARDERS[real.flags & ~METH_CLASS])
+    if (convention := real.flags & ~METH_CLASS) not in FORWARDERS:
+        raise ConfigurationError(
+            f"a simulation cannot run, because {ctypes.string_at(real.name).decode()} has the unknown calling "
+            f"convention {convention:#x} here: upgrade quorker, or return to the previous version of Python"
+        )
+    forwarder = getattr(ctypes.pythonapi, FORWARDERS[convention])
     return _Definition(real.name, ctypes.cast(forwarder, ctypes.c_void_p), real.flags, real.doc)
 
 

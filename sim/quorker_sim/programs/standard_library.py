@@ -47,7 +47,7 @@ from quorker_sim.programs.threading.django_threads import number_threads
 from quorker_sim.programs.threading.locks import simulated_locks
 from quorker_sim.programs.threading.switching import switching_threads
 from quorker_sim.programs.threading.threads import OF_THREADS
-from quorker_sim.programs.time import dates, uuids
+from quorker_sim.programs.time import dates
 from quorker_sim.programs.time.timeouts import WAIT_SECONDS_MIN, duration_of
 from quorker_sim.programs.verdict.log_settings import kept_log_settings
 from quorker_sim.programs.verdict.logs import LOGGING
@@ -227,9 +227,6 @@ def _for_trio(sock: socket.socket) -> TrioSocket:
 
 _SIMULATED: Final[dict[str, Callable[..., Any]]] = {
     "time:sleep": _sleep,
-    "uuid:uuid1": uuids.uuid1,
-    "uuid:uuid6": uuids.uuid6,
-    "uuid:uuid7": uuids.uuid7,
     "uuid:getnode": _hardware_address,
     "os:urandom": _random_bytes,
     "os:reload_environ": lambda: None,  # A process has no other environment than `os.environ`.

@@ -42,6 +42,18 @@ class SeatsInMemory:
         return f"{self.show}/{seat}"
 
 
+class SeatsWithTickets(SeatsInMemory):
+    def take(self, seat):
+        if seat in self.taken:
+            return None
+        ticket = self.ticket_for(seat)
+        self.taken.add(seat)
+        return ticket
+
+    def ticket_for(self, seat):
+        return f"{self.show}/{seat}"
+
+
 class Handler(socketserver.StreamRequestHandler):
     def handle(self):
         line = self.rfile.readline()
@@ -64,8 +76,8 @@ class Server(socketserver.ThreadingTCPServer):
 
 
 class TakesNoLock(Server):
-    """Bug: two threads can both find a seat free. The simulator misses this race in memory, because
-    it does not switch threads between two plain lines of Python."""
+    """Bug: two threads can both find a seat free. With `SeatsInMemory`, only the GIL prevents that,
+    because no call comes between the check and the write."""
 
     def sell(self, seat, office):
         return self.seats.take(seat)
@@ -100,13 +112,15 @@ class Booking(Workload):
         assert call.ok, "the server no longer answers"
 
 
-def simulate(server, seats):
+def simulate(server, seats, **options):
     hosts = {"seats": partial(main, server, seats)}
-    return Simulation(Programs(hosts, keeps_variables=[*hosts]), Booking)
+    return Simulation(Programs(hosts, keeps_variables=[*hosts], **options), Booking)
 
 
 correct = simulate(Server, SeatsInDatabase)
 correct_in_memory = simulate(Server, SeatsInMemory)
+correct_with_tickets = simulate(Server, SeatsWithTickets)
+correct_with_the_gil = simulate(TakesNoLock, SeatsInMemory)
 race_on_row = simulate(TakesNoLock, SeatsInDatabase)
-race_on_variable = simulate(TakesNoLock, SeatsInMemory)
+race_across_call = simulate(TakesNoLock, SeatsWithTickets)
 lock_order = simulate(LocksOwnOfficeFirst, SeatsInMemory)

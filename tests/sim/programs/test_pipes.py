@@ -75,7 +75,10 @@ def limits_of_a_pipe():
     seen = [os.get_blocking(writer), error_of(os.read, reader, 1), error_of(os.read, writer, 1)]
     seen += [os.write(writer, bytes(100_000)), error_of(os.write, writer, b"x")]
     seen += [select.select([], [writer], [], 0)[1], error_of(os.lseek, reader, 0, 0)]
+    copy = os.dup(reader)
     os.close(reader)
+    seen += [os.get_blocking(copy), os.read(copy, 1), error_of(os.write, writer, bytes(4_096))]
+    os.close(copy)
     seen.append(error_of(os.write, writer, b"x"))
     os.close(writer)
     return [*seen, error_of(os.close, writer)]

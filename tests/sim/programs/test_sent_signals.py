@@ -10,12 +10,16 @@ from contextlib import suppress
 from functools import reduce
 from multiprocessing.util import Finalize
 from operator import and_
+from pathlib import Path
+from types import ModuleType
 
 import psutil
 import pytest
 import trio
 
 from quorker_sim import Programs, Simulation
+from quorker_sim.programs.databases.drivers.for_process_ids import patch_filelock
+from quorker_sim.programs.databases.drivers.patches import Patches
 from tests.sim.programs.running import Idle, run_call, run_script, value_of
 
 pytestmark = pytest.mark.slow
@@ -201,3 +205,24 @@ def test_exit_without_cleanup_ends_only_the_program():
 
     assert value_of(lambda: [*seen], {"server": main}) == []
     assert "SystemExit in server" in run_host(lambda: os._exit(3)).violation.detail
+
+
+def test_library_swaps_the_lock_file_of_a_dead_owner_on_the_simulated_disk():
+    """filelock is no dependency of the tests, so a module stands in for its call through ctypes."""
+    module = ModuleType("exchange")
+    module.exchange_names = lambda *_: "real"
+
+    def call():
+        Path("/data/lock").write_text("stale")
+        with pytest.raises(FileNotFoundError):
+            module.exchange_names("/data/marker", "/data/lock")
+        Path("/data/marker").write_text("new")
+        stale = os.stat("/data/lock")
+        assert module.exchange_names("/data/marker", "/data/lock") is True
+        assert os.path.samestat(stale, os.stat("/data/marker"))
+        return {each.name: each.read_text() for each in Path("/data").iterdir()}
+
+    with Patches() as patches:
+        patch_filelock(module, patches, None)
+        assert value_of(call) == {"lock": "new", "marker": "stale"}
+        assert module.exchange_names("a", "b") == "real"

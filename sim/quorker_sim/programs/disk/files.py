@@ -675,6 +675,23 @@ def _rename(source: str, dst: Any, dst_dir_fd: int | None = None, **_: object) -
         here().note(EventKind.PERSIST, f"renames {source} to {target}")
 
 
+def swap(one: str, other: str) -> bool:
+    """Exchange two files without a pause, as `renameat2` does. Return False if they stay real."""
+    if overlay.stays_real(one) and overlay.stays_real(other):
+        return False
+    pause()
+    first, second = (overlay.adopt(overlay.name_of(each, follows_link=False)) for each in (one, other))
+    for name in (first, second):
+        _require(name, is_directory=False)
+    process = here()
+    aside = f"{first}.swapped"
+    for source, target in ((first, aside), (second, first), (aside, second)):
+        process.files.rename(source, target)
+    process.inodes[first], process.inodes[second] = inode_of(second), inode_of(first)
+    process.note(EventKind.PERSIST, f"swaps {first} and {second}")
+    return True
+
+
 def _truncate(name: str, length: int) -> None:
     opened = Descriptor(name, os.O_WRONLY)
     opened.ftruncate(length)
@@ -725,7 +742,7 @@ def _readlink(name: str, **_: object) -> NoReturn:
 
 _OF_DESCRIPTORS: Final = (
     "read readinto write pread pwrite lseek ftruncate fstat fsync fdatasync close fchmod fchown posix_fallocate "
-    "dup dup2 readv writev preadv pwritev fchdir"  # These are refused.
+    "dup dup2 readv writev preadv pwritev fchdir"  # These are refused, except `dup` for a pipe.
 )
 _READING: Final[dict[str, Any]] = {
     "stat": _stat,

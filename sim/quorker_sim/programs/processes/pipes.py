@@ -9,6 +9,7 @@ import os
 import select
 import stat
 import sys
+from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
@@ -28,36 +29,40 @@ WITH_STORED_FUNCTIONS: Final = ("multiprocessing.", "billiard.")
 
 @dataclass(slots=True)
 class Pipe:
-    """Holds the unread bytes, and the events of the ends that are open."""
+    """Holds the unread bytes, and the state of both ends by their events."""
 
     unread: bytearray = field(default_factory=bytearray)
     capacity: int = CAPACITY_BYTES
-    open_ends: int = EVENT_READ | EVENT_WRITE
+    descriptors: Counter[int] = field(default_factory=Counter[int])
+    is_blocking: dict[int, bool] = field(default_factory=dict[int, bool])
 
 
 class PipeEnd:
-    """Is the descriptor for reading or for writing, as `event` says."""
+    """Is a descriptor for reading or for writing, as `event` says."""
 
-    def __init__(self, pipe: Pipe, event: int, *, is_blocking: bool) -> None:
+    def __init__(self, pipe: Pipe, event: int) -> None:
         self.process = here()
         self.pipe = pipe
         self.event = event
-        self._is_blocking = is_blocking
+        pipe.descriptors[event] += 1
         self.number = next(self.process.numbers)
         self.process.descriptors[self.number] = self
 
     def fileno(self) -> int:
-        return self.number if self.pipe.open_ends & self.event else -1
+        return self.number
+
+    def dup(self) -> int:
+        return PipeEnd(self.pipe, self.event).number
 
     def getblocking(self) -> bool:
-        return self._is_blocking
+        return self.pipe.is_blocking[self.event]
 
     def setblocking(self, flag: bool) -> None:
-        self._is_blocking = bool(flag)
+        self.pipe.is_blocking[self.event] = bool(flag)
 
     @property
     def _is_alone(self) -> bool:
-        return self.pipe.open_ends == self.event
+        return not self.pipe.descriptors[EVENT_READ + EVENT_WRITE - self.event]
 
     @property
     def _space(self) -> int:
@@ -80,7 +85,7 @@ class PipeEnd:
             raise error_of(errno.EBADF)
         count_call(POLLS)
         while not (is_ready() or self._is_alone):
-            if not self._is_blocking:
+            if not self.getblocking():
                 raise error_of(errno.EAGAIN)
             block_for("a pipe", wait, None)
 
@@ -100,7 +105,7 @@ class PipeEnd:
     def write(self, data: Any) -> int:
         content = bytes(memoryview(data))
         written = self._write_part(content)
-        while self._is_blocking and written < len(content):
+        while self.getblocking() and written < len(content):
             written += self._write_part(content[written:])
         return written
 
@@ -122,7 +127,8 @@ class PipeEnd:
 
     def close(self) -> None:
         self.process.descriptors.pop(self.number, None)
-        self.pipe.open_ends &= ~self.event
+        self.pipe.descriptors[self.event] -= self.number >= 0
+        self.number = -1
         self._wake()
 
     def _wake(self) -> None:
@@ -133,9 +139,8 @@ class PipeEnd:
 def _new_pipe(real: Any, /, *flags: int) -> Any:
     if sys._getframe(2).f_globals.get("__name__", "").startswith(WITH_STORED_FUNCTIONS):  # pyright: ignore[reportPrivateUsage]
         return real(*flags)
-    pipe = Pipe()
-    is_blocking = not sum(flags) & os.O_NONBLOCK
-    return tuple(PipeEnd(pipe, event, is_blocking=is_blocking).number for event in (EVENT_READ, EVENT_WRITE))
+    pipe = Pipe(is_blocking=dict.fromkeys((EVENT_READ, EVENT_WRITE), not sum(flags) & os.O_NONBLOCK))
+    return tuple(PipeEnd(pipe, event).number for event in (EVENT_READ, EVENT_WRITE))
 
 
 def _on_flag(method: str, real: Any, number: int, /, *args: Any) -> Any:

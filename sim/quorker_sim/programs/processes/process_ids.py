@@ -64,10 +64,6 @@ def _getppid(_: object) -> int:
     return _supervisor_of(here())
 
 
-def _pid_exists(_: object, pid: int) -> bool:
-    return is_alive(pid)
-
-
 def _of_real_process(real: Any, pid: int, /, *args: Any) -> Any:
     """Let a call that only reads ask about the real process, for which 0 stands."""
     return real(0 if process_with(pid) else pid, *args)
@@ -76,7 +72,6 @@ def _of_real_process(real: Any, pid: int, /, *args: Any) -> Any:
 PROCESS_IDS: Final[dict[str, Callable[..., Any]]] = {
     "os:getpid": _getpid,
     "os:getppid": _getppid,
-    "psutil:pid_exists": _pid_exists,
     **dict.fromkeys(("os:getpgid", "os:getsid", "os:sched_getaffinity"), _of_real_process),
 }
 """Holds the replacements by MODULE:NAME. Each gets the real function first."""

@@ -10,6 +10,7 @@ from typing import Any, Final
 from quorker.isolation.replacements import patch_modules
 from quorker_sim.programs.databases.drivers.for_c_clients import patch_pycurl, patch_zmq
 from quorker_sim.programs.databases.drivers.for_green_threads import forbid_monkey_patches
+from quorker_sim.programs.databases.drivers.for_process_ids import patch_filelock, patch_psutil
 from quorker_sim.programs.databases.drivers.for_prometheus import patch_registry
 from quorker_sim.programs.databases.drivers.for_psycopg import patch_pool, patch_pq, patch_psycopg
 from quorker_sim.programs.databases.drivers.for_psycopg2 import patch_psycopg2
@@ -30,6 +31,8 @@ PATCHES: Final[dict[str, Callable[[Any, Patches, Relays], None]]] = {
     "pycurl": patch_pycurl,
     "zmq.backend": patch_zmq,
     "prometheus_client.registry": patch_registry,
+    "psutil._pslinux": patch_psutil,
+    "filelock._filesystem._exchange": patch_filelock,
     **dict.fromkeys(("gevent.monkey", "eventlet.patcher", "eventlet"), forbid_monkey_patches),
 }
 

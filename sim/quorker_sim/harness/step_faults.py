@@ -21,7 +21,7 @@ from typing import Any, Final
 from quorker_sim.cases.case import Case, Fault, FaultKind, Step, Target
 from quorker_sim.cases.fault_rules import CALL_STEPS, steps_of
 from quorker_sim.cases.fault_words import FaultStart, describe_step_fault
-from quorker_sim.harness.step_log import Spot, StepLog, identity_of
+from quorker_sim.harness.step_log import Spot, StepLog, Taken, identity_of
 
 OF_LINKS: Final = (FaultKind.HOLD, FaultKind.CONNECTION_RESET)
 OF_DISKS: Final = (FaultKind.FSYNC_ERROR, FaultKind.FILE_ERROR)
@@ -124,8 +124,8 @@ class StepFaults:
         is_spared = fault.target is Target.ALL and who in self.spared
         return not is_spared and _aims_at(fault, who, is_client=is_client)
 
-    def counted_by(self, *faults: Fault) -> list[tuple[int, int]]:
-        """Return the time and the identity of each logged step that one of these faults counts."""
+    def counted_by(self, *faults: Fault) -> list[tuple[int, Taken]]:
+        """Return each logged step that one of these faults counts, with its time."""
         spots = {spot for _, spot, _ in self.log.passed}
         counted = set[Spot]()
         for fault in faults:
@@ -133,16 +133,16 @@ class StepFaults:
             counted |= {
                 spot for spot in spots - counted if spot[0] in steps and self._can_strike(fault, spot)
             }
-        return [(at_ns, identity) for at_ns, spot, identity in self.log.passed if spot in counted]
+        return [(at_ns, (spot[1], identity)) for at_ns, spot, identity in self.log.passed if spot in counted]
 
     def distinct(self) -> set[int]:
         """Return the identities of the steps at which a fault like those of this run can strike."""
-        return {identity for _, identity in self.counted_by(*self._added)}
+        return {identity for _, (_, identity) in self.counted_by(*self._added)}
 
     def recounted(self, case: Case, origin_ns: int) -> Iterator[Fault]:
         """Yield the plan without the faults that waited in vain. The others count from the last
-        request before they struck, so that they do not need the steps of earlier requests. A pause
-        counts only in the function in which it struck, so it does not need those of other threads."""
+        request before they struck, so that they do not need the steps of earlier requests. A
+        pause counts only in the function in which it struck, so it needs no step of other code."""
         for position, fault in enumerate(case.plan):
             if not fault.waits:
                 yield fault

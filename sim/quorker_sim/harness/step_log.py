@@ -15,11 +15,12 @@ from quorker_sim.cases.case import Step
 from quorker_sim.harness.tracebacks import FOLDERS
 from quorker_sim.stack_engine.threads import acting_frame
 
-LOOPS: Final = frozenset({"SimKernel.step", "unrolled_run"})  # of `Hosts`, and of trio
+LOOPS: Final = frozenset({"SimKernel.finish", "SimKernel.step", "unrolled_run"})  # of `Hosts`, and of trio
 NUMBERS: Final = {step: number for number, step in enumerate(Step)}
 Spot: TypeAlias = tuple[Step, str, bool, bool]
 """Holds what decides whether a fault counts a step: its kind, its process, whether that is a
 client, and whether the step uses a link."""
+Taken: TypeAlias = tuple[str, int]  # the process that takes a step, and the identity of that step
 
 
 @dataclass(slots=True)

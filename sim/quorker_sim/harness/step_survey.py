@@ -14,6 +14,7 @@ from typing import Final
 
 from quorker_sim.cases.case import DURATION_MAX_NS, MANY, Case, Fault, FaultKind, Step, Target
 from quorker_sim.harness.handles import SimulatedCluster
+from quorker_sim.harness.step_log import Taken
 from quorker_sim.world.units import MS, US
 
 K = FaultKind
@@ -28,6 +29,7 @@ class Aim:
     nth: int  # for a cancellation, the moment of the call
     until_ns: int  # A fault must wait until then.
     since_ns: int = 0  # A cancellation must begin then, so that it spares the earlier calls.
+    is_new: bool = True  # whether its process takes this step for the first time in the request
 
 
 def with_probes(case: Case, steps: Sequence[Step], kinds: Sequence[FaultKind] | None) -> Case:
@@ -67,25 +69,26 @@ class Survey:
             self._aims[key] = max(found, key=len, default=[])
         return self._aims[key]
 
-    def _by_request(self, timed: Iterable[tuple[int, int]]) -> dict[int, list[tuple[int, int]]]:
+    def _by_request[T](self, timed: Iterable[tuple[int, T]]) -> dict[int, list[tuple[int, T]]]:
         """Group pairs by the start of the request before their time, from which it then counts."""
-        groups: dict[int, list[tuple[int, int]]] = {}
+        groups: dict[int, list[tuple[int, T]]] = {}
         for at_ns, value in timed:
             if begun := bisect_right(self._starts, at_ns):
                 start_ns = self._starts[begun - 1]
                 groups.setdefault(start_ns, []).append((at_ns - start_ns, value))
         return groups
 
-    def _without_routine(self, start_ns: int, steps: Sequence[tuple[int, int]]) -> list[Aim]:
+    def _without_routine(self, start_ns: int, steps: Sequence[tuple[int, Taken]]) -> list[Aim]:
         """Leave out the steps at the end that only repeat earlier ones while no call is open, as
         heartbeats and polls do."""
-        seen = set[int]()
-        count = 0
-        for nth, (after_ns, identity) in enumerate(steps, 1):
-            if identity not in seen or self._has_open_call(start_ns + after_ns):
-                count = nth
-            seen.add(identity)
-        return [Aim(nth, after_ns) for nth, (after_ns, _) in enumerate(steps[:count], 1)]
+        seen = set[Taken]()
+        aims = list[Aim]()
+        for nth, (after_ns, taken) in enumerate(steps, 1):
+            aims.append(Aim(nth, after_ns, is_new=taken not in seen))
+            seen.add(taken)
+        while not (aims[-1].is_new or self._has_open_call(start_ns + aims[-1].until_ns)):
+            aims.pop()
+        return aims
 
     def _has_open_call(self, at_ns: int) -> bool:
         return any(called <= at_ns and (ended is None or at_ns <= ended) for called, ended in self._calls)

@@ -9,6 +9,7 @@ If a survey shows a longer request, the drawn case is changed in one of two ways
   before its late steps.
 * In the other seeds, a third of the faults at steps move to any step. If one seed must sweep
   several holds in a request, most harsh seeds also get short holds, which displace no other fault.
+  They pass over repeated steps, so that a long loop does not take them all.
 
 Only the number of a seed and the survey decide this, and not the seeds that have run before. The
 result is an ordinary case, which needs no survey to be replayed or shrunk.
@@ -22,10 +23,10 @@ from itertools import count
 from math import ceil, gcd
 from typing import Final
 
-from quorker_sim.cases.case import DURATION_MAX_NS, Case, CustomStep, Fault, FaultKind, Step, Target, by_time
+from quorker_sim.cases.case import DURATION_MAX_NS, Case, CustomStep, Fault, FaultKind, Step, Target
 from quorker_sim.harness.durations import QUIET_EVERY, within_duration
 from quorker_sim.harness.simulated_code import SimulatedCode
-from quorker_sim.harness.step_drawing import with_added
+from quorker_sim.harness.step_drawing import STRUCK_MAX, with_added
 from quorker_sim.harness.step_survey import LEAD_NS, Aim, Survey
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.units import MS
@@ -73,20 +74,30 @@ class Sweeps:
 
     def aimed(self, case: Case, *, may_last_longer: bool) -> Case:
         """Return the drawn case of a seed with its faults at all steps."""
-        laps, place = divmod(case.seed, PERIOD)
-        if place < FIRST_AIMED or not any(self._workloads.values()):
+        if case.seed % PERIOD < FIRST_AIMED or not any(self._workloads.values()):
             return case
-        if (kind := self._order[place]) is not None:
-            survey = self._survey(case.seed)
-            if len(aims := survey.aims(_like(kind))) > NEAR[kind]:
-                turn = laps * self._order.count(kind) + self._order[:place].count(kind)
-                chosen = _in_turn(aims, turn, self._width(kind, aims))
-                case = _on_network_of(survey, case)
-                return _swept(case, kind, chosen, self._workloads, may_last_longer=may_last_longer)
+        aimed = self._sweeping(case) or self._scattered(case)
+        if may_last_longer:
+            return aimed
+        plan = tuple(fault for fault in aimed.plan if fault.at_ns <= case.chaos_ns)
+        return within_duration(replace(aimed, chaos_ns=case.chaos_ns, plan=plan))
+
+    def _sweeping(self, case: Case) -> Case | None:
+        """Return the case with its sweep, or None if the seed has none or the requests are short."""
+        laps, place = divmod(case.seed, PERIOD)
+        if (kind := self._order[place]) is None:
+            return None
+        survey = self._survey(case.seed)
+        if len(aims := survey.aims(_like(kind))) <= NEAR[kind]:
+            return None
+        turn = laps * self._order.count(kind) + self._order[:place].count(kind)
+        chosen = _in_turn(aims, turn, self._width(kind, aims))
+        return _swept(_on_network_of(survey, case), kind, chosen, self._workloads)
+
+    def _scattered(self, case: Case) -> Case:
         draw = Stream(case.seed, "far steps")
         case = replace(case, plan=tuple(self._moved(fault, case.seed, draw) for fault in case.plan))
-        case = with_added(case, self._short_holds(case, draw)) if self._takes_holds[place] else case
-        return case if may_last_longer else within_duration(case)
+        return self._with_short_holds(case, draw) if self._takes_holds[case.seed % PERIOD] else case
 
     def _survey(self, seed: int) -> Survey:
         surveyed = seed - seed % SURVEY_EVERY + SURVEYED
@@ -102,17 +113,21 @@ class Sweeps:
         if kind is not K.HOLD:
             return width
         bearable = max(WIDTH, aims[-1].until_ns // (SHORT_MS[1] * MS))
-        return max(width, min(ceil(len(aims) / TURNS), bearable))
+        return max(width, min(ceil(len(aims) / TURNS), bearable, STRUCK_MAX))
 
-    def _short_holds(self, case: Case, draw: Stream) -> Iterator[Fault]:
-        """Yield half as many holds as a sweep has, if that has more holds than requests."""
+    def _with_short_holds(self, case: Case, draw: Stream) -> Case:
+        """Add half as many holds as a sweep has, if that has more holds than requests."""
         aims = self._survey(case.seed).aims(_like(K.HOLD))
         if not aims or (width := self._width(K.HOLD, aims)) <= self._requests:
-            return
-        starts = [step.at_ns for step in case.subject.custom if step.name in self._workloads]
-        for aim in _in_turn(aims, case.seed, width // 2):
-            for_ns = draw.between(*SHORT_MS) * MS
-            yield replace(_like(K.HOLD), at_ns=draw.choice(starts), for_ns=for_ns, nth=aim.nth)
+            return case
+        at_ns = draw.choice([step.at_ns for step in case.subject.custom if step.name in self._workloads])
+        new = [aim for aim in aims if aim.is_new]
+        chosen = _in_turn(new, case.seed, min(width // 2, len(new)))
+        holds = [
+            replace(_like(K.HOLD), at_ns=at_ns, for_ns=draw.between(*SHORT_MS) * MS, nth=aim.nth)
+            for aim in chosen
+        ]
+        return _with_waiting(case, holds, chosen)
 
     def _moved(self, fault: Fault, seed: int, draw: Stream) -> Fault:
         if not (fault.waits and fault.target is Target.ALL) or draw.below(3):
@@ -157,9 +172,7 @@ def _on_network_of(survey: Survey, case: Case) -> Case:
     return case.changed(network=network, traps=())
 
 
-def _swept(
-    case: Case, kind: FaultKind, aims: Sequence[Aim], workloads: Collection[str], *, may_last_longer: bool
-) -> Case:
+def _swept(case: Case, kind: FaultKind, aims: Sequence[Aim], workloads: Collection[str]) -> Case:
     """Return the case with faults at these aims. They replace the faults of their requests, and
     prefer the requests that have drawn a fault of their kind, behind which others may follow."""
     draw = Stream(case.seed, "sweep")
@@ -169,17 +182,21 @@ def _swept(
     draw.shuffle(requests)
     requests = sorted(requests, key=lambda request: request.at_ns not in drawn)[: len(aims)]
     starts = {request.at_ns for request in requests}
-    plan = [fault for fault in plan if _request_ns(fault) not in starts or fault.kind is K.THREAD_PAUSE]
-    until_ns = 0
+    kept = (fault for fault in plan if _request_ns(fault) not in starts or fault.kind is K.THREAD_PAUSE)
+    case = replace(case, plan=tuple(kept))
     for number, request in enumerate(requests):
         own = sorted(aims[number :: len(requests)], key=lambda aim: aim.nth)
-        faults = [*_faults_at(request, kind, own, drawn.get(request.at_ns), draw)]
-        delay_ns = sum(fault.for_ns for fault in faults[:-1])
-        until_ns = max(until_ns, request.at_ns + delay_ns + own[-1].until_ns * 3 // 2 + SLACK_NS)
-        plan += faults
-    if may_last_longer:  # No fault strikes after the duration.
-        return replace(case, chaos_ns=min(max(case.chaos_ns, until_ns), DURATION_MAX_NS), plan=by_time(plan))
-    return within_duration(replace(case, plan=by_time(each for each in plan if each.at_ns < case.chaos_ns)))
+        case = _with_waiting(case, [*_faults_at(request, kind, own, drawn.get(request.at_ns), draw)], own)
+    return case
+
+
+def _with_waiting(case: Case, faults: Sequence[Fault], aims: Sequence[Aim]) -> Case:
+    """Add the faults of one request, and the time that it needs to reach their aims, because no
+    fault strikes after the duration."""
+    delay_ns = sum(fault.for_ns for fault in faults[:-1])
+    needed_ns = delay_ns + max(aim.until_ns for aim in aims) * 3 // 2 + SLACK_NS
+    chaos_ns = min(max(case.chaos_ns, faults[0].at_ns + needed_ns), DURATION_MAX_NS)
+    return with_added(replace(case, chaos_ns=chaos_ns), faults)
 
 
 def _request_ns(fault: Fault) -> int:

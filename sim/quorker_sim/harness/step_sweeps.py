@@ -83,7 +83,7 @@ class Sweeps:
         return within_duration(replace(aimed, chaos_ns=case.chaos_ns, plan=plan))
 
     def _sweeping(self, case: Case) -> Case | None:
-        """Return the case with its sweep, or None if the seed has none or the requests are short."""
+        """Return the case with its sweep, or None if it has none or the requests are short."""
         laps, place = divmod(case.seed, PERIOD)
         if (kind := self._order[place]) is None:
             return None
@@ -116,13 +116,13 @@ class Sweeps:
         return max(width, min(ceil(len(aims) / TURNS), bearable, STRUCK_MAX))
 
     def _with_short_holds(self, case: Case, draw: Stream) -> Case:
-        """Add half as many holds as a sweep has, if that has more holds than requests."""
+        """Add a little fewer holds than a sweep has, if that has more holds than requests."""
         aims = self._survey(case.seed).aims(_like(K.HOLD))
         if not aims or (width := self._width(K.HOLD, aims)) <= self._requests:
             return case
         at_ns = draw.choice([step.at_ns for step in case.subject.custom if step.name in self._workloads])
         new = [aim for aim in aims if aim.is_new]
-        chosen = _in_turn(new, case.seed, min(width // 2, len(new)))
+        chosen = _in_turn(new, case.seed, min(max(1, width - WIDTH // 2), len(new)))
         holds = [
             replace(_like(K.HOLD), at_ns=at_ns, for_ns=draw.between(*SHORT_MS) * MS, nth=aim.nth)
             for aim in chosen

@@ -7,14 +7,19 @@ the start of a request too. The request with the most steps stands for all.
 
 from __future__ import annotations
 
+import sys
+from bdb import Bdb
 from bisect import bisect_right
-from collections.abc import Iterable, Sequence
+from collections.abc import Generator, Iterable, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from typing import Final
+from unittest.mock import patch
 
 from quorker_sim.cases.case import DURATION_MAX_NS, MANY, Case, Fault, FaultKind, Step, Target
 from quorker_sim.harness.handles import SimulatedCluster
 from quorker_sim.harness.step_log import Taken
+from quorker_sim.world.kernel import ignore
 from quorker_sim.world.units import MS, US
 
 K = FaultKind
@@ -44,6 +49,13 @@ def with_probes(case: Case, steps: Sequence[Step], kinds: Sequence[FaultKind] | 
         clients = range(1, case.subject.clients + 1)
         probes += (Fault(0, K.CLIENT_CANCEL, chaos_ns, amount=MANY, client=each) for each in clients)
     return replace(case, chaos_ns=chaos_ns, plan=tuple(probes))
+
+
+@contextmanager
+def without_breakpoints() -> Generator[None]:
+    """Keep the debugger out of a survey, because whoever replays a seed wants to stop in its run."""
+    with patch.object(sys, "breakpointhook", ignore), patch.object(Bdb, "break_here", ignore):
+        yield
 
 
 class Survey:

@@ -50,7 +50,7 @@ from quorker_sim.harness.handles import SimulatedCluster
 from quorker_sim.harness.injection import Duration, fault_kind, read_duration
 from quorker_sim.harness.phases import no_effect_words
 from quorker_sim.harness.simulated_code import SimulatedCode
-from quorker_sim.harness.step_survey import Survey, with_probes
+from quorker_sim.harness.step_survey import Survey, with_probes, without_breakpoints
 from quorker_sim.harness.step_sweeps import Sweeps
 from quorker_sim.harness.summary import harmless
 from quorker_sim.scenario_files.case_keys import CaseKeys
@@ -203,7 +203,8 @@ class Simulation:
         case = self._with_requests(seed, self._members, is_gentle=True)
         requests = tuple(step for step in case.subject.custom if step.name in self._workloads())
         case = self.subject.undisturbed(case.changed(custom=requests))
-        report, cluster = self._run(with_probes(case, self.subject.steps, faults), Trace())
+        with without_breakpoints():
+            report, cluster = self._run(with_probes(case, self.subject.steps, faults), Trace())
         return Survey(cluster, report.setup_ns)
 
     def _with_requests(self, seed: int, members: int, *, is_gentle: bool) -> Case:

@@ -321,6 +321,17 @@ def test_first_seeds_need_no_survey_and_later_ones_share_it():
     assert next(runs) == 1 + 2
 
 
+def test_breakpoint_stops_only_in_the_run_of_the_seed(monkeypatch):
+    class Stopping(Calls):
+        def setup(self, client):
+            breakpoint()  # noqa: T100
+
+    stops = count()
+    monkeypatch.setattr("sys.breakpointhook", stops.__next__)
+    Simulation(with_functions({"web": echo}), Stopping(chat), faults=["hold"]).run(FIRST_AIMED + 1)
+    assert next(stops) == 1
+
+
 def test_each_search_surveys_the_code_anew(monkeypatch):
     simulation = chatting(faults=["hold"])
     simulation.case(FIRST_AIMED + 1)

@@ -53,7 +53,7 @@ def with_probes(case: Case, steps: Sequence[Step], kinds: Sequence[FaultKind] | 
 
 @contextmanager
 def without_breakpoints() -> Generator[None]:
-    """Keep the debugger out of a survey, because whoever replays a seed wants to stop in its run."""
+    """Keep the debugger out of a survey, because a user wants to stop in the run of a seed."""
     with patch.object(sys, "breakpointhook", ignore), patch.object(Bdb, "break_here", ignore):
         yield
 

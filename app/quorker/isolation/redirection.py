@@ -101,7 +101,7 @@ def _fields_of(function: Function) -> ctypes.Array[ctypes.c_size_t]:
 
 
 def _set_fields(function: Function, values: list[int]) -> None:
-    _fields_of(function)[:] = values
+    _fields_of(function)[:] = [*values]
 
 
 @cache

@@ -68,7 +68,7 @@ def _switch(name: str, real: Function) -> Function:
 def _looked_up_again(stored: Any) -> Function:
     """Call the method that the class in C has now, which is a switch during a run."""
     name, kind = stored.__name__, stored.__self__
-    owner = next(each for each in reversed(kind.__mro__) if name in vars(each))
+    owner: type = next(each for each in reversed(kind.__mro__) if name in vars(each))
 
     def call(*args: Any, **named: Any) -> Any:
         return vars(owner)[name].__get__(None, kind)(*args, **named)
@@ -100,12 +100,12 @@ def _redirections() -> Iterator[Redirection]:
         elif isinstance(function.__self__, type) and function.__name__ in OF_DATES:
             yield Redirection(function, _looked_up_again)
     for name, of_uuid in _OF_UUID.items():
-        if type(of_uuid) is FunctionType and of_uuid.__globals__ is vars(uuid):  # It may be a mock.
+        if type(of_uuid) is FunctionType and of_uuid.__module__ == "uuid":  # It may be a mock.
             yield Redirection(of_uuid, partial(_switch, name))
 
 
 def _with_subclasses(kind: type) -> list[type]:
-    return [kind, *(each for subclass in type.__subclasses__(kind) for each in _with_subclasses(subclass))]
+    return [kind, *(each for subclass in kind.__subclasses__() for each in _with_subclasses(subclass))]
 
 
 def _functions_of(*owners: object) -> list[BuiltinFunctionType]:

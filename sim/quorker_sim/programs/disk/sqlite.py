@@ -335,11 +335,15 @@ class _Connection(sqlite3.Connection):
         try:
             return call()
         finally:
-            if self._unsynced is not None:  # Otherwise it was closed during a callback.
-                has_ended = is_script or not self.in_transaction or bool(COMMITTING.match(sql))
-                unsynced.after_call(self, may_commit=has_ended and not ROLLING_BACK.match(sql))
-            if self._unsynced is not None and sets_level:
-                unsynced.set_level(self, self._sync_level())
+            self._after_call(sql, is_script=is_script, sets_level=sets_level)
+
+    def _after_call(self, sql: str, *, is_script: bool, sets_level: bool) -> None:
+        if (unsynced := self._unsynced) is None:  # It was closed during a callback.
+            return
+        has_ended = is_script or not self.in_transaction or bool(COMMITTING.match(sql))
+        unsynced.after_call(self, may_commit=has_ended and not ROLLING_BACK.match(sql))
+        if sets_level:
+            unsynced.set_level(self, self._sync_level())
 
     def _commits(self, sql: str, *, is_script: bool) -> bool:
         """Return whether `sql` commits. By default, Python begins a transaction before a statement

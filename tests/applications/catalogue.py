@@ -79,9 +79,7 @@ LISTED = (
     Application("boto3==1.45.11", "the SQS client with HTTPS", CERTIFICATES),
     Application("openai==3.77.0", "the sync client with HTTPS", CERTIFICATES),
     Application("radicale==3.9.4", "the calendar server", refusal="calls os.symlink"),
-    Application(
-        "distributed==2026.11.0", "dask's scheduler and worker", refusal="opens a socket that is not for TCP"
-    ),
-    Application("waitress==3.0.2", "Flask", refusal="waits for a real file descriptor"),
+    Application("distributed==2026.11.0", "dask's scheduler and worker"),
+    Application("waitress==3.0.2", "Flask"),
 )
 APPLICATIONS = {each.requirements.partition("==")[0]: each for each in LISTED}

@@ -153,7 +153,10 @@ SIMULATIONS = {  # Each is made on demand, because only its own packages are ins
         Items(web.add_event, web.list_events, prepare=web.make_calendar),
     ),
     "distributed": lambda: Simulation(
-        Programs({"scheduler": "dask_app:scheduler", "worker": "dask_app:worker"}), Computations
+        Programs(
+            {"scheduler": "dask_app:scheduler", "worker": "dask_app:worker"}, expected_errors=[SystemExit]
+        ),
+        Computations,
     ),
     "waitress": lambda: on_web("waitress --listen 0.0.0.0:8000 --call notes:web", notes()),
 }

@@ -1,5 +1,7 @@
 """Runs a scheduler, a worker and a client of dask.distributed."""
 
+import sys
+
 from distributed import Client, Scheduler, Worker
 
 
@@ -13,6 +15,7 @@ async def scheduler():
 async def worker():
     async with Worker("tcp://scheduler:8786", host="worker", nthreads=1, local_directory="/data") as each:
         await each.finished()
+    sys.exit(1)  # A worker closes when it loses its scheduler, so its supervisor must restart it.
 
 
 async def upper(item="a"):

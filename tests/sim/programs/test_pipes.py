@@ -106,3 +106,18 @@ def test_pipe_of_multiprocessing_stays_real():
             return reader.recv()
 
     assert value_of(call) == [1, 2]
+
+
+def test_finalizer_that_closes_a_pipe_after_the_run_is_not_reported(monkeypatch):
+    class Trigger:
+        def __init__(self):
+            self.number, self.cycle = os.pipe()[0], self
+
+        def __del__(self):
+            seen.append("finalized")
+            os.close(self.number)
+
+    seen = []
+    monkeypatch.setattr("sys.unraisablehook", seen.append)
+    value_of(lambda: Trigger().number)
+    assert seen == ["finalized"]

@@ -12,6 +12,7 @@ before it leaves the youngest generation to the objects that are made meanwhile.
 
 from __future__ import annotations
 
+import errno
 import gc
 import logging
 import sys
@@ -95,9 +96,15 @@ def guarding_real_machine(
 
 @contextmanager
 def _hiding_refusals() -> Generator[None]:
-    """Keep Python from printing a traceback for each finalizer that the guard ends."""
+    """Keep Python from printing a traceback for each finalizer that the guard ends, or that closes
+    a simulated descriptor."""
     report = sys.unraisablehook
-    sys.unraisablehook = lambda event: None if event.exc_type is guard.ChangeRefused else report(event)
+
+    def report_others(event: Any) -> None:
+        if event.exc_type is not guard.ChangeRefused and getattr(event.exc_value, "errno", 0) != errno.EBADF:
+            report(event)
+
+    sys.unraisablehook = report_others
     try:
         yield
     finally:

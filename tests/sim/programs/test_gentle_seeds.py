@@ -54,7 +54,7 @@ class Calls(Workload):
 @pytest.mark.parametrize("app", [None, App("gentle")])
 @pytest.mark.parametrize("duration", [None, 30])
 def test_search_begins_gently_and_keeps_harsh_seeds(first, app, duration):
-    simulation = Simulation(with_functions({"web": echo}, app=app), Calls(chat), duration=duration)
+    simulation = Simulation(with_functions({"web": echo}, app=app), Calls(chat, b"x", 1), duration=duration)
     cases = [simulation.case(first + number) for number in range(100)]
     assert [sum(fault.kind != "thread-pause" for fault in case.plan) for case in cases[:3]] == [0, 1, 1]
     for case, kind in zip(cases[3:5], ["hold", "crash"], strict=True):
@@ -67,7 +67,7 @@ def test_search_begins_gently_and_keeps_harsh_seeds(first, app, duration):
 
 
 def test_long_search_draws_rare_faults_almost_as_often_as_harsh_seeds_alone(monkeypatch):
-    simulation = Simulation(with_functions({"web": echo}), Calls(chat, requests=2))
+    simulation = Simulation(with_functions({"web": echo}), Calls(chat, b"x", 20, requests=2))
 
     def rare_faults():
         plans = (simulation.case(seed).plan for seed in range(300))

@@ -64,6 +64,7 @@ ATOMIC = [
     "state.count += 1",
     "if 1 not in table: table[1] = 2",
     "table[1] = table[1] + 1",
+    "with lock: state.is_between = False",
     "len(items)",
     "isinstance(number, int)",
     "type(number)",
@@ -138,11 +139,6 @@ def points_in(statement, **options):
 @pytest.mark.parametrize("statement", SWITCHING + ATOMIC)
 def test_points_are_where_the_interpreter_checks_for_other_threads(statement):
     assert really_switches(statement) == bool(points_in(statement)) == (statement in SWITCHING)
-
-
-def test_thread_can_switch_after_it_has_taken_a_lock_and_after_it_has_released_it():
-    inside = "state.is_between = False\nwith lock:\n    state.is_between = True\n    state.is_between = False"
-    assert (points_in("with lock: pass"), points_in(inside)) == (2, 0)
 
 
 def test_without_the_gil_lines_and_assignments_are_points():

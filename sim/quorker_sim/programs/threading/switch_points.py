@@ -6,6 +6,7 @@ A thread gives up the GIL only where the interpreter looks for signals too. In C
 * at the end of each turn of a loop,
 * after the call of anything but a Python function, or a class with an `__init__` in Python. Once
   they have run a few times, calls of `len`, `isinstance`, `type` and `list.append` are exempt.
+  So is the call with which `with` enters its block.
 
 Libraries are not watched. The start of a library's function is therefore reported at the user's
 call of it. The simulator replaces some functions of C by Python functions, such as the methods of
@@ -141,12 +142,17 @@ class SwitchPoints:
 
     def _on_returned(self, _: CodeType, __: int, callee: object, ___: object) -> None:
         if id(callee) not in NEVER_SWITCHING and _python_function(callee) is None:
-            self._reach(_frame(1))
+            self._after_call(_frame(1))
 
     def _on_replacement_returned(self, *_: object) -> None:
         caller = _frame(1).f_back
         if caller is not None and id(caller.f_code) in self._watched:
-            self._reach(caller)
+            self._after_call(caller)
+
+    def _after_call(self, frame: FrameType) -> None:
+        is_entering = frame.f_code.co_code[frame.f_lasti - 2] == dis.opmap["LOAD_SPECIAL"]
+        if not is_entering:
+            self._reach(frame)
 
     def _on_jump(self, code: CodeType, offset: int, _: int) -> object:
         is_loop = code.co_code[offset] == dis.opmap["JUMP_BACKWARD"]

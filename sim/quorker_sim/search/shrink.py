@@ -601,7 +601,9 @@ def _description(what: Fault | Trap) -> str:
     name = f"{what.kind} of c{what.client}" if what.client else name
     name = f"{what.kind} of the holder" if what.target is Target.HOLDER else name
     if what.waits:
-        step = {Step.NONE: "message", Step.ANY: "step"}.get(what.step, what.step)
+        step = {Step.NONE: "message" if what.kind is FaultKind.HOLD else "step", Step.ANY: "step"}.get(
+            what.step, what.step
+        )
         name = what.kind if what.target is Target.ALL else name
         return f"{name} at {step} {what.nth} after {what.at_ns / MS:g} ms {lasts}"
     return f"{name} at {what.at_ns / MS:g} ms {lasts}"

@@ -2,10 +2,8 @@
 
 A race shows if one thread stops between its check and its write until another request has passed.
 So a pause begins at one of the switch points that follow a request, and lasts until the next
-requests have had time to end. Some races also need the second thread to stop, a little further on.
-So half of the pauses come a few points after the pause before, and end after it.
-
-The pauses join the other faults of a seed, so a program with one thread loses no seed.
+requests have had time to end. The pauses join the other faults of a seed instead of displacing
+them, so a program with one thread loses no seed.
 """
 
 from __future__ import annotations
@@ -21,7 +19,6 @@ from quorker_sim.world.units import MS, SECOND
 
 POINTS_MAX: Final = (8, 16, 32, 128)  # Most requests pass a few points, but some far more.
 PAUSES_MAX: Final = 24
-BEYOND_MAX: Final = 4  # points
 OVERTAKING_MAX: Final = 3  # requests
 REQUEST_MS: Final = (5, 500)  # what a pause allows for the last of them
 LONGEST_NS: Final = 6 * SECOND
@@ -46,15 +43,15 @@ def _pauses(case: Case) -> Iterator[Fault]:
     """Yield a pause for each request. If that has too few points, the pause strikes a later one."""
     draw = Stream(case.seed, "thread pauses")
     times = sorted(each.at_ns for each in case.subject.custom) or [draw.between(0, case.chaos_ns)]
-    first = draw.between(0, max(0, len(times) - PAUSES_MAX))
-    nth = end_ns = 0
-    for number, at_ns in enumerate(times[first : first + PAUSES_MAX], first):
-        if nth and not draw.below(2):
-            nth += draw.between(1, BEYOND_MAX)
-            end_ns = max(end_ns, at_ns)
-        else:
-            nth = draw.between(1, draw.choice(POINTS_MAX))
-            end_ns = times[min(number + draw.between(1, OVERTAKING_MAX), len(times) - 1)]
-        end_ns += draw.log_uniform(*REQUEST_MS) * MS
-        for_ns = min((end_ns - at_ns) // MS * MS, LONGEST_NS)
-        yield Fault(at_ns, FaultKind.THREAD_PAUSE, for_ns, Target.ALL, step=Step.SWITCH_POINT, nth=nth)
+    for number in draw.sample(range(len(times)), PAUSES_MAX):
+        last = min(number + draw.between(1, OVERTAKING_MAX), len(times) - 1)
+        for_ns = (times[last] - times[number]) // MS * MS + draw.log_uniform(*REQUEST_MS) * MS
+        nth = draw.between(1, draw.choice(POINTS_MAX))
+        yield Fault(
+            times[number],
+            FaultKind.THREAD_PAUSE,
+            min(for_ns, LONGEST_NS),
+            Target.ALL,
+            step=Step.SWITCH_POINT,
+            nth=nth,
+        )

@@ -104,7 +104,7 @@ def _redirections() -> Iterator[Redirection]:
             yield Redirection(of_uuid, partial(_switch, name))
 
 
-def _with_subclasses(kind: type) -> list[type]:
+def _with_subclasses(kind: type[object]) -> list[type[object]]:
     return [kind, *(each for subclass in kind.__subclasses__() for each in _with_subclasses(subclass))]
 
 

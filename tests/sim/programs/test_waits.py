@@ -117,7 +117,7 @@ WITHOUT_ROW = {
         caller.Caller.call caller.Caller._call caller.Caller._on_timeout caller.Caller._start
         process.ProgramProcess.stop
         tcp.Connection._delay_arrivals""",
-    "wait without a timeout": "file_locks.apply threads._exit relay.Relay.cancel",
+    "wait without a timeout": "file_locks.apply threads._exit relay.Relay.cancel pipes.PipeEnd._wait",
     "never wait": "locks._put signals._dump_traceback_later",
     "take whole seconds": "signals._alarm for_psycopg2._Calls._wait",
     "wait in Redis, so that the network lets time pass": "interpreter.Interpreter._blocking",

@@ -86,7 +86,7 @@ class TrioSocket(trio.socket.SocketType):
     async def send(self, data: Any, flags: int = 0, /) -> int:
         return await self._perform(EVENT_WRITE, partial(self.plain.send, data, flags))
 
-    async def sendto(self, *args: Any) -> int:
+    async def sendto(self, *args: Any) -> Any:
         return await self._perform(EVENT_WRITE, partial(self.plain.sendto, *args))
 
     async def recvfrom(self, *args: Any) -> Any:

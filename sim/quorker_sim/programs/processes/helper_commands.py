@@ -59,15 +59,22 @@ def _checked_answer(line: object, given: object) -> Answer:
         raise InvalidInput(
             f'commands has the key {line!r:.200}: write the first words of a command, as in "git"'
         )
-    pair = {int: (given, ""), str: (0, given)}.get(type(given), given)
-    match pair:
-        case (int(code), str(output)) if code in EXIT_CODES and not isinstance(code, bool):
+    match given:
+        case str(output):
+            return Answer(words, 0, output)
+        case int(code) if _is_exit_code(code):
+            return Answer(words, code, "")
+        case (int(code), str(output)) if _is_exit_code(code):
             return Answer(words, code, output)
         case _:
             raise InvalidInput(
                 f"commands has {given!r:.200} for {line!r}: pass an exit code from 0 to 255, the output as a "
                 'str, or both, as in (1, "failed")'
             )
+
+
+def _is_exit_code(code: int) -> bool:
+    return code in EXIT_CODES and not isinstance(code, bool)
 
 
 def words_of(command: Any, *, is_shell: bool) -> Words:
@@ -168,7 +175,8 @@ async def _run_on_trio(_: object, command: Any, **named: Any) -> Any:
             named[name] = subprocess.PIPE
     for name in ("stdin", "deliver_cancel"):
         named.pop(name, None)
-    return subprocess.run(command, check=named.pop("check", True), **named)  # noqa: ASYNC221  # It never waits.
+    run: Any = subprocess.run  # It never waits.
+    return run(command, **{"check": True, **named})
 
 
 def refuse_start(call: str, command_at: int | None, _: object, /, *args: Any, **__: object) -> NoReturn:

@@ -72,6 +72,8 @@ def _of_real_process(real: Any, pid: int, /, *args: Any) -> Any:
 PROCESS_IDS: Final[dict[str, Callable[..., Any]]] = {
     "os:getpid": _getpid,
     "os:getppid": _getppid,
-    **dict.fromkeys(("os:getpgid", "os:getsid", "os:sched_getaffinity"), _of_real_process),
+    "os:getpgid": _of_real_process,
+    "os:getsid": _of_real_process,
+    "os:sched_getaffinity": _of_real_process,
 }
 """Holds the replacements by MODULE:NAME. Each gets the real function first."""

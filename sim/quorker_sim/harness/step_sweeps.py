@@ -150,8 +150,9 @@ def _swept_kind(seed: int, subject: SimulatedCode, kinds: Sequence[FaultKind] | 
 
 
 def _takes_holds(seed: int, subject: SimulatedCode) -> bool:
-    """No fault may wait in a seed that ends with a quiet period."""
-    return not subject.is_gentle(seed) and (seed + 1) % QUIET_EVERY > 0
+    """Only a search that begins gently has harsh seeds, so the storms of `Hosts` keep their timing.
+    No fault may wait in a seed that ends with a quiet period."""
+    return subject.is_gentle(0) and not subject.is_gentle(seed) and (seed + 1) % QUIET_EVERY > 0
 
 
 def _in_turn(aims: Sequence[Aim], turn: int, width: int) -> list[Aim]:

@@ -42,7 +42,7 @@ from quorker_sim.disks.record_disk import SimDisk
 from quorker_sim.generators.cases import Profile, raft_case
 from quorker_sim.harness.core_stage import FastStage
 from quorker_sim.harness.director import Part
-from quorker_sim.harness.durations import FIRST_LONG, LONG_EVERY, with_long_run
+from quorker_sim.harness.durations import with_long_run
 from quorker_sim.harness.handles import ClientCall, Done, SimulatedCluster
 from quorker_sim.harness.phases import Timeline
 from quorker_sim.harness.refusals import refusal
@@ -74,8 +74,8 @@ KINDS: Final = kinds_on(On.HOSTS)
 """Lists the kinds of faults that strike hosts of any protocol."""
 FAULTS: Final = tuple(kind for kind in KINDS if kind not in (K.HOLD, *JUMPS))
 """Lists the kinds that `drawn` plans. Held messages and jumps of clocks have draws of their own."""
-SWEPT_EVERY: Final = 20  # seeds
-SWEPT: Final = {5: K.HOLD, 10: K.CRASH}  # These seeds have no storm.
+SWEPT_EVERY: Final = 50  # seeds; more sweeps would displace the few mixes of faults without a storm
+SWEPT: Final = {20: K.HOLD, 45: K.CRASH}  # These seeds have neither a storm nor a long outage.
 
 
 class Hosts(SimulatedCode):
@@ -112,7 +112,7 @@ class Hosts(SimulatedCode):
         )
 
     def swept_kind(self, seed: int) -> FaultKind | None:
-        return None if seed % LONG_EVERY == FIRST_LONG else SWEPT.get(seed % SWEPT_EVERY)
+        return SWEPT.get(seed % SWEPT_EVERY)
 
     def with_faults(self, case: Case, kinds: Sequence[FaultKind] | None) -> Case:
         if kinds is None:

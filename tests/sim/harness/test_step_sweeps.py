@@ -251,7 +251,7 @@ def test_default_seeds_of_hosts_sweep_too():
             pass
 
     simulation = Simulation(Hosts(Quiet), Asks)
-    plans = (simulation.case(seed).plan for seed in range(5, 400, 20))
+    plans = (simulation.case(seed).plan for seed in range(20, 600, 50))
     assert {fault.nth for plan in plans for fault in plan if fault.kind is FaultKind.HOLD} == {
         *range(1, TRIPS + 2)
     }

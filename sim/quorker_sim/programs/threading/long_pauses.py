@@ -46,6 +46,8 @@ RUNNING_PROGRAMS: Final = frozenset(
         "programs.threading.threads",
         "programs.processes.named_programs",
         "programs.processes.caller",
+        "programs.processes.process",
+        "programs.processes.sent_signals",
         "programs.network.asyncio_loop",
         "programs.standard_library",
     )

@@ -74,11 +74,12 @@ class Survey:
         key = (fault.kind, fault.step)
         if key not in self._aims:
             if fault.kind is K.CLIENT_CANCEL:
-                found = map(_moments, self._by_request(sorted(self._steps.log.moments.items())).values())
+                calls = self._by_request(sorted(self._steps.log.moments.items()))
+                found = [*map(_moments, calls.values())]
             else:
                 requests = self._by_request(self._steps.counted_by(fault))
-                found = (self._without_routine(start, steps) for start, steps in requests.items())
-            self._aims[key] = max(found, key=len, default=[])
+                found = [self._without_routine(start, steps) for start, steps in requests.items()]
+            self._aims[key] = max(found, key=len, default=list[Aim]())
         return self._aims[key]
 
     def _by_request[T](self, timed: Iterable[tuple[int, T]]) -> dict[int, list[tuple[int, T]]]:

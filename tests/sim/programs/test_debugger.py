@@ -131,8 +131,18 @@ def test_quitting_ends_the_run_without_a_verdict(project, arguments):
     assert told is None
 
 
+def answer_late(terminal, answer):
+    """Wait for a prompt and three looks of the simulator, and return the output until then."""
+    output = b""
+    while output.partition(b"(Pdb)")[2].count(b"<look>") < 3:
+        assert select.select([terminal], [], [], 60)[0], output
+        output += os.read(terminal, 4096)
+        assert len(output) < 3_000, output
+    os.write(terminal, answer)
+    return output
+
+
 def test_time_at_the_prompt_of_a_terminal_is_no_hang(project):
-    """The user answers only after the simulator has looked at the stopped thread three times."""
     (project / "patient.py").write_text("""
 import functools, os, test_web
 from quorker_sim.stack_engine import threads
@@ -147,14 +157,8 @@ test_web.simulation.run(0).check()
     with subprocess.Popen([sys.executable, "patient.py"], cwd=project, env=environment, **streams) as child:
         os.close(theirs)
         try:
-            for answer in ("os.environ.pop('STOP') and secret * 1001", "c"):
-                output = b""
-                while output.partition(b"(Pdb)")[2].count(b"<look>") < 3:
-                    assert select.select([terminal], [], [], 60)[0], output
-                    output += os.read(terminal, 4096)
-                    assert len(output) < 3_000, output
-                os.write(terminal, f"{answer}\r".encode())
-            assert b"1235234" in output
+            answer_late(terminal, b"os.environ.pop('STOP') and secret * 1001\r")
+            assert b"1235234" in answer_late(terminal, b"c\r")
             assert child.wait(100) == 0
         finally:
             child.kill()

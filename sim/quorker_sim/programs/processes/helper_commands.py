@@ -7,7 +7,6 @@ then, the output is in the pipe and the exit code is known, so no call waits.
 
 from __future__ import annotations
 
-import inspect
 import os
 import re
 import shlex
@@ -36,6 +35,12 @@ PYTHON: Final = re.compile(r"python[\d.]*t?")
 OPERATORS: Final = frozenset({";", "&", "&&", "|", "||", ">", ">>", "("})
 """After one of these, a line of the shell does more than its first words say."""
 SHOWN_CHARACTERS: Final = 200
+OF_POPEN: Final = (
+    "args bufsize executable stdin stdout stderr preexec_fn close_fds shell cwd env universal_newlines "
+    "startupinfo creationflags restore_signals start_new_session pass_fds"
+)
+ENDS: Final = "p2cread p2cwrite c2pread c2pwrite errread errwrite"
+FIRST_END: Final = 10  # their position among the arguments of `_execute_child`
 
 
 class Answer(NamedTuple):
@@ -132,22 +137,21 @@ def _refuse_undeclared(words: Words, *, is_shell: bool) -> NoReturn:
 
 def _open_process(answers: Sequence[Answer], real: Any, process: Any, /, *args: Any, **named: Any) -> None:
     """Replace `Popen.__init__`."""
-    given = inspect.signature(real).bind(process, *args, **named)
-    options = given.arguments
+    options = dict(zip(OF_POPEN.split(), args, strict=False), **named)
     answer = _answer_for(answers, options["args"], is_shell=bool(options.get("shell")))
     for name in ("stdout", "stderr"):  # The streams of a named program have no descriptors.
         if options.get(name) in (sys.stdout, sys.stderr):
             options[name] = None
     vars(process)["_execute_child"] = partial(_finish, process, answer)
     try:
-        real(*given.args, **given.kwargs)
+        real(process, **options)
     finally:
         del vars(process)["_execute_child"]
 
 
 def _finish(process: Any, answer: Answer, /, *args: Any) -> None:
     """Replace the start of the child. Its input is never read, but takes any number of bytes."""
-    ends = inspect.signature(vars(subprocess.Popen)["_execute_child"]).bind(process, *args).arguments
+    ends = dict(zip(ENDS.split(), args[FIRST_END:], strict=False))
     for end in (here().descriptors.get(ends[name]) for name in ("p2cwrite", "c2pread")):
         if isinstance(end, PipeEnd):
             end.pipe.capacity = sys.maxsize

@@ -21,6 +21,7 @@ from collections import Counter
 from collections.abc import Generator
 from contextlib import contextmanager
 from functools import partial
+from operator import attrgetter
 from traceback import walk_stack
 from types import FrameType
 from typing import Final
@@ -130,7 +131,7 @@ def _visits_at(now_ns: int) -> Counter[tuple[int, int]]:
     """Return how often the calling thread has passed each point at this instant."""
     if getattr(this_thread, "visits_ns", None) != now_ns:
         this_thread.visits_ns = now_ns
-        this_thread.visits = Counter()
+        this_thread.visits = Counter[tuple[int, int]]()
     visits: Counter[tuple[int, int]] = this_thread.visits
     return visits
 
@@ -156,11 +157,11 @@ def _is_outside_program(frame: FrameType) -> bool:
 def _is_cached(frame: FrameType) -> bool:
     """Return whether the frame's function has `functools.cache`, which leaves no frame itself."""
     first, *rest = frame.f_code.co_qualname.split(".")
-    found = frame.f_globals.get(first)
+    found: object = frame.f_globals.get(first)
     for name in rest:
         found = vars(found).get(name) if issubclass(type(found), type) else None
     if type(found) in (staticmethod, classmethod):
-        found = found.__func__  # type: ignore[union-attr]
+        found = attrgetter("__func__")(found)
     return hasattr(type(found), "cache_info")
 
 

@@ -22,11 +22,11 @@ class MainThread:
         self.thread: threading.Thread | None = None
         self._handle = handle
         self._pending: dict[threading.Thread, list[int]] = {}
-        self._interrupts: dict[threading.Thread, Callable[[], None] | None] = {}  # of those that wait
+        self._interrupts: dict[int | None, Callable[[], None] | None] = {}  # by the ident of a waiting thread
 
     def signal(self, number: int) -> bool:
         """From the event loop, make the thread handle a signal. Return False if it cannot."""
-        if self.thread is None or (interrupt := self._interrupts.get(self.thread)) is None:
+        if self.thread is None or (interrupt := self._interrupts.get(self.thread.ident)) is None:
             return False
         if number not in (pending := self._pending.setdefault(self.thread, [])):
             pending.append(number)
@@ -53,7 +53,8 @@ class MainThread:
         return self._interruptible(pause, ignore)
 
     def _interruptible(self, wait: Callable[[], T], interrupt: Callable[[], None] | None) -> T:
-        self._interrupts[own := threading.current_thread()] = interrupt
+        own = threading.get_ident()  # During its last finalizers, a thread has no `Thread` object.
+        self._interrupts[own] = interrupt
         try:
             return wait()
         finally:

@@ -87,8 +87,8 @@ def _call_of_caller() -> object:
     return variables.get(CALL) or variables.get(STARTED_BY)
 
 
-def _new_thread(real: Any, thread: threading.Thread, /, *args: Any, **named: Any) -> None:
-    real(thread, *args, **named)
+def inherit_call(thread: threading.Thread) -> None:
+    """Let a thread that the caller is starting belong to the same call of a client."""
     vars(thread)[STARTED_BY] = _call_of_caller()
 
 
@@ -138,6 +138,5 @@ SENT_SIGNALS: Final[dict[str, Callable[..., Any]]] = {
     "os:kill": _kill,
     "signal:pthread_kill": _signal_thread,
     "signal:raise_signal": _raise_signal,
-    "threading:Thread.__init__": _new_thread,
 }
 """Holds the replacements by MODULE:NAME. Each gets the real function first."""

@@ -20,6 +20,7 @@ from quorker.client.job_threads import shares_objects
 from quorker.isolation.error_rule import fails_test
 from quorker_sim.harness.user_lines import this_thread, users_line
 from quorker_sim.programs.processes.process import ProgramProcess, here, refuse
+from quorker_sim.programs.processes.sent_signals import inherit_call
 from quorker_sim.programs.threading.long_pauses import LONG_PAUSES
 from quorker_sim.programs.threading.switching import die, pause, wait_until, wake
 from quorker_sim.stack_engine.threads import PATIENCE_SECONDS, Nap, SimulatedThread, in_loop
@@ -91,6 +92,7 @@ def _start(_: object, thread: threading.Thread) -> None:
         die()
     if thread.ident is not None:
         raise RuntimeError("threads can only be started once")
+    inherit_call(thread)
 
     given: Context | None = vars(thread)["_context"]
     vars(thread)["_context"] = None  # Otherwise the real thread would enter it before its turn.

@@ -133,12 +133,19 @@ def test_real_effect_is_stopped_with_its_line_although_the_code_catches_everythi
                 look()
 
 
+class OwnFileHandler(logging.FileHandler):
+    """The story of `Hosts` replaces only the handlers of Python."""
+
+    def emit(self, record):
+        super().emit(record)
+
+
 @both
 def test_reading_importing_logging_and_what_is_allowed_work(simulation_of, tmp_path, server, monkeypatch):
     (tmp_path / "imported_late.py").write_text("VALUE = 1")
     monkeypatch.syspath_prepend(tmp_path)
     log = logging.Logger("guarded")  # noqa: LOG001
-    handler = logging.FileHandler(tmp_path / "log", delay=True)
+    handler = OwnFileHandler(tmp_path / "log", delay=True)
     log.addHandler(handler)
     host, port = server.getsockname()
     in_database(tmp_path / "db", "create table rows (x)")

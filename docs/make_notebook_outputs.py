@@ -27,6 +27,7 @@ COLORS_MAX = 96
 AREA_PIXELS = 1_000  # A color with fewer pixels is a line or the edge of a letter.
 COLOR_CODE = re.compile(r"\x1b\[[\d;]*m")
 CELL_FILE = re.compile(r"[\w/.-]*\b\d{4,}\.py")  # IPython names each cell like a temporary file
+PROGRESS_LINES = re.compile(r"((no failure up to seed \d+:|\d+ of \d+ pairs and calls in) .*\n)+")
 
 
 def smaller_png(encoded: str) -> str:
@@ -68,8 +69,9 @@ def plot_of_widget(client: NotebookClient, model: str) -> str:
     return client.widget_buffers[picture]["value",]["data"]
 
 
-def without_progress_bars(client: NotebookClient, outputs: list[nbformat.NotebookNode]) -> list:
-    """A sweep removes its bar when it ends, but the bar's output stays in the cell."""
+def without_progress(client: NotebookClient, outputs: list[nbformat.NotebookNode]) -> list:
+    """A sweep removes its bar when it ends, but the bar's output stays in the cell. Whether a
+    search prints lines about its progress depends on the speed of the machine."""
 
     def is_bar(output: nbformat.NotebookNode) -> bool:
         widget = output.get("data", {}).get(WIDGET)
@@ -77,7 +79,10 @@ def without_progress_bars(client: NotebookClient, outputs: list[nbformat.Noteboo
         states = (client.widget_state[each.removeprefix("IPY_MODEL_")] for each in children)
         return any("bar_style" in state for state in states)
 
-    return [output for output in outputs if not is_bar(output)]
+    def is_progress(output: nbformat.NotebookNode) -> bool:
+        return output.get("name") == "stderr" and PROGRESS_LINES.fullmatch(output.text) is not None
+
+    return [output for output in outputs if not (is_bar(output) or is_progress(output))]
 
 
 def reduce_output(client: NotebookClient, output: nbformat.NotebookNode) -> None:
@@ -99,7 +104,7 @@ def store_outputs(path: Path) -> None:
     notebook.metadata.pop("widgets", None)
     notebook.metadata.language_info = {"name": "python"}
     for cell in (each for each in notebook.cells if each.cell_type == "code"):
-        cell.outputs = without_progress_bars(client, cell.outputs)
+        cell.outputs = without_progress(client, cell.outputs)
         for output in cell.outputs:
             reduce_output(client, output)
     nbformat.write(notebook, path)

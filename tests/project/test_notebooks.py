@@ -198,13 +198,22 @@ def test_notebook_runs_and_gives_its_stored_outputs(path: Path, client: Notebook
     for old, cell in zip(stored, code_of(notebook)[1:], strict=True):
         failed = [output.ename for output in cell.outputs if output.output_type == "error"]
         assert failed == (["AssertionError"] if FAILS in cell.metadata.get("tags", []) else [])
+        cell.outputs = MAKER["without_progress"](client, cell.outputs)
         assert not [output.text for output in cell.outputs if output.get("name") == "stderr"]
-        cell.outputs = MAKER["without_progress_bars"](client, cell.outputs)
         assert len(cell.outputs) == len(old.outputs), f"{STALE}: {cell.source}"
         for before, output in zip(old.outputs, cell.outputs, strict=True):
             if "text/html" not in output.get("data", {}):  # A screenshot would need Chromium.
                 MAKER["reduce_output"](client, output)
                 assert not differ(before, output), f"{STALE}: {cell.source}"
+
+
+def test_progress_of_a_slow_search_is_not_stored_but_other_errors_are() -> None:
+    progress = "no failure up to seed 9: 10 runs, 55 faults\n3 of 6 pairs and calls in 40 trials\n"
+    only, mixed = (
+        nbformat.v4.new_output("stream", name="stderr", text=text)
+        for text in (progress, f"{progress}Warning\n")
+    )
+    assert MAKER["without_progress"](None, [only, mixed]) == [mixed]
 
 
 def test_sweep_shows_a_progress_bar_in_a_notebook(client: NotebookClient) -> None:
@@ -213,7 +222,7 @@ def test_sweep_shows_a_progress_bar_in_a_notebook(client: NotebookClient) -> Non
     client.execute_cell(cell, 0)
     (bar,) = cell.outputs
     assert "0/2" in bar.data["text/plain"]
-    assert MAKER["without_progress_bars"](client, cell.outputs) == []
+    assert MAKER["without_progress"](client, cell.outputs) == []
 
 
 PRINTING = """

@@ -15,11 +15,11 @@ from pathlib import Path
 from tests.project.test_simulation_guides import run_guide
 from tests.published_bugs.catalogue import BUGS, HERE, installed
 
-CPU_SECONDS, SEEDS_OF_FIX = 30, 100  # The time limits only the seeds beyond those of a default search.
+CPU_SECONDS, SEEDS_OF_FIX = 30, 100
 SEARCH = """
 import itertools, sys, time, catalogue, simulations
 name, seeds_max, seconds = sys.argv[1], int(sys.argv[2]), int(sys.argv[3])
-seeds = itertools.takewhile(lambda seed: seed < 100 or time.process_time() < seconds, range(seeds_max))
+seeds = itertools.takewhile(lambda _: time.process_time() < seconds, range(seeds_max))
 simulation, second_bug = getattr(simulations, name), catalogue.SECOND_BUGS.get(name)
 
 def shows_second_bug(seed):

@@ -94,7 +94,7 @@ class _Search:
 
 
 def _redirections() -> Iterator[Redirection]:
-    for function in _functions_of(time, *_with_subclasses(_DATE)):
+    for function in _functions.find():
         if function.__self__ is time and function.__name__ in OF_TIME:
             yield Redirection(function, partial(_switch, function.__name__))
         elif isinstance(function.__self__, type) and function.__name__ in OF_DATES:
@@ -108,20 +108,42 @@ def _with_subclasses(kind: type[object]) -> list[type[object]]:
     return [kind, *(each for subclass in kind.__subclasses__() for each in _with_subclasses(subclass))]
 
 
-def _functions_of(*owners: object) -> list[BuiltinFunctionType]:
-    """Return the functions in C that refer to these objects, even if `gc.freeze` has hidden them,
-    as it does in the processes of a search. More objects are frozen afterwards, so all are thawed
-    at the exit, where Python would not finalize them otherwise."""
-    is_frozen = gc.get_freeze_count() > 0
-    gc.unfreeze()
-    found = gc.get_referrers(*owners)
-    if is_frozen:
-        gc.freeze()
-        atexit.unregister(gc.unfreeze)
-        atexit.register(gc.unfreeze)
-    return [each for each in found if type(each) is BuiltinFunctionType]
+class _Functions:
+    """Finds the functions in C that belong to `time` or to a class of dates.
+
+    `gc.freeze` hides objects from the search, as in the processes of a search. They are thawed for
+    one look and frozen again. That also freezes all younger objects, which can then never be
+    collected, so it happens only once for each freeze.
+    """
+
+    def __init__(self) -> None:
+        self._frozen: list[object] = []
+        self._witness: list[object] | None = None  # A freeze has hidden it if no search finds it.
+
+    def prepare(self) -> None:
+        """Look at the frozen objects before the first run, so that its objects stay collectable."""
+        if self._witness is None:
+            self._look_at_frozen()
+
+    def find(self) -> list[BuiltinFunctionType]:
+        found = gc.get_referrers(self, time, *_with_subclasses(_DATE))
+        if not any(each is self._witness for each in found):
+            self._look_at_frozen()
+        by_id = {id(each): each for each in (*found, *self._frozen)}
+        return [each for each in by_id.values() if type(each) is BuiltinFunctionType]
+
+    def _look_at_frozen(self) -> None:
+        if gc.get_freeze_count():
+            gc.unfreeze()
+            found = gc.get_referrers(time, *_with_subclasses(_DATE))
+            self._frozen = [each for each in found if type(each) is BuiltinFunctionType]
+            gc.freeze()
+            atexit.unregister(gc.unfreeze)
+            atexit.register(gc.unfreeze)  # Otherwise Python would not finalize the younger objects.
+        self._witness = [self]
 
 
+_functions: Final = _Functions()
 _search: Final = _Search()
 _redirected: Final = Replacements(_search.apply)
 
@@ -129,6 +151,7 @@ _redirected: Final = Replacements(_search.apply)
 def expect_subject(key: object) -> None:
     """Let the next run search for stored methods, unless the last subject had an equal key. The key
     is kept, so pass a weak reference to a large object."""
+    _functions.prepare()
     if key != _search.subject:
         _search.subject = key
         _search.forget()

@@ -5,6 +5,7 @@ import pickle
 import threading
 import time
 import uuid
+import weakref
 from dataclasses import dataclass, field
 from datetime import datetime
 
@@ -129,11 +130,22 @@ def test_class_that_is_defined_after_another_run_is_found(is_frozen):
 
     if is_frozen:
         gc.freeze()
-    try:
-        assert in_host(lambda: Later().moment.year) == 2023
-        assert gc.get_freeze_count() or not is_frozen
-    finally:
-        gc.unfreeze()
+    assert in_host(lambda: Later().moment.year) == 2023
+    assert gc.get_freeze_count() or not is_frozen
+
+
+def test_only_the_first_simulation_after_a_freeze_freezes_younger_objects():
+    class Cycle:
+        def __init__(self):
+            self.itself = self
+
+    gc.freeze()
+    in_host(lambda: None)
+    alive = weakref.ref(cycle := Cycle())
+    in_host(lambda: None)
+    del cycle
+    gc.collect()
+    assert alive() is None
 
 
 @pytest.mark.parametrize("result_of", [value_of, in_crash_test])

@@ -216,5 +216,7 @@ def test_guide_shows_a_summary_in_its_real_form():
         server_errors=Counter({"status 500 from web": 9}),
         jobs=Counter(succeeded=180, failed=2),
         runs_without_success=1,
+        _steps=set(range(34)),
+        _struck_steps=set(range(19)),
     )
     assert f"every guarantee held: {search.evidence()}\n" in outputs_of("simulate/workloads.md")

@@ -121,6 +121,7 @@ WITHOUT_ROW = {
     "never wait": "locks._put signals._dump_traceback_later",
     "take whole seconds": "signals._alarm for_psycopg2._Calls._wait",
     "wait in Redis, so that the network lets time pass": "interpreter.Interpreter._blocking",
+    "call `time.sleep`, which has a row": "dates._sleep",
     "wait for quorker's own thread": "real_worker._join_relay",
     "wait for a server, after the network has let time pass": """
         sockets.ProgramSocket._dial starting_servers.StartingServers.wait""",

@@ -209,7 +209,8 @@ def test_own_session_of_a_real_member_is_not_told_as_that_of_a_worker():
 def test_real_crash_is_told_once():
     plan = '[{ kind = "power-cut", at = "2s", for = "1s" }, { kind = "client-crash", client = 2, at = "5s", for = "1s" }]'
     story = ran(f"jobs = {{}}\nplan = {plan}", real=True).tell()
-    assert (story.count("The power cut takes effect now"), story.count("crashes.")) == (1, 0)
+    told = ("lose power", "is killed", "takes effect now", "crashes.")
+    assert [story.count(each) for each in told] == [1, 1, 0, 0]
 
 
 @pytest.mark.parametrize(

@@ -352,6 +352,7 @@ def test_every_oracle_is_described_and_every_description_has_an_oracle() -> None
         "programs/verdict/ending.py",
         "programs/verdict/errors.py",
         "programs/verdict/answering_again.py",
+        "programs/verdict/server_errors.py",
     )
     ours -= {ROOT / "sim/quorker_sim" / name for name in of_programs}
     raised = {name for path in ours for name in oracles_in(path)}

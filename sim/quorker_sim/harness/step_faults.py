@@ -59,6 +59,7 @@ class StepFaults:
         self.log = StepLog()
         self._logged: set[Step] = set()
         self._added: set[Fault] = set()  # without what does not decide which steps they count
+        self._held_until_ns = 0  # when the last hold ends
         self.spared: Collection[str] = ()  # the hosts that only a fault with their name strikes
         self.cuts_power = True  # whether the crash of a program loses its unsynced files
         self.counts_calls = False  # whether the step "any" includes the calls of the storage API
@@ -67,7 +68,7 @@ class StepFaults:
         steps = self._steps_of(fault)
         self._waiting.append(_Waiting(fault, position, steps, []))
         self._logged.update(steps)
-        self._added.add(replace(fault, at_ns=0, for_ns=0, nth=1))
+        self._added.add(replace(fault, at_ns=0, for_ns=0, nth=1, alone=False))
 
     def _steps_of(self, fault: Fault) -> tuple[Step, ...]:
         if fault.step is Step.ANY and not self.counts_calls:
@@ -106,10 +107,13 @@ class StepFaults:
                 and self._can_strike(each.fault, spot)
             ):
                 each.counted.append((now_ns, function))
-                if len(each.counted) >= each.fault.nth and due is None:
+                is_deferred = each.fault.alone and now_ns < self._held_until_ns
+                if len(each.counted) >= each.fault.nth and due is None and not is_deferred:
                     due = each
         if due is None:
             return None
+        if due.fault.kind is FaultKind.HOLD:
+            self._held_until_ns = max(self._held_until_ns, now_ns + due.fault.for_ns)
         self._waiting.remove(due)
         self.struck.append((due.fault, due.position))
         self.log.struck.add(identity)
@@ -152,9 +156,8 @@ class StepFaults:
                 since_ns = max(
                     [fault.at_ns, *(each.at_ns for each in case.subject.custom if each.at_ns <= times[-1])]
                 )
-                yield replace(
-                    fault, at_ns=since_ns, nth=sum(at_ns >= since_ns for at_ns in times), function=function
-                )
+                nth = sum(at_ns >= since_ns for at_ns in times)
+                yield replace(fault, at_ns=since_ns, nth=nth, function=function, alone=False)
 
 
 def _aims_at(fault: Fault, who: str, *, is_client: bool) -> bool:

@@ -34,7 +34,6 @@ class Aim:
     nth: int  # for a cancellation, the moment of the call
     until_ns: int  # A fault must wait until then.
     since_ns: int = 0  # A cancellation must begin then, so that it spares the earlier calls.
-    is_new: bool = True  # whether its process takes this step for the first time in the request
 
 
 def with_probes(case: Case, steps: Sequence[Step], kinds: Sequence[FaultKind] | None) -> Case:
@@ -94,12 +93,12 @@ class Survey:
     def _without_routine(self, start_ns: int, steps: Sequence[tuple[int, Taken]]) -> list[Aim]:
         """Leave out the steps at the end that only repeat earlier ones while no call is open, as
         heartbeats and polls do."""
-        seen = set[Taken]()
-        aims = list[Aim]()
-        for nth, (after_ns, taken) in enumerate(steps, 1):
-            aims.append(Aim(nth, after_ns, is_new=taken not in seen))
-            seen.add(taken)
-        while not (aims[-1].is_new or self._has_open_call(start_ns + aims[-1].until_ns)):
+        aims = [Aim(nth, after_ns) for nth, (after_ns, _) in enumerate(steps, 1)]
+        first_at = dict[Taken, int]()
+        for nth, (_, taken) in enumerate(steps, 1):
+            first_at.setdefault(taken, nth)
+        last_new = max(first_at.values())
+        while len(aims) > last_new and not self._has_open_call(start_ns + aims[-1].until_ns):
             aims.pop()
         return aims
 

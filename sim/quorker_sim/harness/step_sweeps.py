@@ -9,7 +9,7 @@ If a survey shows a longer request, the drawn case is changed in one of two ways
   before its late steps.
 * In the other seeds, a third of the faults at steps move to any step. If one seed must sweep
   several holds in a request, most harsh seeds also get short holds, which displace no other fault.
-  They pass over repeated steps, so that a long loop does not take them all.
+  These take turns, because a message that is held too overtakes nothing.
 
 Only the number of a seed and the survey decide this, and not the seeds that have run before. The
 result is an ordinary case, which needs no survey to be replayed or shrunk.
@@ -107,26 +107,21 @@ class Sweeps:
 
     def _width(self, kind: FaultKind, aims: Sequence[Aim]) -> int:
         """Return how many steps a seed sweeps. Each needs a request of its own, unless it is only
-        held, because the other faults end their request. A slow request has a long timeout, so it
-        can take more holds."""
+        held, because the other faults end their request."""
         width = min(self._requests, len(aims))
         if kind is not K.HOLD:
             return width
-        bearable = max(WIDTH, aims[-1].until_ns // (SHORT_MS[1] * MS))
-        return max(width, min(ceil(len(aims) / TURNS), bearable, STRUCK_MAX))
+        return max(width, min(ceil(len(aims) / TURNS), _bearable(aims)))
 
     def _with_short_holds(self, case: Case, draw: Stream) -> Case:
-        """Add a little fewer holds than a sweep has, if that has more holds than requests."""
+        """Add as many holds as a call can bear, if a sweep has more holds than requests."""
         aims = self._survey(case.seed).aims(_like(K.HOLD))
-        if not aims or (width := self._width(K.HOLD, aims)) <= self._requests:
+        if not aims or self._width(K.HOLD, aims) <= self._requests:
             return case
         at_ns = draw.choice([step.at_ns for step in case.subject.custom if step.name in self._workloads])
-        new = [aim for aim in aims if aim.is_new]
-        chosen = _in_turn(new, case.seed, min(max(1, width - WIDTH // 2), len(new)))
-        holds = [
-            replace(_like(K.HOLD), at_ns=at_ns, for_ns=draw.between(*SHORT_MS) * MS, nth=aim.nth)
-            for aim in chosen
-        ]
+        chosen = _in_turn(aims, case.seed, _bearable(aims))
+        hold = replace(_like(K.HOLD), at_ns=at_ns, alone=True)
+        holds = [replace(hold, for_ns=draw.between(*SHORT_MS) * MS, nth=aim.nth) for aim in chosen]
         return _with_waiting(case, holds, chosen)
 
     def _moved(self, fault: Fault, seed: int, draw: Stream) -> Fault:
@@ -153,6 +148,11 @@ def _takes_holds(seed: int, subject: SimulatedCode) -> bool:
     """Only a search that begins gently has harsh seeds, so the storms of `Hosts` keep their timing.
     No fault may wait in a seed that ends with a quiet period."""
     return subject.is_gentle(0) and not subject.is_gentle(seed) and (seed + 1) % QUIET_EVERY > 0
+
+
+def _bearable(aims: Sequence[Aim]) -> int:
+    """Return how many short holds a request can take. A slow one has a long timeout."""
+    return min(max(WIDTH, aims[-1].until_ns // (SHORT_MS[1] * MS)), STRUCK_MAX)
 
 
 def _in_turn(aims: Sequence[Aim], turn: int, width: int) -> list[Aim]:

@@ -7,16 +7,18 @@ import socket
 import sqlite3
 from collections import Counter
 from contextlib import closing
+from dataclasses import replace
 from itertools import count
 from pathlib import Path
 
 import pytest
 
 from quorker_sim import CustomFault, Host, Hosts, Simulation, Workload
-from quorker_sim.cases.case import FaultKind
-from quorker_sim.harness.step_sweeps import FIRST_AIMED
+from quorker_sim.cases.case import Fault, FaultKind, Target
+from quorker_sim.harness.step_sweeps import FIRST_AIMED, WIDTH
+from quorker_sim.scenario_files.scenario import load
 from quorker_sim.simulation.search import SEEDS_END
-from quorker_sim.world.units import SECOND
+from quorker_sim.world.units import MS, SECOND
 from tests.support.function_hosts import with_functions
 
 pytestmark = pytest.mark.slow
@@ -106,10 +108,41 @@ def test_default_search_holds_each_message_of_a_long_request(first):
     assert held == {*range(1, 61)}
 
 
-@pytest.mark.parametrize(("trips", "has_holds"), [(2, False), (TRIPS, True)])
-def test_harsh_seeds_hold_messages_only_of_long_requests(trips, has_holds):
+def test_message_overtakes_a_held_one_if_the_holds_take_turns():
+    async def two_at_once():
+        _, first = await asyncio.open_connection("web", 80)
+        reader, second = await asyncio.open_connection("web", 80)
+        with closing(first), closing(second):
+            first.write(b"1")
+            second.write(b"2")
+            await reader.read(1)
+            await asyncio.sleep(1)
+
+    async def noting():
+        await serve(lambda data: reached.append(data) or data)
+
+    simulation = Simulation(with_functions({"web": noting}), Calls(two_at_once), faults=[])
+    case = simulation.case(0)
+
+    def order(alone):
+        hold = Fault(0, FaultKind.HOLD, 100 * MS, Target.ALL, alone=alone)
+        reached.clear()
+        simulation.run(replace(case, plan=(hold, replace(hold, for_ns=200 * MS, nth=2)))).check()
+        return reached
+
+    assert order(alone=False) == [b"1", b"2"]
+    assert order(alone=True) == [b"2", b"1"]
+
+
+@pytest.mark.parametrize(("trips", "holds"), [(2, 0), (TRIPS, WIDTH)])
+def test_harsh_seeds_hold_messages_only_of_long_requests(trips, holds):
     plans = [chatting(trips).case(seed).plan for seed in range(22, 100, 20)]
-    assert {any(map(is_plain_hold, plan)) for plan in plans} == {has_holds}
+    assert {sum(fault.alone for fault in plan) for plan in plans} == {holds}
+
+
+def test_saved_file_keeps_the_turns_of_holds(tmp_path):
+    chatting().run(22).save_scenario(tmp_path / "saved.toml")
+    assert sum(fault.alone for fault in load(tmp_path / "saved.toml").case.plan) == WIDTH
 
 
 def test_a_few_seeds_reach_all_parts_of_a_request():

@@ -5,6 +5,7 @@ import logging
 import ssl
 import time
 import urllib.request
+import uuid
 from contextlib import closing
 
 import httpx2
@@ -12,7 +13,7 @@ import pytest
 import requests
 import trio
 
-from quorker_sim import Programs, Simulation, Workload
+from quorker_sim import NotTested, Programs, Simulation, Workload
 from quorker_sim.cases.case import CustomStep
 from quorker_sim.world.units import MS
 from tests.support.function_hosts import with_functions
@@ -70,7 +71,7 @@ def failing_for(seconds, status=500):
         times = []
 
         def status_of(target):
-            if target != "/order":
+            if not target.startswith("/order"):
                 return 200
             times.append(time.monotonic())
             return status if len(times) > 1 and times[-1] - times[1] < seconds else 200
@@ -159,8 +160,62 @@ def test_other_declarations_and_other_paths_excuse_nothing():
 
 
 def test_failures_during_a_fault_are_suspect_if_there_are_three():
-    run_of(failing_for(10**6), during=["/order"] * 2, after=()).check()
-    assert run_of(failing_for(10**6), during=["/order"] * 3, after=()).violation.oracle == RECOVERING
+    run_of(failing_for(10**6, 503), during=["/order"] * 2, after=()).check()
+    assert run_of(failing_for(10**6, 503), during=["/order"] * 3, after=()).violation.oracle == RECOVERING
+
+
+def test_paths_with_ids_are_judged_together():
+    run = run_of(failing_for(10**6, 503), during=["/order/1", "/order/2", "/order/3"], after=())
+    assert run.violation.detail.startswith("web keeps answering POST /order/3 with HTTP status 503")
+
+
+def test_function_may_make_a_new_path_each_time():
+    def post_new(_=None):
+        return post_and_go_on(f"/order/{uuid.uuid4()}")
+
+    assert run_of(failing_for(10**6), function=post_new).violation.oracle == RECOVERING
+
+
+@pytest.mark.parametrize("first", [500, 502])
+def test_server_that_refuses_duplicates_without_a_log_is_not_blamed(first):
+    def make_status():
+        stored = set()
+
+        def status_of(target):
+            if target in stored:
+                return 500
+            stored.add(target)
+            return first if "late" in target else 200  # A gateway gives up, but the order is stored.
+
+        return status_of
+
+    late = [f"/order?late{number}" for number in range(3)]
+    run = run_of(server(make_status), during=late, after=())
+    assert run.violation is None
+    with pytest.raises(NotTested, match="may only refuse a duplicate: make a new such request in `check`"):
+        run.check()
+    run_of(server(make_status), during=late, after=["/order?new"]).check()
+
+
+def test_failures_during_a_fault_suffice_for_a_read_or_with_a_logged_error():
+    def get(target="/order"):
+        return requests.get(f"http://web{target}", timeout=5).status_code
+
+    def make_status():
+        statuses = iter([200])
+
+        def status_of(_):
+            try:
+                return next(statuses)
+            except StopIteration:
+                logging.getLogger("web").exception("the request fails")
+                return 500
+
+        return status_of
+
+    calls = {"during": ["/order"] * 3, "after": ()}
+    assert run_of(failing_for(10**6), function=get, **calls).violation.oracle == RECOVERING
+    assert run_of(server(make_status), **calls).violation.oracle == RECOVERING
 
 
 def test_duplicate_that_only_the_repetition_makes_may_get_status_500():

@@ -12,7 +12,7 @@ of the workload have failed in a row after the last fault, and the user does not
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -46,30 +46,23 @@ class Recovery:
         self._working: dict[str, ClientCall] = {}  # the last successful call of each function
         for call in cluster.history:
             if call.ok:
-                self._working[_function_of(call)] = call
+                self._working[function_of(call)] = call
 
     async def violation(self) -> Violation | None:
         for client in self._callers:
-            last = {_function_of(call): call for call in self._cluster.history if call.client == client}
+            last = {function_of(call): call for call in self._cluster.history if call.client == client}
             suspects = [name for name, call in last.items() if call.unknown and name in self._working]
             if suspects and (violation := await self._confirm(client, suspects)):
                 return violation
         return None
 
     async def _confirm(self, client: int, suspects: Sequence[str]) -> Violation | None:
-        site = self._stack.site
-        began_ns = site.now_ns()
-        patience_ns = max(PATIENCE_NS, site.case.calm_ns)
-        pause_seconds = PAUSE_SECONDS
+        began_ns = self._stack.site.now_ns()
         failures = [await self._repeat(client, self._working[name]) for name in suspects]
         if not any(failures):
             return None
-        while failure := await self._round(client, suspects):
-            if site.now_ns() - began_ns >= patience_ns:
-                return self._violation_of(client, failure, patience_ns)
-            await trio.sleep(pause_seconds)
-            pause_seconds *= 2
-        return None
+        failure = await lasting_failure(self._stack, partial(self._round, client, suspects), began_ns)
+        return None if failure is None else self._violation_of(client, failure)
 
     async def _round(self, client: int, suspects: Sequence[str]) -> _Failure | None:
         """Repeat a call of each function, and return a failure that nothing excuses."""
@@ -108,15 +101,16 @@ class Recovery:
         """Return whether the calls of a function have all failed after the last fault."""
         if (end_ns := self._cluster.faults_end_ns) is None:
             return False
-        name = _function_of(like)
+        name = function_of(like)
         calls = [
-            each for each in self._cluster.history if each.called_ns > end_ns and _function_of(each) == name
+            each for each in self._cluster.history if each.called_ns > end_ns and function_of(each) == name
         ]
         return len(calls) >= FAILURES_IN_A_ROW and all(each.unknown for each in calls)
 
-    def _violation_of(self, client: int, failure: _Failure, patience_ns: int) -> Violation:
+    def _violation_of(self, client: int, failure: _Failure) -> Violation:
         tell_waits(self._stack)
         hosts = sorted(failure.hosts)
+        patience_ns = patience_of(self._stack)
         problem = f"{' or '.join(hosts)} never answers again" if hosts else f"c{client} is stuck"
         return Violation(
             ANSWERED,
@@ -127,7 +121,23 @@ class Recovery:
         )
 
 
-def _function_of(call: ClientCall) -> str:
+def patience_of(stack: ProgramStack) -> int:
+    """Return the nanoseconds for which calls are repeated."""
+    return max(PATIENCE_NS, stack.site.case.calm_ns)
+
+
+async def lasting_failure[T](
+    stack: ProgramStack, repeat: Callable[[], Awaitable[T | None]], began_ns: int
+) -> T | None:
+    """Call `repeat` while it returns a failure, and return the one that outlasts the patience."""
+    pause_seconds = PAUSE_SECONDS
+    while (failure := await repeat()) is not None and stack.site.now_ns() - began_ns < patience_of(stack):
+        await trio.sleep(pause_seconds)
+        pause_seconds *= 2
+    return failure
+
+
+def function_of(call: ClientCall) -> str:
     """Return a name that all closures of one function share."""
     function = call.request[0]
     while isinstance(function, partial):

@@ -163,6 +163,22 @@ def with_returning():
     return db
 
 
+def with_returning_beside_a_reader():
+    reader = connect("full")
+    reader.execute("select * from t").fetchall()
+    return reader, with_returning()
+
+
+def test_synced_commit_with_returning_follows_an_unsynced_one():
+    def write():
+        lax = with_returning()
+        strict = connect("full")
+        strict.execute("insert into t values (0) returning n").fetchall()
+        return lax, strict
+
+    assert outcomes(write) == ALL
+
+
 def in_transactions(**options):
     db = connect("normal", isolation_level="deferred")
     for name, value in options.items():
@@ -191,6 +207,7 @@ def with_exclusive_lock():
     "write",
     [
         with_returning,
+        with_returning_beside_a_reader,
         in_transactions,
         lambda: in_transactions(autocommit=False),
         lambda: insert(sqlite3.connect(PATH, factory=Tuned, isolation_level=None)),
@@ -238,10 +255,12 @@ def test_story_tells_the_first_lost_commit_and_repeats():
     for seed in range(8):
         count, run = after_fault(write, seed)
         story = run.outline()
-        words = r"loses all commits to shop.db from (\d+) ms on, because .* synchronous = NORMAL in WAL mode"
+        words = (
+            r"loses all commits to shop.db from ([\d.]+) ms on, because .* synchronous = NORMAL in WAL mode"
+        )
         told = re.search(words, story)
         assert bool(told) == (count < ROWS)
         if told:
             times = re.findall(r"([\d.]+) ms +server +SQL: insert", story)
-            assert int(told[1]) == round(float(times[count]))
+            assert told[1] == times[count]
         assert after_fault(write, seed)[0] == count

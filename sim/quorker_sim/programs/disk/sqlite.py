@@ -332,16 +332,20 @@ class _Connection(sqlite3.Connection):
         if sets_level:  # A script may commit before it lowers the level.
             unsynced.set_level(self, FULL)
         unsynced.before_call(self)
+        commits_later = False
         try:
-            return call()
+            result = call()
+            commits_later = bool(RETURNING.search(sql)) and not (is_script or self.in_transaction)
+            return result
         finally:
-            self._after_call(sql, is_script=is_script, sets_level=sets_level)
+            self._after_call(sql, is_script=is_script, sets_level=sets_level, commits_later=commits_later)
 
-    def _after_call(self, sql: str, *, is_script: bool, sets_level: bool) -> None:
+    def _after_call(self, sql: str, *, is_script: bool, sets_level: bool, commits_later: bool) -> None:
         if (unsynced := self._unsynced) is None:  # It was closed during a callback.
             return
         has_ended = is_script or not self.in_transaction or bool(COMMITTING.match(sql))
-        unsynced.after_call(self, may_commit=has_ended and not ROLLING_BACK.match(sql))
+        may_commit = has_ended and not ROLLING_BACK.match(sql)
+        unsynced.after_call(self, may_commit=may_commit, commits_later=commits_later)
         if sets_level:
             unsynced.set_level(self, self._sync_level())
 

@@ -23,10 +23,10 @@ from collections.abc import Callable
 from pathlib import Path
 from random import Random
 from typing import Final, NamedTuple
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, WeakSet
 
-from quorker_sim.world.phrases import format_instant
 from quorker_sim.world.text import fill
+from quorker_sim.world.units import MS
 from quorker_transport.machine import REAL, running_on
 
 OFF: Final = 0
@@ -48,7 +48,7 @@ class Rollback(NamedTuple):
 
     def words(self, name: str) -> str:
         template = "loses all commits to {} from {} on, because SQLite does not sync them with {}"
-        return fill(template, name, format_instant(self.commit_ns), SETTINGS[self.level])
+        return fill(template, name, f"{self.commit_ns / MS:.1f} ms", SETTINGS[self.level])
 
 
 class UnsyncedCommits:
@@ -60,7 +60,8 @@ class UnsyncedCommits:
         self._now_ns = now_ns
         self._levels = WeakKeyDictionary[sqlite3.Connection, int]()
         self._is_watching = False
-        self._highest = FULL  # of the connections that were open after the last call
+        self._unfinished = WeakSet[sqlite3.Connection]()  # the one whose statement has yet to commit
+        self._between_calls = FULL  # the level with which SQLite writes until the next call
         self._called_ns = 0
         self._count = 0
         self._wants_copy = True
@@ -85,7 +86,12 @@ class UnsyncedCommits:
                 self._copy = {each: path.read_bytes() for each, path in paths.items() if path.exists()}
 
     def after_call(
-        self, connection: sqlite3.Connection, *, may_commit: bool, has_closed: bool = False
+        self,
+        connection: sqlite3.Connection,
+        *,
+        may_commit: bool,
+        commits_later: bool = False,
+        has_closed: bool = False,
     ) -> None:
         """Without `may_commit`, SQLite has only written pages of a large transaction, or undone
         them."""
@@ -93,7 +99,10 @@ class UnsyncedCommits:
         if self._is_watching:
             self._called_ns = self._now_ns()
             self._look(level, may_commit=may_commit)
-            self._highest = max(self._levels.values(), default=FULL)
+            if commits_later:
+                self._unfinished = WeakSet([connection])
+            writers = [self._levels[each] for each in self._unfinished if each in self._levels]
+            self._between_calls = max(writers or self._levels.values(), default=FULL)
 
     def on_sync(self) -> None:
         """Take note that the program itself has synced the file."""
@@ -122,11 +131,14 @@ class UnsyncedCommits:
 
     def _catch_up(self) -> None:
         """SQLite also writes between calls: a statement with `RETURNING` commits with its last row,
-        and Python closes a connection that nothing refers to. Any connection may have done that."""
-        self._look(self._highest, may_commit=True)
+        and Python closes a connection that nothing refers to. Such a statement keeps other
+        connections from writing. Without one, any connection may have written."""
+        self._look(self._between_calls, may_commit=True)
 
     def _look(self, level: int, *, may_commit: bool) -> None:
         of_database, of_wal = self._written()
+        if of_database or of_wal:
+            self._unfinished.clear()
         if (of_database and level >= NORMAL) or (of_wal and level >= FULL):
             self._forget()
         elif may_commit and (of_wal or (of_database and not self._is_in_wal_mode())):

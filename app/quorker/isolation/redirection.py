@@ -14,8 +14,10 @@ from __future__ import annotations
 import ctypes
 from collections.abc import Callable
 from contextlib import ExitStack
-from functools import cache
-from types import CodeType, FunctionType
+from functools import cache, partial
+from operator import getitem
+from pkgutil import resolve_name
+from types import CodeType, FunctionType, ModuleType
 from typing import Any, Final, TypeAlias
 
 from quorker_core.errors import ConfigurationError
@@ -43,6 +45,18 @@ class _Definition(ctypes.Structure):
     )
 
 
+class _StandIn(partial[Any]):
+    """Takes the place of the object to which a function in C belongs, and calls the switch. Such a
+    function is pickled as an attribute of that object, so this one is pickled as the real one."""
+
+    owner: object
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        if isinstance(self.owner, ModuleType):
+            return resolve_name, (self.owner.__name__,)
+        return getitem, ([self.owner], 0)
+
+
 class Redirection:
     """Lets a function call `switch` instead of its own code. `make_switch` gets a copy of the
     function that keeps its behavior. No two redirections of one function may overlap."""
@@ -50,7 +64,8 @@ class Redirection:
     def __init__(self, function: Function, make_switch: Callable[[Function], Function]) -> None:
         _functions_can_be_redirected()
         self._function = function
-        self._switch = make_switch(_copy_of(function))
+        self._switch = _StandIn(make_switch(_copy_of(function)))
+        self._switch.owner = getattr(function, "__self__", None)
 
     def apply(self, undo: ExitStack) -> None:
         if isinstance(self._function, FunctionType):
@@ -87,8 +102,7 @@ def _forwarding_code(real: CodeType) -> CodeType:
 
 def _give_definition(undo: ExitStack, function: Function, switch: Function) -> None:
     """Both fields change in one step, because other threads may call the function."""
-    fields = _fields_of(function)
-    before = fields[:]
+    before = _fields_of(function)[:]
     after = [ctypes.addressof(_forwarding_definition(before[0])), id(switch)]
     ctypes.pythonapi.Py_IncRef(ctypes.py_object(switch))
     undo.callback(ctypes.pythonapi.Py_DecRef, ctypes.py_object(switch))

@@ -81,10 +81,10 @@ class Host(ABC):
     host. `files` is a `quorker_core.disk.filesystem.FileSystem`, which documents what a
     power cut may leave.
 
-    In the code of a host, `time` and `datetime` read its clocks, as `now_ms` and `wall_ms` do.
-    `random`, `uuid.uuid4` and `secrets` follow the seed, and so does a `random.Random` that the
-    host creates. None of that holds for a function that a class or a default argument has stored
-    before the run.
+    In the code of a host, `time`, `datetime` and `uuid.uuid7` read its clocks, as `now_ms` and
+    `wall_ms` do, also if a class or a default argument has stored the function. `random`,
+    `uuid.uuid4` and `secrets` follow the seed, and so does a `random.Random` that the host creates.
+    A `random.random` or `os.urandom` that was stored before the run does not.
 
     The run fails if a host connects, starts a process or changes a real file. It also fails for any
     error that a host does not catch, except the `OSError` of a disk fault and the `expected_errors`

@@ -110,6 +110,17 @@ def test_functions_are_as_before_after_a_run(result_of):
 
 
 @SUBJECTS
+def test_stored_function_can_be_pickled_during_a_run(result_of):
+    stored = datetime.now, time.time
+
+    def read_copies():
+        now, seconds = pickle.loads(pickle.dumps(stored))
+        return [now().timestamp() - time.time(), seconds() - time.time()]
+
+    assert result_of(read_copies) == pytest.approx([0, 0], abs=0.01)
+
+
+@SUBJECTS
 def test_error_of_a_stored_function_reaches_its_caller(result_of):
     def call(now=datetime.now, parts=time.gmtime):
         for function in (now, parts):

@@ -66,6 +66,16 @@ def of_time(read: ReadClock) -> dict[str, Replacement]:
     }
 
 
+def of_stored(read: ReadClock, sleep: Replacement, uuids: Callable[[], TimedUuids]) -> dict[str, Replacement]:
+    """Return the replacements of all functions that `stored_clocks` redirects by name. `uuids`
+    returns those of the calling process."""
+
+    def new_uuid(version: str, _: object, /, *args: Any) -> Any:
+        return getattr(uuids(), version)(*args)
+
+    return {**of_time(read), "sleep": sleep, **{each: partial(new_uuid, each) for each in VERSIONS}}
+
+
 @contextmanager
 def simulated_dates(read: ReadClock, is_simulated: Callable[[], object]) -> Generator[None]:
     """Replace the methods of `datetime` and `date` that read the clock in C."""
@@ -133,12 +143,12 @@ def _sleep(real: Any, seconds: float) -> None:
     sleep(seconds)
 
 
-def _new_uuid(version: str, _: object, /, *args: Any) -> Any:
+def _uuids_of_caller() -> TimedUuids:
     clock = _clock()
     assert clock is not None, "only simulated code gets here"
     process = clock.process()
     new = process, TimedUuids(partial(_read, True, "uuid"))
-    return getattr(_uuids.get().setdefault(id(process), new)[1], version)(*args)
+    return _uuids.get().setdefault(id(process), new)[1]
 
 
 def _waits_for_process(caller: FrameType) -> bool:
@@ -156,10 +166,7 @@ def _switch(real: Any, simulated: Replacement) -> object:
 
 
 _OF_TIME: Final[dict[str, Replacement]] = {**of_time(_read), "sleep": _sleep}
-_OF_STORED: Final[dict[str, Replacement]] = {
-    **_OF_TIME,
-    **{each: partial(_new_uuid, each) for each in VERSIONS},
-}
+_OF_STORED: Final = of_stored(_read, _sleep, _uuids_of_caller)
 
 
 def _instead_of_stored(name: str, package: str) -> Replacement | None:

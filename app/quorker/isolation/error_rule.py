@@ -9,7 +9,7 @@ import asyncio
 import sys
 import sysconfig
 from collections.abc import Iterable, Sequence
-from typing import Any, Final, TypeAlias, cast
+from typing import Any, Final, TypeAlias
 
 from quorker.isolation import Finding
 from quorker_core.errors import InvalidInput, NotApplied, Rejected, Unknown
@@ -30,15 +30,18 @@ OF_FAULTS: Final = (OSError, EOFError, NotApplied, Rejected, Unknown, asyncio.Ca
 
 def expected_classes(expected: ExpectedErrors) -> tuple[ExpectedError, ...]:
     """Return the user's `expected_errors` as a tuple. Raises `InvalidInput`."""
-    given = cast("Any", expected)
+    remedy = "classes of errors, or HTTP statuses from 500 to 599, as in [KeyError, 503]"
+    return checked_classes("expected_errors", expected, remedy, statuses=range(500, 600))
+
+
+def checked_classes(name: str, given: Any, remedy: str, statuses: Sequence[int] = ()) -> tuple[Any, ...]:
+    """Return the argument `name`, which has one or several classes of errors or `statuses`, as a
+    tuple. Raises `InvalidInput`."""
     classes: tuple[Any, ...] = (*given,) if type(given) in (list, tuple, set, frozenset) else (given,)
     for each in classes:
-        is_status = isinstance(each, int) and each in range(500, 600)
+        is_status = isinstance(each, int) and each in statuses
         if not (is_status or (isinstance(each, type) and issubclass(each, BaseException))):
-            raise InvalidInput(
-                f"expected_errors has {each!r}: pass classes of errors, or HTTP statuses from 500 to 599, "
-                "as in [KeyError, 503]"
-            )
+            raise InvalidInput(f"{name} has {each!r}: pass {remedy}")
     return classes
 
 

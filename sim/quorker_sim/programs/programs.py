@@ -33,7 +33,7 @@ from simpy.events import ProcessGenerator
 
 from quorker import App
 from quorker.isolation.effects import AllowedReal
-from quorker.isolation.error_rule import ExpectedError, ExpectedErrors, expected_classes
+from quorker.isolation.error_rule import ExpectedError, ExpectedErrors, checked_classes, expected_classes
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.raft.messages import Entry
@@ -119,7 +119,6 @@ from quorker_sim.programs.threading.pause_drawing import with_thread_pauses
 from quorker_sim.programs.time.recovery import reset_clocks, tell_wrong_clocks
 from quorker_sim.programs.verdict.before_faults import is_plain
 from quorker_sim.programs.verdict.ending import judge_ending
-from quorker_sim.programs.verdict.errors import exit_classes
 from quorker_sim.stack_engine.devices import Process
 from quorker_sim.stack_engine.faults import Strike
 from quorker_sim.stack_engine.report import report_of_real
@@ -285,7 +284,9 @@ class Programs(SimulatedCode):
         if decode is not None and not callable(decode):
             raise InvalidInput(f"decode is {decode!r:.80}: pass a function that takes the bytes of a message")
         self._has_strict_errors = strict_errors
-        self._expected_exits = exit_classes(expected_exits)
+        self._expected_exits = checked_classes(
+            "expected_exits", expected_exits, "classes of errors, as in [MemoryError]"
+        )
         mains = {name: program_of(name, each) for name, each in hosts.items()}
         _refuse_unusable_workers(mains, app, workers_on)
         self._app = app

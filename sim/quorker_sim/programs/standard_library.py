@@ -191,10 +191,6 @@ def _absolute(
     return variables.get("__package__") or name if level else name
 
 
-def _hardware_address() -> int:
-    return int.from_bytes(socket.inet_aton(here().address))
-
-
 def _sleep(seconds: float) -> None:
     if seconds > 0:
         block_for("time.sleep", trio.sleep_forever, seconds)
@@ -227,7 +223,7 @@ def _for_trio(sock: socket.socket) -> TrioSocket:
 
 _SIMULATED: Final[dict[str, Callable[..., Any]]] = {
     "time:sleep": _sleep,
-    "uuid:getnode": _hardware_address,
+    "uuid:getnode": lambda: here().hardware_address(),
     "os:urandom": _random_bytes,
     "os:reload_environ": lambda: None,  # A process has no other environment than `os.environ`.
     "pathlib._os:copyfileobj": shutil.copyfileobj,  # `Path.copy` would let the kernel copy the file.

@@ -101,7 +101,7 @@ class ProgramProcess(Process):
         self.last_command_begins = trio.Event()
         self.descriptors: dict[int, Any] = {}
         self.ports: dict[int, Any] = {}
-        self.uuids = TimedUuids(self.time_ns, self.machine.random.getrandbits, self._node_of_uuids)
+        self.uuids = TimedUuids(self.time_ns, self.machine.random.getrandbits, self.hardware_address)
         self.handlers: dict[int, Any] = {signal.SIGINT: signal.default_int_handler}
         self.timers: dict[str, Any] = {}
         self.signal_waiters: dict[Callable[[int], None], frozenset[int]] = {}  # with the signals they accept
@@ -138,7 +138,7 @@ class ProgramProcess(Process):
     def address(self) -> str:
         return f"10.0.0.{[*self.peers].index(self.name) + 1}"
 
-    def _node_of_uuids(self) -> int:
+    def hardware_address(self) -> int:
         return int(IPv4Address(self.address))
 
     @property

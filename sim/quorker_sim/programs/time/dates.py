@@ -5,12 +5,10 @@ from __future__ import annotations
 import time
 from collections.abc import Generator
 from contextlib import contextmanager
-from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from quorker.isolation import dates
 from quorker.isolation.stored_clocks import redirecting
-from quorker.isolation.timed_uuids import VERSIONS
 from quorker_sim.programs.processes.process import count_call, current, here
 from quorker_sim.programs.time.standstill import LOOKS
 
@@ -24,16 +22,8 @@ def _sleep(_: object, seconds: float) -> None:
     time.sleep(seconds)  # During a run, this name has the simulated function.
 
 
-def _new_uuid(version: str, _: object, /, *args: Any) -> Any:
-    return getattr(here().uuids, version)(*args)
-
-
 OF_TIME: Final = dates.of_time(_read)
-_OF_STORED: Final[dict[str, dates.Replacement]] = {
-    **OF_TIME,
-    "sleep": _sleep,
-    **{each: partial(_new_uuid, each) for each in VERSIONS},
-}
+_OF_STORED: Final = dates.of_stored(_read, _sleep, lambda: here().uuids)
 
 
 def _instead_of_stored(name: str, _: str) -> dates.Replacement | None:

@@ -40,7 +40,6 @@ from quorker.isolation.error_rule import (
     is_expected,
     leaves_of,
 )
-from quorker_core.errors import InvalidInput
 from quorker_sim.harness.evidence import Evidence
 from quorker_sim.harness.handles import ClientCall
 from quorker_sim.harness.user_lines import class_and_line, line_of
@@ -300,15 +299,6 @@ class ErrorJudge:
             for each in self._unexpected(error):
                 self._weigh(process, each, verb, fatal)
             self._count(process, error)
-
-
-def exit_classes(given: Any) -> ErrorClasses:
-    """Return the user's `expected_exits` as a tuple. Raises `InvalidInput`."""
-    classes: tuple[Any, ...] = (*given,) if type(given) in (list, tuple, set, frozenset) else (given,)
-    for each in classes:
-        if not (isinstance(each, type) and issubclass(each, BaseException)):
-            raise InvalidInput(f"expected_exits has {each!r}: pass classes of errors, as in [MemoryError]")
-    return classes
 
 
 def _event_words(process: Process, error: BaseException, verb: str) -> str:

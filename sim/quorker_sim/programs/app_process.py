@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections import UserList
 from collections.abc import AsyncGenerator, Generator, Mapping
-from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
+from contextlib import ExitStack, asynccontextmanager, contextmanager, nullcontext, suppress
 from importlib import import_module
 from typing import Any, Final
 from unittest.mock import patch
@@ -25,6 +25,7 @@ from quorker.worker.executor import Executor, RunsAttempts
 from quorker.worker.loops import AsyncioLoop
 from quorker.worker.prefetch_backlog import GrantedJob, PrefetchRun
 from quorker_sim.programs.processes.process import ProgramProcess
+from quorker_sim.programs.threading.long_pauses import LONG_PAUSES
 from quorker_sim.stack_engine.app_support import Members, replacements
 from quorker_sim.world.text import Tag, fill, tagged
 from quorker_transport.connection import Connection
@@ -69,8 +70,10 @@ class _Narrator:
     ) -> Returned | Failure:
         attempt = fill("{} as {}", task.name, tagged(Tag.JOB, job.grant.job_id, "job "))
         self._process.tell(fill("starts {}", attempt))
+        is_process = _USUAL_RUNS_IN(task) == "process"
         try:
-            ended = await self._executor.run(task, job, run)
+            with LONG_PAUSES.as_worker_process(self._process) if is_process else nullcontext():
+                ended = await self._executor.run(task, job, run)
         except BaseException as error:
             if isinstance(error, Exception) or any(map(fails_test, leaves_of(error))):
                 self._process.tell(fill("fails in {}: {}", attempt, repr(error)))

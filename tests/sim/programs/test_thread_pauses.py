@@ -39,7 +39,7 @@ def increment():
     return number
 """
 SHOP = """
-import asyncio, contextlib, functools, importlib, socketserver, threading, time, uuid
+import asyncio, concurrent.futures, contextlib, functools, importlib, io, socketserver, threading, time, uuid
 import installed_numbers
 
 last, lock, start = 0, threading.Lock(), uuid.uuid4().hex[:4]
@@ -90,6 +90,45 @@ def with_caches():
     importlib.import_module("late_numbers")
     cached()
     return locked()
+
+
+def in_pool():
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        return pool.submit(take).result()
+
+
+def in_own_loop():
+    async def main():
+        return take()
+
+    return asyncio.run(main())
+
+
+def through_asgiref():
+    from asgiref.sync import async_to_sync, sync_to_async
+
+    async def main():
+        return await sync_to_async(take)()
+
+    return async_to_sync(main)()
+
+
+class Sink(io.RawIOBase):
+    def writable(self):
+        return True
+
+    def write(self, data):
+        take()
+        return len(data)
+
+
+sink = io.BufferedWriter(Sink())
+
+
+def buffered():
+    sink.write(b".")
+    sink.flush()
+    return last
 
 
 class Server(socketserver.ThreadingTCPServer):
@@ -225,6 +264,19 @@ def test_threads_switch_in_an_installed_package_only_if_it_is_named():
     assert shop("installed", own_packages=["installed_numbers"]).search(20).failure
 
 
+@pytest.mark.parametrize("name", ["in_pool", "in_own_loop", "through_asgiref"])
+def test_pause_strikes_behind_the_usual_wrappers(name):
+    simulation = shop(name)
+    assert "given twice" in str(simulation.run(with_pause(simulation, function="successor")).violation)
+
+
+def test_no_thread_pauses_while_it_holds_the_real_lock_of_a_buffered_file(monkeypatch):
+    monkeypatch.setattr("quorker_sim.stack_engine.threads.PATIENCE_SECONDS", 5)
+    simulation = shop("buffered")
+    run = simulation.run(with_pause(simulation, function="successor")).check()
+    assert [call.value[-1] for call in run.history] == ["1", "2"]
+
+
 def test_long_loop_does_not_take_the_pauses_from_the_code_behind_it():
     simulation = shop("after_loop")
     runs = (simulation.run(with_pause(simulation, function="after_loop", nth=nth)) for nth in (3, 8))
@@ -308,6 +360,33 @@ def test_threads_that_stand_in_for_worker_processes_never_pause(project, runs_in
     simulation = Simulation(programs, Numbers(lambda: jobs.number.enqueue().result(5)))
     run = simulation.run(with_pause(simulation, function="successor"))
     assert (pauses_of(run), bool(run.violation)) == (pauses, bool(pauses))
+
+
+def beside_worker(project, *names):
+    """Return a run in which a web server has a worker, and gets a request for each name."""
+
+    class InTurn(Numbers):
+        def request(self, client, draw):
+            name = names[len(self.cluster.history)]
+            self.call = (lambda: jobs.number.enqueue().result(5),) if name == "job" else (ask, name)
+            yield from super().request(client, draw)
+
+    InTurn.__name__ = "Numbers"
+    (project / "paused_jobs.py").write_text(JOBS.format("process"))
+    (project / "web.py").write_text("import paused_jobs, paused_shop\npaused_shop.serve()")
+    jobs = import_module("paused_jobs")
+    programs = Programs({"web": project / "web.py"}, app=jobs.app, workers_on=["web"])
+    simulation = Simulation(programs, InTurn())
+    return simulation.run(with_pause(simulation, function="successor", ms=900))
+
+
+def test_web_threads_pause_beside_a_worker_with_worker_processes(project):
+    assert "given twice" in str(beside_worker(project, "take", "take").violation)
+
+
+def test_job_of_a_worker_process_never_meets_a_paused_thread(project):
+    run = beside_worker(project, "take", "job").check()
+    assert ([str(call.value)[-1] for call in run.history], pauses_of(run)) == (["1", "2"], 1)
 
 
 def test_pause_can_be_injected_into_a_host():

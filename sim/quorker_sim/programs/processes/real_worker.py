@@ -49,7 +49,6 @@ async def _open_executor(
 ) -> AsyncGenerator[OpenExecutor]:
     has_processes = needs_worker_processes(app)
     if has_processes:
-        LONG_PAUSES.on_worker_processes(here())
         for hook in app.at_process_start:
             while not await _succeeds(hook):  # noqa: ASYNC110  # A real worker would try another process.
                 await trio.sleep(RETRY_SECONDS)
@@ -61,7 +60,8 @@ async def _open_executor(
 
 async def _succeeds(hook: Callable[[], object]) -> bool:
     try:
-        await in_thread(hook)()
+        with LONG_PAUSES.as_worker_process(here()):
+            await in_thread(hook)()
     except Exception:
         logger.exception("a hook of a worker process failed")
         return False

@@ -8,18 +8,22 @@ points are no steps:
 * those of code that the simulator calls for itself, perhaps only to write a story;
 * those of the test's modules, whose caches outlive a run, and whose variables all clients share. A
   host that is a function has no other modules, so there only the caches of `functools` are exempt;
-* those of a process whose threads stand in for worker processes, which really share no variables.
+* those below a method of a raw stream, whose buffer holds a real lock meanwhile;
+* those of a process in which a thread stands in for a worker process at the moment. That thread
+  really shares no variables, so it must neither pause nor meet a thread that does.
 
 Nothing is watched until such a fault waits and a process has started a second thread.
 """
 
 from __future__ import annotations
 
+import io
 import sys
 import threading
 from collections import Counter
 from collections.abc import Generator
 from contextlib import contextmanager
+from contextvars import ContextVar
 from functools import partial
 from operator import attrgetter
 from traceback import walk_stack
@@ -54,6 +58,8 @@ RUNNING_PROGRAMS: Final = frozenset(
     )
 )
 """These modules call a program's code only to run it."""
+OF_RAW_STREAMS: Final = frozenset({"close", "flush", "read", "readall", "readinto", "seek", "tell", "write"})
+_is_worker_process: Final = ContextVar("is_worker_process", default=False)
 
 
 class LongPauses:
@@ -63,7 +69,8 @@ class LongPauses:
         self._points: SwitchPoints | None = None
         self._is_wanted = False
         self._threaded: set[ProgramProcess] = set()
-        self._with_worker_processes: set[ProgramProcess] = set()
+        self._worker_processes = Counter[ProgramProcess]()  # the busy ones, by their worker
+        self._paused: set[int] = set()  # the idents of threads
 
     @contextmanager
     def during_run(self, *, is_free_threaded: bool) -> Generator[None]:
@@ -75,7 +82,8 @@ class LongPauses:
             self._points = None
             self._is_wanted = False
             self._threaded.clear()
-            self._with_worker_processes.clear()
+            self._worker_processes.clear()
+            self._paused.clear()
 
     def on_waiting(self, fault: Fault) -> None:
         if fault.kind is FaultKind.THREAD_PAUSE and self._points is not None:
@@ -87,16 +95,25 @@ class LongPauses:
         """Note that a process has started a thread. A host that is up has a main thread or an event
         loop beside it, but a client may only make one call after the other."""
         is_second = len(process.threads) > 1 or (process.up.is_set() and not process.is_client)
-        if is_second and not (process.is_client and process.memory is None):
+        if is_second and not (process.is_client and process.memory is None) and not _is_worker_process.get():
             self._threaded.add(process)
             self._watch()
 
-    def on_worker_processes(self, process: ProgramProcess) -> None:
-        """Note that threads of this process stand in for worker processes."""
-        self._with_worker_processes.add(process)
+    @contextmanager
+    def as_worker_process(self, process: ProgramProcess) -> Generator[None]:
+        """From the event loop, end the pauses of this process, and allow none during the block."""
+        self._worker_processes[process] += 1
+        try:
+            for thread, simulated in [*process.threads.items()]:
+                if thread.ident in self._paused and not process.is_dead:
+                    simulated.hurry()
+            with _is_worker_process.set(True):
+                yield
+        finally:
+            self._worker_processes -= Counter([process])
 
     def _watch(self) -> None:
-        if self._points is not None and self._is_wanted and self._threaded - self._with_worker_processes:
+        if self._points is not None and self._is_wanted and self._threaded:
             self._points.start()
 
     def _on_point(self, frame: FrameType) -> bool:
@@ -110,11 +127,15 @@ class LongPauses:
             visits[place] += 1
         elif _is_step(frame, process):
             visits[place] += 1
-            _pause_if_due(process, frame)
+            self._paused.add(ident := threading.get_ident())
+            try:
+                _pause_if_due(process, frame)
+            finally:
+                self._paused.discard(ident)
         return visits[place] < VISITS_TO_REST
 
     def _may_pause(self, process: ProgramProcess) -> bool:
-        if process not in self._threaded or process in self._with_worker_processes:
+        if process not in self._threaded or process in self._worker_processes:
             return False
         if process.is_dead or process.site.is_over or is_collecting():
             return False
@@ -138,7 +159,7 @@ def _visits_at(now_ns: int) -> Counter[tuple[int, int]]:
 
 def _is_step(frame: FrameType, process: ProgramProcess) -> bool:
     frames = [each for each, _ in walk_stack(frame)]
-    if any(map(_is_outside_program, frames)):
+    if any(map(_is_outside_program, frames)) or any(map(_is_of_raw_stream, frames)):
         return False
     if process.memory is None:
         return not any(map(_is_cached, frames))
@@ -152,6 +173,13 @@ def _is_outside_program(frame: FrameType) -> bool:
         return True
     module = str(frame.f_globals.get("__name__"))
     return is_of_simulator(module) and module not in RUNNING_PROGRAMS
+
+
+def _is_of_raw_stream(frame: FrameType) -> bool:
+    code = frame.f_code
+    if code.co_name not in OF_RAW_STREAMS or not code.co_argcount:
+        return False
+    return issubclass(type(frame.f_locals.get(code.co_varnames[0])), io.RawIOBase)
 
 
 def _is_cached(frame: FrameType) -> bool:

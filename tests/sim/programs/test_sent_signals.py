@@ -3,6 +3,7 @@
 import _thread
 import asyncio
 import os
+import resource
 import signal
 import threading
 import time
@@ -181,6 +182,27 @@ def test_psutil_describes_the_calling_process():
         return process.pid == os.getpid(), process.memory_info().rss > 0, process.num_fds() > 0
 
     assert value_of(call) == (True, True, True)
+
+
+def test_scheduling_and_limits_of_the_own_id_are_those_of_the_real_process():
+    def call():
+        process = psutil.Process(pid := os.getpid())
+        os.sched_setaffinity(pid, os.sched_getaffinity(pid))
+        return (
+            process.as_dict(["nice", "ionice", "cpu_affinity"]),
+            os.getpriority(os.PRIO_PROCESS, pid),
+            resource.prlimit(pid, resource.RLIMIT_NOFILE),
+        )
+
+    assert value_of(call) == call()
+
+
+def test_psutil_lists_the_processes_that_live():
+    def call():
+        pids = psutil.pids()
+        return os.getpid() in pids, all(map(psutil.pid_exists, pids))
+
+    assert value_of(call) == (True, True)
 
 
 def test_shared_module_that_notices_forks_sees_none():

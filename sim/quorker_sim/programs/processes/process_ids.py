@@ -14,9 +14,10 @@ import os
 import re
 import sys
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
-from quorker_sim.programs.processes.process import ProgramProcess, here
+from quorker_sim.programs.processes.process import ProgramProcess, current, here
 
 FIRST_ID: Final = 5_000_000  # Linux allows ids up to 2**22.
 IDS_PER_COMPUTER: Final = 100_000
@@ -25,6 +26,10 @@ NOTICING_FORKS: Final = re.compile(
     r"quorker(?!\.contrib\.celery\.deliveries)[._]"  # That module compares an id that Celery has read.
     r"|(multiprocessing\.util|billiard\.util|filelock\._api|filelock\._core\._fork)$"
     r"|(coverage|debugpy|opentelemetry|sentry_sdk|zmq)\b|_?pydev"
+)
+WITH_ID: Final = (
+    "getpgid getsid sched_getaffinity sched_setaffinity sched_getparam sched_setparam sched_getscheduler "
+    "sched_setscheduler"
 )
 IN_PROC: Final = re.compile(r"/proc/(\d{7,})(/.*)?")
 
@@ -43,8 +48,13 @@ def process_with(pid: int) -> ProgramProcess | None:
     return next((each for each in here().host.family if id_of(each) == pid and not each.is_dead), None)
 
 
+def ids_of_programs() -> list[int]:
+    """Return the ids of the living programs on the caller's computer."""
+    return [id_of(each) for each in here().host.family if not each.is_dead]
+
+
 def is_alive(pid: int) -> bool:
-    return pid in (INIT, _supervisor_of(here())) or process_with(pid) is not None
+    return pid in (INIT, _supervisor_of(here()), *ids_of_programs())
 
 
 def real_path(path: Any) -> Any:
@@ -64,16 +74,20 @@ def _getppid(_: object) -> int:
     return _supervisor_of(here())
 
 
-def _of_real_process(real: Any, pid: int, /, *args: Any) -> Any:
-    """Let a call that only reads ask about the real process, for which 0 stands."""
-    return real(0 if process_with(pid) else pid, *args)
+def of_real_process(real: Any, pid: int, /, *args: Any) -> Any:
+    """Let a call about scheduling or limits concern the real process, for which 0 stands."""
+    return real(0 if current() is not None and process_with(pid) else pid, *args)
+
+
+def _priority(real: Any, which: int, who: int, *args: Any, **named: Any) -> Any:
+    return of_real_process(partial(real, which, **named), who, *args)
 
 
 PROCESS_IDS: Final[dict[str, Callable[..., Any]]] = {
     "os:getpid": _getpid,
     "os:getppid": _getppid,
-    "os:getpgid": _of_real_process,
-    "os:getsid": _of_real_process,
-    "os:sched_getaffinity": _of_real_process,
+    **{f"os:{name}": of_real_process for name in WITH_ID.split()},
+    **dict.fromkeys(("os:getpriority", "os:setpriority"), _priority),
+    "resource:prlimit": of_real_process,
 }
 """Holds the replacements by MODULE:NAME. Each gets the real function first."""

@@ -2,21 +2,31 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
 from quorker_sim.programs.databases.drivers.patches import Patches
 from quorker_sim.programs.disk import files
 from quorker_sim.programs.processes.process import current
-from quorker_sim.programs.processes.process_ids import is_alive
+from quorker_sim.programs.processes.process_ids import INIT, ids_of_programs, is_alive, of_real_process
+
+PSUTIL_WITH_ID: Final = (
+    "proc_cpu_affinity_get proc_cpu_affinity_set proc_ioprio_get proc_ioprio_set proc_priority_get "
+    "proc_priority_set"
+)
 
 
 def patch_psutil(module: Any, patches: Patches, _: object) -> None:
-    """On Linux, psutil compares the id with the one in /proc, which is that of the real process."""
+    """On Linux, psutil asks /proc and the kernel, which know only the ids of real processes."""
 
     def pid_exists(real: Any, pid: int) -> Any:
         return real(pid) if current() is None else is_alive(pid)
 
+    def pids(real: Any) -> Any:
+        return real() if current() is None else [INIT, *ids_of_programs()]
+
     patches.wrap(module, "pid_exists", pid_exists)
+    patches.wrap(module, "pids", pids)
+    patches.wrap(module.cext, PSUTIL_WITH_ID, of_real_process)
 
 
 def patch_filelock(module: Any, patches: Patches, _: object) -> None:

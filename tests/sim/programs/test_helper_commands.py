@@ -56,6 +56,7 @@ WAYS = {
     "asyncio": on_asyncio,
     "trio": lambda: trio.run(on_trio),
     "popen": through_popen,
+    "quiet": lambda: subprocess.getoutput("LANG=C git rev-parse HEAD 2> /dev/null") + "\n",
 }
 
 
@@ -88,6 +89,9 @@ def test_named_program_may_pass_its_own_streams(tmp_path):
     [
         (lambda: subprocess.call(["true", "a b"]), "true 'a b'", "true"),
         (lambda: subprocess.call([sys.executable, "-m", "this", "x"]), "python -m this x", "python -m this"),
+        (lambda: os.system("A=1 B= true c=2"), "true c=2", "true"),
+        (lambda: os.system("touch &> log"), "touch &> log", None),
+        (lambda: os.system("touch 2 >/dev/null"), "touch 2 > /dev/null", None),
         (lambda: os.system("touch; true"), "touch ; true", "touch ; true"),
         (lambda: subprocess.call("git --version|true", shell=True), "git --version | true", None),
     ],

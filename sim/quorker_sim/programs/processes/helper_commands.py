@@ -32,8 +32,10 @@ WITHOUT_PROCESSES: Final = f"turn off reloaders and worker processes, or {USE_A_
 ENDED_ID: Final = FIRST_ID - 1  # the process id of all commands, which no living process has
 EXIT_CODES: Final = range(256)
 PYTHON: Final = re.compile(r"python[\d.]*t?")
-OPERATORS: Final = frozenset({";", "&", "&&", "|", "||", ">", ">>", "("})
+OPERATORS: Final = frozenset({";", "&", "&&", "|", "||", "|&", ">", ">>", ">|", "&>", "&>>", "("})
 """After one of these, a line of the shell does more than its first words say."""
+WITHOUT_EFFECT: Final = re.compile(r"^\s*(\w+=[\w.,:/-]*\s+)+|\s2>\s*/dev/null(?!\S)")
+"""Matches the parts of a line that change no answer: variables before it, and dropped errors."""
 SHOWN_CHARACTERS: Final = 200
 OF_POPEN: Final = (
     "args bufsize executable stdin stdout stderr preexec_fn close_fds shell cwd env universal_newlines "
@@ -87,7 +89,7 @@ def words_of(command: Any, *, is_shell: bool) -> Words:
     given = [command] if isinstance(command, str | bytes | os.PathLike) else command  # pyright: ignore[reportUnknownVariableType]
     words = [os.fsdecode(each) for each in cast("Sequence[str]", given)]
     if is_shell and words:
-        words = _split(words[0])
+        words = _split(WITHOUT_EFFECT.sub("", words[0]))
     if not words:
         return ()
     program = os.path.basename(words[0])

@@ -4,6 +4,7 @@ test."""
 import _socket
 import asyncio
 import gc
+import os
 import socket
 import ssl
 import subprocess
@@ -100,6 +101,19 @@ class Lock:
 def test_finalizer_is_stopped_with_a_warning(name, real):
     attempt, words = ATTEMPTS[name]
     assert f"a finalizer was kept from {words}" in warnings_of({"web": lambda: Lock(lambda: attempt(real))})
+
+
+@pytest.mark.parametrize("kind", ["socket", "pipe"])
+def test_finalizer_that_uses_a_connection_of_its_dead_process_ends_quietly(kind, monkeypatch):
+    tried, printed = [], []
+    monkeypatch.setattr(sys, "unraisablehook", lambda event: printed.append(repr(event.exc_value)))
+
+    def main():
+        send = socket.socketpair()[0].send if kind == "socket" else open(os.pipe()[1], "wb", 0).write  # noqa: SIM115
+        Lock(lambda: (tried.append(kind), send(b"release")))
+
+    warnings_of({"web": main})
+    assert ({*tried}, printed) == ({kind}, [])
 
 
 def test_finalizer_cannot_use_an_old_tls_connection(real):

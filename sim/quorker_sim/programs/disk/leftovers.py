@@ -25,7 +25,7 @@ from typing import Any, Final, cast
 from quorker.isolation.effects import Effect
 from quorker_sim.programs.disk import finalizers, garbage, guard
 from quorker_sim.programs.processes.memory import Memory, MemorySwitch
-from quorker_sim.programs.processes.process import current, here
+from quorker_sim.programs.processes.process import OutsideProgram, current, here
 
 RUNS_PER_FULL_COLLECTION: Final = 25  # Explicit collections keep Python from starting its own.
 GROWTH_MAX: Final = 1.5  # of Python's memory between two full collections
@@ -96,12 +96,13 @@ def guarding_real_machine(
 
 @contextmanager
 def _hiding_refusals() -> Generator[None]:
-    """Keep Python from printing a traceback for each finalizer that the guard ends, or that closes
+    """Keep Python from printing a traceback for each finalizer that the guard ends, or that uses
     a simulated descriptor."""
     report = sys.unraisablehook
 
     def report_others(event: Any) -> None:
-        if event.exc_type is not guard.ChangeRefused and getattr(event.exc_value, "errno", 0) != errno.EBADF:
+        is_stopped = event.exc_type in (guard.ChangeRefused, OutsideProgram)
+        if not is_stopped and getattr(event.exc_value, "errno", 0) != errno.EBADF:
             report(event)
 
     sys.unraisablehook = report_others

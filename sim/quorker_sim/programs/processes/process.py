@@ -61,6 +61,10 @@ STAYING: Final = "programs stay in the simulation"
 TRIO_THREADS: Final = 40  # trio's default limit
 
 
+class OutsideProgram(AssertionError):
+    """Stops code that uses a part of a process from outside, as a finalizer may after the run."""
+
+
 class ProcessCrashed(SystemExit):
     """Ends code whose process has crashed in the middle of a call. asyncio lets it pass."""
 
@@ -348,8 +352,8 @@ def current() -> ProgramProcess | None:
 
 
 def here() -> ProgramProcess:
-    process = current()
-    assert process is not None, "only the code of a simulated program gets here"
+    if (process := current()) is None:
+        raise OutsideProgram("only the code of a simulated program gets here")
     return process
 
 

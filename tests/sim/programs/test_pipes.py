@@ -5,8 +5,10 @@ import fcntl
 import os
 import select
 import selectors
+import termios
 import threading
 import time
+from array import array
 from multiprocessing import Pipe
 
 import pytest
@@ -84,8 +86,27 @@ def limits_of_a_pipe():
     return [*seen, error_of(os.close, writer)]
 
 
-def test_pipe_has_the_limits_of_a_real_one():
-    assert value_of(limits_of_a_pipe) == limits_of_a_pipe()
+def vectors_and_ioctl():
+    reader, writer = os.pipe()
+    seen = [os.writev(writer, [b"ab", b"", array("H", [1, 2])])]
+    count = array("i", [0, 7])
+    seen += [fcntl.ioctl(reader, termios.FIONREAD, count, False), [*count]]
+    seen += [fcntl.ioctl(reader, termios.FIONREAD, count), [*count]]
+    seen += [fcntl.ioctl(writer, termios.FIONREAD, each) for each in (bytes(4), "    ")]
+    buffers = [bytearray(1), array("H", [0]), bytearray(5)]
+    seen += [os.readv(reader, buffers), [*map(bytes, buffers)]]
+    seen += [fcntl.ioctl(reader, termios.FIONBIO, array("i", [1])), error_of(os.readv, reader, buffers)]
+    seen += [fcntl.ioctl(reader, termios.FIONBIO, bytes(4)), os.get_blocking(reader)]
+    seen += [fcntl.ioctl(reader, termios.FIOCLEX), error_of(fcntl.ioctl, reader, termios.FIONREAD)]
+    seen.append(error_of(fcntl.ioctl, reader, termios.TIOCGWINSZ, bytes(8)))
+    os.close(reader)
+    os.close(writer)
+    return seen
+
+
+@pytest.mark.parametrize("use", [limits_of_a_pipe, vectors_and_ioctl])
+def test_pipe_acts_like_a_real_one(use):
+    assert value_of(use) == use()
 
 
 def test_async_function_may_read_a_pipe_but_not_wait_for_it():

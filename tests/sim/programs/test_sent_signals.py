@@ -197,6 +197,22 @@ def test_scheduling_and_limits_of_the_own_id_are_those_of_the_real_process():
     assert value_of(call) == call()
 
 
+def test_proc_and_psutil_agree_with_the_ids_of_os():
+    def call():
+        pid = os.getpid()
+        assert (os.readlink("/proc/self"), os.readlink(b"/proc/self")) == (str(pid), b"%d" % pid)
+        assert os.path.realpath("/proc/self/status", strict=True) == f"/proc/{pid}/status"
+        with os.scandir(f"/proc/{pid}") as entries:
+            assert "status" in {each.name for each in entries}
+        process = psutil.Process()
+        assert process.ppid() == os.getppid()
+        return [each.pid for each in process.parents()] == [os.getppid(), 1], os.path.realpath(
+            b"/proc/self/cwd"
+        )
+
+    assert value_of(call) == (True, os.getcwdb())
+
+
 def test_psutil_lists_the_processes_that_live():
     def call():
         pids = psutil.pids()

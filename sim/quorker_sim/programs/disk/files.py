@@ -34,7 +34,7 @@ from quorker_sim.programs.processes.helper_commands import WITHOUT_FORK
 from quorker_sim.programs.processes.memory import STDERR, STDOUT
 from quorker_sim.programs.processes.pipes import PipeEnd
 from quorker_sim.programs.processes.process import FIRST_DESCRIPTOR, here, refuse
-from quorker_sim.programs.processes.process_ids import real_path
+from quorker_sim.programs.processes.process_ids import id_of, real_path
 from quorker_sim.programs.threading.switching import crash_point, die, pause
 from quorker_sim.stack_engine.repairs import RESTART_SECONDS
 from quorker_sim.stack_engine.threads import in_loop
@@ -618,7 +618,7 @@ def _scandir(real: Any, path: Any = ".") -> Any:
     if not _is_simulated(path) and _mixed_directory(path) is None:
         if reads.observers:  # The audit event of a descriptor has no path.
             reads.report("os.scandir", (_whole_path(path, None),))
-        return real(path)
+        return real(real_path(path))
     directory = path if isinstance(path, int) else os.fsdecode(path)
     return _Entries(iter([_Entry(directory, name) for name in os.listdir(directory)]))
 
@@ -735,21 +735,28 @@ def _unsupported(name: str, *_: object, **__: object) -> NoReturn:
     fail(errno.ENOTSUP, name)
 
 
-def _readlink(name: str, **_: object) -> NoReturn:
+def _no_link(name: str, **_: object) -> NoReturn:
     _stat(name)
     fail(errno.EINVAL, name)
 
 
+def _readlink(real: Any, path: Any, **named: Any) -> Any:
+    target = _reading(_no_link, real, path, **named)
+    if os.fsdecode(path) != "/proc/self":
+        return target
+    pid = str(id_of(here()))
+    return pid.encode() if isinstance(target, bytes) else pid
+
+
 _OF_DESCRIPTORS: Final = (
     "read readinto write pread pwrite lseek ftruncate fstat fsync fdatasync close fchmod fchown posix_fallocate "
-    "dup dup2 readv writev preadv pwritev fchdir"  # These are refused, except `dup` for a pipe.
+    "dup dup2 readv writev preadv pwritev fchdir"  # These are refused, except `dup`, `readv` and `writev` for a pipe.
 )
 _READING: Final[dict[str, Any]] = {
     "stat": _stat,
     "lstat": _stat,
     "listdir": _listdir,
     "listxattr": _nothing,
-    "readlink": _readlink,
     "getxattr": None,
 }
 _WRITING: Final[dict[str, Any]] = {
@@ -772,6 +779,7 @@ OF_OS: Final[dict[str, Callable[..., Any]]] = {
     **{name: partial(_changing, act) for name, act in _WRITING.items()},
     "open": _open_path,
     "access": _access,
+    "readlink": _readlink,
     "scandir": _scandir,
     "chdir": _chdir,
     **dict.fromkeys(("statvfs", "fstatvfs"), _statvfs),

@@ -4,15 +4,18 @@ wake its `select` or its event loop. A pipe never leaves its process, so no faul
 from __future__ import annotations
 
 import errno
+import io
 import math
 import os
 import select
 import stat
+import struct
 import sys
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
+from importlib import import_module
 from selectors import EVENT_READ, EVENT_WRITE
 from typing import Any, Final, NoReturn
 
@@ -97,10 +100,14 @@ class PipeEnd:
         return data
 
     def readinto(self, buffer: Any) -> int:
-        view = memoryview(buffer).cast("B")
-        data = self.read(len(view))
-        view[: len(data)] = data
-        return len(data)
+        return self.readv([buffer])
+
+    def readv(self, buffers: Sequence[Any]) -> int:
+        data = io.BytesIO(self.read(sum(memoryview(each).nbytes for each in buffers)))
+        return sum(map(data.readinto, buffers))
+
+    def writev(self, buffers: Sequence[Any]) -> int:
+        return self.write(b"".join(buffers))
 
     def write(self, data: Any) -> int:
         content = bytes(memoryview(data))
@@ -116,6 +123,24 @@ class PipeEnd:
         self.pipe.unread += (part := data[: self._space])
         self._wake()
         return len(part)
+
+    def ioctl(self, request: int, argument: Any = 0, mutates: bool = True) -> int | bytes:
+        termios = import_module("termios")  # Windows lacks it.
+        if request in (termios.FIOCLEX, termios.FIONCLEX):
+            return 0
+        if request not in (termios.FIONREAD, termios.FIONBIO):
+            raise error_of(errno.ENOTTY)
+        if isinstance(argument, int):
+            raise error_of(errno.EFAULT)
+        view = memoryview(argument.encode() if isinstance(argument, str) else argument).cast("B")
+        is_in_place = mutates and not view.readonly
+        buffer = view if is_in_place else bytearray(view)
+        number = struct.pack("i", len(self.pipe.unread))[: len(buffer)]
+        if request == termios.FIONREAD:
+            buffer[: len(number)] = number
+        else:
+            self.setblocking(not any(buffer[: len(number)]))
+        return 0 if is_in_place else bytes(buffer)
 
     def lseek(self, *_: int) -> NoReturn:
         raise error_of(errno.ESPIPE)

@@ -59,8 +59,16 @@ def is_alive(pid: int) -> bool:
 
 def real_path(path: Any) -> Any:
     """Let the folder of a living process in /proc lead to that of the real one, for psutil."""
-    found = IN_PROC.fullmatch(os.fsdecode(path)) if isinstance(path, str | os.PathLike) else None  # pyright: ignore[reportUnknownArgumentType]
-    return f"/proc/self{found[2] or '/'}" if found and is_alive(int(found[1])) else path  # pyright: ignore[reportUnknownVariableType]
+    found = None if isinstance(path, int | None) else IN_PROC.fullmatch(os.fsdecode(path))
+    if found is None or not is_alive(int(found[1])):
+        return path
+    real = f"/proc/self{found[2] or '/'}"
+    return os.fsencode(real) if isinstance(path, bytes) else real
+
+
+def parent_of(pid: int) -> int:
+    """Return the parent's id for the id of a living program, or of its parent."""
+    return _supervisor_of(here()) if process_with(pid) else INIT
 
 
 def _getpid(real: Callable[[], int]) -> int:

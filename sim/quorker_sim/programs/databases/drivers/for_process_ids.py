@@ -7,7 +7,14 @@ from typing import Any, Final
 from quorker_sim.programs.databases.drivers.patches import Patches
 from quorker_sim.programs.disk import files
 from quorker_sim.programs.processes.process import current
-from quorker_sim.programs.processes.process_ids import INIT, ids_of_programs, is_alive, of_real_process
+from quorker_sim.programs.processes.process_ids import (
+    FIRST_ID,
+    INIT,
+    ids_of_programs,
+    is_alive,
+    of_real_process,
+    parent_of,
+)
 
 PSUTIL_WITH_ID: Final = (
     "proc_cpu_affinity_get proc_cpu_affinity_set proc_ioprio_get proc_ioprio_set proc_priority_get "
@@ -24,6 +31,11 @@ def patch_psutil(module: Any, patches: Patches, _: object) -> None:
     def pids(real: Any) -> Any:
         return real() if current() is None else [INIT, *ids_of_programs()]
 
+    def ppid(real: Any, process: Any) -> Any:
+        found = real(process)  # It raises if the process has ended.
+        return found if current() is None or process.pid < FIRST_ID else parent_of(process.pid)
+
+    patches.wrap(module.Process, "ppid", ppid)
     patches.wrap(module, "pid_exists", pid_exists)
     patches.wrap(module, "pids", pids)
     patches.wrap(module.cext, PSUTIL_WITH_ID, of_real_process)

@@ -233,6 +233,14 @@ class Directory(ForgetfulFileSystem):
     def exists(self, path: str) -> bool:
         return path in self._names
 
+    def sync_all(self) -> None:
+        """Make all names and contents durable."""
+        self._durable = dict(self._names)
+        self._changes.clear()
+        for file in self._files():
+            file.sync()
+        self.after_change()
+
     def lacks_inodes(self) -> bool:
         return False
 

@@ -6,6 +6,7 @@ import os
 import re
 import sqlite3
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 
@@ -120,11 +121,36 @@ def by_raised_level(db):
     return db
 
 
+def by_os_sync(db):
+    os.sync()
+    return db
+
+
 @pytest.mark.parametrize(
-    "sync", [by_checkpoint, by_automatic_checkpoint, by_last_close, by_full_commit, by_raised_level]
+    "sync",
+    [by_checkpoint, by_automatic_checkpoint, by_last_close, by_full_commit, by_raised_level, by_os_sync],
 )
 def test_sync_saves_all_earlier_commits(sync):
     assert_loses(lambda: insert(sync(insert(connect("normal"), 3)), 1), least=3)
+
+
+def test_os_sync_saves_files_renames_and_removals_without_a_real_sync(monkeypatch):
+    def write():
+        os.makedirs("/data/new/deep")
+        for name in ("kept", "moved", "removed"):
+            Path("/data/new", name).write_text(name)
+        os.rename("/data/new/moved", "/data/new/deep/moved")
+        os.remove("/data/new/removed")
+        os.sync()
+        Path("/data/late").write_text("late")
+
+    real_syncs = []
+    monkeypatch.setattr(os, "sync", lambda: real_syncs.append("sync"))
+    stories = [after_fault(write, seed)[1].outline() for seed in SEEDS]
+    assert {*re.findall(r"loses unsynced data of .*|has .* again", "\n".join(stories))} == {
+        "loses unsynced data of late"
+    }
+    assert ("syncs all files" in stories[0], real_syncs) == (True, [])
 
 
 @pytest.mark.filterwarnings("ignore:unclosed database")

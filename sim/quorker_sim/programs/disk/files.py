@@ -564,6 +564,21 @@ def _statvfs(_: object, path: Any) -> os.statvfs_result:
     return os.statvfs_result((BLOCK_BYTES, BLOCK_BYTES, blocks, free, free, INODES, INODES, INODES, 0, 255))
 
 
+def _sync(_: object) -> None:
+    """Replace `os.sync`. The real one reports no errors, so no fault makes it fail."""
+    process = here()
+    pause()
+    crash_point(process, Step.BEFORE_SYNC)
+    if process.is_dead:
+        die()
+    process.files.sync_all()
+    for inode in process.inodes.values():
+        if inode.commits is not None:
+            inode.commits.on_sync()
+    process.note(EventKind.DURABLE, "syncs all files")
+    crash_point(process, Step.AFTER_SYNC)
+
+
 def _listdir(name: str) -> list[str]:
     """Return the names in an order that the seed decides, as real disks do by a hash."""
     _require(name, is_directory=True)
@@ -782,6 +797,7 @@ OF_OS: Final[dict[str, Callable[..., Any]]] = {
     "readlink": _readlink,
     "scandir": _scandir,
     "chdir": _chdir,
+    "sync": _sync,
     **dict.fromkeys(("statvfs", "fstatvfs"), _statvfs),
 }
 """Holds the replacements of the functions of `os`. Each gets the real function first."""

@@ -29,6 +29,19 @@ def udp():
     return socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
 
 
+@pytest.mark.parametrize("kind", [socket.SOCK_DGRAM, socket.SOCK_STREAM])
+def test_type_of_a_socket_may_have_flags(kind):
+    def call():
+        seen = []
+        for flags in (socket.SOCK_NONBLOCK, socket.SOCK_CLOEXEC, socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC):
+            one, other = socket.socketpair(type=socket.SOCK_STREAM | flags)
+            with one, other, socket.socket(socket.AF_INET, kind | flags) as sock:
+                seen += [(int(each.type), each.gettimeout()) for each in (sock, one, other)]
+        return seen
+
+    assert value_of(call) == call()
+
+
 def send_to(address):
     with udp() as sock:
         assert sock.sendto(b"hits:1|c", address) == 8

@@ -65,7 +65,7 @@ def getaddrinfo(host: Any, port: Any, family: int = 0, type: int = 0, proto: int
 
 def class_for(family: int = -1, type: int = -1, *_: object, **__: object) -> type[ProgramSocket]:  # noqa: A002
     """Return the class for the arguments of `socket.socket`."""
-    return DatagramSocket if type == socket.SOCK_DGRAM else ProgramSocket
+    return DatagramSocket if sockets.without_flags(type) == socket.SOCK_DGRAM else ProgramSocket
 
 
 class DatagramSocket(ProgramSocket):

@@ -48,6 +48,8 @@ ANY = "0.0.0.0"
 LOOPBACK = "127.0.0.1"
 ALIASES: Final = {"": ANY, ANY: ANY, "localhost": LOOPBACK, LOOPBACK: LOOPBACK}
 UNNAMED: Final = ("", 0)  # the address of both ends of a socket pair
+NON_BLOCKING: Final[int] = getattr(socket, "SOCK_NONBLOCK", 0)
+CLOSED_ON_EXEC: Final[int] = getattr(socket, "SOCK_CLOEXEC", 0)
 EPHEMERAL_PORTS: Final = range(32_768, 61_000)
 SERVICES: Final = {"http": 80, "https": 443}
 KNOWN_FLAGS: Final = sum(getattr(socket, name, 0) for name in ("MSG_PEEK", "MSG_DONTWAIT", "MSG_NOSIGNAL"))
@@ -101,6 +103,11 @@ def _unsupported(name: str) -> Any:
     return method
 
 
+def without_flags(kind: int) -> int:
+    """Return the type of a socket without the flags that Linux allows in it."""
+    return kind if kind == -1 else kind & ~(NON_BLOCKING | CLOSED_ON_EXEC)
+
+
 class ProgramSocket(socket.socket):
     """Replaces a TCP socket. It has no real descriptor, so the operating system never sees it."""
 
@@ -113,14 +120,18 @@ class ProgramSocket(socket.socket):
         self._closed = False
         if family == socket.AF_INET6:
             raise error_of(errno.EAFNOSUPPORT)
-        if family not in (-1, socket.AF_INET) or type not in (-1, self.type) or fileno is not None:
+        if (
+            family not in (-1, socket.AF_INET)
+            or without_flags(type) not in (-1, self.type)
+            or fileno is not None
+        ):
             refuse("opens a socket that is not for TCP or UDP", USE_A_FAKE)
         self.process = here()
         self.connection: Connection | None = None
         self._number = next(self.process.numbers)
         self._address: Address = (ANY, 0)
         self._backlog: deque[Connection] | None = None
-        self._timeout = socket.getdefaulttimeout()
+        self._timeout = 0.0 if type != -1 and type & NON_BLOCKING else socket.getdefaulttimeout()
         self._is_connecting = False
         self._error = 0
         self._options = {**DEFAULTS}

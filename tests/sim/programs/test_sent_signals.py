@@ -4,7 +4,9 @@ import _thread
 import asyncio
 import os
 import resource
+import select
 import signal
+import socket
 import threading
 import time
 from contextlib import suppress
@@ -211,6 +213,29 @@ def test_proc_and_psutil_agree_with_the_ids_of_os():
         )
 
     assert value_of(call) == (True, os.getcwdb())
+
+
+@pytest.mark.parametrize("kind", ["pipe", "socket"])
+def test_signal_writes_its_number_to_the_wakeup_descriptor(kind):
+    def call():
+        pair = socket.socketpair()
+        reader, writer = os.pipe() if kind == "pipe" else (each.fileno() for each in pair)
+        with pytest.raises(ValueError, match="non-blocking"):
+            signal.set_wakeup_fd(writer)
+        os.set_blocking(writer, False)
+        assert signal.set_wakeup_fd(writer, warn_on_full_buffer=False) == -1
+        signal.signal(signal.SIGALRM, lambda *_: None)
+        signal.signal(signal.SIGUSR1, signal.SIG_IGN)
+        signal.raise_signal(signal.SIGUSR1)
+        signal.alarm(2)
+        began = time.monotonic()
+        assert select.select([reader], [], [], 5)[0] == [reader]
+        numbers = os.read(reader, 9) if kind == "pipe" else pair[0].recv(9)
+        assert signal.set_wakeup_fd(-1) == writer
+        signal.raise_signal(signal.SIGALRM)
+        return [*numbers], round(time.monotonic() - began), select.select([reader], [], [], 1)[0]
+
+    assert value_of(call) == ([signal.SIGALRM], 2, [])
 
 
 def test_psutil_lists_the_processes_that_live():

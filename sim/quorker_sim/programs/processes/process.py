@@ -13,6 +13,7 @@ import sys
 import threading
 from collections.abc import Awaitable, Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from contextvars import Context
 from functools import partial
 from ipaddress import IPv4Address
@@ -107,6 +108,7 @@ class ProgramProcess(Process):
         self.ports: dict[int, Any] = {}
         self.uuids = TimedUuids(self.time_ns, self.machine.random.getrandbits, self.hardware_address)
         self.handlers: dict[int, Any] = {signal.SIGINT: signal.default_int_handler}
+        self.wakeup_descriptor = -1  # of `signal.set_wakeup_fd`
         self.timers: dict[str, Any] = {}
         self.signal_waiters: dict[Callable[[int], None], frozenset[int]] = {}  # with the signals they accept
         self.main_thread = MainThread(self.on_signal)
@@ -284,6 +286,9 @@ class ProgramProcess(Process):
             raise ProcessCrashed
         self.tell(f"gets {signal.Signals(number).name}")
         if handler is not signal.SIG_IGN:
+            if (wakeup := self.descriptors.get(self.wakeup_descriptor)) is not None:
+                with suppress(OSError):  # A full buffer wakes its reader too.
+                    (wakeup.send if hasattr(wakeup, "send") else wakeup.write)(bytes([number]))
             handler(number, None)
             for paused in [each for each, accepted in self.signal_waiters.items() if not accepted]:
                 paused(number)

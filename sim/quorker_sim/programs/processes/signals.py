@@ -20,6 +20,7 @@ from typing import Any, Final
 
 import trio
 
+from quorker_sim.programs.network.sockets import waitable_of
 from quorker_sim.programs.processes.process import ProgramProcess, here
 from quorker_sim.programs.threading.switching import wait_until, wake
 from quorker_sim.programs.time.timeouts import duration_of
@@ -161,9 +162,19 @@ def _get_handler(number: int) -> object:
     return here().handlers.get(number, signal.SIG_DFL)
 
 
+def _set_wakeup_descriptor(number: int, /, **_: object) -> int:
+    process = here()
+    if number != -1 and waitable_of(process, number).getblocking():
+        raise ValueError(f"the fd {number} must be in non-blocking mode")
+    before = process.wakeup_descriptor
+    process.wakeup_descriptor = number
+    return before
+
+
 SIGNALS: Final[dict[str, Callable[..., Any]]] = {
     "signal:signal": _set_handler,
     "signal:getsignal": _get_handler,
+    "signal:set_wakeup_fd": _set_wakeup_descriptor,
     "signal:alarm": _alarm,
     "signal:setitimer": _setitimer,
     "signal:getitimer": _getitimer,

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterator
 
+from quorker_sim.harness.summary import harmless
 from quorker_sim.harness.user_lines import is_users
 from quorker_sim.stories.events import Note, Trait
 from quorker_sim.world.violation import error_repr
@@ -19,7 +20,7 @@ def note_of(record: logging.LogRecord) -> Note:
         message = f"{record.msg} (cannot be formatted: {error_repr(problem)})"
     error = record.exc_info[1] if record.exc_info else None
     cause = f": {error_repr(error)}" if error is not None else ""
-    return Note(f"{message}{cause}", Trait.LOGGED | Trait.ERROR, "logs: ")
+    return Note(harmless(f"{message}{cause}"), Trait.LOGGED | Trait.ERROR, "logs: ")
 
 
 def acting_handlers(logger: logging.Logger | None, record: logging.LogRecord) -> Iterator[logging.Handler]:

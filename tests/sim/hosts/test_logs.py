@@ -1,6 +1,8 @@
 """What a `Host` logs goes into the story, and is not printed."""
 
 import logging
+import subprocess
+import sys
 from logging.handlers import BufferingHandler
 
 import pytest
@@ -62,6 +64,49 @@ def test_handler_that_does_more_than_printing_gets_the_record(monkeypatch):
 def test_wrong_format_raises_no_error():
     [(_, text)] = logged_by(lambda _: log.warning("%d items", "no"))
     assert text.startswith("logs: %d items (cannot be formatted: TypeError(")
+
+
+def test_message_of_several_lines_takes_one_line():
+    assert logged_by(lambda _: log.warning("one\ntwo\n")) == [("n2", r"logs: one\ntwo")]
+
+
+TALKER = """
+import logging
+from quorker_sim import Host, Hosts, Simulation, Workload
+
+logging.basicConfig(level=logging.INFO)
+
+
+class Node(Host):
+    def on_message(self, source, message): ...
+
+    def on_request(self, request, reply):
+        logging.debug("a detail")
+        logging.info("got %s", request)
+        raise AssertionError("gives up")
+
+
+class Asks(Workload):
+    def request(self, client, draw):
+        yield client.ask(1, "hello")
+
+
+simulation = Simulation(Hosts(Node), Asks, faults=[])
+"""
+
+
+@pytest.mark.slow
+def test_commands_let_the_file_of_the_simulation_set_the_level(tmp_path):
+    def output_of(*words):
+        command = [sys.executable, "-m", "quorker", "sim", *words]
+        done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False, timeout=120)
+        return done.stdout + done.stderr
+
+    (tmp_path / "talker.py").write_text(TALKER)
+    output_of("test", "talker.py", "--runs", "1", "--jobs", "1", "--to", "found.toml")
+    story = output_of("replay", "found.toml", "--trace")
+    assert "logs: got hello" in story
+    assert ("a detail" in story, "INFO:" in story) == (False, False)
 
 
 def test_outline_of_a_failure_has_the_errors():

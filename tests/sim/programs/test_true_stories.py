@@ -1,6 +1,7 @@
 """A story tells what has happened, when and where it has happened, and nothing else."""
 
 import asyncio
+import logging
 import os
 import re
 import sqlite3
@@ -16,7 +17,8 @@ from quorker_sim import Simulation, Workload
 from quorker_sim.cases.case import CustomStep
 from quorker_sim.stories.events import EventKind
 from quorker_sim.world.units import MS
-from tests.sim.programs.running import run_call, run_script
+from tests.sim.programs.running import Idle, run_call, run_script
+from tests.support.function_hosts import with_functions
 
 pytestmark = pytest.mark.slow
 
@@ -167,3 +169,20 @@ def test_rollback_that_a_fault_causes_is_not_told_as_a_statement(fault):
         yield cluster.inject(fault, "server", ms=100) & cluster.sleep(600)
 
     assert "ROLLBACK" not in statements_in(run_script(script, {"server": main}))
+
+
+def test_first_basic_config_of_a_program_sets_the_level_although_the_test_has_a_handler(caplog):
+    async def main():
+        logging.basicConfig(level=logging.INFO)
+        logging.basicConfig(level=logging.DEBUG)
+        logging.getLogger("shop").debug("a detail")
+        logging.getLogger("shop").info("opens\nlate")
+
+    caplog.set_level(logging.WARNING)
+    before = [*logging.root.handlers]
+    simulation = Simulation(with_functions({"server": main}), Idle, faults=[])
+    run = simulation.run_with_story(simulation.case(0))
+    assert [each.text for each in run.story.events if each.text.startswith("logs: ")] == [
+        r"logs: opens\nlate"
+    ]
+    assert (logging.root.level, logging.root.handlers) == (logging.WARNING, before)

@@ -39,6 +39,11 @@ def kept_log_settings() -> Generator[dict[str, Callable[..., Any]]]:
     def configure_basics(real: Any, /, **named: Any) -> None:
         if named.get("force"):
             logging.root.handlers.clear()  # It would close them.
+        elif logging.root.handlers and logging.root.handlers == before[logging.root]["handlers"]:
+            # A real process would have no handler yet. The story replaces the new one.
+            logging.root.addHandler(logging.NullHandler())
+            if (level := named.get("level")) is not None:
+                logging.root.setLevel(level)
         real(**named)
 
     for logger in _loggers():

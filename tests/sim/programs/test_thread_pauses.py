@@ -39,7 +39,7 @@ def increment():
     return number
 """
 SHOP = """
-import asyncio, concurrent.futures, contextlib, functools, importlib, io, socketserver, threading, time, uuid
+import asyncio, concurrent.futures, contextlib, functools, importlib, io, logging, socketserver, sqlite3, threading, time, uuid
 import installed_numbers
 
 last, lock, start = 0, threading.Lock(), uuid.uuid4().hex[:4]
@@ -111,6 +111,35 @@ def through_asgiref():
         return await sync_to_async(take)()
 
     return async_to_sync(main)()
+
+
+def in_log_filter():
+    numbers, log = [], logging.Logger("numbers")
+    log.addFilter(lambda _: numbers.append(take()))
+    log.warning("takes a number")
+    return numbers[0]
+
+
+def in_thread_of_trio():
+    import trio
+
+    return trio.run(trio.to_thread.run_sync, take)
+
+
+def on_trio():
+    import trio
+
+    async def main():
+        return take()
+
+    return trio.run(main)
+
+
+def in_sqlite():
+    with contextlib.closing(sqlite3.connect(":memory:")) as db:
+        db.create_function("take", 0, take)
+        rows = db.execute(" union all ".join(["select take()"] * 7))
+        return [next(rows), rows.fetchone(), *rows.fetchmany(size=2), *rows.fetchall()][-1][0]
 
 
 class Sink(io.RawIOBase):
@@ -264,10 +293,19 @@ def test_threads_switch_in_an_installed_package_only_if_it_is_named():
     assert shop("installed", own_packages=["installed_numbers"]).search(20).failure
 
 
-@pytest.mark.parametrize("name", ["in_pool", "in_own_loop", "through_asgiref"])
+@pytest.mark.parametrize(
+    "name", ["in_pool", "in_own_loop", "through_asgiref", "in_log_filter", "in_thread_of_trio"]
+)
 def test_pause_strikes_behind_the_usual_wrappers(name):
     simulation = shop(name)
     assert "given twice" in str(simulation.run(with_pause(simulation, function="successor")).violation)
+
+
+@pytest.mark.parametrize("name", ["on_trio", "in_sqlite"])
+def test_no_pause_stops_the_loop_of_the_simulation_or_holds_the_real_lock_of_sqlite(name):
+    simulation = shop(name)
+    run = simulation.run(with_pause(simulation, function="successor")).check()
+    assert ([bool(call.ok and call.value) for call in run.history], pauses_of(run)) == ([True, True], 0)
 
 
 def test_no_thread_pauses_while_it_holds_the_real_lock_of_a_buffered_file(monkeypatch):

@@ -126,6 +126,21 @@ class _Cursor(sqlite3.Cursor):
     def executescript(self, sql: str, /) -> Any:
         return self.connection.perform(sql, partial(super().executescript, sql), is_script=True)
 
+    # SQLite computes rows on demand, and may call the program's functions while it holds the
+    # connection's lock. The frames of these methods keep `long_pauses` from pausing there.
+
+    def __next__(self) -> Any:
+        return super().__next__()
+
+    def fetchone(self) -> Any:
+        return super().fetchone()
+
+    def fetchmany(self, *args: Any, **named: Any) -> list[Any]:
+        return super().fetchmany(*args, **named)
+
+    def fetchall(self) -> list[Any]:
+        return super().fetchall()
+
 
 class _Connection(sqlite3.Connection):
     """Makes each statement a point at which other threads may run, and a crash may strike."""

@@ -8,7 +8,8 @@ points are no steps:
 * those of code that the simulator calls for itself, perhaps only to write a story;
 * those of the test's modules, whose caches outlive a run, and whose variables all clients share. A
   host that is a function has no other modules, so there only the caches of `functools` are exempt;
-* those below a method of a raw stream, whose buffer holds a real lock meanwhile;
+* those below a method of a raw stream, whose buffer holds a real lock meanwhile, and those below
+  a call of SQLite, which holds the lock of its connection;
 * those of a process in which a thread stands in for a worker process at the moment. That thread
   really shares no variables, so it must neither pause nor meet a thread that does.
 
@@ -55,6 +56,7 @@ RUNNING_PROGRAMS: Final = frozenset(
         "programs.processes.sent_signals",
         "programs.network.asyncio_loop",
         "programs.standard_library",
+        "programs.verdict.logs",
     )
 )
 """These modules call a program's code only to run it."""

@@ -84,7 +84,7 @@ class Host(ABC):
     In the code of a host, `time`, `datetime` and `uuid.uuid7` read its clocks, as `now_ms` and
     `wall_ms` do, also if a class or a default argument has stored the function. `random`,
     `uuid.uuid4` and `secrets` follow the seed, and so does a `random.Random` that the host creates.
-    A `random.random` or `os.urandom` that was stored before the run does not.
+    A source of random numbers that was stored before the run does not.
 
     The run fails if a host connects, starts a process or changes a real file. It also fails for any
     error that a host does not catch, except the `OSError` of a disk fault and the `expected_errors`

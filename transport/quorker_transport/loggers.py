@@ -18,7 +18,6 @@ from traceback import walk_tb
 from typing import Any, Final
 
 FORMAT: Final = "%(asctime)s %(levelname)s %(name)s: %(message)s"
-HANDLER_OF_COMMANDS: Final = "quorker.cli"  # the name of the handler that each command starts with
 
 
 class Cause(str):

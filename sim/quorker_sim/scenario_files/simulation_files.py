@@ -5,17 +5,14 @@ from __future__ import annotations
 import atexit
 import gc
 import importlib
-import logging
 import os
-from collections.abc import Generator, Mapping
-from contextlib import contextmanager
+from collections.abc import Mapping
 from pathlib import Path
 from types import ModuleType
 from typing import Final
 
 from quorker_core.errors import InvalidInput
 from quorker_sim.scenario_files.import_paths import make_importable
-from quorker_transport.loggers import HANDLER_OF_COMMANDS
 
 DEFAULT_NAME: Final = "simulation"
 
@@ -50,19 +47,6 @@ def moved(reference: str, source: Path, target: Path) -> str:
     return reference and reference_to(source / file, name, target)
 
 
-@contextmanager
-def _file_may_configure_logging() -> Generator[None]:
-    """`basicConfig` does nothing while the command's handler is there. That handler returns unless
-    the block adds another."""
-    root = logging.root
-    before = root.handlers
-    root.handlers = [each for each in before if each.name != HANDLER_OF_COMMANDS]
-    try:
-        yield
-    finally:
-        root.handlers = root.handlers or before
-
-
 def import_file(reference: str) -> ModuleType:
     """Import the file that `reference` names. Raises `InvalidInput`, or any error of the import."""
     file, _ = split(reference)
@@ -72,8 +56,7 @@ def import_file(reference: str) -> ModuleType:
     # user's module alive at exit, and then its open files would not be flushed.
     atexit.unregister(gc.unfreeze)
     atexit.register(gc.unfreeze)
-    with _file_may_configure_logging():
-        module = importlib.import_module(make_importable(file.resolve()))
+    module = importlib.import_module(make_importable(file.resolve()))
     if Path(module.__file__ or "").resolve() != file.resolve():
         raise InvalidInput(f"simulation {reference!r}: {module!r} has the same name; rename your file")
     return module

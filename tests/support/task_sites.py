@@ -63,8 +63,7 @@ class Injector(trio.abc.Instrument):
 
     def arm(self):
         self._is_armed = True
-        for task in self._tasks:
-            self.after_task_step(task)
+        self.after_task_step(None)
 
     def task_spawned(self, task):
         if not is_subject.get():
@@ -78,16 +77,21 @@ class Injector(trio.abc.Instrument):
                 if site in self._spared and task in self._tasks:
                     self._tasks.remove(task)
 
-    def after_task_step(self, task):
-        if self._aims_at(task):
-            while (
-                self.descends
-                and task.child_nurseries
-                and (nursery := task.child_nurseries[-1])._parent_waiting_in_aexit
-            ):
-                task = min(nursery.child_tasks, key=lambda each: each._counter)
-            if task._abort_func is not None:
-                task._attempt_abort(self._raise)
+    def after_task_step(self, _):
+        """Look after the step of any task, because a child begins to wait later than its parent."""
+        for task in filter(self._aims_at, self._tasks):
+            self._interrupt(task)
+
+    def _interrupt(self, task):
+        while (
+            self.descends
+            and task.child_nurseries
+            and (nursery := task.child_nurseries[-1])._parent_waiting_in_aexit
+            and nursery.child_tasks
+        ):
+            task = min(nursery.child_tasks, key=lambda each: each._counter)
+        if task._abort_func is not None:
+            task._attempt_abort(self._raise)
 
     def before_task_step(self, task):
         """Strike a task whose wait could not be interrupted."""

@@ -139,7 +139,10 @@ SIMULATIONS = {  # Each is made on demand, because only its own packages are ins
     "rq": lambda: on_redis("rq_app:add", settle_ms=45_000, wait_seconds=60),
     # After a crash of Redis, kombu may publish on a channel that it has closed.
     "celery": lambda: on_redis("shop:add", expected_errors=[AttributeError]),
-    "dbos": lambda: on_web("dbos_app.py", notes(settle_ms=8000), own_packages=["dbos"]),
+    # A durable sleep ends by the wall clock, which the end of the faults may set back by 100 s.
+    "dbos": lambda: Simulation(
+        Programs({"web": "dbos_app.py"}, own_packages=["dbos"]), notes(settle_ms=108_000), wait_seconds=130
+    ),
     "ZEO": of_zeo,
     "tornado": lambda: on_web("tornado_app.py", notes()),
     "grpclib": lambda: on_web("grpclib_app:serve", Items("grpclib_app:add", "grpclib_app:listing")),

@@ -26,12 +26,15 @@ from quorker_core.jobs.commands.outcome import ApplyResult, Cancellation, Reply
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import AWAITING, ENDED, SCHEDULED
 from quorker_core.jobs.records.sessions import LeaseKind
+from quorker_core.jobs.schedules.commands import AdvanceRecurring
+from quorker_core.jobs.schedules.table import Recurring
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.log_time import batch_in, founding_in, level_in
 from quorker_core.packing import Decoded
 from quorker_core.raft.messages import Entry
 from quorker_sim.stories.facts import CommittedEntry, Facts
 from quorker_sim.stories.names import lane_of, process_lane
+from quorker_sim.stories.slots import Slots, passed_slots
 from quorker_sim.world.process_ids import ProcessId
 from quorker_sim.world.text import Tag, fill, tagged
 from quorker_sim.world.units import MS
@@ -48,7 +51,7 @@ REPORTS: Final[dict[type, str]] = {
     c.ReleaseLock: "release",
 }
 """Names the commands that a holder sends with its token."""
-EARLY_NS: Final = 10 * MS  # A job that is less early may be so only by rounding.
+ROUNDING_NS: Final = 10 * MS  # A job that is less early or late may be so only by rounding.
 KEEPING: Final = ("renewal", "write")  # All other reports end a lease.
 
 
@@ -99,6 +102,11 @@ class Lease:
         return {"fetch": fetch_of, "lock": lock_on}.get(self.kind, partial(tagged, Tag.JOB))(self.subject)
 
     @property
+    def last_report(self) -> str:
+        """Return the accepted report that has ended the lease, or ""."""
+        return next((each.what for each in self.reports if not each.refusal and each.what not in KEEPING), "")
+
+    @property
     def about(self) -> frozenset[Reference]:
         return frozenset({("token", self.token), ("lock" if self.kind == "lock" else "job", self.subject)})
 
@@ -125,6 +133,7 @@ class Changes:
     reports: list[tuple[Lease, Report]] = field(default_factory=list[tuple[Lease, Report]])
     lost: list[Lease] = field(default_factory=list[Lease])
     granted: list[Lease] = field(default_factory=list[Lease])
+    slots: list[Slots] = field(default_factory=list[Slots])
 
 
 class Ledger:
@@ -136,12 +145,16 @@ class Ledger:
         self.sessions: dict[int, c.OpenSession] = {}  # also those that have ended
         self.expired: set[int] = set()  # sessions
         self.tickets: set[int] = set()  # of the waiters for locks
-        self.states: dict[str, str] = {}  # of all jobs, also of those that have left the store
+        self.jobs: dict[str, Job] = {}  # also those that have left the store
         self.ready_ns: dict[str, int] = {}  # when each job was due to start first, and awaited no other
         self.created: dict[str, tuple[int, NewJob]] = {}  # when each job was committed, and as what
         self.ended_ns: dict[str, int] = {}  # of the jobs that do not continue without a command
         self.created_in: dict[str, int] = {}  # the log index of each job
+        self.slots: list[Slots] = []  # of the schedules of an App
+        self.slot_ns: dict[str, int] = {}  # when the slot of each job of a schedule came
         self.position = 0  # in `facts.committed`
+        self.applied = 0  # It is less than `position` if a store with a bug has raised.
+        self._clocks = [(0, 0)]  # the wall time of each entry, and when the leader made it
         self._facts = facts
         self._held: set[int] = set()
         self._delays: dict[str, tuple[int, int]] = {}  # when each delay ends, by the log and in true time
@@ -162,6 +175,16 @@ class Ledger:
         process = ProcessId(lane)
         return process.number if process.is_client or lane in self._facts.hosts.values() else 0
 
+    def true_ns(self, wall_ms: int) -> int:
+        """Return when the wall clock of the last entry reaches a time, unless it jumps."""
+        entry_wt, made_ns = self._clocks[-1]
+        return made_ns + (wall_ms - entry_wt) * MS
+
+    def wall_ms(self, at_ns: int) -> int:
+        """Return what the wall clock of the last entry reads at a true time, unless it jumps."""
+        entry_wt, made_ns = self._clocks[-1]
+        return entry_wt + (at_ns - made_ns) // MS
+
     def apply_all(self) -> Ledger:
         while self.position < len(self._facts.committed):
             self.apply_next()
@@ -179,15 +202,19 @@ class Ledger:
         if level := level_in(entry):
             self.store.raise_level(entry.index, level, founding_in(entry))
         elif batch := batch_in(entry):
+            schedules = [*self.store.recurring.values()] if self._facts.has_app else []
             with patch.object(job_store, "MOVE_EVERY", self._facts.move_every):
                 outcome = self.store.apply(entry.index, batch)
             changes.jobs = sorted(self.store.jobs.recent.values(), key=attrgetter("created"))
             self.store.jobs.pack()  # Only the running jobs stay recent.
             self.expired.update(each.session for each in outcome.notices if each.payload == "expired")
+            self._clocks.append((self.store.wt, changes.committed.at_ns - changes.committed.took_ns))
+            self._read_slots(changes, schedules)
             self._read_jobs(changes)
             self._read_commands(changes, outcome)
             self._read_reports(changes)
             self._compare(changes, outcome)
+        self.applied = self.position
         return changes
 
     def _begin_log(self, snapshot: bytes, at_ns: int) -> None:
@@ -203,11 +230,34 @@ class Ledger:
             self.leases[token].to_ns = None if token in restored else at_ns
         self._held = restored
 
+    def _read_slots(self, changes: Changes, before: list[Recurring]) -> None:
+        changed = [each for each in before if self.store.recurring.get(each.id) is not each]
+        if not changed:
+            return
+        commands = (command for _, _, command in commands_in(changes.committed.entry))
+        steps = [step for each in commands if isinstance(each, AdvanceRecurring) for step in each.steps]
+        new_jobs = [job for job in changes.jobs if job.id not in self.jobs]
+        for schedule in changed:
+            changes.slots += passed_slots(schedule, self.store, steps, new_jobs)
+        self.slots += changes.slots
+        for each in changes.slots:
+            if each.reason is None:
+                self.slot_ns[each.job] = self._reached_ns(each.times_wt[0])
+
+    def _reached_ns(self, wall_ms: int) -> int:
+        """Return when the wall clock reached a past time. If it has jumped past that time, return
+        when the first entry after the jump was made."""
+        later_ns = self._clocks[-1][1]
+        for entry_wt, made_ns in reversed(self._clocks):
+            if entry_wt < wall_ms:
+                return min(later_ns, made_ns + (wall_ms - entry_wt) * MS)
+            later_ns = made_ns
+        return later_ns
+
     def _read_jobs(self, changes: Changes) -> None:
-        made_ns = changes.committed.at_ns - changes.committed.took_ns
         for job in changes.jobs:
-            due_ns = made_ns + (job.due_wt - self.store.wt) * MS
-            self.states[job.id] = job.state
+            due_ns = self.true_ns(job.due_wt)
+            self.jobs[job.id] = job
             self.created_in.setdefault(job.id, changes.committed.entry.index)
             self.created.setdefault(job.id, (changes.committed.at_ns, job.spec))
             if job.state in ENDED:
@@ -278,7 +328,7 @@ class Ledger:
         before, self._held = self._held, {*self.store.leases, *locks}
         for lease in map(self.leases.__getitem__, sorted(before - self._held)):
             lease.to_ns = at_ns
-            if all(each.refusal or each.what in KEEPING for each in lease.reports):
+            if not lease.last_report:
                 lease.ending, lease.reason = self._ending(lease, outcome)
                 changes.lost.append(lease)
         # The store does not keep the session of a lock that has an owner.
@@ -295,7 +345,7 @@ class Ledger:
                     "fetch" if is_fetch else "job", held.job_id, token, held.session, at_ns, is_fetch
                 )
                 _, due_ns = self._delays.pop(held.job_id, (0, 0))
-                lease.early_ns = due_ns - at_ns if due_ns - at_ns > EARLY_NS else 0
+                lease.early_ns = due_ns - at_ns if due_ns - at_ns > ROUNDING_NS else 0
             self.leases[token] = lease
             changes.granted.append(lease)
 

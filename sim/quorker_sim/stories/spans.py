@@ -145,5 +145,11 @@ def struck_by(fault: StoryEvent) -> list[str]:
     return struck if isinstance(struck, list) else [*filter(None, [host_of(fault)])]
 
 
+def concerns_members(fault: StoryEvent) -> bool:
+    """Return False for a fault that strikes only workers or their tasks."""
+    lanes = struck_by(fault)
+    return not lanes or not all(ProcessId(each).is_client for each in lanes)
+
+
 def _held(event: StoryEvent) -> str:
     return f"{event.details['what']} by {event.details['token']}"

@@ -16,6 +16,7 @@ from quorker_sim.deployment.ending import Ending
 from quorker_sim.experiments.experiment import recorded_run
 from quorker_sim.scenario_files.scenario import parse
 
+ACCOUNTS_CHECKED = 4
 CONTINUED_MS = 60_000
 ENDLESS_MS = RETRIES_AWAITED_MS + 600_000  # Two of the longest leases, and all work, take less than the rest.
 ALL_ENDED = ("all work has ended", "the work of the file has ended")
@@ -51,6 +52,7 @@ def checked(file):
         *(f"ending: {each}" for each in (of_ending(file, result, end) if end else ())),
         *(f"summary: {each}" for each in of_jobs(result, story)),
         *(f"summary: {each}" for each in of_calls(result, story)),
+        *(f"account: {each}" for each in of_accounts(result)),
         *(f"partition: {each}" for each in of_zones(file, result)),
     ]
     return Checked(end.words if end else "until", problems, story)
@@ -146,12 +148,13 @@ def of_jobs(result, story):
     held = (lease["what"].removeprefix("the fetch of ") for lease in result.leases())
     runs = Counter(what for what in held if not what.startswith("lock "))
     yield from differences({job["job"]: job["runs"] for job in jobs}, runs)
-    states = "".join(re.findall(r"(?:none is lost|The others): (.*)\.", story))
-    told = {state: int(count) for count, state in re.findall(r"(\d+) (\w+)", states)}
-    told["Lost"] = number_in(story, r"jobs?, (\d+) (?:is|are) lost")
-    yield from differences(told, Counter(job["state"] or "without" for job in jobs))
+    ends = re.sub(r"\(.*?\)", "", "".join(re.findall(r"^Of \d+ jobs?, (.*)", story, re.MULTILINE)))
+    told = Counter()
+    for count, state in re.findall(r"(\d+) (?:(?:is|are|was|were|still) )*(\w+)", ends):
+        told[state.capitalize()] += int(count)
+    yield from differences(told, Counter(job["state"] or "Without" for job in jobs))
     told = {
-        "jobs": number_in(story, r"Of (\d+) jobs?, \w+ (?:is|are) lost"),
+        "jobs": number_in(story, r"Of (\d+) jobs?, \d"),
         "repeated jobs": number_in(story, r"(\d+) jobs? ran (?:twice|more than once)"),
         "most runs": number_in(story, r"more than once, up to (\d+) times") or 2,
         "jobs without a start": number_in(story, r"(\d+) jobs? never started"),
@@ -163,7 +166,48 @@ def of_jobs(result, story):
         "jobs without a start": len(jobs) - len(runs),
     }
     yield from differences(told, counted)
-    yield from of_longest(story, "for a first start", [max(0, job["wait_ms"] or 0) for job in jobs])
+    waits_ms = [max(0, job["wait_ms"] or 0) for job in jobs]
+    if unstarted := re.search(r"\((job \w+), which never started\)", story):
+        waits_ms.append(wait_in_vain(result, unstarted[1]))
+    yield from of_longest(story, "for a first start", waits_ms)
+
+
+def wait_in_vain(result, name):
+    """Return how long a job that never started was due and stored, or its slot had come."""
+    (job,) = (each for each in result.jobs() if each["story_job"] == name)
+    stored_ms = result.story.ledger.created[job["job"]][0] / 1e6
+    is_of_slot = job["task"] == SCHEDULED_TASK and job["call"] is None
+    return end_of(result, job) - (job["due_ms"] if is_of_slot else max(job["due_ms"], stored_ms))
+
+
+def end_of(result, job):
+    return result.events[-1].at_ns / 1e6 if job["ended_ms"] is None else job["ended_ms"]
+
+
+def of_accounts(result):
+    """Compare the accounts of the first jobs, and of the worst, with the other tables."""
+    jobs = {job["story_job"]: job for job in result.jobs()}
+    for name in [*jobs][:ACCOUNTS_CHECKED] + [None] * bool(jobs):
+        parts = result.account(name)
+        yield from (f"{name}: {each}" for each in of_parts(result, jobs[parts[0]["story_job"]], parts))
+
+
+def of_parts(result, job, parts):
+    begins = [part["from_ms"] for part in parts]
+    ends = [part["to_ms"] for part in parts]
+    if begins[1:] != ends[:-1] or begins != sorted(begins) or ends[-1] != end_of(result, job):
+        yield f"the parts do not add up: {parts}"
+    if job["called_ms"] not in (None, begins[0]):
+        yield f"the account begins at {begins[0]} ms, and not with the call"
+    attempts = [part for part in parts if part["kind"] == "attempt"]
+    holds = [lease for lease in result.leases() if lease["what"].endswith(job["job"])]
+    for part in attempts:
+        if not any(hold["from_ms"] <= part["to_ms"] and part["from_ms"] <= hold["to_ms"] for hold in holds):
+            yield f"no worker holds the job in {part}"
+    commits_ms = [each.at_ns / 1e6 for each in result.story.facts.committed]
+    for part in (each for each in parts if "leader that can commit" in each["text"]):
+        if any(part["from_ms"] < at_ms < part["to_ms"] for at_ms in commits_ms):
+            yield f"the cluster commits in {part}"
 
 
 def of_calls(result, story):

@@ -12,7 +12,7 @@ from quorker_sim.world.process_ids import member_id
 
 
 def summary_hides_repeats():
-    return patch("quorker_sim.stories.job_table._repeats", lambda _: ())
+    return patch("quorker_sim.stories.job_summary._repeats", lambda _: ())
 
 
 def each_line_is_one_failure():

@@ -67,7 +67,8 @@ def test_schedule_fires_once_for_the_slots_that_an_outage_has_missed():
         {"kind": "power-cut", "at": "5s", "for": "130s"}, clock="2030-01-01T08:59:58Z", until="140s"
     )
     assert ends(result, "report") == [("Succeeded", 1)] * 2
-    assert "is made by the schedule report for 09:02:00, and 1 earlier slot gets no job" in result.tell()
+    assert "The schedule report makes no job for 09:01:00, because the schedule fired late" in result.tell()
+    assert "is made by the schedule report for 09:02:00." in result.tell()
 
 
 def test_slot_fires_once_if_the_leader_dies_at_the_tick_and_the_next_one_is_behind():
@@ -120,7 +121,7 @@ def test_concurrency_limit_holds_while_a_worker_is_cut_off():
     assert (
         max(sum(each["from_ms"] <= one["from_ms"] < each["to_ms"] for each in leases) for one in leases) == 2
     )
-    assert "waits, because its concurrency limit of 2 is reached" in result.tell()
+    assert "waiting for its concurrency limit (2 at a time)" in result.tell()
 
 
 def test_rate_limit_has_no_burst_after_a_failover():
@@ -200,7 +201,7 @@ def test_ordered_key_keeps_its_order_over_a_deploy_and_a_power_cut():
         work={"book": "1s"},
     )
     assert all(one["ended_ms"] <= other["starts_ms"][0] for one, other in pairwise(jobs_of(result, "book")))
-    assert "waits for job A, which has its ordered key" in result.tell()
+    assert "waiting for its ordered key (job A)" in result.tell()
 
 
 # ---------------------------------------------------------------------- declarations

@@ -79,7 +79,7 @@ def test_job_is_lost_with_the_only_disk(changes, members):
     story = result.tell()
     assert [job["state"] for job in result.jobs()] == ["Lost", "Succeeded"]
     assert "2000 ms  Member 1 begins a new, empty cluster, so the simulation stops." in story
-    assert "Of 2 jobs, 1 is lost, because no member's disk has it. The others: 1 Succeeded." in story
+    assert "Of 2 jobs, 1 is lost (on no member's disk) and 1 succeeded.\n" in story
     assert "D1 and D2 (no acknowledged job is lost), because the only voting member has lost" in story
     assert "The recovery after all faults, because member 1 has lost its data" in story
     assert [*obstacles(result.scenario)] == ["a lost or damaged disk among fewer than three members"]
@@ -99,13 +99,13 @@ def test_cluster_that_has_grown_to_three_survives_a_lost_disk(seconds, member):
     grown = file(at(0.1, "add-member"), WAITING_JOB, lost_disk(seconds, member), members=2)
     story = run(grown).check().tell()
     assert "The cluster now has voters 1 2 3." in story
-    assert "none is lost: 1 Succeeded." in story
+    assert "1 succeeded. The cluster lost none." in story
     assert story.endswith("\nEvery guarantee held.")
     assert obstacles(parse(grown)) == {}
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("members", "told"), [(1, "1 is lost"), (2, "none is lost: 1 Scheduled")])
+@pytest.mark.parametrize(("members", "told"), [(1, "1 is lost"), (2, "1 is still Scheduled")])
 def test_damaged_member_of_a_small_cluster_does_not_start(members, told):
     result = run(file(WAITING_JOB, at(3, "damaged-disk", member=1, for_="1s"), members=members)).check()
     assert "Member 1 cannot start, because it has lost its data" in result.tell()
@@ -121,7 +121,7 @@ def test_new_member_of_a_cluster_of_one_cannot_rejoin():
 @pytest.mark.slow
 def test_survivor_must_have_all_entries_if_no_recovery_shows_that(monkeypatch):
     one_of_two = file(WAITING_JOB, lost_disk(1, 1), members=2)
-    assert "none is lost: 1 Scheduled." in run(one_of_two).check().tell()
+    assert "1 is still Scheduled. The cluster lost none." in run(one_of_two).check().tell()
     monkeypatch.setattr(disk_contents, "read_disk", lambda _: None)
     assert "no member's disk has the committed entry" in str(run(one_of_two).violation)
 
@@ -180,7 +180,7 @@ def test_unanswered_enqueue_is_not_called_acknowledged(lines):
     slow = at(0.9, "slow-link", member=1, from_="clients", delay="1500ms", for_="4s")
     result = run(file(at(0.1, "write"), slow, *lines, members=1))
     assert [call["outcome"] for call in result.calls("enqueue")] == ["unknown"]
-    assert re.search(r"Job A is committed at index \d+, but its caller never learns that\.", result.tell())
+    assert "Job A is committed, but its caller never learns that." in result.tell()
 
 
 @pytest.mark.slow

@@ -122,7 +122,7 @@ def test_story_follows_the_lock_of_a_paused_holder():
 def test_probes_of_the_recovery_are_neither_jobs_nor_calls():
     finished = run(ONE_JOB)
     story = finished.tell()
-    assert "Of 1 job, none is lost" in story
+    assert "Of 1 job, 1 succeeded." in story
     assert "1 `enqueue` call: 1 acknowledged." in story
     assert "stops job" not in story
     (call,), (lease,) = finished.calls(), finished.leases()

@@ -22,16 +22,16 @@ def test_story_counts_the_jobs_that_a_deploy_repeats_and_marks_those_that_it_lea
     story = result.tell()
     assert [(each["state"], each["runs"]) for each in result.jobs()] == 12 * [("Succeeded", 2)]
     assert "12 jobs ran twice, because a worker shut down before the job had ended." in story
-    assert re.search(r"The story follows only job \w and job \w\.", story)
+    assert re.search(r"The story follows only job \w\.", story)
     assert "\n…" in story
-    assert story.count("back, so it must run again") == 2
+    assert story.count("back, so it must run again") == 1
 
 
-def test_story_of_many_jobs_without_trouble_marks_the_gap():
-    story = run(file(jobs(12, work="1s"))).tell()
-    assert "36 of 38 events are left out" in story
+def test_story_of_many_jobs_without_a_fault_follows_the_one_that_waits_longest():
+    story = run(file(jobs(12, work="1s"), slots=1)).tell()
+    assert "33 of 39 events are left out. The story follows only job L." in story
+    assert re.search(r"Job L spends 9\.9\d* s waiting for a worker with a free slot\.", story)
     assert re.search(r"….* All work has ended", story)
-    assert "The story follows no single job or lock." in story
     assert " ran " not in story
 
 
@@ -72,7 +72,7 @@ def test_each_job_has_its_call_its_attempts_and_its_end():
     assert job["latency_ms"] == pytest.approx(job["ended_ms"] - 1000)
     assert (offered["ended_ms"], offered["latency_ms"]) == (None, None)
     assert re.search(
-        r"From the call to the end, job A took [\d.]+ s\. 1 other job has not ended", result.tell()
+        r"From being due to its success, job A took [\d.]+ s\. 1 other job has not succeeded", result.tell()
     )
 
 
@@ -129,7 +129,7 @@ def test_grant_that_is_given_back_unused_is_not_said_to_run_again():
 def test_quarantined_job_is_not_said_to_run_again():
     story = run(file(jobs(1), at(2, "kill", worker=1), members=1, lease="5s", max_lost=1)).tell()
     assert "The lease of worker 1 has expired, so it loses job A." in story
-    assert "Job A ends in the state Quarantined." in story
+    assert "Job A ends in the state Quarantined (lost 1 deliveries, the last one because" in story
 
 
 @pytest.mark.parametrize("seed", range(3))

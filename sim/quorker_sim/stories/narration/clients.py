@@ -14,10 +14,12 @@ from operator import itemgetter
 from typing import Final
 
 from quorker_core.jobs.commands import catalogue as c
+from quorker_sim.stories.calls import made
 from quorker_sim.stories.events import StoryEvent
 from quorker_sim.stories.holders import Answered, Changes, Ledger
 from quorker_sim.stories.names import process_lane
 from quorker_sim.stories.narration.jobs import JobBoard, Say
+from quorker_sim.stories.story import Story
 from quorker_sim.stories.words import shortened
 from quorker_sim.world.phrases import format_duration
 from quorker_sim.world.text import Tag, Text, client, fill, lane, tagged
@@ -32,16 +34,17 @@ def is_of_schedules(command: c.AddToSet | c.SetRangeInHash | c.AcquireLock) -> b
 
 
 class ClientNews:
-    """Follows the clients with these `lanes`, and so neither probes nor the operator.
+    """Follows the clients of a scenario, and so neither probes nor the operator.
     `counters` are those that the scenario names.
     `first_members` has the member that each client used first."""
 
     def __init__(
-        self, lanes: Container[str], counters: Container[str], ledger: Ledger, board: JobBoard, say: Say
+        self, story: Story, counters: Container[str], ledger: Ledger, board: JobBoard, say: Say
     ) -> None:
         self.first_members: dict[str, str] = {}
         self.stale_ns: list[int] = []  # the age of each stale read
-        self._lanes = lanes
+        self._story = story
+        self._lanes = story.facts.hosts
         self._ledger = ledger
         self._board = board
         self._say = say
@@ -66,7 +69,19 @@ class ClientNews:
             self.first_members.setdefault(sent.lane, member)
             if member != before:
                 text = fill("{} moves from {} to {}.", lane(sent.lane), lane(before), lane(member))
-                self._say_first_few("move", text)
+                self._on_move(sent, text)
+
+    def _on_move(self, sent: StoryEvent, text: str) -> None:
+        """In a deployment, a move matters only to an open call of the client, or to its leases."""
+        calls = (call for call in made(self._story.calls) if call.lane == sent.lane)
+        has_call = any(call.called_ns <= sent.at_ns <= (call.returned_ns or sent.at_ns) for call in calls)
+        if has_call or not self._story.facts.is_deployment:
+            self._say_first_few("move", text)
+            return
+        held = (lease for lease in self._ledger.leases.values() if lease.to_ns is None)
+        own = [lease for lease in held if self._ledger.worker(lease.session) == sent.process.number]
+        if own:
+            self._say_first_few("move", text, concerns=frozenset(map(self._board.subject_of, own)))
 
     def on_read(self, event: StoryEvent) -> None:
         index, asked_ns = (event.number_in(name) for name in ("index", "asked_ns"))
@@ -132,6 +147,8 @@ class ClientNews:
             case _:
                 return ""
 
-    def _say_first_few(self, sort: str, text: str, tone: str = "warn") -> None:
+    def _say_first_few(
+        self, sort: str, text: str, tone: str = "warn", concerns: frozenset[str] = frozenset()
+    ) -> None:
         self._told[sort] += 1
-        self._say(text, tone, is_minor=self._told[sort] > MAJOR_MAX)
+        self._say(text, tone, is_minor=self._told[sort] > MAJOR_MAX, concerns=concerns)

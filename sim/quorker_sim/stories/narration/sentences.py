@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Container, Sequence
+from functools import cached_property
 from itertools import takewhile
 from typing import Final, NamedTuple, Unpack
 
@@ -12,6 +13,7 @@ from quorker_core.raft.messages import VoteResponse
 from quorker_sim.cases.broken_guarantees import guarantee_of
 from quorker_sim.cases.case import Case, FaultKind
 from quorker_sim.cases.oracle_names import LOSSES, ORACLES
+from quorker_sim.stories.accounts import Accounts
 from quorker_sim.stories.events import EventKind, StoryEvent, Trait
 from quorker_sim.stories.explain import PROBE
 from quorker_sim.stories.foreign_text import recognized
@@ -25,6 +27,7 @@ from quorker_sim.stories.narration.naming import (
     format_entry_range,
     with_process_names,
 )
+from quorker_sim.stories.spans import concerns_members
 from quorker_sim.stories.story import Story
 from quorker_sim.world.phrases import counted, listed
 from quorker_sim.world.process_ids import ProcessId, client_id, member_id
@@ -51,6 +54,12 @@ STEPS_DOWN: Final = {
 KILLS: Final = ("crash", "silent-crash", "client-crash", "power-cut")
 CRASHES: Final = (*KILLS, "trap", "lose-suffix", "spoil-snapshot", "wipe")
 """The words of these faults tell that their process dies."""
+PROCESS_ENDS: Final = {
+    "finished": "The worker process of {name} finishes it, but its report must wait for the frozen worker.",
+    "failed": "{name} fails in its worker process, but its report must wait for the frozen worker.",
+    "lease": "The watchdog of the frozen worker kills the worker process of {name}, before its lease can end.",
+    "timeout": "The watchdog of the frozen worker kills the worker process of {name} at its timeout.",
+}
 UNTOLD: Final = Trait.LOGGED | Trait.ENTRY | Trait.DAMAGE  # among the notes of a member
 RESPONSES: Final = ("AppendResponse", "HeartbeatResponse")
 
@@ -66,7 +75,7 @@ class Sentence(NamedTuple):
     event: int = 0  # the number of the event at which it is told, if there is one
     subject: str = ""  # such as "job A" or "lock resource 0", if it is a step of their leases
     about: frozenset[Reference] = frozenset()
-    is_trouble: bool = False  # Its subject has lost a lease, or has suffered in another way.
+    concerns: frozenset[str] = frozenset()  # If it has subjects, it is told only with one of them.
     is_write: bool = False  # Several equal writes may commit at one instant.
     omitted_before: int = 0  # how many earlier steps of other jobs and locks a summary leaves out
 
@@ -83,7 +92,7 @@ class Narration:
         self.ledger = Ledger(story.facts)
         self.board = JobBoard(story.facts, self.ledger, self._say)
         counters = {op.counter for op in case.subject.ops if op.counter}
-        self.clients = ClientNews(story.facts.hosts, counters, self.ledger, self.board, self._say)
+        self.clients = ClientNews(story, counters, self.ledger, self.board, self._say)
         self.has_jobs = case.subject.clients > 0
         self.election_ms = case.subject.election_timeout_ms
         self._case = case
@@ -102,6 +111,11 @@ class Narration:
     def progress(self) -> int:
         """Return a number that grows with each sentence and each delivered message."""
         return len(self.sentences) + self._deliveries
+
+    @cached_property
+    def accounts(self) -> Accounts:
+        """Return the accounts of the jobs, once the whole run was followed."""
+        return Accounts(self._story, self.ledger)
 
     def written(self, text: str) -> str:
         """Return a text in the story's names, as the beginning of a sentence."""
@@ -268,8 +282,9 @@ class Narration:
             count = self.ledger.position - self._committed_at.get(began.number, self.ledger.position)
             is_long = event.at_ns - began.at_ns >= self.election_ms * MS
             meanwhile = fill(" Meanwhile, the cluster committed {}.", counted(count, "entry", "entries"))
+            is_counted = is_long and (concerns_members(began) or not self.facts.is_deployment)
             self._say(
-                fill("{}.{}", began.text_in("ends"), meanwhile if is_long else ""),
+                fill("{}.{}", began.text_in("ends"), meanwhile if is_counted else ""),
                 "action",
                 is_minor=not is_long,
             )
@@ -330,6 +345,9 @@ class Narration:
         """Add a sentence if a worker lets go of a job or a lock whose lease may be over."""
         facts = self._story.facts
         lease = self.ledger.leases.get(event.number_in("token"))
+        if lease is not None and lease.token in facts.process_ends:
+            self.board.tell(lease, PROCESS_ENDS[facts.process_ends[lease.token]], "warn")
+            return
         if lease is None or lease.token not in facts.given_up:
             return
         if lease.kind == "lock":
@@ -338,7 +356,7 @@ class Narration:
             words = "{worker} finishes the work of {name}, although its lease may be over."
         else:
             words = "{worker} stops {name}, because its lease may be over."
-        self.board.tell(lease, words, "warn", is_trouble=True)
+        self.board.tell(lease, words, "warn")
 
     def _on_role(self, event: StoryEvent) -> None:
         role = str(event.details["role"])

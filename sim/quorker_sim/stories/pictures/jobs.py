@@ -1,4 +1,5 @@
-"""Draws the backlog of jobs over time, and below it each job's time from the call to the end.
+"""Draws the backlog of jobs over time, each job's time until its end, and the accounts of a few
+jobs.
 
 Each series is one artist of matplotlib, so that many jobs cost little more than few.
 """
@@ -8,20 +9,25 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 from itertools import accumulate, cycle
+from operator import attrgetter
 from statistics import median
 from typing import Final
 
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.records.lifecycle import SUCCEEDED
-from quorker_sim.stories.job_table import JobRecord, by_task
+from quorker_sim.stories.accounts import Accounts
+from quorker_sim.stories.job_table import JobRecord, by_task, worst_first
 from quorker_sim.stories.pictures import canvas as c
+from quorker_sim.stories.pictures.accounts import draw_accounts
 from quorker_sim.stories.pictures.faults import draw_faults, fault_rows
 from quorker_sim.stories.spans import spans_of
 from quorker_sim.stories.story import Story
 from quorker_sim.world.units import MS, SECOND
 
 PANEL_INCHES: Final = 1.6
-GAP_INCHES: Final = 0.4  # between the panels, for the legend of the upper one
+GAP_INCHES: Final = 0.55  # between the panels, for the legend of the upper one
+BAR_INCHES: Final = 0.24
+BARS_MAX: Final = 12
 FAULT_INCHES: Final = 0.22
 STAGES: Final = {"leased to a worker": c.BLUE, "waiting": "#d9a441", "called, but not yet stored": c.GREY}
 TASK_COLORS: Final = (c.BLUE, "#d9730d", "#0f766e", "#7c4dab", "#b83280", "#8a5a2b")
@@ -31,34 +37,43 @@ Period = tuple[int, int | None]
 """Has the start of a period, and its end unless it lasts to the end of the run."""
 
 
-def draw_jobs(
-    figure: c.Drawing, story: Story, jobs: Sequence[JobRecord], title: str, begin_ns: int, end_ns: int | None
-) -> None:
+def draw_jobs(figure: c.Drawing, accounts: Accounts, title: str, begin_ns: int, end_ns: int | None) -> None:
     """Draw the time from `begin_ns` to `end_ns`."""
+    story = accounts.story
+    jobs = accounts.jobs
     if not jobs:
         raise InvalidInput("this run has no jobs to draw: add an `enqueue` to its `[[ops]]`")
     end_ns = c.checked_end(story, begin_ns, end_ns)
     faults = c.within(c.faults_among(story, spans_of(story)), begin_ns, end_ns)
     rows = fault_rows(faults, end_ns - begin_ns)
     top = FAULT_INCHES * len(rows) + 0.08
-    height = top + 2 * PANEL_INCHES + GAP_INCHES
+    present = [job for job in jobs if job.called_ns <= end_ns and job.until_ns >= begin_ns]
+    barred = sorted(worst_first(present)[:BARS_MAX], key=attrgetter("called_ns"))
+    bars_inches = BAR_INCHES * max(len(barred), 2)
+    height = top + 2 * (PANEL_INCHES + GAP_INCHES) + bars_inches
     frame = c.axes_of(figure, f"{title}: the jobs", height, 1)
     c.time_axis(frame, begin_ns, end_ns)
     draw_faults(frame, rows, FAULT_INCHES)
     for span in faults:  # The edge keeps a short fault visible.
         frame.axvspan(span.from_ns / MS, span.to_ns / MS, color=c.tint(c.RED, 0.08), linewidth=1, zorder=0)
-    backlog = _panel(frame, (PANEL_INCHES + GAP_INCHES) / height, "jobs that have\nnot ended")
+    backlog = _panel(frame, bars_inches + PANEL_INCHES + 2 * GAP_INCHES, "jobs that have\nnot ended")
     _draw_backlog(backlog, story, jobs)
-    latency = _panel(frame, 0, "seconds from the\ncall to the end")
-    _draw_latencies(latency, [job for job in jobs if begin_ns <= job.called_ns <= end_ns], story)
+    latency = _panel(frame, bars_inches + GAP_INCHES, "seconds from being\ndue to the end")
+    _draw_latencies(
+        latency, [job for job in jobs if job.due_ns is not None and begin_ns <= job.due_ns <= end_ns]
+    )
+    bars = _panel(frame, 0, "", bars_inches)
+    draw_accounts(bars, accounts, barred, len(present))
     c.legend(backlog, below_points=4)
-    c.legend(latency, columns=4)
+    c.legend(latency, below_points=4, columns=4)
+    c.legend(bars, columns=3)
 
 
-def _panel(frame: c.Drawing, bottom: float, name: str) -> c.Drawing:
+def _panel(frame: c.Drawing, bottom_inches: float, name: str, inches: float = PANEL_INCHES) -> c.Drawing:
     """Return transparent axes that lie on the frame, and have its times."""
     figure = frame.figure
-    axes = figure.add_axes((0, bottom, 1, PANEL_INCHES / figure.get_figheight()), facecolor="none")
+    height = figure.get_figheight()
+    axes = figure.add_axes((0, bottom_inches / height, 1, inches / height), facecolor="none")
     axes.set(xlim=frame.get_xlim(), xticks=[])
     axes.set_ylabel(name, color=c.INK, size=c.FONT)
     axes.spines[:].set_color(c.GREY)
@@ -69,11 +84,8 @@ def _panel(frame: c.Drawing, bottom: float, name: str) -> c.Drawing:
 
 def _draw_backlog(axes: c.Drawing, story: Story, jobs: Sequence[JobRecord]) -> None:
     """Draw the stages on top of each other. The periods of each stage include those below it."""
-    assert story.ledger is not None
-    ids = {job.id for job in jobs}
-    leases = (each for each in story.ledger.leases.values() if each.kind != "lock" and each.subject in ids)
     stages: list[list[Period]] = [
-        [(lease.from_ns, lease.to_ns) for lease in leases],
+        [(lease.from_ns, lease.to_ns) for job in jobs for lease in job.leases],
         [(job.stored_ns, job.ended_ns) for job in jobs],
         [(job.called_ns, job.ended_ns) for job in jobs],
     ]
@@ -92,9 +104,8 @@ def _open_periods(periods: Sequence[Period], last_ns: int) -> tuple[list[float],
     return [at_ns / MS for at_ns in times], [*accumulate(changes[at_ns] for at_ns in times)]
 
 
-def _draw_latencies(axes: c.Drawing, jobs: Sequence[JobRecord], story: Story) -> None:
-    """Draw a mark for each job at the time of its call. An unended job has its time so far."""
-    last_ns = story.events[-1].at_ns
+def _draw_latencies(axes: c.Drawing, jobs: Sequence[JobRecord]) -> None:
+    """Draw a mark for each job at the time when it was due. An unended job has its time so far."""
     size = 5 if len(jobs) <= FEW_JOBS else 2
     tasks = by_task(jobs)
     for (task, of_task), color in zip(tasks.items(), cycle(TASK_COLORS)):
@@ -105,10 +116,10 @@ def _draw_latencies(axes: c.Drawing, jobs: Sequence[JobRecord], story: Story) ->
         }
         for (marker, outcome), some in outcomes.items():
             if some:
-                calls = [job.called_ns / MS for job in some]
-                seconds = [((job.ended_ns or last_ns) - job.called_ns) / SECOND for job in some]
+                dues = [(job.due_ns or 0) / MS for job in some]
+                seconds = [job.since_due_ns / SECOND for job in some]
                 label = f"{c.printable(task, 30)}: {outcome}" if len(tasks) > 1 else outcome
-                axes.plot(calls, seconds, marker, color=color, markersize=size, clip_on=False, label=label)
+                axes.plot(dues, seconds, marker, color=color, markersize=size, clip_on=False, label=label)
     _scale(axes, [seconds for line in axes.lines for seconds in line.get_ydata()])
 
 

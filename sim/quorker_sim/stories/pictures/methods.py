@@ -52,17 +52,17 @@ class Pictures(Questions):
         return picture
 
     def plot_jobs(self, begin: str | int = 0, end: str | int | None = None) -> Picture:
-        """Draw a scenario's backlog of jobs over time, and below it the time from the call of each
-        job to its end. The faults are shaded.
+        """Draw a scenario's backlog of jobs over time, the time from when each job was due to its
+        end, and the `account` of each job as a bar. Of more than 12 jobs in that time, those that
+        fared worst get a bar. The faults are shaded.
 
         Args:
             begin: The first instant.
             end: The last instant. The default is the end of the run.
         """
-        jobs = self._jobs()
         picture = Picture(f"jobs of {self.title}")
         end_ns = None if end is None else instant_ns(end)
-        draw_jobs(picture.figure, self.story, jobs, self.title, instant_ns(begin), end_ns)
+        draw_jobs(picture.figure, self._accounts, self.title, instant_ns(begin), end_ns)
         return picture
 
     def plot_lease(self, job_id: str | None = None) -> Picture:

@@ -98,7 +98,7 @@ def test_job_that_runs_twice_is_told_listed_and_drawn(real):
         f"Job A is leased to worker {second} with token 2.",
         f"Worker {first} learns that its session has ended, and opens a new one.",
     )
-    assert_told(finished.tell(), *sentences, "Of 1 job, none is lost: 1 Succeeded.")
+    assert_told(finished.tell(), *sentences, "Of 1 job, 1 succeeded. The cluster lost none.")
     assert held(finished) == [("job A", 1), ("job A", 2)]
     assert {"lease expires", "the worker is frozen", "result accepted"} < {*drawn(finished.plot_lease())}
     page = content_of(finished.story)

@@ -46,6 +46,22 @@ class Left(NamedTuple):
     doers: Sequence[ProcessId] = ()
 
 
+def not_counting(stack: Stack) -> str:
+    """Name the members that count for no majority although no fault keeps them down, or return ""."""
+    conditions = stack.conditions
+    unable: list[str] = []
+    for name in stack.members:
+        if stack.computers[name].cannot_rejoin:
+            unable.append(fill("{} (lost data, and too few members to rejoin)", lane(name)))
+        elif not conditions.is_up(name):
+            continue
+        elif not conditions.can_act(name):
+            unable.append(fill("{} (stalled disk)", lane(name)))
+        elif conditions.lacks_vote(name):
+            unable.append(fill("{} (no vote yet)", lane(name)))
+    return fill(", not counting {}", listed(unable)) if unable else ""
+
+
 class Ending:
     """Follows a deployment after its last line. Call `verdict` until it returns a text."""
 
@@ -107,19 +123,7 @@ class Ending:
         return "all work has ended"
 
     def _no_majority(self) -> str:
-        """Name the members that do not count although no fault keeps them down."""
-        conditions = self._conditions
-        unable: list[str] = []
-        for name in self._stack.members:
-            if self._stack.computers[name].cannot_rejoin:
-                unable.append(fill("{} (lost data, and too few members to rejoin)", lane(name)))
-            elif not conditions.is_up(name):
-                continue
-            elif not conditions.can_act(name):
-                unable.append(fill("{} (stalled disk)", lane(name)))
-            elif conditions.lacks_vote(name):
-                unable.append(fill("{} (no vote yet)", lane(name)))
-        return fill("{} without {}", NO_MAJORITY, listed(unable)) if unable else NO_MAJORITY
+        return fill("{}{}", NO_MAJORITY, not_counting(self._stack))
 
     def _note(self, state: object) -> None:
         """Date a change. A return to a former state is no progress, as when leaders come and go."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from quorker_sim.cases.promised_times import FAST_SECONDS
-from quorker_sim.deployment.ending import STEPS_PER_ELECTION
+from quorker_sim.deployment.ending import STEPS_PER_ELECTION, not_counting
 from quorker_sim.stack_engine.stack import Stack
 from quorker_sim.world.process_ids import member_id
 from quorker_sim.world.text import fill, lane
@@ -51,8 +51,8 @@ class Premises:
         if usable := conditions.majority():
             trouble = f"every majority of the members had {conditions.hindrance(usable, self._step_seconds)}"
         else:
-            trouble = "no majority of the members was up and connected"
-        self._site.leave_unchecked(WRITES, f"for some time, {trouble}")
+            trouble = fill("no majority of the members was up and connected{}", not_counting(self._stack))
+        self._site.leave_unchecked(WRITES, fill("for some time, {}", trouble))
 
     def _check_speed(self) -> None:
         conditions = self._conditions

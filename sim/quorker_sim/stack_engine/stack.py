@@ -35,7 +35,7 @@ from quorker_sim.stack_engine.repairs import EMPTY, replace_diverged, restart_re
 from quorker_sim.stack_engine.slow_syncs import MemberProcess
 from quorker_sim.stack_engine.violation_words import gaps_words
 from quorker_sim.stack_engine.workload import RealWorkload
-from quorker_sim.stories.events import EventKind, Note, Trait
+from quorker_sim.stories.events import REJOINS, EventKind, Note, Trait
 from quorker_sim.stories.names import later_name
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.process_ids import ProcessId, client_id, member_id
@@ -55,6 +55,7 @@ RESTART_SECONDS: Final = 0.05
 FINDS_DAMAGE: Final = (
     "has found a wrong checksum and dropped its log, and does not vote until it has caught up"
 )
+FINDS_NOTHING: Final = "has an empty disk, so it has no vote in this cluster until it has caught up"
 LEFT_BEHIND: Final = "stops, because its version is too old for the cluster, and is upgraded"
 CANNOT_REJOIN: Final = (
     "cannot start, because it has lost its data, and too few members are left for it to rejoin"
@@ -272,7 +273,10 @@ class Stack:
 
     async def _run_member(self, number: int, process: Process) -> None:
         computer = process.computer
-
+        tells_recovery = not self.site.troubles.takes_shortcuts
+        is_emptied = computer.image is None and computer.harm.must_rejoin
+        if tells_recovery and is_emptied and not computer.cannot_rejoin:  # It may wait long before it opens.
+            self.site.tell(process.name, EventKind.NOTE, FINDS_NOTHING)
         config = NodeConfig(
             data_dir=DATA_DIR,
             node_id=number,
@@ -297,9 +301,9 @@ class Stack:
         )
         async with open_node(config) as node:
             self._nodes[process] = node
-            process.spawn(partial(self._tell_roles, process, node))
-            if not self.site.troubles.takes_shortcuts:
-                self._tell_recovery(process, node)
+            process.spawn(partial(self._tell_roles, node))
+            if tells_recovery:
+                self._tell_recovery(process, node, is_emptied=is_emptied)
             await (
                 self._serve(number, process, node) if number <= self._colocated else process.stopping.wait()
             )
@@ -330,12 +334,15 @@ class Stack:
             if self.member_checks and isinstance(process, MemberProcess):
                 self.member_checks.watch(process, node)
 
-    def _tell_recovery(self, process: Process, node: Node) -> None:
-        """Record the log that a member has read from its disk, and whether it was damaged."""
+    def _tell_recovery(self, process: Process, node: Node, *, is_emptied: bool) -> None:
+        """Record the log that a member has read from its disk, and why it has no vote."""
         self.log.tell(node.replica.raft)
-        if process.computer.harm.damage and node.replica.raft.rejoining:
-            self._in_repair.add(process)
-            self.site.tell(process.name, EventKind.NOTE, FINDS_DAMAGE)
+        if not node.replica.raft.rejoining:
+            return
+        self._in_repair.add(process)
+        if not is_emptied:
+            words = FINDS_DAMAGE if process.computer.harm.damage else REJOINS
+            self.site.tell(process.name, EventKind.NOTE, words)
 
     def _on_io(self, process: Process, node: Node, log: CommittedLog) -> None:
         if process in self._in_repair and not node.replica.raft.rejoining:
@@ -356,11 +363,10 @@ class Stack:
             problem = f"{process.name} loses {gaps_words(for_good)} of its history by a crash alone"
             self.site.fail(Violation("finished jobs are kept [D6]", problem, file=process.name))
 
-    async def _tell_roles(self, process: Process, node: Node) -> None:
+    async def _tell_roles(self, node: Node) -> None:
+        """Also tell the roles that a member takes without sending or writing anything."""
         while True:
-            role = node.replica.raft.role.value
-            term = node.replica.raft.term
-            self.site.tell(process.name, EventKind.ROLE, f"is {role} in term {term}", role=role, term=term)
+            self.log.tell_role(node.replica.raft)
             await node.driver.changed.wait()
 
     async def _client(self, number: int, process: Process) -> None:

@@ -104,6 +104,7 @@ class Note(NamedTuple):
         return Text(self.prefix, self.words) if self.prefix else self.words
 
 
+REJOINS: Final = "may have forgotten something, so it does not vote until it has caught up"
 ENDS: Final = Note("ends", Trait.EXIT)
 STOPS: Final = Note("stops", Trait.EXIT)
 CRASHES: Final = Note("crashes")

@@ -257,12 +257,16 @@ class Story:
 
     # ------------------------------------------------------------------ members
 
-    def observe(self, node_id: int, term: int, commit_index: int) -> None:
-        """Record a member's term and commit index after a step."""
+    def observe_term(self, node_id: int, term: int) -> None:
         lane = member_id(node_id)
         if term != self._terms.get(lane):
             self._terms[lane] = term
             self.add(lane, EventKind.TERM, fill("enters {}", tagged(Tag.TERM, term, "term ")), term=term)
+
+    def observe(self, node_id: int, term: int, commit_index: int) -> None:
+        """Record a member's term and commit index after a step."""
+        self.observe_term(node_id, term)
+        lane = member_id(node_id)
         known = self._commits.get(lane)
         if commit_index != known:
             self._commits[lane] = commit_index

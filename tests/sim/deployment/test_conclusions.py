@@ -57,7 +57,7 @@ def test_new_member_that_knows_no_voters_is_no_majority():
 def test_ending_names_the_members_that_are_up_but_do_not_count():
     lines = at(2, "lost-disk", member=2, for_="1s"), at(2.5, "stalled-disk", member=3)
     ending = last_sentence(run(file(*lines)))
-    assert "connected without member 2 (no vote yet) and member 3 (stalled disk)" in ending
+    assert "connected, not counting member 2 (no vote yet) and member 3 (stalled disk)" in ending
 
 
 def test_leader_steps_down_for_the_majority_of_its_present_voters():
@@ -85,7 +85,7 @@ def test_one_of_two_members_cannot_rejoin_after_it_loses_its_disk():
     ending, problems, story = checked(file(JOB, at(2, "remove-member", member=3), lost))
     assert problems == [], story
     assert "no majority" in ending
-    assert "without member 2 (lost data, and too few members to rejoin)" in story
+    assert "not counting member 2 (lost data, and too few members to rejoin)" in story
 
 
 def test_learner_does_not_count_against_the_majority():

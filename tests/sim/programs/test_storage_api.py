@@ -8,11 +8,11 @@ import pytest
 import trio
 
 from quorker import App, InvalidInput, NotApplied, Rejected, Unknown
-from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob, StorageCall
+from quorker_core.jobs.commands.catalogue import EnqueueJobs, LockHeld, NewJob, StorageCall, Transaction
 from quorker_core.jobs.commands.declaration import COMMANDS
 from quorker_sim import Simulation, Workload
 from quorker_sim.cases.case import CustomStep, Fault, FaultKind, Step
-from quorker_sim.programs.storage_api.words import CONDITIONS, OPERATIONS
+from quorker_sim.programs.storage_api.words import CONDITIONS, OPERATIONS, StorageWords
 from quorker_sim.stories.explain import explain
 from quorker_sim.world.units import MS, SECOND
 from quorker_transport.hangfire_api.records import Invocation, LeaseLost, State
@@ -281,6 +281,11 @@ def test_refused_commit_names_its_condition():
     assert_in_order(
         story, "not renewed in time", r"is refused a commit \(it requires that it holds the lease"
     )
+
+
+def test_commit_without_operations_is_a_whole_sentence():
+    words = StorageWords(str, bool).command(Transaction((LockHeld("x", 1),), ()))
+    assert words == "commits if it holds the lock x: no changes"
 
 
 def test_each_call_and_condition_has_words():

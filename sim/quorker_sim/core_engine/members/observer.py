@@ -16,7 +16,7 @@ from quorker_sim.core_engine.members.world import SimWorld
 from quorker_sim.disks.file_disk import FileDisk
 from quorker_sim.disks.record_disk import SimDisk
 from quorker_sim.oracles.bookkeeping import check_windows
-from quorker_sim.stories.events import Detail, EventKind, Note, Trait
+from quorker_sim.stories.events import REJOINS, Detail, EventKind, Note, Trait
 from quorker_sim.stories.foreign_text import recognized
 from quorker_sim.stories.trace import What
 from quorker_sim.stories.words import describe_write, format_configuration, message_details
@@ -26,7 +26,6 @@ from quorker_sim.world.violation import Violation
 
 FLUSHED: Final = int(What.DURABLE)
 ROLE_CODES: Final = {role: code for code, role in enumerate(e.Role)}
-REJOINS: Final = "may have forgotten something, so it does not vote until it has caught up"
 STORAGE_WORDS: Final[dict[str, str | Note]] = {
     "recovery interrupted": Note(
         "crashes again while it reads its files", Trait.DEATH | Trait.DEATH_IN_RECOVERY

@@ -113,7 +113,7 @@ class StorageWords:
             last_job = getattr(op, "job_id", "") or self._job_of(getattr(op, "token", 0)) or last_job
         if len(ops) > OPERATIONS_MAX:
             told.append(f"and {counted(len(ops) - OPERATIONS_MAX, 'more operation')}")
-        return joined(", ", told)
+        return joined(", ", told) if told else "no changes"
 
     def condition(self, condition: c.Precondition) -> str:
         return self._filled(CONDITIONS[type(condition)], condition)

@@ -53,6 +53,7 @@ class CommittedLog:
         self._leaders: dict[int, int] = {}  # by term
         self._chains: dict[int, bytes] = {}  # the store's running hash (`chain`) at each log index
         self._told: dict[int, tuple[Raft, ConfState]] = {}  # each member's core, as the story knows it
+        self._roles: dict[int, tuple[Raft, str, int]] = {}  # its last role and term in the story
         if site.trace.story is not None:
             site.trace.story.facts.keeps_history = True
             site.trace.story.facts.begin_log(store)
@@ -101,6 +102,8 @@ class CommittedLog:
         if core is not raft:  # What a crash has lost is no step of the new process.
             story.observe_start(raft.node_id, raft.term, raft.commit_index)
             return
+        story.observe_term(raft.node_id, raft.term)
+        self.tell_role(raft)  # The only member of a cluster is elected and commits in one step.
         story.observe(raft.node_id, raft.term, raft.commit_index)
         if change and change.terms[:1] == (IN_SNAPSHOT,):
             site.tell(
@@ -115,6 +118,15 @@ class CommittedLog:
             site.tell(
                 lane, EventKind.CONFIG, words, voters=[member_id(node) for node in raft.conf_state.voters]
             )
+
+    def tell_role(self, raft: Raft) -> None:
+        """Record a member's role and its term in the story, if they are new."""
+        role = raft.role.value
+        term = raft.term
+        if self._roles.get(raft.node_id) != (raft, role, term):
+            self._roles[raft.node_id] = raft, role, term
+            words = f"is {role} in term {term}"
+            self._site.tell(member_id(raft.node_id), EventKind.ROLE, words, role=role, term=term)
 
     def _check(self, replica: Replica, has_diverged: bool, is_ahead: bool) -> None:
         node = replica.node_id

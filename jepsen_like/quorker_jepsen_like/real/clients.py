@@ -135,6 +135,7 @@ class CallLog:
     malformed: Counter[bool] = field(default_factory=Counter[bool])  # by whether they were refused
     holds: dict[int, Execution] = field(default_factory=dict[int, Execution])  # of fetches and locks
     settled: set[str] = field(default_factory=set[str])  # fetched jobs that were acknowledged
+    numbers_of_ops: dict[Op, list[int]] = field(default_factory=dict[Op, list[int]])  # the tags of their jobs
     miscounted: int = 0
     skipped: list[tuple[float, str, str]] = field(default_factory=list[tuple[float, str, str]])
     told: list[tuple[float, str]] = field(default_factory=list[tuple[float, str]])

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import groupby
 from typing import Final
 
@@ -35,13 +35,15 @@ def story_of(
     record: CallLog,
     runs: Sequence[Execution],
     name_of: Callable[[str], str] = _client_name,
+    letters: Mapping[str, str] | None = None,
 ) -> list[str]:
     """Return lines that begin with the time since the start of the scenario, after a note if jobs
-    are left out. `name_of` returns the name for the lane of a client."""
+    are left out. `name_of` returns the name for the lane of a client.
+    `names_of` explains `letters`."""
     counts = Counter(run.job_id for run in runs)
     told = [run for run in runs if counts[run.job_id] > 1 or len(counts) <= JOBS_TOLD]
     holds = record.holds.values()
-    names = names_of([*runs, *holds])
+    names = names_of([*runs, *holds], letters or {})
     events = sorted([*_of_cluster(seen), *_of_leases([*told, *holds]), *record.told])
     texts = ((at, with_process_names(rewritten(text, names.name_for), name_of)) for at, text in events)
     lines = [f"{(at - seen.began) * 1000:8.0f} ms  {capitalized(text)}" for at, text in texts]
@@ -55,10 +57,11 @@ def held_in(lease: Execution) -> str:
     return lease.job_id if lease.job_id.startswith("lock ") else job(lease.job_id)
 
 
-def names_of(leases: Sequence[Execution]) -> Names:
+def names_of(leases: Sequence[Execution], letters: Mapping[str, str]) -> Names:
+    """Name the jobs and tokens. Without `letters`, the jobs are named in the order of ids."""
     jobs = sorted({each.job_id for each in leases if not each.job_id.startswith("lock ")})
     tokens = {fence: number for number, fence in enumerate(sorted(each.fence for each in leases), 1)}
-    return Names({job_id: job_letter(number) for number, job_id in enumerate(jobs)}, tokens)
+    return Names(dict(letters) or {job_id: job_letter(number) for number, job_id in enumerate(jobs)}, tokens)
 
 
 def say_story(story: Sequence[str], say: Say) -> None:

@@ -224,7 +224,8 @@ class Deployment(OnStack):
 
     @property
     def imported(self) -> str:
-        app, folder = self.deployment.app, self.deployment.folder
+        app = ",".join((self.deployment.app, *self.deployment.versions))
+        folder = self.deployment.folder
         return f"{folder}/{app}" if app and folder != "." else app
 
     @property

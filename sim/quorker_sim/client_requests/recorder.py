@@ -67,7 +67,7 @@ class CallRecorder:
     def begin_command(self, command: c.Command) -> Resolve:
         """Like `begin`, for a command, which may ask for jobs."""
         request = type(command).__name__
-        if isinstance(command, c.EnqueueJobs | c.EnqueueUnique | c.EnqueueFollowUps):
+        if isinstance(command, c.EnqueueJobs | c.EnqueueUnique | c.EnqueueFollowUps | c.EnqueueBatch):
             return self.begin(request, jobs=tuple(name_of(job) for job in command.jobs))
         return self.begin(request)
 

@@ -3,7 +3,7 @@
 No process of a scenario uses the App itself. They use a new one, into which only the names,
 signatures and options of the tasks, the rules of `Retry` and the schedules are copied. So it has no
 function of a task, hook, filter, outbox, folder or connection that anything could reach, also if
-`App` gets further features.
+`App` gets further features. Each version of the App has its own copy.
 """
 
 # pyright: reportPrivateUsage=false
@@ -11,8 +11,8 @@ function of a task, hook, filter, outbox, folder or connection that anything cou
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Generator, Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any, Final, TypeAlias
@@ -20,11 +20,13 @@ from typing import Any, Final, TypeAlias
 from quorker.application import App
 from quorker.filters import RetryDelays
 from quorker.limits import Debounce, Limit, Ordered, Rate
+from quorker.options import RunsIn
 from quorker.retry import DelayFunction, Retry, chosen_delay_ms
-from quorker.tasks import AsyncTask, RegisteredTask
-from quorker.values.aliases import Args, Kwargs
-from quorker.values.failure import Failure, type_names
+from quorker.tasks import RegisteredTask, task_class
+from quorker.values.aliases import Args, Kwargs, UserFunction
+from quorker.values.failure import UNFIT, Failure, raised_failure, type_names
 from quorker.values.folders import LARGE_BYTES_MAX
+from quorker.values.job_arguments import job_arguments
 from quorker.values.payload import decode_call
 from quorker.values.typed_values import Arguments, typed_arguments
 from quorker.worker.step_watch import PROCESS_DIED
@@ -36,6 +38,7 @@ from quorker_sim.cases.deployments.task_calls import BUILT_IN_TASK, AppRefused, 
 from quorker_sim.cases.deployments.values import advice
 from quorker_sim.cases.deployments.vocabulary import OF_TASKS
 from quorker_sim.cases.subjects import Deployment
+from quorker_sim.deployment.rules import change_by, rules_of
 from quorker_sim.stories.facts import CALL_HEADER
 from quorker_sim.world.phrases import listed
 
@@ -43,6 +46,7 @@ Caller: TypeAlias = Callable[[Callable[[], Any]], Any]
 """Makes a call that may run the user's code, and returns its result."""
 WORK_HEADER: Final = "quorker-scenario-work"
 RESTART_SECONDS: Final = 1.0  # A supervisor restarts a worker that a job has crashed.
+ANY_ID: Final = 13 * "0"  # stands for the id of a job or a batch until `command_of` knows it
 OF_TABLES: Final[dict[str, Callable[..., object]]] = {
     "retry": Retry,
     "concurrency": Limit,
@@ -72,6 +76,14 @@ def built_in_app() -> App:
     return app
 
 
+def _empty_like(original: App) -> App:
+    """Return an App that has only the task of the final checks."""
+    app = App(original.name, payload_bytes_max=original.payload_bytes_max, runs_in="trio")
+    app.task(name=BUILT_IN_TASK)(_never_called)
+    app.setup_modules.clear()  # A worker process need not import the simulator.
+    return app
+
+
 def _delay_by(function: DelayFunction, task: str, retry: int, failure: Failure) -> float | None:
     """Return the seconds before a retry. A worker would use the default delay after an error, but
     here the cause may be that the failure is made up."""
@@ -84,37 +96,33 @@ def _delay_by(function: DelayFunction, task: str, retry: int, failure: Failure) 
     return None if delay_ms is None else delay_ms / 1000
 
 
-class Declarations:
-    """Holds the copy `app` of an App. Raises `AppRefused` if the case does not fit the App."""
+class Version:
+    """Holds the copy `app` of the App that a file calls `name`. Its sync tasks still run in worker
+    processes, where they have the function `in_process`. All other tasks run on trio."""
 
-    def __init__(self, original: App, case: Case[Deployment], caller: Caller = directly) -> None:
-        self._original = original
+    def __init__(self, name: str, original: App, caller: Caller, in_process: UserFunction) -> None:
+        self.name = name
+        self.original = original
         self._caller = caller
-        self._name = case.subject.deployment.app
-        self._work_ms = {each.task: each.time_ms for each in case.subject.deployment.work}
-        self._errors: dict[str, tuple[str, ...]] = {}
-        self.app = app = App(original.name, payload_bytes_max=original.payload_bytes_max, runs_in="trio")
-        app.task(name=BUILT_IN_TASK)(_never_called)  # for the final checks
+        self._in_process = in_process
+        self.app = app = _empty_like(original)
         app._tasks.update({name: self._copy(task) for name, task in original.tasks.items()})
-        for name, (command, _) in original.declared.items():
-            job = self._whole(command.job, f"the schedule {name}")._replace(tags=())
-            app._declared[name] = original.declared[name]._replace(
+        for schedule, (command, _) in original.declared.items():
+            job = self._whole(command.job, f"the schedule {schedule}")._replace(tags=())
+            app._declared[schedule] = original.declared[schedule]._replace(
                 command=replace(command, job=job), function=_never_called
             )
-        for name in self._work_ms:
-            self._task(name, "cluster.work")
-        for call in dict.fromkeys(op.call for op in case.subject.ops if op.kind is OpKind.ENQUEUE):
-            self._with_options(TaskCall.of(call))
-        for fault in (each for each in case.plan if each.kind in OF_TASKS):
-            self._check_fault(fault)
+        self.queues = app.task_queues
 
     def _copy(self, task: RegisteredTask) -> RegisteredTask:
         delays = tuple(
             self._delays(each.function, task.name) for each in task.filters if type(each) is RetryDelays
         )
         options = task.options._replace(version=0)
-        return AsyncTask(
-            self.app, task.name, _never_called, "trio", options, task.signature, delays, task._maker
+        runs_in: RunsIn = "process" if task._runs_in == "process" else "trio"
+        function = self._in_process if runs_in == "process" else _never_called
+        return task_class(runs_in)(
+            self.app, task.name, function, runs_in, options, task.signature, delays, task._maker
         )
 
     def _delays(self, function: DelayFunction, task: str) -> RetryDelays:
@@ -122,61 +130,49 @@ class Declarations:
             lambda retry, failure: self._caller(partial(_delay_by, function, task, retry, failure))
         )
 
-    def skipped(self) -> Iterator[str]:
-        """Yield a sentence for each kind of code that could change what happens to a job."""
-        app = self._original
-        filters = [*app._filters, *(each for task in app.tasks.values() for each in task.filters)]
-        if names := sorted({type(each).__name__ for each in filters if type(each) is not RetryDelays}):
-            yield f"It skips the filters of the App: {listed(names)}."
-        if names := [name for name, task in app.tasks.items() if task.options.version]:
-            yield f"It skips the durable steps, waits and deadlines of {listed(names)}."
+    def can_run(self, job: NewJob) -> bool:
+        return job.task in self.app.tasks and job.queue in self.queues
 
     # ------------------------------------------------------------------ enqueueing
 
-    def _task(self, name: str, where: str) -> RegisteredTask:
-        tasks = self._original.tasks
+    def task(self, name: str, where: str) -> RegisteredTask:
+        tasks = self.original.tasks
         if name not in tasks:
-            raise AppRefused(f"{where}: {self._name} has no task {name!r}; {advice(name, tasks)}")
+            raise AppRefused(f"{where}: {self.name} has no task {name!r}; {advice(name, tasks)}")
         return tasks[name]
 
-    def _with_options(self, call: TaskCall) -> RegisteredTask:
-        task = self._task(call.task, f"{call.where}.task")
+    def with_options(self, call: TaskCall) -> RegisteredTask:
+        task = self.task(call.task, f"{call.where}.task")
         with _refusing(f"{call.where}.using"):
             options: dict[str, Any] = {
                 name: OF_TABLES[name](**value) if name in OF_TABLES and isinstance(value, dict) else value
                 for name, value in call.using.items()
             }
+            options |= {name: ANY_ID for name in ("after", "batch") if getattr(call, name)}
             task = self._caller(partial(task.using, **options)) if options else task
         with _refusing(f"{call.where}.args: {task.name}{task.signature} cannot be called like this"):
             task.signature.bind(*call.args, **call.kwargs)
-        if task.options.queue not in self.app.task_queues:
-            raise AppRefused(
-                f"{call.where}.using: no worker would take jobs from the queue {task.options.queue!r}; "
-                f"workers take the queues of the App's tasks: {', '.join(self.app.task_queues)}"
-            )
         return task
 
-    def new_job(self, op: Op, name: str) -> tuple[NewJob, float]:
-        """Return the job of an `enqueue` with this name, and the seconds that its caller waits."""
-        call = TaskCall.of(op.call)
-        task = self._with_options(call)
+    def new_job(self, op: Op, call: TaskCall, name: str) -> tuple[NewJob, float]:
+        task = self.with_options(call)
         if op.delay_ms:
             task = task.using(delay=op.delay_ms / 1000)
         if op.priority:
             task = task.using(priority=op.priority)
         # `Task.new_job` would use the folder for large values.
-        bytes_max = LARGE_BYTES_MAX if self._original.large_values else self.app.payload_bytes_max
+        bytes_max = LARGE_BYTES_MAX if self.original.large_values else self.app.payload_bytes_max
         with _refusing(call.where):
             args, kwargs = self._typed(call.task, call.args, call.kwargs)
             job = self._caller(partial(task._maker.make, args, kwargs, bytes_max))
         job = self._whole(job, f"{call.where}.args")
         headers = (*job.headers, (CALL_HEADER, name), (WORK_HEADER, str(op.work_ms)))
-        seconds = op.patience_ms / 1000 or task.options.enqueue_seconds or self._original.enqueue_seconds
+        seconds = op.patience_ms / 1000 or task.options.enqueue_seconds or self.original.enqueue_seconds
         return job._replace(headers=headers), seconds or CALL_SECONDS
 
     def _typed(self, task: str, args: Args, kwargs: Kwargs) -> Arguments:
         """Convert arguments to the annotated types of a task, because a file has no objects."""
-        function = self._original.tasks[task].function
+        function = self.original.tasks[task].function
         typed: Arguments = self._caller(partial(typed_arguments, function, args, kwargs))
         return typed
 
@@ -190,45 +186,157 @@ class Declarations:
 
     # ------------------------------------------------------------------ attempts
 
-    def _check_fault(self, fault: Fault) -> None:
-        call = TaskCall.of(fault.call)
-        task = self._task(call.task, f"{call.where}.task")
+    def check_arguments(self, call: TaskCall) -> None:
+        """Check the arguments by which a fault chooses its jobs."""
+        task = self.task(call.task, f"{call.where}.task")
         with _refusing(f"{call.where}.args: {task.name}{task.signature} cannot be called like this"):
             task.signature.bind_partial(*call.args, **call.kwargs)
             self._typed(call.task, call.args, call.kwargs)
-        if fault.kind is FaultKind.FAILING_TASK:
-            self._errors[fault.error] = self._caller(partial(_error_types, fault.error, call.where))
 
-    def _strikes(self, fault: Fault, grant: JobGrant) -> bool:
-        call = TaskCall.of(fault.call)
-        if call.task != grant.task:
-            return False
+    def has_arguments(self, grant: JobGrant, call: TaskCall) -> bool:
+        """Return whether a job has the arguments that a fault names."""
         signature = self.app.tasks[call.task].signature
-        if not (call.args or call.kwargs):
-            return True
-        args, kwargs = self._typed(call.task, call.args, call.kwargs)
-        wanted = signature.bind_partial(*args, **kwargs).arguments
+        try:
+            args, kwargs = self._typed(call.task, call.args, call.kwargs)
+            wanted = signature.bind_partial(*args, **kwargs).arguments
+        except QuorkerError, TypeError:  # They fit another version.
+            return False
         args, kwargs = self._typed(call.task, *self._caller(partial(decode_call, grant.args)))
         given = signature.bind(*args, **kwargs)
         given.apply_defaults()
         return all(given.arguments[name] == value for name, value in wanted.items())
 
-    def plan_of(self, grant: JobGrant, faults: Iterable[Fault]) -> tuple[int, Fault | None]:
+    def unfit(self, grant: JobGrant) -> Failure | None:
+        """Return the failure of an attempt whose arguments this version's task cannot take."""
+        try:
+            self._caller(partial(job_arguments, self.original.tasks[grant.task].function, grant.args))
+        except (QuorkerError, TypeError) as error:
+            if not hasattr(error, UNFIT):
+                raise
+            return Failure(*raised_failure(error))._replace(trace="")
+        return None
+
+
+class Declarations:
+    """Holds the `versions` of the App of a case by their names. `first` is that of `[cluster]`, and
+    `all_tasks` has the tasks of all versions, for the final checks. Raises `AppRefused` if the case
+    does not fit its Apps."""
+
+    def __init__(
+        self,
+        apps: Mapping[str, App],
+        case: Case[Deployment],
+        caller: Caller = directly,
+        in_process: UserFunction = _never_called,
+    ) -> None:
+        knobs = case.subject.deployment
+        self.versions = {name: Version(name, app, caller, in_process) for name, app in apps.items()}
+        self.first = self.versions[knobs.app]
+        self.all_tasks = self.first
+        if knobs.versions:
+            united = _empty_like(self.first.original)
+            for app in reversed([*apps.values()]):
+                united._tasks.update(app.tasks)
+            self.all_tasks = Version(listed([*apps]), united, caller, in_process)
+            self.all_tasks.queues = (
+                *dict.fromkeys(q for each in self.versions.values() for q in each.queues),
+            )
+        self._caller = caller
+        self._work_ms = {each.task: each.time_ms for each in knobs.work}
+        self._errors: dict[str, tuple[str, ...]] = {}
+        for name in self._work_ms:
+            self.all_tasks.task(name, "cluster.work")
+        for call in dict.fromkeys(op.call for op in case.subject.ops if op.kind is OpKind.ENQUEUE):
+            self._check_call(TaskCall.of(call))
+        for fault in case.plan:
+            self.version(fault.app)
+        for fault in (each for each in case.plan if each.kind in OF_TASKS):
+            self._check_fault(fault)
+        for rule in rules_of(case):
+            change_by(rule)
+
+    def version(self, name: str) -> Version:
+        """Return the version with this name, or the first one for ""."""
+        if name and name not in self.versions:
+            raise AppRefused(f"app: {name!r} is not in `versions`; save the run again from its file")
+        return self.versions.get(name, self.first)
+
+    def skipped(self) -> Iterator[str]:
+        """Yield a sentence for each kind of code that could change what happens to a job."""
+        apps = [each.original for each in self.versions.values()]
+        tasks = [task for app in apps for task in app.tasks.values()]
+        filters = [
+            *(each for app in apps for each in app._filters),
+            *(f for task in tasks for f in task.filters),
+        ]
+        if names := sorted({type(each).__name__ for each in filters if type(each) is not RetryDelays}):
+            yield f"It skips the filters of the App: {listed(names)}."
+        if names := [*dict.fromkeys(task.name for task in tasks if task.options.version)]:
+            yield f"It skips the durable steps, waits and deadlines of {listed(names)}."
+        if names := [*dict.fromkeys(task.name for task in tasks if task._runs_in == "thread")]:
+            yield f"It stops {listed(names)} at a timeout or a lost lease, although a real thread would continue."
+
+    # ------------------------------------------------------------------ enqueueing
+
+    def _versions_with(self, task: str) -> list[Version]:
+        return [each for each in self.versions.values() if task in each.original.tasks]
+
+    def _check_call(self, call: TaskCall) -> None:
+        version = self.version(call.app)
+        if (others := self._versions_with(call.task)) and version not in others:
+            raise AppRefused(
+                f"{call.where}.task: {version.name} has no task {call.task!r}; "
+                f'to call it as a newer client would, add app = "{others[0].name}" to this line'
+            )
+        queue = version.with_options(call).options.queue
+        if queue not in self.all_tasks.queues:
+            raise AppRefused(
+                f"{call.where}.using: no worker would take jobs from the queue {queue!r}; "
+                f"workers take the queues of the App's tasks: {', '.join(self.all_tasks.queues)}"
+            )
+
+    def new_job(self, op: Op, call: TaskCall, name: str) -> tuple[NewJob, float]:
+        """Return the job of an `enqueue` with this name, and the seconds that its caller waits."""
+        return self.version(call.app).new_job(op, call, name)
+
+    # ------------------------------------------------------------------ attempts
+
+    def _check_fault(self, fault: Fault) -> None:
+        call = TaskCall.of(fault.call)
+        self.all_tasks.task(call.task, f"{call.where}.task")
+        *earlier, last = self._versions_with(call.task)
+        for version in earlier:
+            with suppress(AppRefused):
+                version.check_arguments(call)
+                break
+        else:
+            last.check_arguments(call)
+        if fault.kind is FaultKind.FAILING_TASK:
+            self._errors[fault.error] = self._caller(partial(_error_types, fault.error, call.where))
+
+    def unfit(self, version: Version, grant: JobGrant) -> Failure | None:
+        """Return the failure of an attempt whose job has the arguments of another version."""
+        is_comparable = len(self.versions) > 1 and grant.task in version.original.tasks
+        return version.unfit(grant) if is_comparable else None
+
+    def plan_of(self, version: Version, grant: JobGrant, faults: Iterable[Fault]) -> tuple[int, Fault | None]:
         """Return the milliseconds that an attempt takes which begins during these faults, and the
         fault that then ends it."""
         for fault in faults:
-            if self._strikes(fault, grant):
+            call = TaskCall.of(fault.call)
+            is_any = not (call.args or call.kwargs)
+            if call.task == grant.task and (is_any or version.has_arguments(grant, call)):
                 return fault.amount, fault
         return int(dict(grant.headers).get(WORK_HEADER, self._work_ms.get(grant.task, 0))), None
 
-    def failure_by(self, fault: Fault, grant: JobGrant) -> Failure:
+    def failure_by(self, fault: Fault, task: RegisteredTask) -> Failure:
         """Return how a fault ends an attempt. Raises `WorkerCrash` if the task has no process of
         its own."""
         if fault.kind is FaultKind.FAILING_TASK:
             return Failure(self._errors[fault.error], "the scenario makes this task fail", "")
-        if self._original.tasks[grant.task].runs_in != "process":
+        if task.runs_in != "process":
             raise WorkerCrash
-        return Failure((PROCESS_DIED,), f"the worker process of task {grant.task} has crashed", "")
+        return Failure((PROCESS_DIED,), f"the worker process of task {task.name} has crashed", "")
 
 
 def _error_types(name: str, where: str) -> tuple[str, ...]:

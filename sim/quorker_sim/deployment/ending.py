@@ -11,15 +11,18 @@ liveness.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain
 from typing import Final, NamedTuple
 
 from quorker.admin.declared_schedules import LOCK_PREFIX
-from quorker_core.jobs.records.lifecycle import ENQUEUED, SCHEDULED
+from quorker_core.jobs.queries.blockers import job_blockers
+from quorker_core.jobs.records.jobs import Job
+from quorker_core.jobs.records.lifecycle import AWAITING, ENQUEUED, SCHEDULED
 from quorker_sim.cases.case import FaultKind, Op, OpKind
 from quorker_sim.cases.deployments.faults import ENDLESS_WAIT_MS
 from quorker_sim.cases.subjects import LONGEST_WORK_NS
 from quorker_sim.client_requests.scripts import OFFERED, resource_of
-from quorker_sim.deployment.jobs import ScenarioWorkload
+from quorker_sim.deployment.jobs import ScenarioWorkload, ahead_of
 from quorker_sim.stack_engine.operator import Operator
 from quorker_sim.stack_engine.plain_commands import RealClient
 from quorker_sim.stack_engine.stack import Stack
@@ -31,6 +34,14 @@ from quorker_sim.world.violation import Violation
 
 K = FaultKind
 NO_MAJORITY: Final = "no majority of the members is up and connected"
+NO_TAKER: Final = "no worker that has its task and its queue is up and connected"
+HELD_FOR_GOOD: Final = {
+    "ordered": "waits for {subject}, which has its ordered key and is {state}",
+    "parent": "waits for {subject}, which is its parent and is {state}",
+    "batch": "waits for a batch that is {state}",
+    "limit_paused": "waits, because the limit {name} is paused",
+}
+"""Has the words for the blockers that only an operator ends, once nothing else is left to do."""
 ELECTIONS_TO_STEP_DOWN: Final = 3
 # A sync or a round trip hinders the work if fewer than this many fit into these times.
 STEPS_PER_ELECTION: Final = 2
@@ -47,7 +58,7 @@ class Left(NamedTuple):
 
 
 def not_counting(stack: Stack) -> str:
-    """Name the members that count for no majority although no fault keeps them down, or return ""."""
+    """Name the members that do not count although no fault keeps them down, or return ""."""
     conditions = stack.conditions
     unable: list[str] = []
     for name in stack.members:
@@ -110,14 +121,16 @@ class Ending:
         """Name what the story does not wait for."""
         store = self._stack.log.store
         for job in store.jobs.values():
-            if job.state == SCHEDULED and job.failures:
+            if job.state == SCHEDULED and job.deliveries:
                 words = "the story ends before the next retry of {}; set `until` to go on"
                 return fill(words, tagged(Tag.JOB, job.id))
-        for job in (each for each in store.jobs.values() if each.state == ENQUEUED):
-            first = store.jobs.get(store.ordered_keys.first_ahead_of(job))
-            if first and not self._workload.is_beyond_story(job):
-                words = "the work cannot go on: {} waits for {}, which has its ordered key and is {}"
-                return fill(words, tagged(Tag.JOB, job.id), tagged(Tag.JOB, first.id), first.state)
+        for job in (each for each in store.jobs.values() if each.state in (ENQUEUED, AWAITING)):
+            held = [each for each in job_blockers(store, job.id) or () if each.code in HELD_FOR_GOOD]
+            if held and not self._workload.is_beyond_story(job):
+                row = held[0]
+                subject = tagged(Tag.JOB, row.subject)
+                why = fill(HELD_FOR_GOOD[row.code], subject=subject, state=row.state, name=row.detail)
+                return fill("the work cannot go on: {} {}", tagged(Tag.JOB, job.id), why)
         if store.recurring:
             return "the work of the file has ended; set `until` to follow the schedules further"
         return "all work has ended"
@@ -175,6 +188,12 @@ class Ending:
                 op.wait_for_ms == ENDLESS_WAIT_MS for op in client.waits
             ):
                 return True
+        if any(
+            client.holder.processes.alive
+            for client in self._workload.clients.values()
+            if client.holder.paused
+        ):
+            return True
         stopping = (name for name, each in self._stack.processes.items() if not each.is_running)
         if any(map(self._conditions.can_act, stopping)):
             return True
@@ -187,8 +206,21 @@ class Ending:
             abs(fault.amount) for fault in self._case.plan if fault.kind is K.CLOCK_WRONG_FOR_GOOD
         )
         now_wt = self._stack.computers[member_id(1)].clock.epoch_ms + self._site.now_ns() // MS
-        is_delayed = self._workload.has_delayed_job(store, now_wt - 2 * shifts_ms)
-        return bool(self._workers()) and (is_delayed or any(self._workload.waits_for_rate(store)))
+        timed = chain(
+            self._workload.delayed(store, now_wt - 2 * shifts_ms), self._workload.waits_for_rate(store)
+        )
+        workers = self._workers()
+        return bool(workers) and any(self._takers(job, workers) for job in timed)
+
+    def _takers(self, job: Job, workers: Sequence[ProcessId]) -> Sequence[ProcessId]:
+        """Return those of these workers whose App can run a job. If it waits for a job that none of
+        them can run, there are none."""
+        workload = self._workload
+        if len(workload.declarations.versions) == 1:
+            return workers
+        if not all(self._takers(each, workers) for each in ahead_of(self._stack.log.store, job)):
+            return []
+        return [name for name in workers if workload.version_on(name).can_run(job.spec)]
 
     def _are_awaited(self, job_ids: Iterable[str]) -> bool:
         """Return whether the story waits for one of these jobs."""
@@ -197,10 +229,14 @@ class Ending:
 
     def _left(self) -> Iterator[Left]:
         workers = self._workers()
-        no_worker = "" if workers else "no worker is up and connected"
+        store = self._stack.log.store
+        no_worker = NO_TAKER if workers else "no worker is up and connected"
         if not any(each.has_lost_only_disk for each in self._stack.computers.values()):
-            for job, state in self._workload.unfinished(self._stack.log.store).items():
-                yield Left(fill("{} is still {}", tagged(Tag.JOB, job), state), no_worker, workers)
+            for job, state in self._workload.unfinished(store).items():
+                takers = self._takers(store.jobs[job], workers)
+                yield Left(
+                    fill("{} is still {}", tagged(Tag.JOB, job), state), "" if takers else no_worker, takers
+                )
         for number, client in self._awake_clients():
             yield from (self._wait_of(number, op) for op in client.waits)
         if self._operator.is_busy:

@@ -53,6 +53,11 @@ class PlannedFault(Strike):
         self.struck: list[ProcessId] = []
         self.later: list[ProcessId] = []
 
+    @property
+    def _workload(self) -> ScenarioWorkload:
+        assert isinstance(self._stack.workload, ScenarioWorkload)
+        return self._stack.workload
+
     async def perform(self, length_ns: int, position: int | None = None) -> None:
         site = self._site
         fault = self.fault
@@ -86,6 +91,8 @@ class PlannedFault(Strike):
         if not self.struck:
             site.tell(NEMESIS, EventKind.FAULT, start, missed=1, **details | {"for_ns": 0})
             return
+        if fault.app:
+            self._workload.installed |= dict.fromkeys(self.struck, fault.app)
         if fault.kind is K.ADD_WORKER:
             site.tell(NEMESIS, EventKind.FAULT, start, **details)
             self._add_worker(position)
@@ -297,7 +304,6 @@ class PlannedFault(Strike):
         self._undo.callback(add, -seconds)
 
     async def failing_task(self) -> None:
-        workload = self._stack.workload
-        assert isinstance(workload, ScenarioWorkload)
+        workload = self._workload
         workload.task_faults.append(entry := (self.fault, [*self.struck, *self.later]))
         self._undo.callback(workload.task_faults.remove, entry)

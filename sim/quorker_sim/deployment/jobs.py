@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Iterable, Iterator
+from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager
+from functools import partial
 from operator import attrgetter
 from typing import Final
 
@@ -11,31 +12,39 @@ import trio
 
 from quorker.admin.declared_schedules import declaring
 from quorker.application import App
+from quorker.context import timeout_seconds
 from quorker.tasks import RegisteredTask
-from quorker.values.failure import Failure
+from quorker.values.failure import Failure, timed_out
 from quorker.worker.children import Done
 from quorker.worker.prefetch_backlog import GrantedJob, PrefetchRun
-from quorker_core.errors import QuorkerError
+from quorker.worker.watchdog import LEASE_OVER, KillReason, LeaseOver
+from quorker_core.errors import OperationError, QuorkerError
 from quorker_core.jobs.commands import catalogue as c
+from quorker_core.jobs.commands.new_job import BATCH_REFERENCE, JobGrant, NewJob
 from quorker_core.jobs.queries.blockers import job_blockers
 from quorker_core.jobs.records.jobs import Job
-from quorker_core.jobs.records.lifecycle import ENQUEUED, SCHEDULED
+from quorker_core.jobs.records.lifecycle import AWAITING, ENQUEUED, SCHEDULED
 from quorker_core.jobs.schedules.commands import SLOT_HEADER
 from quorker_core.jobs.store import JobStore
 from quorker_core.packing import Decoded
 from quorker_sim.cases.case import Fault, Op, OpKind
 from quorker_sim.cases.deployments.faults import RETRIES_AWAITED_MS, planned_ns
+from quorker_sim.cases.deployments.rules import Rule
 from quorker_sim.cases.deployments.task_calls import AppRefused, TaskCall
-from quorker_sim.deployment.declarations import RESTART_SECONDS, Declarations, WorkerCrash
+from quorker_sim.client_requests.recorder import CallRecorder
+from quorker_sim.deployment.declarations import RESTART_SECONDS, Declarations, Version, WorkerCrash
+from quorker_sim.deployment.handles import NO_HANDLE, Enqueued, Handles, command_of, needed_by
+from quorker_sim.deployment.rules import rule_words, set_rule
+from quorker_sim.deployment.worker_processes import WorkerProcesses
 from quorker_sim.oracles.applied_entries import Order
 from quorker_sim.oracles.owed_jobs import WAITING
 from quorker_sim.stack_engine.devices import Process
 from quorker_sim.stack_engine.plain_commands import PATIENCE_MS, CommandWorkload, RealClient
 from quorker_sim.stack_engine.stack import Stack
 from quorker_sim.stack_engine.worker import RESULT, TaskRunner
-from quorker_sim.stories.events import Note, Trait
-from quorker_sim.world.process_ids import ProcessId, member_id
-from quorker_sim.world.text import fill, job_id
+from quorker_sim.stories.events import EventKind, Note, Trait
+from quorker_sim.world.process_ids import ProcessId, client_id, member_id
+from quorker_sim.world.text import fill, job_id, lane
 from quorker_sim.world.units import MS
 from quorker_transport.client.client import Client
 from quorker_transport.member.node import Node
@@ -43,23 +52,42 @@ from quorker_transport.member.node import Node
 CRASH: Final = Trait.EXIT | Trait.DEATH
 
 
+def ahead_of(store: JobStore, job: Job) -> list[Job]:
+    """Return the unfinished jobs for which a job waits: its parent, the members of its parent
+    batch, or the first job of its ordered key."""
+    parent_id = job.spec.parent_id
+    if job.state == AWAITING and parent_id.startswith(BATCH_REFERENCE):
+        batch_id = parent_id.removeprefix(BATCH_REFERENCE)
+        members = (each for each in store.jobs.values() if each.spec.batch_id == batch_id)
+        return [each for each in members if each.state in WAITING and each.created != job.created]
+    first = None
+    if job.state in (AWAITING, ENQUEUED):
+        first = store.jobs.get(parent_id if job.state == AWAITING else store.ordered_keys.first_ahead_of(job))
+    return [first] if first is not None and first.state in WAITING else []
+
+
 class ScenarioRunner(TaskRunner):
     """Lets each attempt take its time, and then end as the file says."""
 
     workload: ScenarioWorkload
+    version: Version
+    processes: WorkerProcesses
 
     @property
     def app(self) -> App:
-        return self.workload.declarations.app
+        return self.version.app
 
     @property
     def queues(self) -> tuple[str, ...]:
-        return self.app.task_queues
+        return self.version.queues
 
     @asynccontextmanager
     async def working(self, tasks: trio.Nursery) -> AsyncGenerator[None]:
+        versions = self.workload.declarations.versions.values()
+        if any(task.runs_in == "process" for task in self.app.tasks.values()):
+            tasks.start_soon(self.processes.renew)
         async with super().working(tasks):
-            if self.app.declared and not self.process.site.is_calm:
+            if any(each.app.declared for each in versions) and not self.process.site.is_calm:
                 tasks.start_soon(self._declare)
             yield
 
@@ -74,54 +102,118 @@ class ScenarioRunner(TaskRunner):
         declarations = self.workload.declarations
         work_ms, fault = 0, None
         if not process.site.is_calm:
-            work_ms, fault = declarations.plan_of(grant, self.workload.faults_of(process.name))
+            if unfit := declarations.unfit(self.version, grant):
+                return unfit
+            work_ms, fault = declarations.plan_of(self.version, grant, self.workload.faults_of(process.name))
         if fault:
             self.workload.felt.add(fault)
         async with self.attempt(grant):
             seconds = self.work_seconds(work_ms / 1000)
             self._recorder.on_work(grant.token, round(seconds * 1000 * MS))
-            await trio.sleep(seconds)
+            if task.runs_in != "process" or not seconds:
+                await trio.sleep(seconds)
+            elif failure := await self._work_in_process(grant, seconds, fails=fault is not None):
+                return failure
             if fault and not process.site.is_calm:
                 try:
-                    return declarations.failure_by(fault, grant)
+                    return declarations.failure_by(fault, task)
                 except WorkerCrash:
                     await self.workload.crash(process, grant.job_id)
         self._checks.returned.add(grant.job_id)
         return Done(RESULT)
 
+    async def _work_in_process(self, grant: JobGrant, seconds: float, *, fails: bool) -> Failure | None:
+        """Return the failure of a timeout, or raise `LeaseOver`, as `ChildPool.run` does."""
+
+        def on_end(reason: KillReason) -> None:
+            story = self.process.site.trace.story
+            if story is not None and self.process.is_paused:
+                own_end = "failed" if fails else "finished"
+                story.facts.process_ends[grant.token] = own_end if reason is KillReason.NONE else reason.value
+            self.let_go(grant.job_id, grant.token)
+            if story is not None and reason is KillReason.LEASE:
+                story.facts.given_up.add(grant.token)
+
+        timeout = timeout_seconds(grant)
+        reason = await self.processes.run(grant.token, seconds, timeout, on_end)
+        if reason is KillReason.LEASE:
+            raise LeaseOver(LEASE_OVER)
+        return timed_out(grant.task, timeout) if reason is KillReason.TIMEOUT else None
+
 
 class ScenarioClient(RealClient):
-    """Makes the job of each `enqueue` as its task does."""
+    """Makes the job of each `enqueue` as its task does, and sets rules."""
 
     runner = ScenarioRunner
     holder: ScenarioRunner
 
-    def enqueue(self, op: Op) -> Order:
-        if op.kind is not OpKind.ENQUEUE:
-            return super().enqueue(op)
-        self._ordered += 1
-        name = f"job {self.id}.{self.incarnation}.{self._ordered}"
-        job, seconds = self.holder.workload.declarations.new_job(op, name)
-        order = Order(shared=bool(job.unique_key), brief=bool(job.retention_ms), work_ms=op.work_ms)
-        self.oracles.orders[name.encode()] = order
-        if op.call and (story := self._process.site.trace.story):
-            story.facts.task_calls[name.encode()] = TaskCall.of(op.call).words()
+    def enqueue_all(self, ops: Sequence[Op], calls: Sequence[TaskCall], ids: Mapping[int, str]) -> None:
+        """Enqueue the jobs of these operations with one command."""
+        workload = self.holder.workload
+        made = [self._order(op, call) for op, call in zip(ops, calls, strict=True)]
+        orders = [order for order, _, _ in made]
+        command = command_of(calls, [job for _, job, _ in made], ids)
+        if calls[0].step:
+            for order in orders:
+                order.batch = orders
 
         def on_answer(value: Decoded, error: QuorkerError | None) -> None:
-            self.on_enqueued((order,), value[0] if job.unique_key and value else value, error)
+            answer = None if error else Enqueued.of(command, value)
+            self.on_enqueued(orders, answer and answer.job_ids, error)
+            workload.handles.settle(calls, answer)
 
-        kind = c.EnqueueUnique if job.unique_key else c.EnqueueJobs
-        self.submit(kind((job,)), round(seconds * 1000), on_answer)
-        return order
+        if calls[0].step or calls[0].handle:
+            self._process.at_end.append(partial(workload.handles.settle, calls))
+        self.submit(command, round(max(seconds for _, _, seconds in made) * 1000), on_answer)
+
+    def _order(self, op: Op, call: TaskCall) -> tuple[Order, NewJob, float]:
+        """Return the order of an `enqueue`, its job, and the seconds that its caller waits."""
+        workload = self.holder.workload
+        self._ordered += 1
+        name = f"job {self.id}.{self.incarnation}.{self._ordered}"
+        job, seconds = workload.declarations.new_job(op, call, name)
+        order = Order(shared=bool(job.unique_key), brief=bool(job.retention_ms), work_ms=op.work_ms)
+        self.oracles.orders[name.encode()] = order
+        if job.start:
+            workload.starts.add(job.start)
+        if story := self._process.site.trace.story:
+            story.facts.jobs_of_ops.setdefault(op, []).append(order.ids)
+            if op.call:
+                story.facts.task_calls[name.encode()] = call.words()
+        return order, job, seconds
+
+    def set_rule(self, rule: Rule) -> None:
+        record = self.recorder.begin("SetRule")
+
+        async def change() -> None:
+            try:
+                await set_rule(self._cluster, rule)
+            except OperationError as error:
+                record(None, error)
+                return
+            record(None, None)
+            if not self._process.is_dead:
+                news = fill("{} has set {}", lane(client_id(self.id)), rule_words(rule))
+                self._process.site.tell(self._process.name, EventKind.OPERATION, "has set a rule", news=news)
+
+        self.call(change)
 
 
 class ScenarioWorkload(CommandWorkload):
     """Holds what the clients of a deployment share. `task_faults` has the faults of tasks that
     last, each with its workers. `refusal` is why the App has ended the run."""
 
+    clients: dict[int, ScenarioClient]  # type: ignore[assignment]  # `new_client` makes no others
+
     def __init__(self, stack: Stack, declarations: Declarations) -> None:
         super().__init__(stack)
         self.declarations = declarations
+        self.handles = Handles()
+        self.installed: dict[ProcessId, str] = {}  # the App of each worker's next start, if it was changed
+        declared = (
+            each for version in declarations.versions.values() for each in version.app.declared.values()
+        )
+        self.starts = {each.command.job.start for each in declared if each.command.job.start}  # of all jobs
         self.clocks_are_set = trio.Event()
         self.story_has_ended = trio.Event()
         self.task_faults: list[tuple[Fault, list[ProcessId]]] = []
@@ -131,23 +223,76 @@ class ScenarioWorkload(CommandWorkload):
         self._stack = stack
         self._site = stack.site
         self._planned_ms = planned_ns(self._case) // MS
+        self._waiting: dict[trio.CancelScope, Op] = {}  # the calls that need the answer to an earlier one
 
     def new_client(self, number: int, process: Process, cluster: Client | Node) -> RealClient:
+        """The final checks need every client as a worker, and a worker for every task."""
         client = ScenarioClient(number, process, cluster, self._checks)
-        client.holder.workload = self
-        client.takes_jobs |= self._site.is_calm  # The final checks need every client as a worker.
+        holder = client.holder
+        holder.workload = self
+        holder.version = self.declarations.all_tasks if self._site.is_calm else self.version_on(process.name)
+        holder.processes = WorkerProcesses(process, lambda: cluster.lease_seconds)
+        client.takes_jobs |= self._site.is_calm
         return client
+
+    def version_on(self, name: ProcessId) -> Version:
+        return self.declarations.version(self.installed.get(name, ""))
 
     def _clients_to_serve(self) -> Iterable[int]:
         """Leave out the clients inside members that were removed."""
         return [number for number, each in enumerate(self._computers, 1) if not each.is_retired]
 
     def perform(self, op: Op) -> None:
-        try:
+        if op.kind is OpKind.SET_RULE:
+            self._perform_as(op, lambda client: client.set_rule(Rule.of(op.call)))
+        elif op.kind is not OpKind.ENQUEUE:
             super().perform(op)
+        elif ops := self.handles.take(op):
+            calls = [TaskCall.of(each.call) for each in ops]
+            if needed_by(calls):
+                self._waiting[scope := trio.CancelScope()] = op
+                self._site.nursery.start_soon(self._enqueue_later, scope, ops, calls)
+            else:
+                self._enqueue(ops, calls, {})
+
+    def _perform_as(self, op: Op, act: Callable[[ScenarioClient], None]) -> bool:
+        """Let the client of an operation act, and return whether it could."""
+        client = self.clients.get(op.node)
+        if client is None or client.trouble:
+            super().perform(op)  # It records why the operation is skipped.
+            return False
+        try:
+            client.perform(op, partial(act, client))
         except AppRefused as refusal:
             self.refusal = refusal
             self._site.end()
+        return True
+
+    def _enqueue(self, ops: Sequence[Op], calls: Sequence[TaskCall], ids: Mapping[int, str]) -> None:
+        if not self._perform_as(ops[-1], lambda client: client.enqueue_all(ops, calls, ids)):
+            self.handles.settle(calls)
+
+    async def _enqueue_later(
+        self, scope: trio.CancelScope, ops: Sequence[Op], calls: Sequence[TaskCall]
+    ) -> None:
+        with scope:
+            ids = await self.handles.ids_for(calls)
+            if self._waiting.pop(scope, None) is None:
+                return
+            if ids is None:
+                self._skip(ops[-1])
+                self.handles.settle(calls)
+            else:
+                self._enqueue(ops, calls, ids)
+
+    def _skip(self, op: Op) -> None:
+        CallRecorder(self._story, op.node).skip(op.kind, NO_HANDLE)
+
+    def skip_waiting_calls(self) -> None:
+        for scope, op in self._waiting.items():
+            scope.cancel()
+            self._skip(op)
+        self._waiting.clear()
 
     def faults_of(self, name: ProcessId) -> list[Fault]:
         return [fault for fault, names in self.task_faults if name in names]
@@ -164,11 +309,10 @@ class ScenarioWorkload(CommandWorkload):
 
     def is_beyond_story(self, job: Job) -> bool:
         """Return whether the story does not wait for a job: that of a slot after the last line,
-        one whose retry is far away, or one that waits for such a job. Otherwise many stories would
-        never end."""
+        one whose next attempt is far away, or one that waits for such a job. Otherwise many
+        stories would never end."""
         store = self._stack.log.store
-        first = store.jobs.get(store.ordered_keys.first_ahead_of(job)) if job.state == ENQUEUED else None
-        if first is not None and self.is_beyond_story(first):
+        if any(map(self.is_beyond_story, ahead_of(store, job))):
             return True
         last_wt = (
             self._stack.computers[member_id(1)].clock.epoch_ms + self._site.origin_ns // MS + self._planned_ms
@@ -176,7 +320,7 @@ class ScenarioWorkload(CommandWorkload):
         slot = dict(job.spec.headers).get(SLOT_HEADER)
         if slot is not None and int(slot) > last_wt:
             return True
-        return job.state == SCHEDULED and job.failures > 0 and job.due_wt > last_wt + RETRIES_AWAITED_MS
+        return job.state == SCHEDULED and job.deliveries > 0 and job.due_wt > last_wt + RETRIES_AWAITED_MS
 
     def unfinished(self, store: JobStore) -> dict[str, str]:
         jobs = (job for state in sorted(WAITING) for job in self._awaited(store, state))
@@ -184,21 +328,24 @@ class ScenarioWorkload(CommandWorkload):
 
     def _awaited(self, store: JobStore, state: str) -> Iterator[Job]:
         """Yield the unfinished jobs of one state, so that a caller can stop at the first."""
-        owed = self._checks.jobs.owed(store, self.declarations.app.task_queues)
+        owed = self._checks.jobs.owed(store, self.declarations.all_tasks.queues)
         jobs = filter(owed.is_owed, map(store.jobs.__getitem__, store.index.states[state].values()))
         return (job for job in jobs if self._site.is_calm or not self.is_beyond_story(job))
 
-    def has_delayed_job(self, store: JobStore, now_wt: int) -> bool:
-        """Return whether a job waits for a time, and the last of such times has not passed."""
+    def delayed(self, store: JobStore, now_wt: int) -> Iterator[Job]:
+        """Yield the jobs that wait for a time, unless the last of such times has passed."""
         latest_wt = super().latest_wt()
-        return any(now_wt <= max(latest_wt, job.due_wt) for job in self._awaited(store, SCHEDULED))
+        return (job for job in self._awaited(store, SCHEDULED) if now_wt <= max(latest_wt, job.due_wt))
 
-    def waits_for_rate(self, store: JobStore) -> Iterator[str]:
+    def waits_for_rate(self, store: JobStore) -> Iterator[Job]:
         """Yield the unfinished jobs that a rate limit holds back."""
         for job in self._awaited(store, ENQUEUED):
-            has_rate = job.spec.start and job.spec.start.rate
+            start = job.spec.start
+            has_rate = (
+                start and start.key and (start.rate or store.run_rules.effective("limit", start.key).rate)
+            )
             if has_rate and any(row.code == "rate" for row in job_blockers(store, job.id) or ()):
-                yield job.id
+                yield job
 
     def latest_wt(self) -> int:
         """The final checks set the clocks ahead only when no schedule would fire for that."""
@@ -211,5 +358,5 @@ class ScenarioWorkload(CommandWorkload):
         """Also delete the jobs behind a rate limit, which no clock can hasten."""
         if (missing := super().missing(store)) and not self._owed_to_clients():
             for each in self.waits_for_rate(store):
-                self._cleaner.submit(c.DeleteJob(each), PATIENCE_MS)
+                self._cleaner.submit(c.DeleteJob(each.id), PATIENCE_MS)
         return missing

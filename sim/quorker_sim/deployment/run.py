@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
@@ -19,6 +19,7 @@ import trio
 from quorker.application import App
 from quorker_sim.cases.case import HOUR_MS, Case
 from quorker_sim.cases.deployments.faults import RENEWALS, planned_ns, usual_delays
+from quorker_sim.cases.deployments.rules import Rule
 from quorker_sim.cases.deployments.vocabulary import CALL_WORDS, OF_TASKS
 from quorker_sim.cases.subjects import Deployment, OnStack
 from quorker_sim.deployment.declarations import Caller, Declarations, built_in_app, directly, without_sentry
@@ -27,8 +28,10 @@ from quorker_sim.deployment.faults import PlannedFault
 from quorker_sim.deployment.jobs import ScenarioWorkload
 from quorker_sim.deployment.leadership import Leadership
 from quorker_sim.deployment.premises import DURABILITY, RECOVERY, Premises
+from quorker_sim.deployment.rules import rule_words, rules_of, unused
 from quorker_sim.deployment.unplanned import UnplannedEvents
 from quorker_sim.deployment.users_app import GuardedApp
+from quorker_sim.deployment.worker_processes import simulated_watchdog_clock
 from quorker_sim.oracles.removed_safeguards import removed
 from quorker_sim.stack_engine.disk_contents import surviving_index
 from quorker_sim.stack_engine.oracles.callers import checked_sessions
@@ -39,6 +42,7 @@ from quorker_sim.stories.calls import CallRecord
 from quorker_sim.stories.events import RUN, EventKind
 from quorker_sim.stories.narration.tasks import wall_words
 from quorker_sim.stories.trace import Trace
+from quorker_sim.world.phrases import listed
 from quorker_sim.world.process_ids import ProcessId, member_id
 from quorker_sim.world.randomness import MILLION
 from quorker_sim.world.text import fill, lane
@@ -88,20 +92,22 @@ class DeploymentRun(PhasedRun):
             guarded = GuardedApp(self._knobs, self.site)
             guarded.run(partial(self._run_with, caller=guarded.call))
         else:
-            self._run_with(built_in_app(), directly)
+            self._run_with({"": built_in_app()}, directly)
 
-    def _run_with(self, app: App, caller: Caller) -> None:
-        self._declarations = Declarations(app, self._case, caller)
+    def _run_with(self, apps: Mapping[str, App], caller: Caller) -> None:
+        self._declarations = Declarations(apps, self._case, caller)
         if story := self.site.trace.story:
             story.facts.is_deployment = True
             story.facts.about_app = [*self._about_app()] if self._knobs.app else []
-        with without_sentry(), removed(self._knobs.without, self.stack.computers[member_id(1)].clock):
+        clock = self.stack.computers[member_id(1)].clock
+        with without_sentry(), removed(self._knobs.without, clock), simulated_watchdog_clock():
             super().run()
         if self._clients.refusal:
             raise self._clients.refusal
         if self.site.violation is None:
             self._rewind()
         if self.site.trace.story:
+            self.site.trace.story.facts.about_app += unused(rules_of(self._case), self._clients.starts)
             for call in self.site.trace.story.calls:
                 in_words_of_file(call)
 
@@ -109,6 +115,8 @@ class DeploymentRun(PhasedRun):
         clock = wall_words(self._knobs.clock_wt, "%Y-%m-%d %H:%M:%S")
         yield f"Its jobs have the declarations of {self._knobs.app}, and no task runs. Time zero is {clock} UTC."
         yield from self._declarations.skipped()
+        if rules := [rule_words(Rule.of(each)) for each in self._knobs.rules]:
+            yield f"It begins with {listed(rules)}."
 
     @contextmanager
     def _workload(self) -> Generator[None]:
@@ -197,6 +205,7 @@ class DeploymentRun(PhasedRun):
             if stack.exists(name):
                 stack.start(name)
                 await self._until(partial(self._is_ready, number, leader))
+        await self._set_rules()
         share = case.seed % MILLION * GOLDEN % 1
         self._operator.lag_seconds = share * OPERATOR_LAG_SECONDS
         await trio.sleep(SETTLE_SECONDS + share * stack.knobs.ttl_ms / 1000 / RENEWALS)
@@ -213,6 +222,12 @@ class DeploymentRun(PhasedRun):
             story.start_events = len(story.events)
             story.client_lane = stack.hosts_of_clients[-1]
         site.tell(RUN, EventKind.PHASE, fill("the cluster is healthy, and {} leads", lane(leader)))
+
+    async def _set_rules(self) -> None:
+        client = self._clients.clients[len(self.stack.hosts_of_clients)]
+        for rule in map(Rule.of, self._knobs.rules):
+            client.set_rule(rule)
+            await self._until(lambda: not client.open_calls)
 
     async def _until(self, is_true: Callable[[], bool]) -> None:
         while not is_true():
@@ -248,6 +263,7 @@ class DeploymentRun(PhasedRun):
         site = self.site
         stack = self.stack
         story = self.site.trace.story
+        self._clients.skip_waiting_calls()
         site.tell(RUN, EventKind.PHASE, words)
         if story is not None:
             story.facts.surviving_index = surviving_index(stack)

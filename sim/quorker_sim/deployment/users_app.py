@@ -103,14 +103,15 @@ class GuardedApp:
         self._knobs = knobs
         self._site = site
         self._folder = Path(knobs.folder).resolve()
-        self._package = knobs.app.partition(":")[0].partition(".")[0]
+        self._names = (knobs.app, *knobs.versions)
+        self._packages = {name.partition(":")[0].partition(".")[0] for name in self._names}
         self._randomness = HostRandomness(site.case.seed)
         self._is_importing = True
         self._guard = Guard(self._allows, self._culprit, self._refusal, is_own=self._is_own)
 
-    def run(self, simulate: Callable[[App], None]) -> None:
-        """Import the App, and pass it to `simulate`. Raises `AppRefused`."""
-        expect_subject((self._folder, self._knobs.app))
+    def run(self, simulate: Callable[[dict[str, App]], None]) -> None:
+        """Import each version of the App, and pass them to `simulate`. Raises `AppRefused`."""
+        expect_subject((self._folder, *self._names))
         with _first_on_path(self._folder), replacing(), following(self._clock):
             try:
                 self._guard.run(lambda: simulate(self._import()))
@@ -119,11 +120,14 @@ class GuardedApp:
                     raise AppRefused(f"app {self._knobs.app!r} raises {error!r}{_place_of(error)}") from error
                 raise
 
-    def _import(self) -> App:
+    def _import(self) -> dict[str, App]:
         """The import has random numbers of its own, because later runs do not repeat it."""
-        app = self._call(partial(import_app, self._knobs.app, self._folder), HostRandomness(0))
+        apps = {
+            name: self._call(partial(import_app, name, self._folder), HostRandomness(0))
+            for name in self._names
+        }
         self._is_importing = False
-        return app
+        return apps
 
     def call(self, call: Callable[[], T]) -> T:
         """Make a call that may run the user's code. If the guard stops it, the run ends."""
@@ -150,11 +154,11 @@ class GuardedApp:
         return effect.verb == STARTING_PROCESS.verb and is_of_library and self._is_importing
 
     def _culprit(self) -> str:
-        return self._knobs.app if _is_calling.get() else ""
+        return " or ".join(self._names) if _is_calling.get() else ""
 
     def _is_own(self, frame: FrameType) -> bool:
         package = str(frame.f_globals.get("__name__")).partition(".")[0]
-        return package == self._package or _is_in(self._folder, frame.f_code.co_filename)
+        return package in self._packages or _is_in(self._folder, frame.f_code.co_filename)
 
     def _refusal(self, name: str, effect: Effect) -> AppRefused:
         own = next(filter(self._is_own, guarded_frames()), None)

@@ -47,7 +47,16 @@ AFTER_CHAOS_NS: Final = 50 * MS
 COUNTER_CHARS_MAX: Final = 40
 OF_BARE_MEMBERS: Final = frozenset({OpKind.PROPOSE, OpKind.READ, OpKind.RECONFIGURE})
 OF_CLUSTERS: Final = ("plan", "traps", "ops", "clocks", "jobs", "real", "simulation", "spares", "steady")
-CALLS_OF_DEPLOYMENTS: Final = ("enqueue", "offer", "fetch", "lock", "increment", "read-local", "read-linear")
+CALLS_OF_DEPLOYMENTS: Final = (
+    "enqueue",
+    "offer",
+    "fetch",
+    "lock",
+    "increment",
+    "read-local",
+    "read-linear",
+    "set-rule",
+)
 ONLY_OF_HOSTS: Final = "{}: only a simulation of Hosts has this setting; leave it out"
 
 
@@ -209,6 +218,8 @@ def _of_fault(fault: Fault, keys: CaseKeys) -> Iterator[str]:
     yield from _too_late(fault, keys.chaos_ns, keys, "strike")
     if fault.group and not keys.deployment:
         yield "group: only a file with [cluster] has groups; name a node"
+    if fault.app and not keys.deployment:
+        yield "app: only a file with [cluster] has versions of an App; leave it out"
     yield from (why_impossible if keys.deployment else why_idle)(fault, keys.case)
 
 

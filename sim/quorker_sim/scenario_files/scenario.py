@@ -50,6 +50,8 @@ SAYS_NOTHING: Final = frozenset({"name", "description", "seed", "seeds", "guaran
 """These keys describe no fault, operation or setting, so a file with only these keys is refused."""
 REPEATS_MAX: Final = 10_000
 COPIES_MAX: Final = 100_000  # the most items that `times` may add to one list
+FILE_BYTES_MAX: Final = 64 << 20
+OF_DEPLOYMENT: Final = ("cluster", "plan", "ops", "seed", "keep_going")
 TOO_DEEP: Final = "its lists or tables are nested too deeply"
 SHIPPED: Final = Path(__file__).parents[1] / "scenarios"
 DRAWN_MIN: Final = 1 << 20
@@ -175,7 +177,13 @@ def read_table(path: Path) -> Table:
 
 def _read_text(path: Path) -> str:
     try:
-        return decode_text(path.read_bytes())
+        with path.open("rb") as file:
+            data = file.read(FILE_BYTES_MAX + 1)
+        if len(data) > FILE_BYTES_MAX:
+            raise InvalidInput(
+                f"it has more than {FILE_BYTES_MAX >> 20} MiB: repeat lines with `every` and `times`"
+            )
+        return decode_text(data)
     except InvalidInput as error:
         raise InvalidInput(f"{path}: {error}. For a recording use `quorker sim replay-recording`") from None
     except OSError as error:
@@ -225,9 +233,24 @@ def parse(text: str | Mapping[str, object], where: str = "scenario", name: str =
         raise InvalidInput(f"{where}: {TOO_DEEP}") from None
 
 
+def _refuse_misplaced(table: Table, where: str) -> None:
+    """Raise `InvalidInput` for a key of the top that stands below the heading of a table, where
+    TOML makes it a key of that table."""
+    top = {*OF_DEPLOYMENT, *(slot.key for slot in slots_of(Heading))} - {"name"}
+    places = [(f"{where}.cluster", table["cluster"])]
+    for key in (each for each in ("plan", "ops") if is_list(table.get(each))):
+        places += [(f"{where}.{key}[{number}]", line) for number, line in enumerate(table[key])]
+    for place, inner in places:
+        for key in sorted(top & {*cast("Table", inner)}) if isinstance(inner, dict) else ():
+            raise InvalidInput(
+                f"{place}: unknown key {key!r}; move it to the top of the file, above each line "
+                "such as `[cluster]` or `[[ops]]`"
+            )
+
+
 def _keys_of_deployment(body: Table, where: str) -> CaseKeys:
     for key in body:
-        if key not in ("cluster", "plan", "ops", "seed", "keep_going"):
+        if key not in OF_DEPLOYMENT:
             reason = SEARCH_SETTINGS.get(key, "it does only what a deployment can do; leave the key out")
             raise InvalidInput(
                 f"{where}.{key}: this is a setting of the search. This file has [cluster], so {reason}"
@@ -285,6 +308,8 @@ def _scenario_of(table: Table, where: str, name: str) -> Scenario:
             if "cluster" in table or get_close_matches(str(key).lower(), allowed, n=1) == ["cluster"]:
                 allowed = [*of_heading, "cluster", "seed", "plan", "ops"]
             raise InvalidInput(f"{where}: unknown key {key!r}; {advice(key, allowed)}")
+    if "cluster" in table:
+        _refuse_misplaced(table, where)
     given = {key: value for key, value in table.items() if key in of_heading}
     heading = from_table(Heading, {"name": name, **given}, where)
     body = {"seed": heading.seeds.first} | {key: table[key] for key in table if key not in of_heading}
@@ -458,7 +483,10 @@ def _repeated(items: object, where: str) -> list[object]:
 def _with_places(items: object, where: str) -> list[tuple[str, object]]:
     """Return the items and their copies, each after the place of its original in the file."""
     if not is_list(items):
-        raise InvalidInput(f"{where}: {items!r} is not a list")
+        key = where.rpartition(".")[2]
+        raise InvalidInput(
+            f"{where}: {items!r:.80} is not a list; begin each line of it with [[{key}]], in two brackets"
+        )
     copies: list[tuple[str, object]] = []
     for number, item in enumerate(items):
         copies += [(f"{where}[{number}]", each) for each in _copies(item, f"{where}[{number}]")]

@@ -122,13 +122,21 @@ class RealClient(EnqueuingClient):
             with running_on(self._process.machine):
                 self._tasks.start_soon(counted)
 
-    def perform(self, op: Op) -> None:
-        if not self.is_running or (self.holder.paused and not self._process.is_syncing):
-            trouble = "frozen" if self.is_running else "down"
-            self.recorder.skip(op.kind, f"{caller_in(self._process.site.case)} was {trouble}")
+    @property
+    def trouble(self) -> str:
+        """Return "down" or "frozen" if this client can make no call now, and otherwise ""."""
+        if not self.is_running:
+            return "down"
+        return "frozen" if self.holder.paused and not self._process.is_syncing else ""
+
+    def perform(self, op: Op, act: Callable[[], None] | None = None) -> None:
+        """Perform an operation in the usual way of its kind, or else with `act`."""
+        if self.trouble:
+            self.recorder.skip(op.kind, f"{caller_in(self._process.site.case)} was {self.trouble}")
             return
         self._process.tell(asked_to(op))
-        self.recorder.perform(op.kind, partial(self._perform, op))
+        with running_on(self._process.machine) if act else nullcontext():
+            self.recorder.perform(op.kind, act or partial(self._perform, op))
 
     def _perform(self, op: Op) -> None:
         if op.kind is OpKind.LOCK:

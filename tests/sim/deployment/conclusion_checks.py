@@ -15,6 +15,7 @@ from quorker_sim.cases.deployments.faults import RETRIES_AWAITED_MS
 from quorker_sim.deployment.ending import Ending
 from quorker_sim.experiments.experiment import recorded_run
 from quorker_sim.scenario_files.scenario import parse
+from tests.sim.deployment.deploy_checks import of_deploy
 
 ACCOUNTS_CHECKED = 4
 CONTINUED_MS = 60_000
@@ -23,7 +24,7 @@ ALL_ENDED = ("all work has ended", "the work of the file has ended")
 BEFORE_RETRY = "the story ends before the next retry"
 SCHEDULED_TASK = "report"  # Its slots go on after any ending.
 NO_MAJORITY = "no majority"
-UNFINISHED = ("Scheduled", "Enqueued", "Processing")
+UNFINISHED = ("Scheduled", "Enqueued", "Processing", "Awaiting")
 OUTCOMES = {"acknowledged": "ok", "failed": "failed", "with an unknown outcome": "unknown"}
 UNITS_MS = {"ms": 1, "s": 1_000, "min": 60_000}
 
@@ -53,6 +54,7 @@ def checked(file):
         *(f"summary: {each}" for each in of_jobs(result, story)),
         *(f"summary: {each}" for each in of_calls(result, story)),
         *(f"account: {each}" for each in of_accounts(result)),
+        *(f"deploy: {each}" for each in of_deploy(file, result)),
         *(f"partition: {each}" for each in of_zones(file, result)),
     ]
     return Checked(end.words if end else "until", problems, story)
@@ -97,7 +99,7 @@ def of_ending(file, result, end):
     if NO_MAJORITY in end.words and commits_after(result, end.at_ms):
         yield f"the members still commit after “{end.words}”"
     if not re.search(
-        f"{NO_MAJORITY}|, and (no|it is cut off)|after that breach|its ordered key|with (slow links|lossy links|a slow disk|a full disk)",
+        f"{NO_MAJORITY}|, and (no|it is cut off)|after that breach|its ordered key|its parent|a batch that|is paused|with (slow links|lossy links|a slow disk|a full disk)",
         end.words,
     ):
         yield f"“{end.words}” names no cause"

@@ -9,6 +9,7 @@ from quorker_core.version import VERSION
 from quorker_sim.cases.deployments.safeguards import SAFEGUARDS
 from quorker_sim.cases.deployments.vocabulary import CHANGES, FAULTS, OPS
 from quorker_sim.world.randomness import Stream
+from tests.sim.deployment.drawn_deploys import Deploying
 
 LAST_SECOND = 8  # Every fault begins by then.
 ZONES = {1: ["a"], 2: ["ab"], 3: ["abc", "abc", "aab"], 5: ["abcab", "aabbc"]}
@@ -51,7 +52,10 @@ OPTIONS_OF_CALLS = {
 
 def drawn_file(number):
     """Return the file with this number, as a dict that `run` accepts."""
-    return Drawing(Stream(number, "file")).file()
+    file = Drawing(Stream(number, "file")).file()
+    if "app" in file["cluster"]:
+        Deploying(Stream(number, "deploy"), file).extend()
+    return file
 
 
 class Drawing:
@@ -212,11 +216,11 @@ class Drawing:
             "times": jobs,
         }
         for place in range(self.pick((0, 1, 2, 3))):
-            word = self.pick([*OPS, "enqueue", "lock"])
+            word = self.pick([*(each for each in OPS if each != "set-rule"), "enqueue", "lock"])
             op = {"at": f"{330 + 20 * place + 1000 * self.pick(range(LAST_SECOND + 2))}ms", "kind": word}
             op |= self.enqueue() if word == "enqueue" else {}
             for key in (each for each in OPS[word].keys if each in OPTIONS_OF_CALLS):
-                if key == "using" and not self.has_app:
+                if (key == "using" and not self.has_app) or (word, key) == ("enqueue", "name"):
                     continue
                 if key == "work" or self.is_one_in(3):
                     op[key] = self.pick(OPTIONS_OF_CALLS[key])

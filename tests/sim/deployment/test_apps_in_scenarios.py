@@ -453,7 +453,7 @@ def test_mistake_in_the_app_is_no_fault_of_quorker(code, error, tmp_path):
         (enqueue("pay", 1, using={"uniqe": "a"}), {}, "uniqe"),
         (enqueue("pay", 1, using={"retry": {"most": 1}}), {}, "unexpected keyword argument 'most'"),
         (enqueue("pay", 1, using={"queue": "other"}), {}, "no worker would take jobs from the queue 'other'"),
-        (enqueue("pay", 1, using={"after": "1"}), {}, "use Simulation(app)"),
+        (enqueue("pay", 1, using={"enqueue_on_commit": True}), {}, "use Simulation(app)"),
         (enqueue("pay", 1, delay="1s", using={"delay": 1}), {}, "leave one out"),
         (failing("pay", error="Timeout"), {}, "'Timeout' is no exception class"),
         (failing("pay", member=1), {}, "strikes workers"),

@@ -51,7 +51,7 @@ def test_defaults_are_those_of_production(profile):
     assert case_of(profile=profile, embedded=True).subject.jobs.ttl_ms == timing.session_ttl_ms
 
 
-@pytest.mark.parametrize("word", [*FAULTS, *CHANGES, *OPS])
+@pytest.mark.parametrize("word", [*FAULTS, *CHANGES, *(word for word in OPS if word != "set-rule")])
 def test_each_word_is_read_and_saved_and_runs_on_real_processes(word):
     keys = ["member", *FAULTS[word].keys] if word in FAULTS else CHANGES[word].keys if word in CHANGES else ()
     keys = () if "task" in keys else keys  # These faults strike all workers by default.

@@ -28,7 +28,7 @@ from quorker_sim.world.units import SECOND
 OTHER_SEEDS: Final = 15
 BUSY_SECONDS: Final = 0.5  # Real processes need time to compute, and share this machine.
 MAY_WAIT: Final = (
-    "a worker that has moved to another member may get no job until its next renewal. Simulate several seeds."
+    "chance decides when a lease expires, and which waiting job starts first. Simulate several seeds."
 )
 STALLED: Final = (
     "But the runner stood still for {:.1f} s, which cut all links, so the real run had a fault that "

@@ -14,12 +14,12 @@ from quorker.schedules import list_recurring
 from quorker_core.errors import Rejected
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.queries.rows import BlockerCode, BlockerRow
-from quorker_core.jobs.records.lifecycle import ENQUEUED, FAILURES, PROCESSING, SCHEDULED
+from quorker_core.jobs.records.lifecycle import AWAITING, ENQUEUED, FAILURES, PROCESSING, SCHEDULED
 from quorker_core.jobs.schedules.commands import SLOT_HEADER
 from quorker_jepsen_like.enqueues import EVERYTHING
 from quorker_transport.connection import Connection
 
-UNFINISHED: Final = JobSearch(states=(ENQUEUED, SCHEDULED, PROCESSING))
+UNFINISHED: Final = JobSearch(states=(ENQUEUED, SCHEDULED, PROCESSING, AWAITING))
 
 
 class WaitingJob(NamedTuple):
@@ -32,8 +32,14 @@ class WaitingJob(NamedTuple):
     blockers: dict[BlockerCode, BlockerRow]
 
     @property
-    def is_behind_failure(self) -> bool:
-        return "ordered" in self.blockers and self.blockers["ordered"].state in FAILURES
+    def ahead(self) -> list[BlockerRow]:
+        """Return the blockers that name another job or a batch."""
+        return [row for row in self.blockers.values() if row.code in ("ordered", "parent", "batch")]
+
+    @property
+    def needs_operator(self) -> bool:
+        """Return whether the job waits for a failed job or batch, or for a paused limit."""
+        return "limit_paused" in self.blockers or any(row.state in FAILURES for row in self.ahead)
 
 
 async def waiting_jobs(connection: Connection) -> list[WaitingJob]:
@@ -59,7 +65,7 @@ async def pause_schedules(connection: Connection) -> list[str]:
 
 async def keep_ending_waits(connection: Connection) -> None:
     """Let each retry and delayed job run now, and delete the jobs that wait for a rate limit or
-    behind a failed job, until cancelled."""
+    for an operator, until cancelled."""
     while True:
         for job in await waiting_jobs(connection):
             await _end_wait(connection, job)
@@ -68,7 +74,7 @@ async def keep_ending_waits(connection: Connection) -> None:
 
 async def _end_wait(connection: Connection, job: WaitingJob) -> None:
     with suppress(Rejected):  # The job has moved on meanwhile.
-        if "rate" in job.blockers or job.is_behind_failure:
+        if "rate" in job.blockers or job.needs_operator:
             await connection.submit(c.DeleteJob(job.id, (job.state,)))
         elif job.state == SCHEDULED:
             await connection.submit(c.RequeueJob(job.id, (SCHEDULED,)))

@@ -22,7 +22,9 @@ from quorker_sim.cases.case import (
     TaskWork,
     with_jobs,
 )
+from quorker_sim.cases.deployments.rules import rules_at_start
 from quorker_sim.cases.deployments.safeguards import SAFEGUARDS
+from quorker_sim.cases.deployments.task_calls import app_in
 from quorker_sim.cases.deployments.values import Values, table_at
 from quorker_sim.cases.deployments.vocabulary import CLUSTER, Key
 from quorker_sim.cases.subjects import Deployment
@@ -73,19 +75,18 @@ class ClusterTable:
             until_ms=values.ms("until", 1) if "until" in values else 0,
         )
         if "app" not in values:
-            for key in (each for each in ("work", "clock") if each in values):
+            for key in (each for each in ("work", "clock", "tenants", "limits") if each in values):
                 values.refuse(key, 'needs an App; add app = "tasks:app"')
             return knobs
-        module, _, name = (app := str(values["app"])).partition(":")
-        if not all(part.isidentifier() for part in (*module.split("."), name)):
-            values.refuse("app", 'must be MODULE:NAME, such as "tasks:app" for `app` in tasks.py')
+        app = app_in(values)
         where = f"{values.where}.work"
         if not isinstance(values.given.get("work", {}), dict):
             values.refuse("work", 'must give the time for each task, as { pay = "2s" }')
         table = table_at(values.given.get("work", {}), where)
         times = Values(table, where, dict.fromkeys(table, Key(None, "")))
         work = tuple(TaskWork(task, times.ms(task)) for task in table)
-        return replace(knobs, app=app, work=work, clock_wt=self._clock_wt())
+        rules = tuple(rule.encoded() for rule in rules_at_start(values))
+        return replace(knobs, app=app, work=work, clock_wt=self._clock_wt(), rules=rules)
 
     def _clock_wt(self) -> int:
         with suppress(ValueError):

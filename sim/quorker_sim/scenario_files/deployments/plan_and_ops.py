@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
@@ -31,7 +32,8 @@ from quorker_sim.cases.deployments.faults import (
     planned_ns,
     usual_side,
 )
-from quorker_sim.cases.deployments.task_calls import TaskCall, call_in
+from quorker_sim.cases.deployments.rules import rule_in
+from quorker_sim.cases.deployments.task_calls import NEEDS_APP, TaskCall, app_in, call_in, name_in
 from quorker_sim.cases.deployments.values import Values, advice, table_at
 from quorker_sim.cases.deployments.vocabulary import (
     CHANGES,
@@ -48,6 +50,7 @@ from quorker_sim.cases.deployments.vocabulary import (
 from quorker_sim.cases.fault_table import KINDS, YEAR_MS
 from quorker_sim.cases.subjects import Deployment
 from quorker_sim.cases.units import Table, duration_text
+from quorker_sim.scenario_files.deployments.chains_and_batches import connected
 from quorker_sim.scenario_files.deployments.cluster_table import FAST_DISK, ROUND_TRIP_MAX_NS, ClusterTable
 from quorker_sim.world.process_ids import ProcessId, member_id
 from quorker_sim.world.randomness import MILLION
@@ -56,7 +59,9 @@ from quorker_sim.world.units import MS, SECOND, US
 F = FaultKind
 K = OpKind
 OF_ALL_LINES: Final = dict.fromkeys(("at", "kind"), Key(None, ""))
+ONLY_OF_DEPLOYMENTS: Final = ("member", "worker", "zone", "rate", "torn", "tenant", "limit")
 MOVING_TARGETS: Final = (Target.LEADER, Target.FOLLOWER, Target.HOLDER)
+NUMBERED: Final = re.compile(r"(?P<role>worker|member|)s?[ _-]*(?P<number>\d+)", re.IGNORECASE)
 
 
 class FileLine(NamedTuple):
@@ -85,8 +90,11 @@ def case_of_deployment(cluster: ClusterTable, items: Sequence[tuple[str, object]
         line.values.refuse(
             "kind", "may strike one member in a file; this counts lost-disk and damaged-disk together"
         )
-    calls = [_call(line, cluster) for line in lines if line.word in OPS]
+    calls = connected((_call(line, cluster), _name_of_job(line)) for line in lines if line.word in OPS)
+    knobs = cluster.case.subject.deployment
+    versions = dict.fromkeys(app_in(line.values) for line in lines)
     case = cluster.case.changed(
+        deployment=replace(knobs, versions=tuple(each for each in versions if each not in ("", knobs.app))),
         spares=len(cluster.members) - cluster.case.subject.voters,
         plan=by_time([*workers, *(fault for _, fault in faults)]),
         ops=by_time([*changes, *calls]),
@@ -106,6 +114,17 @@ def _task_call(line: FileLine, cluster: ClusterTable) -> str:
     return call_in(line.values, line.number, has_app=bool(cluster.case.subject.deployment.app))
 
 
+def _name_of_job(line: FileLine) -> str:
+    return name_in(line.values, line.number) if line.word == "enqueue" else ""
+
+
+def _version(line: FileLine, cluster: ClusterTable) -> str:
+    """Return the App with which the workers of a line start, or "" if that stays the same."""
+    if "app" in line.values and not cluster.case.subject.deployment.app:
+        line.values.refuse("app", NEEDS_APP)
+    return app_in(line.values)
+
+
 def word_of_deployments(line: object) -> str:
     """Return a kind or a key of this line that no file without `[cluster]` has, or ""."""
     given = cast("dict[str, object]", line) if isinstance(line, dict) else {}
@@ -114,7 +133,7 @@ def word_of_deployments(line: object) -> str:
         return ""
     if kind not in (*KINDS, *OpKind):
         return kind
-    return next((key for key in given if key in ("member", "worker", "zone", "rate", "torn")), "")
+    return next((key for key in given if key in ONLY_OF_DEPLOYMENTS), "")
 
 
 def _line(given: Table, where: str) -> FileLine:
@@ -155,7 +174,8 @@ def _zone(values: Values, cluster: ClusterTable) -> str:
 
 def _new_worker(line: FileLine, cluster: ClusterTable) -> Fault:
     zone = _zone(line.values, cluster) if "zone" in line.values else cluster.zones.get(cluster.client)
-    return Fault(line.at_ns, F.ADD_WORKER, 0, group=(cluster.add_worker(line.values, zone),))
+    group = (cluster.add_worker(line.values, zone),)
+    return Fault(line.at_ns, F.ADD_WORKER, 0, group=group, app=_version(line, cluster))
 
 
 def _changes(line: FileLine, cluster: ClusterTable) -> Iterator[Op]:
@@ -193,10 +213,19 @@ def _faults(line: FileLine, cluster: ClusterTable) -> Iterator[Fault]:
     has_no_log = target is Target.HOLDER or (names and all(name.is_client for name in names))
     if "torn" in values and amount and has_no_log:
         values.refuse("torn", "needs a member as its target, because only members have a log")
+    app = _version(line, cluster)
+    if app and "for" not in values:
+        values.refuse("app", 'has no effect unless the worker starts again; add for = "1s"')
+    if app and target is not Target.HOLDER and not {*names} & {*cluster.workers}:
+        values.refuse(
+            "app", "is the App of a worker, and this line names none; add `worker`, such as worker = 1"
+        )
     groups = [(name,) for name in names] if word.of_each and names else [tuple(names)]
     for group in groups:
         kind = kind_of(line.word, target, group)
         fault = Fault(line.at_ns, kind, for_ns, target, amount=amount, others=others, group=group)
+        if {*group} <= {*cluster.workers}:
+            fault = replace(fault, app=app)
         yield _with_task(fault, line, cluster) if kind in OF_TASKS else fault
 
 
@@ -225,6 +254,9 @@ def _targets(line: FileLine, cluster: ClusterTable) -> tuple[Target, list[Proces
         )
     if "target" in values and len(given) > 1:
         values.refuse("target", f"contradicts `{given[1]}`; leave one of the two out")
+    if numbered := NUMBERED.fullmatch(str(values.given.get("target"))):
+        key = numbered["role"].lower() or "member"
+        values.refuse("target", f"is no role; write {key} = {numbered['number']} instead of `target`")
     chosen = (
         values.word("target", (*map(str, MOVING_TARGETS), "members", "workers")) if "target" in values else ""
     )
@@ -273,6 +305,9 @@ def _other_side(line: FileLine, cluster: ClusterTable) -> tuple[ProcessId, ...]:
         return tuple(_named(values, "from", cluster.members, "members"))
     sides = {"all": everybody, "members": cluster.members, "clients": everybody[len(cluster.members) :]}
     sides |= {zone: _in_zone(zone, word, cluster) for zone in cluster.zones.values()}
+    if values["from"] not in sides and (numbered := NUMBERED.fullmatch(str(values["from"]))):
+        instead = '"clients"' if numbered["role"].lower() == "worker" else numbered["number"]
+        values.refuse("from", f"is no side; write from = {instead}")
     return tuple(dict.fromkeys(sides[values.word("from", sides)]))
 
 
@@ -309,6 +344,10 @@ def _call(line: FileLine, cluster: ClusterTable) -> Op:
         values.refuse("kind", "is made by a worker here, and [cluster] has workers = 0")
     caller = 1 if holds else len(cluster.workers) + 1
     caller = values.number("worker", 1, len(cluster.workers)) if "worker" in values else caller
+    if word == "set-rule":
+        if not cluster.case.subject.deployment.app:
+            values.refuse("kind", NEEDS_APP)
+        return Op(at_ns, K.SET_RULE, caller, call=rule_in(values).encoded())
     if word == "read":
         is_local = values.word("consistency", ("local", "linearizable")) == "local"
         return Op(

@@ -29,6 +29,7 @@ from quorker_sim.stories.calls import CallRecord
 from quorker_sim.world.process_ids import client_id
 from tests.jepsen_like.drawn_deployments import FORMER_FAULTS, generated, is_noticed
 from tests.sim.deployment.test_apps_in_scenarios import crashing, enqueue, failing
+from tests.sim.deployment.test_deploys import NEW, OLD
 from tests.sim.deployment.test_runs import at
 from tests.sim.scenario_files.test_deployments import file
 
@@ -261,3 +262,32 @@ def test_real_processes_take_the_declarations_of_an_app_and_nothing_else(embedde
     assert all(row.agrees for row in outcome.comparison.rows[:4]), "\n".join(lines)
     assert "  It skips the filters of the App: Audit and OfOneTask." in lines
     assert not (tmp_path / "traces").exists()
+
+
+@pytest.mark.slow
+def test_real_deploy_has_worker_processes_and_the_letters_of_the_simulated_story():
+    table = file(
+        enqueue("crawl", 1, at="0s"),  # It never starts.
+        enqueue("book_sync", "ada", 1, work="7s", using={"batch": "b"}),
+        enqueue("invoice", 1, at="1200ms", using={"after": "b"}, app=NEW),
+        {"kind": "set-rule", "at": "1500ms", "tenant": "acme", "weight": 2},
+        {"kind": "freeze", "at": "3s", "worker": 1},
+        {"kind": "add-worker", "at": "3s", "app": OLD},
+        {"kind": "add-worker", "at": "3s", "app": NEW},
+        app=OLD,
+        members=1,
+        lease="5s",
+        limits={"crawl": {"paused": True}},
+    )
+    lines = []
+    outcome = run_deployment(parse(table), 0, lines.append)
+    story = "\n".join(lines)
+    assert outcome.wrong == [], story
+    killed, second, last = outcome.real.leases
+    assert [(each.what, each.worker) for each in (killed, second, last)] == [
+        ("job B", 1),
+        ("job B", 2),
+        ("job C", 3),
+    ]
+    assert killed.ended < second.began, story
+    assert "The worker process of job B is killed." in story

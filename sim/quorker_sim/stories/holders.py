@@ -13,6 +13,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import partial
+from itertools import pairwise
 from operator import attrgetter
 from typing import Final, NamedTuple
 from unittest.mock import patch
@@ -24,7 +25,7 @@ from quorker_core.jobs.commands.bounds import BadCommand
 from quorker_core.jobs.commands.new_job import NewJob
 from quorker_core.jobs.commands.outcome import ApplyResult, Cancellation, Reply
 from quorker_core.jobs.records.jobs import Job
-from quorker_core.jobs.records.lifecycle import AWAITING, ENDED, SCHEDULED
+from quorker_core.jobs.records.lifecycle import AWAITING, ENDED, NO_WORKER, SCHEDULED
 from quorker_core.jobs.records.sessions import LeaseKind
 from quorker_core.jobs.schedules.commands import AdvanceRecurring
 from quorker_core.jobs.schedules.table import Recurring
@@ -247,16 +248,17 @@ class Ledger:
     def _reached_ns(self, wall_ms: int) -> int:
         """Return when the wall clock reached a past time. If it has jumped past that time, return
         when the first entry after the jump was made."""
-        later_ns = self._clocks[-1][1]
-        for entry_wt, made_ns in reversed(self._clocks):
-            if entry_wt < wall_ms:
-                return min(later_ns, made_ns + (wall_ms - entry_wt) * MS)
-            later_ns = made_ns
-        return later_ns
+        for (later_wt, later_ns), (earlier_wt, earlier_ns) in pairwise(reversed(self._clocks)):
+            if earlier_wt < wall_ms:
+                reached_ns = later_ns - (later_wt - wall_ms) * MS
+                return reached_ns if reached_ns >= earlier_ns else later_ns
+        return 0
 
     def _read_jobs(self, changes: Changes) -> None:
         for job in changes.jobs:
-            due_ns = self.true_ns(job.due_wt)
+            # The store also schedules a job that is due, if no worker knows its task.
+            is_delayed = job.state == SCHEDULED and job.current and job.current.reason != NO_WORKER
+            due_ns = self.true_ns(job.due_wt) if is_delayed else 0
             self.jobs[job.id] = job
             self.created_in.setdefault(job.id, changes.committed.entry.index)
             self.created.setdefault(job.id, (changes.committed.at_ns, job.spec))
@@ -266,7 +268,7 @@ class Ledger:
                 self.ended_ns.pop(job.id, None)
             if job.state and job.state != AWAITING:
                 self.ready_ns.setdefault(job.id, max(changes.committed.at_ns, due_ns))
-            if job.state == SCHEDULED and self._delays.get(job.id, (0, 0))[0] != job.due_wt:
+            if is_delayed and self._delays.get(job.id, (0, 0))[0] != job.due_wt:
                 self._delays[job.id] = job.due_wt, due_ns
                 if not job.deliveries:  # A debounced call has moved its first start.
                     self.ready_ns[job.id] = max(changes.committed.at_ns, due_ns)

@@ -97,7 +97,7 @@ def _longest_wait(accounts: Accounts) -> Iterator[str]:
         for part in accounts.parts_of(job)
         if part.to_ns > from_ns and part.from_ns < to_ns
     ]
-    yield fill("{} It spent {}.", line, _spent(parts)) if job.waited_ns > ROUNDING_NS else line
+    yield fill("{} It spent {}.", line, time_spent(parts)) if job.waited_ns > ROUNDING_NS else line
 
 
 def _waits_of_tenants(jobs: Sequence[JobRecord]) -> Iterator[str]:
@@ -113,7 +113,7 @@ def _waits_of_tenants(jobs: Sequence[JobRecord]) -> Iterator[str]:
         yield fill("  By tenant, the longest waits were {}.", shortened(waits, TENANTS_TOLD))
 
 
-def _spent(parts: Iterable[Part]) -> str:
+def time_spent(parts: Iterable[Part]) -> str:
     """Return the time of each kind of part, in the order in which the kinds first occur."""
     kinds = defaultdict[str, list[Part]](list)
     for part in parts:
@@ -142,7 +142,9 @@ def _together(parts: Sequence[Part]) -> str:
     details = [shortened(subjects, SUBJECTS_TOLD)] if subjects else []
     for circumstance in (FROZEN, NO_LEADER):
         ns = sum(part.length_ns for part in parts if part.circumstance == circumstance)
-        if ns:
+        if all(part.circumstance == circumstance for part in parts):
+            details.append(circumstance)
+        elif ns:
             details.append(fill("{} {}", format_duration(ns), circumstance))
     return fill("{} ({})", words, joined("; ", details)) if details else words
 
@@ -154,7 +156,7 @@ def worst_job(accounts: Accounts) -> Iterator[str]:
             return
         start = "slot" if job.has_slot else "commit" if job.call is None else "call"
         since = fill("From its {} at {}", start, format_instant(job.called_ns))
-        spent = _spent(accounts.parts_of(job))
+        spent = time_spent(accounts.parts_of(job))
         if accounts.jobs[1:]:
             end = _end_words(job.state, job.cause)
             yield fill("{} fared worst. {}, it spent {}. It {}.", job_id(job.id), since, spent, end)

@@ -15,9 +15,9 @@ from operator import attrgetter
 from typing import Final
 
 from quorker_sim.stories.accounts import OF_STORE, WITH_JOB, Accounts
+from quorker_sim.stories.job_summary import time_spent
 from quorker_sim.stories.job_table import JobRecord, longest_waiting, worst_first
 from quorker_sim.stories.narration.sentences import Sentence
-from quorker_sim.world.phrases import format_duration
 from quorker_sim.world.text import fill, job_id
 from quorker_sim.world.units import MS
 
@@ -75,14 +75,13 @@ def _followed_lock(accounts: Accounts) -> list[str]:
 
 
 def _waits(job: JobRecord, accounts: Accounts) -> Iterator[Sentence]:
-    """Tell each wait at its beginning. The story tells the outages within it anyway."""
+    """Tell each wait at its beginning."""
     events = accounts.story.events
     stored = (part for part in accounts.parts_of(job) if part.from_ns >= job.stored_ns)
-    for (kind, _), same in groupby(stored, attrgetter("kind", "subject")):
-        first, *later = same
-        length_ns = sum(part.length_ns for part in (first, *later))
-        if kind in WAITS_TOLD and length_ns >= SHORTEST_TOLD_NS:
-            words = first._replace(circumstance="").words
-            text = fill("{} spends {} {}.", job_id(job.id), format_duration(length_ns), words)
-            event = bisect_right(events, first.from_ns, key=attrgetter("at_ns"))
-            yield Sentence(first.from_ns, text, "warn", event=event, subject=_subject(job))
+    for kind, same in groupby(stored, attrgetter("kind")):
+        parts = [*same]
+        from_ns = parts[0].from_ns
+        if kind in WAITS_TOLD and parts[-1].to_ns - from_ns >= SHORTEST_TOLD_NS:
+            text = fill("{} spends {}.", job_id(job.id), time_spent(parts))
+            event = bisect_right(events, from_ns, key=attrgetter("at_ns"))
+            yield Sentence(from_ns, text, "warn", event=event, subject=_subject(job))

@@ -1,3 +1,4 @@
+import sys
 import time
 
 import dramatiq
@@ -16,8 +17,11 @@ def work(key):
 
 
 def worker():
+    # If the reply to a fetch is lost, its messages stay with the worker for as long as that lives.
+    # So the worker is restarted once a minute.
     dramatiq.Worker(broker, worker_threads=2).start()
-    time.sleep(1e6)
+    time.sleep(60)
+    sys.exit(1)
 
 
 def enqueue(key):

@@ -18,6 +18,7 @@ from quorker_sim.cases.deployments.task_calls import AppRefused
 from quorker_sim.cases.oracle_names import consequences_of
 from quorker_sim.stories.events import RUN, is_process
 from quorker_sim.stories.foreign_text import actor_in, recognized
+from quorker_sim.stories.storage_lines import known_jobs, name_in_full
 from quorker_sim.stories.story import Story
 from quorker_sim.world.text import Tag, values_in
 from quorker_sim.world.violation import About, Violation, hints_of, violation_of
@@ -75,7 +76,7 @@ def traceback_of(violation: Violation | None) -> str:
 
 def end_story(story: Story, violation: Violation, case: Case | None = None) -> None:
     """Record a violation, with its guarantee and with what a user would have lost."""
-    names = violation.subjects | story.chosen_names()
+    names = violation.subjects | story.chosen_names() | known_jobs(story.events)
     oracle = violation.oracle
     detail = recognized(violation.detail, names)
     lanes = [*map(str, values_in(detail, Tag.LANE))]
@@ -86,6 +87,7 @@ def end_story(story: Story, violation: Violation, case: Case | None = None) -> N
     if case is None or case.subject.has_users_code:
         consequences = "\n".join(consequences_in(case, violation) if case else ())
         story.violation(oracle, detail, lanes, blames, consequences=consequences)
+        name_in_full(story.events)
     else:
         verdict, *more = verdict_lines(oracle, detail)
         end = story.violation(

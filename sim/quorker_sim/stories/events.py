@@ -85,6 +85,8 @@ class Trait(Flag):
     STATEMENT = auto()  # of SQL or Redis
     BEGIN = auto()  # The statement only begins a transaction.
     COMMIT = auto()
+    STORAGE = auto()  # a statement of the storage API
+    POLL = auto()  # Such a statement changes no data.
     WAIT = auto()  # The statement waits for a lock.
     NOTIFICATION = auto()
 

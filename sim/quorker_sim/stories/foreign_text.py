@@ -15,6 +15,10 @@ from quorker_sim.world.text import Tag, Text, aside, tagged, without
 from quorker_sim.world.violation import Reference, Violation
 
 JOB: Final = re.compile(r"\b\w000[0-9A-Z]{9}\b")
+TIMESTAMP: Final = re.compile(
+    r"2023-11-1[45][T ][\d:.,]+|(?<!-\d\d )\b\d\d:\d\d:\d\d[.,\d]*|\b1700\d{6,15}(\.\d+)?"
+)
+"""Matches the times of the day on which all runs take place."""
 _VALUES: Final = {
     Tag.CALL: r"\b(?P<call>call \d+ of session \d+)",
     Tag.SESSION: r"\b(?:the )?session(?:_ids)? (?P<session>\d+)",

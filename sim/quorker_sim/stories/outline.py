@@ -11,6 +11,7 @@ shrinking removes the calls that do not matter. So it keeps all calls, faults an
 and leaves out only the start-up, `repeated_lines`, and the middle of a long series of minor lines.
 A job server goes on with its other work after the faults. So if the violation names jobs, the
 outline also leaves out what follows both the faults and the last change of these jobs.
+`storage_lines` marks the lines about them.
 """
 
 from __future__ import annotations
@@ -25,10 +26,12 @@ from quorker_sim.stories.arrivals import sending_of, with_delay
 from quorker_sim.stories.event_steps import folded, is_of_protocol, steps_of
 from quorker_sim.stories.events import EventKind, StoryEvent, Trait
 from quorker_sim.stories.explain import OUTLINE_MAX, explain, is_fault, outlined
-from quorker_sim.stories.repeated_lines import PAUSE_NS, TIMESTAMP, calls_opened, is_printed, repeats
+from quorker_sim.stories.foreign_text import TIMESTAMP
+from quorker_sim.stories.repeated_lines import PAUSE_NS, calls_opened, is_printed, repeats
+from quorker_sim.stories.storage_lines import is_about, marked_jobs
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.violation_subjects import only
-from quorker_sim.world.phrases import counted
+from quorker_sim.world.phrases import counted, listed
 
 K = EventKind
 TRAFFIC: Final = frozenset({K.SEND, K.DELIVER, K.READ, K.PERSIST, K.DURABLE})
@@ -47,14 +50,17 @@ def outline(story: Story, remedy: str = "") -> Iterator[str]:
         return
     events = outlined(story)
     whole = len(steps_of(_all_events(story, events) if story.is_of_programs else events))
+    jobs = marked_jobs(events)
     if story.is_of_programs:
         lines = _lines(story, _news(story, events))
         cut = _long_series(lines, len(story.calls)) | _aftermath(story, lines)
+        cut -= {each.number for each in lines if is_about(each, jobs)}
     else:
         lines = _lines(story, events)
         cut = {each.number for each in _middle(lines, OUTLINE_MAX) if not is_fault(each)}
+    yield from _legend(jobs)
     for is_cut, group in groupby(lines, lambda each: each.number in cut):
-        texts = [*map(_text, group)]
+        texts = [_text(each, jobs) for each in group]
         yield from [f"{'':14}… {len(texts)} more"] if is_cut else texts
     if remedy and (missing := whole - len(lines) + len(cut)) > 0:
         yield f"{counted(missing, 'line is', 'lines are')} left out. {_with_all_lines(remedy)}"
@@ -67,9 +73,17 @@ def _with_all_lines(remedy: str) -> str:
 def full_outline(story: Story) -> Iterator[str]:
     """Yield all lines from which an outline chooses."""
     if is_of_protocol(story.events):
-        return map(_text, folded(steps_of(story.events, of_protocol=True)))
+        yield from map(_text, folded(steps_of(story.events, of_protocol=True)))
+        return
     events = outlined(story)
-    return map(_text, _lines(story, _all_events(story, events) if story.is_of_programs else events))
+    jobs = marked_jobs(events)
+    yield from _legend(jobs)
+    for line in _lines(story, _all_events(story, events) if story.is_of_programs else events):
+        yield _text(line, jobs)
+
+
+def _legend(jobs: Sequence[str]) -> list[str]:
+    return [f"* marks the lines about {listed([f'job {each}' for each in jobs])}."] if jobs else []
 
 
 def _all_events(story: Story, events: Sequence[StoryEvent]) -> list[StoryEvent]:
@@ -87,8 +101,9 @@ def _lines(story: Story, events: Sequence[StoryEvent]) -> list[StoryEvent]:
     return folded(steps_of([with_delay(story, each) for each in events]))
 
 
-def _text(line: StoryEvent) -> str:
-    return f"{line.at_ns / 1e6:9.1f} ms  {line.lane:<7} {line.text}{line.details.get('again', '')}"
+def _text(line: StoryEvent, marked: Sequence[str] = ()) -> str:
+    text = f"{line.at_ns / 1e6:9.1f} ms  {line.lane:<7} {line.text}{line.details.get('again', '')}"
+    return f"*{text.removeprefix(' ')}" if is_about(line, marked) else text
 
 
 def _middle(lines: Sequence[StoryEvent], kept: int) -> Sequence[StoryEvent]:

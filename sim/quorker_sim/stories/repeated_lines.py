@@ -9,7 +9,8 @@ poll in all stretches.
 A poll is folded into its last appearance, unless its answer has changed or its session has done
 something else since then. A transaction is folded as a whole or not at all, except for the
 repetitions within it. Lines that differ only in the current time count as equal if a timer repeats
-them. The renewals of a lease are always folded into the first one.
+them. The renewals of a lease are always folded into the first one. `storage_lines` folds the polls
+of the storage API.
 """
 
 from __future__ import annotations
@@ -21,6 +22,8 @@ from typing import Final, NamedTuple
 
 from quorker_sim.stories.arrivals import words_of
 from quorker_sim.stories.events import EventKind, StoryEvent, Trait
+from quorker_sim.stories.foreign_text import TIMESTAMP
+from quorker_sim.stories.storage_lines import storage_polls
 from quorker_sim.world.text import Tag
 from quorker_sim.world.units import MS
 
@@ -28,10 +31,6 @@ K = EventKind
 POLLS_MIN: Final = 3
 PER_CALL: Final = 2  # A call with a retry explains this many equal lines.
 PAUSE_NS: Final = 5 * MS  # Equal lines that are closer together are a burst, and not the work of a timer.
-TIMESTAMP: Final = re.compile(
-    r"2023-11-1[45][T ][\d:.,]+|(?<!-\d\d )\b\d\d:\d\d:\d\d[.,\d]*|\b1700\d{6,15}(\.\d+)?"
-)
-"""Matches the times of the day on which all runs take place."""
 BEGIN: Final = re.compile(r"(BEGIN|START TRANSACTION)\b[^;]*", re.IGNORECASE)
 END: Final = re.compile(r"COMMIT|ROLLBACK|END", re.IGNORECASE)
 ACTS: Final = frozenset({K.NOTE, K.SEND, K.READ, K.PERSIST, K.DURABLE})
@@ -88,7 +87,7 @@ def repeats(events: Sequence[StoryEvent], first: int = 0) -> dict[int, int]:
             said[source][question] = line
     for transaction in _transactions(lines):
         _fold_together(transaction, found)
-    return found | _renewals(events)
+    return found | _renewals(events) | storage_polls(events, first)
 
 
 def _renewals(events: Sequence[StoryEvent]) -> dict[int, int]:
@@ -108,7 +107,7 @@ def _lines(events: Sequence[StoryEvent]) -> Iterator[_Line]:
         if event.kind not in ACTS:
             if event.kind not in (K.DELIVER, K.PHASE):
                 stretch += 1
-        elif "held" not in event.details:
+        elif "held" not in event.details and Trait.POLL not in event.traits:
             session = str(event.details.get("session", ""))
             lane = event.lane, starts[event.lane], is_printed(event)
             text = TIMESTAMP.sub("", event.words if Trait.STATEMENT in event.traits else words_of(event))

@@ -115,6 +115,77 @@ def test_story_leaves_out_the_work_that_goes_on_after_a_job_is_lost():
     assert "{'step': '10'}" in failure.outline(full=True)
 
 
+def test_lines_about_the_job_of_a_failed_check_are_marked_and_name_it_like_the_verdict():
+    async def submit_two(storage):
+        for _ in range(2):
+            await submit(storage)
+
+    async def newest_job(storage):
+        return (await storage.monitoring.succeeded_jobs(0, 1))[0]["id"]
+
+    class Blaming(Workload):
+        def request(self, client, draw):
+            yield client.call(with_storage, submit_two)
+
+        def check(self, client):
+            call = yield client.call(with_storage, newest_job)
+            raise AssertionError(f"{call.value} is wrong")
+
+    programs = with_functions({"server": partial(with_storage, serve)}, app=app, runs_in="trio")
+    simulation = Simulation(programs, Blaming, faults=[])
+    case = simulation.case(0).changed(custom=(CustomStep(100 * MS, "Blaming"),), chaos_ns=SECOND)
+    failure = simulation.run_with_story(case)
+    job = failure.violation.detail.split()[0]
+    for story in (failure.outline(), failure.outline(full=True)):
+        assert story.startswith(f"* marks the lines about job {job}.")
+        fetches = [(each[0], job in each) for each in story.splitlines() if "fetches job" in each]
+        assert sorted(fetches) == [(" ", False), ("*", True)]
+        assert not re.search(rf"{job[:6]}\b", story)
+    assert re.search(rf"\* .* fetches job {job}", "\n".join(explain(failure.story)))
+
+
+def test_polls_are_folded_across_crashes_except_for_the_last_one_before_a_commit():
+    async def poll(storage):
+        while True:
+            async with storage.create_write_transaction() as transaction:
+                await transaction.acquire_distributed_lock("schedule", 4)
+                await storage.get_counter("unchanged")
+                if await storage.get_counter("due"):
+                    transaction.decrement_counter("due")
+                await transaction.commit()
+            await trio.sleep(0.1)
+
+    async def make_due(storage):
+        await trio.sleep(1)
+        async with storage.create_write_transaction() as transaction:
+            transaction.increment_counter("due")
+            await transaction.commit()
+
+    crashes = tuple(Fault(ms * MS, FaultKind.CRASH, 10 * MS, host="server") for ms in range(200, 1000, 200))
+    story = run(poll, make_due, crashes, chaos_ns=2 * SECOND).check().outline()
+    lines = [each.partition("  (and")[0] for each in re.findall(r"server +(.*(?:lock|counter).*)", story)]
+    idle = [
+        "takes the lock schedule",
+        "reads the counter unchanged: 0",
+        "reads the counter due: 0",
+        "commits if it holds the lock schedule: no changes",
+        "releases the lock schedule",
+    ]
+    take, read, nothing_is_due, _, release = idle
+    commit = "commits if it holds the lock schedule: adds -1 to the counter due"
+    assert lines[-8:] == [
+        take,
+        read,
+        "reads the counter due: 1",
+        commit,
+        release,
+        take,
+        nothing_is_due,
+        release,
+    ]
+    assert story.count("no changes") == 1
+
+
 def test_job_of_the_default_queue_is_left_to_the_server_and_survives_its_crash():
     story = run(serve, plan=at(Step.AFTER_CALL, 2)).check().outline()
     assert_in_order(story, "loses its lease of job .*returns to its queue", "fetches job", "to Succeeded")

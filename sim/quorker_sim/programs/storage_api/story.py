@@ -63,7 +63,7 @@ class StorageStory:
         return self._stack.log.store
 
     def _tell(self, who: str, words: str, traits: Trait = NO_TRAIT, **details: Any) -> None:
-        note = Note(converted(words, harmless), Trait.STATEMENT | traits)
+        note = Note(converted(words, harmless), Trait.STATEMENT | Trait.STORAGE | traits)
         details = {"outlined": 1, "session": who, **details}
         self._site.tell(who, EventKind.NOTE, note, **details)
 
@@ -84,7 +84,7 @@ class StorageStory:
             asked = self._words.read(name, args)
             request = Text(asked, tag=Tag.REQUEST, value=str(asked))
             words = fill("reads {}: {}", request, self._words.answer(name, value))
-            self._tell_caller(process, words, Trait.READ)
+            self._tell_caller(process, words, Trait.READ | Trait.POLL)
 
     def on_failed_read(
         self, process: Process, name: str, args: Mapping[str, Decoded], error: QuorkerError
@@ -128,7 +128,7 @@ class StorageStory:
         match command:
             case c.Transaction():
                 self._note_changes(*command.ops)
-                self._tell(who, self._words.command(command), Trait.COMMIT)
+                self._tell(who, self._words.command(command), Trait.COMMIT if command.ops else Trait.POLL)
             case c.FetchNext() if value is None:
                 self._tell(who, fill("finds no job in {}", ", ".join(command.queues)), outlined=0)
             case c.FetchNext():
@@ -143,20 +143,27 @@ class StorageStory:
             case c.AcquireLock() if value[0] == "granted":
                 self._on_granted(session, command.resource, value[1])
             case c.AcquireLock():
-                self._tell(who, fill("waits for the lock {}", command.resource))
+                self._tell(
+                    who, fill("waits for the lock {}", command.resource), Trait.POLL, lock=command.resource
+                )
             case c.ReleaseLock():
                 self._on_released(who, session, command.resource)
             case c.TryLock() | c.Unlock() | c.Heartbeat() if not value:
-                self._tell(who, fill("{} in vain", self._words.command(command)))
+                self._tell(who, fill("{} in vain", self._words.command(command)), Trait.POLL)
             case c.TryLock():
                 self._locks[value] = _Held(who, 0, command.resource)
-                self._tell(who, self._words.command(command))
+                self._tell(who, self._words.command(command), Trait.POLL, lock=command.resource)
+            case c.Unlock():
+                self._note_changes(command)
+                self._tell(who, self._words.command(command), Trait.POLL, lock=command.resource, releases=1)
+            case c.Heartbeat():
+                self._tell(who, self._words.command(command), Trait.POLL)
             case c.CreateJob():
                 self._jobs.add(value)
-                self._tell(who, fill("creates {} of {}", job_words(value), command.task))
+                self._tell(who, fill("creates {} of {}", job_words(value), command.task), Trait.COMMIT)
             case _:
                 self._note_changes(command)
-                self._tell(who, self._words.command(command))
+                self._tell(who, self._words.command(command), Trait.COMMIT)
 
     def _note_changes(self, *ops: c.Command) -> None:
         for op in ops:
@@ -180,12 +187,12 @@ class StorageStory:
 
     def _on_granted(self, session: int, resource: str, token: int) -> None:
         self._locks[token] = _Held(self._who(session), session, resource)
-        self._tell(self._who(session), fill("takes the lock {}", resource))
+        self._tell(self._who(session), fill("takes the lock {}", resource), Trait.POLL, lock=resource)
 
     def _on_released(self, who: str, session: int, resource: str) -> None:
         was_held = self._forget_lock(session, resource)
         words = "releases the lock {}" if was_held else "gives up the lock {}, which it does not hold"
-        self._tell(who, fill(words, resource))
+        self._tell(who, fill(words, resource), Trait.POLL, lock=resource, releases=1)
 
     def _forget_lock(self, session: int, resource: str) -> bool:
         lock = self._store.locks.get(resource)
@@ -214,7 +221,9 @@ class StorageStory:
         for token in [each for each in self._locks if each not in tokens]:
             held = self._locks.pop(token)
             why = self._why_lost(held, "its time has run out")
-            self._tell(held.who, fill("loses the lock {}, because {}", held.name, why))
+            self._tell(
+                held.who, fill("loses the lock {}, because {}", held.name, why), lock=held.name, releases=1
+            )
 
     def _is_available(self, job_id: str) -> bool:
         """Return whether a job is in a queue, or was fetched again in the same log entry."""

@@ -11,7 +11,7 @@ from quorker_core.jobs.storage_api.notes import RANDOM_ID
 from quorker_core.packing import Decoded
 from quorker_sim.stories.words import format_value
 from quorker_sim.world.phrases import counted
-from quorker_sim.world.text import Tag, Text, fill, joined
+from quorker_sim.world.text import Tag, Text, fill, hidden, joined
 
 ID_CHARS: Final = 6  # of a random id
 OPERATIONS_MAX: Final = 12
@@ -110,10 +110,15 @@ class StorageWords:
         last_job = ""
         for op in ops[:OPERATIONS_MAX]:
             told.append(self._filled(OPERATIONS[type(op)], op, last_job))
-            last_job = getattr(op, "job_id", "") or self._job_of(getattr(op, "token", 0)) or last_job
+            last_job = self._job_in(op) or last_job
         if len(ops) > OPERATIONS_MAX:
-            told.append(f"and {counted(len(ops) - OPERATIONS_MAX, 'more operation')}")
+            rest = ops[OPERATIONS_MAX:]
+            jobs = [hidden(Tag.JOB, job) for job in map(self._job_in, rest) if job]
+            told.append(Text(f"and {counted(len(rest), 'more operation')}", *jobs))
         return joined(", ", told) if told else "no changes"
+
+    def _job_in(self, op: c.Command) -> str:
+        return getattr(op, "job_id", "") or self._job_of(getattr(op, "token", 0))
 
     def condition(self, condition: c.Precondition) -> str:
         return self._filled(CONDITIONS[type(condition)], condition)

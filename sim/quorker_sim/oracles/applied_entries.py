@@ -407,7 +407,7 @@ class JobOracles:
 
     def _tell_grant(self, session: int, grant: c.JobGrant) -> None:
         self._tell(
-            "{job} is granted to {session} with {token}", job=grant.job_id, session=session, token=grant.token
+            "{job} is leased to {session} with {token}", job=grant.job_id, session=session, token=grant.token
         )
 
     def _tell(self, template: str, *values: object, **things: int | str) -> None:

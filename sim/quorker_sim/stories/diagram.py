@@ -15,11 +15,15 @@ from typing import Any, Final
 from quorker_core.packing import Decoded
 from quorker_sim.stories.events import LOG, NEMESIS, RUN, Detail, EventKind, StoryEvent
 from quorker_sim.stories.explain import OF_THINGS, OUTLINE_MAX, PROBE, outlined, previous_events
+from quorker_sim.stories.names import process_lane
 from quorker_sim.stories.repeated_lines import repeats
 from quorker_sim.stories.spans import spans_of
 from quorker_sim.stories.story import Story
-from quorker_sim.stories.violation_subjects import events_about
+from quorker_sim.stories.violation_subjects import events_about, only
+from quorker_sim.world.phrases import left_out
 from quorker_sim.world.process_ids import ProcessId
+from quorker_sim.world.text import Tag, Text, rewritten
+from quorker_sim.world.violation import Reference
 
 ASSETS: Final = "space_time"
 SCRIPTS: Final = ("story.js", "view.js", "looks.js", "draw.js", "panel.js", "page.js")
@@ -62,18 +66,17 @@ def content_of(story: Story) -> dict[str, Any]:
     kinds = [str(kind) for kind in EventKind]
     messages = sorted({str(event.details["message"]) for event in story.events if "message" in event.details})
     begin_ns = story.events[0].at_ns if story.events else 0
+    outline = _outline(story)
     return {
         "lanes": lanes,
         "kinds": kinds,
         "messages": messages,
         "events": _columns(story, lanes, kinds, messages, begin_ns),
-        "outline": _outline(story),
+        "outline": outline,
         "sentences": story.sentences,
-        "renamed": {
-            each.number: text
-            for each in story.events
-            if (text := story.names.renamed(each.tagged_text)) != each.text
-        },
+        "left_out": story.left_out if story.sentences else left_out(len(outline), len(outlined(story))),
+        "renamed": _renamed(story),
+        "earlier_steps": _earlier_steps(story),
         "subject": _about_violation(story),
         "probes": [position for position, lane in enumerate(lanes) if _is_of_simulator(story, lane)],
         "spans": [
@@ -83,12 +86,45 @@ def content_of(story: Story) -> dict[str, Any]:
                 span.from_ns - begin_ns,
                 span.to_ns - begin_ns,
                 span.number,
-                span.text,
+                story.names.renamed(story[span.number].text_in("what")) if span.kind == "hold" else span.text,
                 span.term,
             ]
             for span in spans_of(story)
         ],
     }
+
+
+def _renamed(story: Story) -> dict[int, str]:
+    """Return the texts that change with the story's names. A session gets a small number, and the
+    lane of its holder."""
+    sessions: dict[int | str, str] = {}
+    if ledger := story.ledger:
+        for number, session in enumerate(ledger.sessions, 1):
+            sessions[session] = f"session {number} ({process_lane(ledger.holder(session))})"
+
+    def name(part: Text) -> str | None:
+        return sessions.get(part.value) if part and part.tag is Tag.SESSION else story.names.name_for(part)
+
+    texts = ((each, str(rewritten(each.tagged_text, name))) for each in story.events)
+    return {each.number: text for each, text in texts if text != each.text}
+
+
+def _earlier_steps(story: Story) -> dict[int, list[int]]:
+    """Map each decision to the last ones about the same job, lock or session, and each start and
+    end of a holder's work to the decision that has made its token. These are causes too."""
+    found: dict[int, list[int]] = {}
+    last: dict[Reference, int] = {}
+    grants: dict[Reference, int] = {}
+    for event in story.events:
+        if event.kind is EventKind.DECISION:
+            things = only(event.about, "job", "lock", "session")
+            found[event.number] = sorted({last[each] for each in things if each in last})
+            last |= dict.fromkeys(things, event.number)
+            for token in only(event.about, "token"):
+                grants.setdefault(token, event.number)
+        elif event.kind in (EventKind.HOLD, EventKind.LET_GO):
+            found[event.number] = sorted(grants[each] for each in event.about if each in grants)
+    return found
 
 
 def _is_of_simulator(story: Story, lane: str) -> bool:

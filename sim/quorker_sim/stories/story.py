@@ -73,6 +73,7 @@ class Story:
         self.client_lane = ""  # of the client of a deployment, which is no worker
         self.start_events = 0  # how many events a deployment has before its time zero
         self.sentences: list[tuple[int, str]] = []  # a scenario's story: event numbers and sentences
+        self.left_out = ""  # says what `sentences` leaves out
         self.subjects: frozenset[Reference] | None = None  # of the violation; None if only its text has them
         self.breach = ""  # the violation's detail, in the names of the sentences
         self.key_events: list[int] = []  # those at which the sentences follow the subjects

@@ -11,6 +11,11 @@ LONG_RUN_NS: Final = 100 * 10**9  # From here on, instants are easier to read in
 _UNITS: Final = ((86_400 * 10**9, "days"), (60 * 10**9, "min"), (10**9, "s"), (10**6, "ms"))
 
 
+def left_out(shown: int, total: int) -> str:
+    """Return a sentence that counts the events that are not shown, or "" if all are."""
+    return f"{total - shown} of {total} events are left out." if shown < total else ""
+
+
 def listed(items: Sequence[object]) -> str:
     """Return "a, b and c", or "none"."""
     *others, last = [*map(part_for, items)] or ["none"]

@@ -272,6 +272,28 @@ def test_long_run_opens_as_a_summary_with_its_faults_and_leaders(jobs: Story) ->
     )
 
 
+@pytest.mark.slow
+def test_page_says_what_its_story_leaves_out(jobs: Story) -> None:
+    long = run("worker-frozen-past-its-lease")
+    (follows,) = re.findall(r"events are left out\. The story follows only [^.]*\.", long.tell())
+    assert follows in shown_in_node(page_of(long.story, "long"))["shown"]["details"]
+    assert re.search(r"\d+ of \d+ events are left out", content_of(jobs)["left_out"])
+
+
+@pytest.mark.slow
+def test_lease_that_moves_has_the_names_of_the_story_and_its_causes_and_effects() -> None:
+    story = run("frozen-worker").story
+    content = content_of(story)
+    names, earlier = content["renamed"], content["earlier_steps"]
+    (moved,) = (number for number, text in story.sentences if "leased to worker 2" in text)
+    assert re.fullmatch(r"job A is leased to session \d \(c2\) with token 2", names[moved])
+    assert re.fullmatch(r"session \d \(c1\) ends: expired", names[story[moved].causes[0]])
+    assert "job A is leased to session 4 (c1) with token 1" in map(names.get, earlier[moved])
+    assert "holds job A with token 2" in [names[each] for each in earlier if moved in earlier[each]]
+    assert [span[5] for span in content["spans"] if span[0] == "hold"] == ["job A", "job A"]
+    assert content["left_out"] == ""
+
+
 def test_page_of_a_failed_run_opens_with_its_story(broken: Story, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(broken, "sentences", [(1, "The promise."), (len(broken.events), "The breach.")])
     assert "The promise." in shown_in_node(page_of(broken, "broken"))["shown"]["details"]

@@ -175,14 +175,14 @@ def test_explanation_of_a_stale_report_blames_the_store_and_shows_the_lease() ->
     text, keys = explained("stale-reports-are-accepted")
     assert text.startswith("T4 is broken: the store ")
     token = re.search(r"with token (\S+)", text)[1]
-    assert any("is granted to" in key and token in key for key in keys)
+    assert any("is leased to" in key and token in key for key in keys)
     assert len({*JOB.findall(text)}) == 1
 
 
 @pytest.mark.slow
 def test_explanation_of_an_exceeded_limit_shows_the_other_jobs_of_the_key() -> None:
     _, keys = explained("limits-are-off-by-one")
-    assert len({key.split()[1] for key in keys if "is granted to" in key}) > 1
+    assert len({key.split()[1] for key in keys if "is leased to" in key}) > 1
 
 
 @pytest.mark.slow

@@ -171,7 +171,7 @@ function hatch(brush, left, right, lane, colour) {
 
 function drawFault(brush, scene, span, lane, left, right, row) {
   const colour = colourOf(scene.looks, EVENT_CLASSES.find((each) => each.id === "fault"));
-  const y = lane.top + 4 + (row % FAULT_ROWS_MAX) * FAULT_ROW;
+  const y = lane.top + 4 + (row % FAULT_ROWS_MAX) * BAR_ROW;
   brush.fillStyle = colour;
   fillRect(brush, 0.25, left, y, right - left, 10);
   fillRect(brush, 0.85, left, y, 2, 10);
@@ -196,9 +196,11 @@ function drawWrite(brush, { looks }, span, lane, left, right) {
 
 function drawHold(brush, { looks }, span, lane, left, right, row) {
   const colour = span.text.startsWith("lock") ? (looks.dark ? "#d2a8ff" : "#8250df") : (looks.dark ? "#58a6ff" : "#0969da");
-  const y = lane.middle + 4 + (row % 3) * 5;
+  const y = lane.middle + 5 + (row % HOLD_ROWS_MAX) * BAR_ROW;
   brush.fillStyle = colour;
-  fillRect(brush, 0.8, left, y, right - left, 3.6);
+  fillRect(brush, 0.25, left, y, right - left, 10);
+  fillRect(brush, 0.85, left, y, 1.5, 10);
+  if (row < HOLD_ROWS_MAX) inside(brush, span.text, Math.max(left, GUTTER) + 4, right - 1, y + 5.5, colour, false);
 }
 
 // ---------------------------------------------------------------- messages

@@ -28,7 +28,7 @@ function showDetails(scene, act) {
       element("div", { className: "note" }, `${story.count.toLocaleString("en")} events, ${story.arrows.length.toLocaleString("en")} messages, ${timeText(story.endNs)}. Click an event or a message for its causes and effects.`));
     const steps = story.sentences.length ? story.sentences : story.outline.map((event) => ({ event, text: describe(scene, event).text }));
     if (story.sentences.length) panel.append(element("div", { className: "note" }, laneKey(story)));
-    if (steps.length) panel.append(element("h2", {}, "What happened"), outlineOf(story, steps, act));
+    if (steps.length) addStory(panel, story, steps, act);
     return;
   }
   const event = scene.selected, said = describe(scene, event), details = scene.story.events.details[event];
@@ -39,7 +39,7 @@ function showDetails(scene, act) {
   });
   panel.append(back, element("div", { className: "what" }, said.text), element("div", { className: "where" }, said.where));
   const { sentences, kinds, events } = scene.story;
-  if (sentences.length && kinds[events.kind[event]] === "violation") panel.append(element("h2", {}, "What happened"), outlineOf(scene.story, sentences, act));
+  if (sentences.length && kinds[events.kind[event]] === "violation") addStory(panel, scene.story, sentences, act);
   else for (const each of sentences) if (each.event === event && each.text !== said.text) panel.append(element("div", {}, each.text));
   const pairs = element("dl", { className: "pairs" });
   const traced = scene.story.trace[event];
@@ -51,7 +51,9 @@ function showDetails(scene, act) {
   if (scene.story.events.lost[event]) pairs.append(element("dt", {}, "lost"), element("dd", {}, scene.story.events.lost[event]));
   panel.append(pairs);
   panel.append(element("div", { className: "note" }, `causal past ${(sizeOf(scene.focus.past) - 1).toLocaleString("en")} · future ${(sizeOf(scene.focus.future) - 1).toLocaleString("en")} of ${scene.story.count.toLocaleString("en")} events`));
-  addSteps(panel, scene, "Causes", scene.story.events.causes[event].map((cause) => cause - 1), act);
+  const causes = events.causes[event].map((cause) => cause - 1);
+  addSteps(panel, scene, "Causes", causes, act);
+  if (!causes.length && events.before[event]) addSteps(panel, scene, "Before it in its process", [events.before[event] - 1], act);
   addSteps(panel, scene, "Effects", scene.story.effects[event], act);
 }
 
@@ -73,7 +75,9 @@ function onChoice(row, choose) {
   });
 }
 
-function outlineOf(story, steps, act) {
+function addStory(panel, story, steps, act) {
+  panel.append(element("h2", {}, "What happened"));
+  if (story.leftOut) panel.append(element("div", { className: "note" }, `${story.leftOut} The picture and the search have the whole run.`));
   const list = element("ul", { className: "steps" });
   for (const { event, text } of steps) {
     const when = element("b", {}, `${Math.round(story.events.at[event] / 1e6).toLocaleString("en")} ms `);
@@ -82,7 +86,7 @@ function outlineOf(story, steps, act) {
     onChoice(row, () => act.visit(event));
     list.append(row);
   }
-  return list;
+  panel.append(list);
 }
 
 function addSteps(panel, scene, title, events, act) {

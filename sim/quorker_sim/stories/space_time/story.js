@@ -12,11 +12,15 @@ function readStory(content) {
   // The page shows the story's names for jobs and tokens. The trace has their ids.
   story.trace = events.text;
   events.text = story.trace.map((text, event) => content.renamed[event + 1] ?? text);
+  events.causes = events.causes.map((causes, event) => [...new Set([...causes, ...(content.earlier_steps[event + 1] ?? [])])]);
+  story.leftOut = content.left_out;
   story.outlined = new Set(story.outline);
   story.subject = new Set(content.subject.map((number) => number - 1));
   story.probes = content.probes;
   content.kinds.forEach((kind, place) => { story.kindOf[kind] = place; });
   story.faultRows = mostAtOnce(story.spans.filter((span) => span.kind === "fault"));
+  const holds = story.spans.filter((span) => span.kind === "hold");
+  story.holdRows = Math.max(0, ...story.lanes.map((_, lane) => mostAtOnce(holds.filter((span) => span.lane === lane))));
   story.effects = effectsOf(events);
   story.after = followersOf(events.before);
   story.arrows = arrowsOf(story);

@@ -6,8 +6,10 @@ const RIGHT = 14;
 const LANE_HEIGHTS = { nemesis: 28, client: 40, member: 84, disk: 24, log: 44, other: 24 };
 const CLIENT_CROWDED = 28;
 const PHASE_ROW = 18; // above the lanes, for the names of the phases
-const FAULT_ROW = 12;
+const BAR_ROW = 12;
 const FAULT_ROWS_MAX = 8;
+const HOLD_ROWS_MAX = 3;
+const ABOVE_CLIENT = 12; // the room above the line of a client, whose bars stand below it
 
 // `ordered`: each event takes the same room; else each nanosecond does.
 function makeView(story) {
@@ -117,8 +119,9 @@ function layLanes(view, room) {
   const shown = view.story.lanes.map((name, place) => ({ name, place, kind: laneKind(name) }))
     .filter((lane) => !view.hiddenLanes.has(lane.place));
   const crowded = shown.filter((lane) => lane.kind === "client").length > 4;
-  const heights = { ...LANE_HEIGHTS, nemesis: 8 + FAULT_ROW * Math.min(FAULT_ROWS_MAX, Math.max(2, view.story.faultRows)) };
-  if (crowded) heights.client = CLIENT_CROWDED;
+  const heights = { ...LANE_HEIGHTS, nemesis: 8 + BAR_ROW * Math.min(FAULT_ROWS_MAX, Math.max(2, view.story.faultRows)) };
+  const bars = ABOVE_CLIENT + 6 + BAR_ROW * Math.min(HOLD_ROWS_MAX, view.story.holdRows);
+  heights.client = Math.max(bars, crowded ? CLIENT_CROWDED : heights.client);
   const least = shown.reduce((sum, lane) => sum + heights[lane.kind], PHASE_ROW + 8);
   const members = shown.filter((lane) => lane.kind === "member").length;
   const spare = members ? Math.min(90, Math.max(0, room - least) / members) : 0;
@@ -127,7 +130,7 @@ function layLanes(view, room) {
   for (const lane of shown) {
     lane.top = top;
     lane.height = heights[lane.kind] + (lane.kind === "member" ? spare : 0);
-    lane.middle = lane.kind === "client" ? top + lane.height * 0.42 : top + lane.height / 2;
+    lane.middle = lane.kind === "client" ? top + ABOVE_CLIENT : top + lane.height / 2;
     view.lanes[lane.place] = lane;
     top += lane.height;
   }

@@ -16,6 +16,13 @@ export function keepBookmark(request, address) {
   storageOfFrame()?.setItem(KEY, JSON.stringify(request));
 }
 
+/** Let the links to the playground in the page around this frame open the frame's session. */
+export function updateLinksAround(hash) {
+  for (const link of frameElement?.ownerDocument.links ?? []) {
+    if (link.pathname === location.pathname) link.hash = hash;
+  }
+}
+
 /** Return the kept request, or null if the visitor has not been at this address. */
 export function resumingRequest() {
   if (history.state || location.hash) return history.state;

@@ -2,10 +2,14 @@
 import { redraw, setText, svg } from "./dom.js";
 
 const CENTER = { x: 230, y: 175 };
+const SIZE = { width: 460, height: 350 };
 const MEMBER_RADIUS = 33;
 const TIMER_RADIUS = 39;
 const LANE = 10; // messages keep this far to the right of their link
 const LINE_HEIGHT = 17;
+
+/** More than three members stand in several rows, which need room for the notes between them. */
+const extraHeight = (count) => (count > 3 ? 90 : 0);
 
 /** Return the place of each member, so that the group as a whole is centered. */
 function places(count) {
@@ -13,7 +17,7 @@ function places(count) {
   const lowest = Math.max(...angles.map((angle) => -Math.cos(angle)));
   return angles.map((angle) => ({
     x: CENTER.x + 165 * Math.sin(angle),
-    y: count === 1 ? CENTER.y : 54 + (200 * (1 - Math.cos(angle))) / (1 + lowest),
+    y: count === 1 ? CENTER.y : 54 + ((200 + extraHeight(count)) * (1 - Math.cos(angle))) / (1 + lowest),
   }));
 }
 
@@ -49,6 +53,9 @@ function notesOf(member) {
 export class ClusterDrawing {
   /** Build the parts that stay for a whole session, so that they keep the keyboard's focus. */
   constructor(root, view, onMember, onLink, onMessage) {
+    const height = SIZE.height + extraHeight(view.members.length);
+    root.setAttribute("viewBox", `0 0 ${SIZE.width} ${height}`);
+    root.style.setProperty("--stretch", height / SIZE.height);
     this.places = places(view.members.length);
     this.links = view.links.map(({ ends }, position) => asButton(this.link(ends), () => onLink(position)));
     this.members = view.members.map(({ id }) => asButton(this.member(id), () => onMember(id)));

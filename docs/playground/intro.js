@@ -5,7 +5,7 @@ const FREE_PLAY =
   "Click a link to cut it, or select a member to give it a job or to break it. The ring around a member is its " +
   "election timer. Messages and timers are slowed down so that you can follow them. The simulator checks the " +
   "guarantees after every step.";
-const TAKEN_OVER = "You have taken over, so the lesson has stopped. Keep playing, or restart the lesson.";
+const TAKEN_OVER = "You have taken over, so the lesson has stopped. Keep playing, or rewind to before your action to continue the lesson.";
 
 /** Return the label of the lesson's main button. `following` is the next lesson, if there is one. */
 function nextLabel(lesson, following) {

@@ -1,6 +1,6 @@
 // Connects the page to `PlaygroundPage` of quorker_sim.experiments.playground.page, which runs in Pyodide.
 // Python decides everything. This file keeps the real time, and passes on clicks and keys.
-import { keepBookmark, resumingRequest } from "./bookmarks.js";
+import { keepBookmark, resumingRequest, updateLinksAround } from "./bookmarks.js";
 import { ClusterDrawing } from "./cluster.js";
 import { byId, html, redraw, setText } from "./dom.js";
 import { showIntro } from "./intro.js";
@@ -63,6 +63,7 @@ function ask(...request) {
   const before = view;
   view = answer.view;
   if (view.session !== before?.session) beginSession();
+  if (view.session !== before?.session || view.lesson?.position !== before.lesson?.position) selected = view.lesson?.member || selected;
   if (view.is_over || (view.lesson?.outcome && !before?.lesson?.outcome && view.lesson.is_guided)) isPlaying = false;
   const changedMs = ["act", "drop"].includes(request[0]) ? answer.result : null;
   if (changedMs != null) noteAction(changedMs);
@@ -247,18 +248,20 @@ function markMenu() {
  * because browsers list each address in their history. */
 function remember() {
   if (location.hash !== shownHash) return;
-  const { address, request } = JSON.parse(page.answer('["bookmark"]')).result;
+  const { address, link, request } = JSON.parse(page.answer('["bookmark"]')).result;
   const isPaused = !isPlaying && wantedMs() > 0;
   keepBookmark(request, isAddressOld || isPaused ? address : location.href);
+  updateLinksAround(link);
   shownHash = location.hash;
   isBookmarkOld = false;
   isAddressOld = false;
 }
 
 function requestOfAddress() {
-  const [, kind, value] = location.hash.match(/^#(lesson|session)=(.*)/) ?? [];
-  if (!kind) return ["start"];
-  return [kind === "lesson" ? "start_lesson" : "open_link", value];
+  const given = new URLSearchParams(location.hash.slice(1));
+  if (given.has("session")) return ["open_link", given.get("session")];
+  if (!given.has("lesson")) return ["start"];
+  return ["start_lesson", given.get("lesson"), given.get("safeguard") !== "off", Number.parseInt(given.get("done")) || 0];
 }
 
 function openAddress() {
@@ -283,7 +286,8 @@ document.querySelector("nav").onclick = ({ target }) => {
   if (link.hash === location.hash) ask(...requestOfAddress()); // The browser reports no change.
 };
 
-byId("next").onclick = () => {
+byId("next").onclick = ({ detail: clicks }) => {
+  if (clicks > 1) return; // The first click of a double click has given the button its next meaning.
   const { outcome } = view.lesson;
   if (outcome === "held") return startOwn("start_lesson", lessonName(), false);
   if (outcome === "broken") return location.assign(followingLesson() ? `#lesson=${followingLesson().name}` : "#play");

@@ -2,6 +2,7 @@
 import { byId, html, redraw, setText } from "./dom.js";
 
 const TERM_COLORS = 4;
+const FIRST_INDEX = 2; // entry 1 founds the cluster, and is never shown
 const HEAD_PX = 72; // the widths of the logs' first column, and at least of each other column
 const COLUMN_PX = 34;
 
@@ -18,13 +19,16 @@ function logCell(entry, index) {
 }
 
 /** Each column is one index. Narrow screens show fewer columns, which end at the newest entry. */
-function logRows({ first, logs, columns }) {
+function logRows({ first, logs, ends, columns }) {
   const used = Math.max(...logs.map((log) => log.findLastIndex(Boolean) + 1));
   const from = Math.max(0, used - columns);
   const indexes = Array.from({ length: columns }, (_, column) => first + from + column);
   const heads = indexes.map((index) => html("th", { scope: "col" }, index));
-  const row = (log, position) =>
-    html("tr", {}, html("th", { scope: "row" }, `Member ${position + 1}`), ...indexes.map((index) => logCell(log[index - first], index)));
+  const cells = (log, end) =>
+    end >= FIRST_INDEX && end < indexes[0]
+      ? [html("td", { colspan: columns, class: "dim" }, `← ends at index ${end}`)]
+      : indexes.map((index) => logCell(log[index - first], index));
+  const row = (log, position) => html("tr", {}, html("th", { scope: "row" }, `Member ${position + 1}`), ...cells(log, ends[position]));
   return [html("thead", {}, html("tr", {}, html("th", {}, "Index"), ...heads)), html("tbody", {}, ...logs.map(row))];
 }
 
@@ -55,7 +59,8 @@ function eventRows(events, view) {
 export function showTables(view) {
   const logs = view.members.map((member) => member.log);
   const columns = Math.min(logs[0].length, Math.max(6, Math.floor((byId("logs").clientWidth - HEAD_PX) / COLUMN_PX)));
-  redraw(byId("logs"), { first: view.first_index, logs, columns }, logRows);
+  const ends = view.members.map((member) => member.last_index);
+  redraw(byId("logs"), { first: view.first_index, logs, ends, columns }, logRows);
   redraw(byId("jobs"), view.jobs, jobRows);
   setText(byId("left-out"), view.jobs_left_out ? `; ${view.jobs_left_out} older not shown` : "");
   redraw(byId("events"), view.events, (events) => eventRows(events, view));

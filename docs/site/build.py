@@ -37,6 +37,7 @@ NO_PLAYGROUND = "**This site was built without the npm package Pyodide, which th
 NOT_SEARCHED = ("project/CHANGELOG.md", "project/CONTRIBUTING.md", "internals/")
 GLOSSARY = "reference/glossary.md"
 DEFINITION = re.compile(r"^\| (?!Term \|)(.+?) \| (.+) \|$", re.MULTILINE)
+PROSE_HEADING = re.compile(r"\| (Meaning|What to do|Beyond the limit) \|$", re.MULTILINE)
 FRAME = re.compile(r"<!-- frame: (\S+) -->")
 ZENSICAL = [sys.executable, "-m", "zensical"]
 BUILD = [*ZENSICAL, "build", "--clean", "--strict"]
@@ -47,6 +48,7 @@ def page_for_theme(name: str, markdown: str, navigation: list[str]) -> str:
     settings = [] if name in navigation and not name.startswith(NOT_SEARCHED) else ["search: {exclude: true}"]
     if name == GLOSSARY:
         markdown = DEFINITION.sub(r'| <span id="\1">\1</span> | \2 |', markdown)
+    markdown = PROSE_HEADING.sub(r'| <span class="prose">\1</span> |', markdown)  # for style.css
     if MERMAID.exists() and "```mermaid" in markdown:
         markdown += f'\n\n<script src="{"../" * name.count("/")}site/mermaid.js"></script>\n'
     if name == "simulate/playground.md":

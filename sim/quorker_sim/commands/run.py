@@ -14,6 +14,7 @@ from typing import Annotated
 from quorker.cli.values import option
 from quorker.isolation.not_tested import NotTested, require_assertions
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
+from quorker_sim.cases.broken_guarantees import breach_label
 from quorker_sim.commands.failures import print_failure
 from quorker_sim.commands.replay import (
     Bug,
@@ -97,7 +98,8 @@ def run(
     missing = untested(scenario if seed is None else replace(scenario, sometimes=()), reports)
     change = note_course(scenario, reports)
     lost = ""
-    if scenario.expect.mutant and seed is None and exit_code_of(runs) == EXIT_OK:
+    checks_bug = scenario.expect.mutant and seed is None and exit_code_of(runs) == EXIT_OK
+    if checks_bug:
         from quorker_sim.commands.mutants import lost_bug
 
         lost = lost_bug(scenario)
@@ -113,6 +115,11 @@ def run(
         print_documents(runs, {**about, "missing": missing}, output)
     else:
         _print_runs(scenario, runs, missing, counts=counts or trace)
+        if checks_bug and not lost:
+            print(
+                f"With the bug {scenario.expect.mutant}, it {breach_label(scenario.expect.oracle)}. "
+                f"To see that, add --mutant {scenario.expect.mutant}."
+            )
     return EXIT_REFUSED if missed or missing else exit_code_of(runs)
 
 

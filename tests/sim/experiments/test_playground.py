@@ -16,6 +16,7 @@ import pytest
 from quorker_sim import run
 from quorker_sim.cases.broken_guarantees import guarantee_of
 from quorker_sim.cases.oracle_names import LOSSES
+from quorker_sim.commands.run import run as run_command
 from quorker_sim.experiments.playground import Playground
 from quorker_sim.experiments.playground.controls import SENTENCES
 from quorker_sim.experiments.playground.lessons import LESSONS
@@ -370,8 +371,24 @@ def test_lesson_without_its_safeguard_breaks_a_guarantee_and_so_does_its_exporte
     assert told(page.playground)[-2] == LOSSES[oracle]
     assert_plain("\n".join(told(page.playground)))
     assert page.export()["command"].endswith(f"--mutant {LESSONS[name].mutant}")
+    exported = parse(page.export()["text"])
+    assert (exported.expect.mutant, exported.expect.names(oracle)) == (LESSONS[name].mutant, True)
     with planted(MUTANTS[LESSONS[name].mutant]):
-        assert run(parse(page.export()["text"]).case).violation.oracle == oracle
+        assert run(exported.case).violation.oracle == oracle
+
+
+def test_file_alone_keeps_its_safeguard_off_in_the_playground_and_names_it_in_a_command(tmp_path, capsys):
+    page = PlaygroundPage()
+    ask(page, "start_lesson", "clock", False)
+    mutant = LESSONS["clock"].mutant
+    assert f"--mutant {mutant}" in parse(page.export()["text"]).description  # before anything has broken
+    broken = play_to_the_end(page)
+    file = tmp_path / "playground.toml"
+    file.write_text(page.export()["text"])
+    assert run_command(str(file)) == 0
+    assert capsys.readouterr().out.endswith(f"it breaks T2. To see that, add --mutant {mutant}.\n")
+    ask(page, "start_scenario", file.read_text())
+    assert ask(page, "seek", broken["now_ms"] + 1_000)["violation"] == broken["violation"]
 
 
 def test_lesson_can_be_rewound_and_a_user_action_ends_its_guided_mode():
@@ -382,6 +399,44 @@ def test_lesson_can_be_rewound_and_a_user_action_ends_its_guided_mode():
     ask(page, "play", 30_000)
     assert picture(play_to_the_end(page)) == picture(end)
     assert not ask(page, "act", "kill", 1)["lesson"]["is_guided"]
+
+
+def test_rewind_to_before_a_stray_action_returns_to_the_lesson():
+    page = PlaygroundPage()
+    waiting = ask(page, "start_lesson", "clock", True, 2)
+    assert waiting["lesson"]["member"] == page.guide.cast["leader"] != 1
+    ask(page, "act", "clock-ahead", 1)
+    ask(page, "play", 500)
+    assert not ask(page, "seek", waiting["now_ms"])["lesson"]["is_guided"]
+    assert ask(page, "seek", waiting["now_ms"] - 500)["lesson"]["is_guided"]
+    resumed = ask(page, "play", 30_000)
+    assert (picture(resumed), resumed["lesson"]) == (picture(waiting), waiting["lesson"])
+
+
+def test_text_of_a_step_stays_the_same_while_it_runs_and_after_a_rewind():
+    page = PlaygroundPage()
+    text = ask(page, "start_lesson", "lease", True, 2)["lesson"]["text"]
+    view = ask(page, "next_step")
+    while view["lesson"]["position"] == 2:
+        assert view["lesson"]["text"] == text
+        view = ask(page, "step")
+    assert view["jobs"][0]["worker"] != view["jobs"][1]["worker"]
+    assert ask(page, "seek", view["now_ms"] - 1_000)["lesson"]["text"] == text
+
+
+@pytest.mark.parametrize(("is_isolated", "state"), [(True, "Abandoned"), (False, "Processing")])
+def test_job_whose_caller_dies_is_abandoned_unless_a_leader_commits_it(is_isolated, state):
+    playground = Playground()
+    playground.advance(10_000)
+    if is_isolated:
+        playground.act("isolate", 1)
+    playground.enqueue(1)
+    playground.advance(500)
+    for verb in ("kill", "restart", "kill"):
+        playground.act(verb, 1)
+    playground.advance(3_000)
+    assert sum("The caller of job A dies without an answer" in each for each in told(playground)) == 1
+    assert playground.view()["jobs"][0]["state"] == state
 
 
 def marks_of_a(view):

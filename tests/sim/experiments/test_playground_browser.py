@@ -60,13 +60,13 @@ async def text(page, selector):
     return await page.run(f"{element(selector)}.textContent")
 
 
-async def click(page, selector):
+async def click(page, selector, count=1):
     """Clicks with the mouse, so that a covered element does not react."""
     await page.run(f"{element(selector)}.scrollIntoView({{block: 'nearest'}})")
     box = await page.run(f"{element(selector)}.getBoundingClientRect().toJSON()")
     place = {"x": box["x"] + box["width"] / 2, "y": box["y"] + box["height"] / 2}
     for kind in ("mousePressed", "mouseReleased"):
-        await page.call("Input.dispatchMouseEvent", type=kind, button="left", clickCount=1, **place)
+        await page.call("Input.dispatchMouseEvent", type=kind, button="left", clickCount=count, **place)
 
 
 async def play_to_the_end(page):
@@ -265,6 +265,42 @@ async def test_lesson_goes_on_after_actions_by_hand_a_rewind_and_a_reload(addres
         assert (await text(page, "#text")).startswith("You have taken over")
         await click(page, "#lessons a")
         await page.wait_for("position.textContent == 'Step 1 of 4'")
+        assert page.errors == []
+
+
+OVERLAPS = """[...document.querySelectorAll('.notes text')].filter((note) => {
+    const box = note.getBoundingClientRect();
+    return [...document.querySelectorAll('.track')].some((circle) => {
+        const other = circle.getBoundingClientRect();
+        return box.left < other.right && box.right > other.left && box.top < other.bottom && box.bottom > other.top;
+    });
+}).map((note) => note.textContent)"""
+
+
+async def test_frame_hands_over_its_lesson_and_the_page_hides_nothing(address, tmp_path, open_chromium):
+    frame = '<a href="index.html">Open</a><iframe src="index.html#lesson=lease&done=5"></iframe>'
+    (tmp_path / "page/manual.html").write_text(f'<link rel="icon" href="data:,">{frame}')
+    async with open_chromium() as page:
+        await page.show(width=1280, height=800)
+        await page.visit(f"{address}manual.html")
+        await page.wait_for("document.links[0].hash != ''")
+        await load(page, await page.run("document.links[0].href"))
+        assert await text(page, "#position") == "The guarantee held"
+        assert await page.run(f"{element('.keys')}.getBoundingClientRect().bottom") <= 800
+
+        for count in (1, 2):
+            await click(page, "#next", count)
+        assert await text(page, "#next") == "Let member 3 continue"
+        assert await text(page, "#selected") == "Member 3"
+
+        await page.show(width=390)
+        await page.wait_for("/Member 3← ends at index \\d+$/.test(logs.textContent)")
+        await page.run("size.value = 5; document.forms['cluster-form'].requestSubmit()")
+        await page.press("2")
+        for verb in ("clock-ahead", "stall"):
+            await click(page, f"[data-verbs~={verb}]")
+        assert await page.run("document.querySelectorAll('.notes .trouble').length") == 2
+        assert await page.run(OVERLAPS) == []
         assert page.errors == []
 
 

@@ -55,7 +55,7 @@ class Guide:
     def __init__(self, lesson: Lesson, *, is_safe: bool = True, position: int = 0) -> None:
         self.lesson = lesson
         self.playground = Playground(lesson.seed, mutant="" if is_safe else lesson.mutant)
-        self.cast: dict[str, int] = {}
+        self._casts: list[dict[str, int]] = [{}]  # for each step so far, as it was when the last one ended
         self.position = 0
         self.is_running = False
         self._begun_ms: list[int] = []  # when each step of the lesson began
@@ -64,6 +64,11 @@ class Guide:
         while self.position < position and not self.is_over:
             self.begin_step()
             self.advance(self.playground.end_ms)
+
+    @property
+    def cast(self) -> dict[str, int]:
+        """Return the member that has each role in the current step."""
+        return self._casts[self.position]
 
     @property
     def is_over(self) -> bool:
@@ -124,32 +129,41 @@ class Guide:
         """Go back into the step that was running at an earlier time."""
         self._begun_ms = [begun_ms for begun_ms in self._begun_ms if begun_ms <= at_ms]
         self.position = len(self._begun_ms) - 1
+        del self._casts[self.position + 1 :]
         self._run_step()
         self.playground.actions = [each for each in self.playground.actions if each.at_ms <= at_ms]
         self.playground.seek(at_ms)
 
     def _end_step_if_done(self) -> bool:
-        if not self.cast and self.leader:
-            first, second = (each for each in self.playground.case.nodes if each != self.leader)
-            self.cast = {"leader": self.leader, "first": first, "second": second}
-        if self.job().deliveries == 1:
-            self.cast["holder"] = self.job().worker
         if self.lesson.steps[self.position].until(self):
+            self._casts.append(self._next_cast())
             self.position = self.position + 1
             self.is_running = False
         return not self.is_running
 
+    def _next_cast(self) -> dict[str, int]:
+        cast = dict(self.cast)
+        if not cast:
+            first, second = (each for each in self.playground.case.nodes if each != self.leader)
+            cast = {"leader": self.leader, "first": first, "second": second}
+        if self.job().deliveries == 1:
+            cast["holder"] = self.job().worker
+        return cast
+
     def view(self) -> dict[str, object]:
-        """Return what the page shows of the lesson, as JSON data."""
+        """Return what the page shows of the lesson, as JSON data. `member` is the first one on
+        which the step acts, or 0."""
         lesson = self.lesson
         if self.is_over:
             outcome = "broken" if self.playground.violation else "held"
             text = getattr(lesson, outcome)
             button = ""
+            member = 0
         else:
             outcome = ""
             text = lesson.steps[self.position].text
             button = lesson.steps[self.position].button
+            member = next((each.member for each in self._planned()), 0)
         return {
             "title": lesson.title,
             "safeguard": lesson.safeguard,
@@ -157,6 +171,7 @@ class Guide:
             "steps": len(lesson.steps),
             "text": text.format_map(self.cast),
             "button": button.format_map(self.cast),
+            "member": member,
             "outcome": outcome,
             "is_running": self.is_running and not self.is_over,
         }

@@ -125,6 +125,7 @@ def _member(host: MemberHost, view: NodeView, now_ns: int) -> Data:
         "id": host.id,
         "role": "frozen" if view.is_paused else view.role,
         "term": view.term,
+        "last_index": view.last_index,
         "state": _state(host, view),
         "timer": timer,
         "is_stalled": host.disk.stalled,

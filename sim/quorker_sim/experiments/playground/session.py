@@ -19,7 +19,6 @@ from quorker_sim.experiments.playground.controls import SENTENCES, Controls
 from quorker_sim.experiments.playground.picture import ends_of, picture_of
 from quorker_sim.runner.any_case import build
 from quorker_sim.scenario_files.limits import check_case
-from quorker_sim.scenario_files.scenario import Scenario, dump
 from quorker_sim.stories.narration.sentences import Narration
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.trace import Trace
@@ -225,14 +224,13 @@ class Playground:
         """Return what the page draws, as JSON data."""
         return picture_of(self.cluster, self.narration, self.can)
 
-    def scenario(self) -> str:
-        """Return a scenario file that repeats the session so far, and then checks the recovery."""
+    def case_so_far(self) -> Case:
+        """Return a case that repeats the session so far, and then checks the recovery."""
         end_ns = (self.now_ms + 1) * MS
         case = self.controls.case
         ops = by_time(op for op in case.subject.ops if op.at_ns < end_ns)
         plan = by_time(self.controls.plan_until(end_ns))
-        case = case.changed(chaos_ns=end_ns + self._backlog_ms() * MS, plan=plan, ops=ops)
-        return dump(Scenario("playground", case, "A session in the playground."))
+        return case.changed(chaos_ns=end_ns + self._backlog_ms() * MS, plan=plan, ops=ops)
 
     def _backlog_ms(self) -> int:
         """Return enough time for a healed cluster to start all unfinished jobs. The simulator skips

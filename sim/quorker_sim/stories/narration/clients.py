@@ -55,8 +55,13 @@ class ClientNews:
         self._states: dict[str, str] = {}
         self._told = Counter[str]()
 
-    def on_crash(self, process: str) -> None:
-        self._sessions.pop(process, None)
+    def on_crash(self, crash: StoryEvent) -> None:
+        self._sessions.pop(crash.lane, None)
+        if self._board.is_finished:  # The summary says what became of the calls without an answer.
+            return
+        for call in made(self._story.calls):
+            if call.lane == crash.lane and call.returned_ns is None and call.called_ns <= crash.at_ns:
+                self._board.abandon(call.jobs)
 
     def on_delivered(self, sent: StoryEvent, member: str) -> None:
         """Tell if a request reaches another member than the one before. A member that was frozen

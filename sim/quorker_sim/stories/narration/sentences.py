@@ -155,7 +155,7 @@ class Narration:
             if event.kind is EventKind.CRASH:
                 self._roles.pop(event.lane, None)
                 self._ended.add(event.lane)
-                self.clients.on_crash(event.lane)
+                self.clients.on_crash(event)
             if event.kind is EventKind.HOLD:
                 self.board.begun.add(event.number_in("token"))
             if event.kind in (EventKind.SEND, EventKind.DELIVER):

@@ -11,7 +11,7 @@ function of a task, hook, filter, outbox, folder or connection that anything cou
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
@@ -82,6 +82,17 @@ def _empty_like(original: App) -> App:
     app.task(name=BUILT_IN_TASK)(_never_called)
     app.setup_modules.clear()  # A worker process need not import the simulator.
     return app
+
+
+def _united(apps: Sequence[App]) -> App:
+    """Return an App that has the tasks and takes the queues of all these."""
+    united = _empty_like(apps[0])
+    for app in reversed(apps):
+        united._tasks.update(app.tasks)
+    for queue in (each for app in apps for each in app.task_queues):
+        if queue not in united.task_queues:
+            united.task(name=f"{BUILT_IN_TASK}_{len(united.tasks)}", queue=queue)(_never_called)
+    return united
 
 
 def _delay_by(function: DelayFunction, task: str, retry: int, failure: Failure) -> float | None:
@@ -234,13 +245,7 @@ class Declarations:
         self.first = self.versions[knobs.app]
         self.all_tasks = self.first
         if knobs.versions:
-            united = _empty_like(self.first.original)
-            for app in reversed([*apps.values()]):
-                united._tasks.update(app.tasks)
-            self.all_tasks = Version(listed([*apps]), united, caller, in_process)
-            self.all_tasks.queues = (
-                *dict.fromkeys(q for each in self.versions.values() for q in each.queues),
-            )
+            self.all_tasks = Version(listed([*apps]), _united([*apps.values()]), caller, in_process)
         self._caller = caller
         self._work_ms = {each.task: each.time_ms for each in knobs.work}
         self._errors: dict[str, tuple[str, ...]] = {}

@@ -22,7 +22,8 @@ from quorker_sim.cases.case import FaultKind, Op, OpKind
 from quorker_sim.cases.deployments.faults import ENDLESS_WAIT_MS
 from quorker_sim.cases.subjects import LONGEST_WORK_NS
 from quorker_sim.client_requests.scripts import OFFERED, resource_of
-from quorker_sim.deployment.jobs import ScenarioWorkload, ahead_of
+from quorker_sim.deployment.jobs import ScenarioWorkload
+from quorker_sim.deployment.jobs_ahead import with_jobs_ahead
 from quorker_sim.stack_engine.operator import Operator
 from quorker_sim.stack_engine.plain_commands import RealClient
 from quorker_sim.stack_engine.stack import Stack
@@ -218,9 +219,11 @@ class Ending:
         workload = self._workload
         if len(workload.declarations.versions) == 1:
             return workers
-        if not all(self._takers(each, workers) for each in ahead_of(self._stack.log.store, job)):
-            return []
-        return [name for name in workers if workload.version_on(name).can_run(job.spec)]
+        takers = [
+            [name for name in workers if workload.version_on(name).can_run(each.spec)]
+            for each in with_jobs_ahead(self._stack.log.store, job)
+        ]
+        return takers[0] if all(takers) else []
 
     def _are_awaited(self, job_ids: Iterable[str]) -> bool:
         """Return whether the story waits for one of these jobs."""

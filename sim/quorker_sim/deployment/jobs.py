@@ -20,10 +20,10 @@ from quorker.worker.prefetch_backlog import GrantedJob, PrefetchRun
 from quorker.worker.watchdog import LEASE_OVER, KillReason, LeaseOver
 from quorker_core.errors import OperationError, QuorkerError
 from quorker_core.jobs.commands import catalogue as c
-from quorker_core.jobs.commands.new_job import BATCH_REFERENCE, JobGrant, NewJob
+from quorker_core.jobs.commands.new_job import JobGrant, NewJob
 from quorker_core.jobs.queries.blockers import job_blockers
 from quorker_core.jobs.records.jobs import Job
-from quorker_core.jobs.records.lifecycle import AWAITING, ENQUEUED, SCHEDULED
+from quorker_core.jobs.records.lifecycle import ENQUEUED, SCHEDULED
 from quorker_core.jobs.schedules.commands import SLOT_HEADER
 from quorker_core.jobs.store import JobStore
 from quorker_core.packing import Decoded
@@ -34,6 +34,7 @@ from quorker_sim.cases.deployments.task_calls import AppRefused, TaskCall
 from quorker_sim.client_requests.recorder import CallRecorder
 from quorker_sim.deployment.declarations import RESTART_SECONDS, Declarations, Version, WorkerCrash
 from quorker_sim.deployment.handles import NO_HANDLE, Enqueued, Handles, command_of, needed_by
+from quorker_sim.deployment.jobs_ahead import with_jobs_ahead
 from quorker_sim.deployment.rules import rule_words, set_rule
 from quorker_sim.deployment.worker_processes import WorkerProcesses
 from quorker_sim.oracles.applied_entries import Order
@@ -47,23 +48,10 @@ from quorker_sim.world.process_ids import ProcessId, client_id, member_id
 from quorker_sim.world.text import fill, job_id, lane
 from quorker_sim.world.units import MS
 from quorker_transport.client.client import Client
+from quorker_transport.machine import running_on
 from quorker_transport.member.node import Node
 
 CRASH: Final = Trait.EXIT | Trait.DEATH
-
-
-def ahead_of(store: JobStore, job: Job) -> list[Job]:
-    """Return the unfinished jobs for which a job waits: its parent, the members of its parent
-    batch, or the first job of its ordered key."""
-    parent_id = job.spec.parent_id
-    if job.state == AWAITING and parent_id.startswith(BATCH_REFERENCE):
-        batch_id = parent_id.removeprefix(BATCH_REFERENCE)
-        members = (each for each in store.jobs.values() if each.spec.batch_id == batch_id)
-        return [each for each in members if each.state in WAITING and each.created != job.created]
-    first = None
-    if job.state in (AWAITING, ENQUEUED):
-        first = store.jobs.get(parent_id if job.state == AWAITING else store.ordered_keys.first_ahead_of(job))
-    return [first] if first is not None and first.state in WAITING else []
 
 
 class ScenarioRunner(TaskRunner):
@@ -262,7 +250,8 @@ class ScenarioWorkload(CommandWorkload):
             super().perform(op)  # It records why the operation is skipped.
             return False
         try:
-            client.perform(op, partial(act, client))
+            with running_on(client.holder.process.machine):
+                client.perform(op, partial(act, client))
         except AppRefused as refusal:
             self.refusal = refusal
             self._site.end()
@@ -311,9 +300,9 @@ class ScenarioWorkload(CommandWorkload):
         """Return whether the story does not wait for a job: that of a slot after the last line,
         one whose next attempt is far away, or one that waits for such a job. Otherwise many
         stories would never end."""
-        store = self._stack.log.store
-        if any(map(self.is_beyond_story, ahead_of(store, job))):
-            return True
+        return any(map(self._is_far, with_jobs_ahead(self._stack.log.store, job)))
+
+    def _is_far(self, job: Job) -> bool:
         last_wt = (
             self._stack.computers[member_id(1)].clock.epoch_ms + self._site.origin_ns // MS + self._planned_ms
         )

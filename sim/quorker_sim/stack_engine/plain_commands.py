@@ -135,8 +135,7 @@ class RealClient(EnqueuingClient):
             self.recorder.skip(op.kind, f"{caller_in(self._process.site.case)} was {self.trouble}")
             return
         self._process.tell(asked_to(op))
-        with running_on(self._process.machine) if act else nullcontext():
-            self.recorder.perform(op.kind, act or partial(self._perform, op))
+        self.recorder.perform(op.kind, act or partial(self._perform, op))
 
     def _perform(self, op: Op) -> None:
         if op.kind is OpKind.LOCK:

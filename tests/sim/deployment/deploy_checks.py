@@ -62,5 +62,5 @@ def of_pause(file, result, jobs):
         return
     for call in (each for each in result.calls() if (each["kind"], each["outcome"]) == ("set-rule", "ok")):
         for job in (each for each in jobs if each["task"] == "settle"):
-            if any(at_ms > call["at_ms"] + call["wait_ms"] for at_ms in job["starts_ms"]):
+            if any(at_ms > call["returned_ms"] for at_ms in job["starts_ms"]):
                 yield f"{job['story_job']} starts although its limit is paused"

@@ -97,6 +97,12 @@ def test_sync_task_ends_with_its_worker(kind, ended):
     ]
 
 
+def test_watchdog_is_a_part_of_the_local_deadline():
+    cut = {"kind": "partition", "at": "1500ms", "worker": 1}
+    result = shop(enqueue("step", 1, work="6s"), cut, workers=2, without=["local-deadline"])
+    assert overlaps(result)
+
+
 def test_story_says_that_a_real_thread_cannot_be_stopped():
     assert "It stops scan at a timeout or a lost lease, although" in shop(enqueue("step", 1), app=NEW).tell()
 
@@ -145,6 +151,15 @@ def test_block_of_a_batch_is_one_call_and_may_have_a_chain():
     )
     assert [call["outcome"] for call in result.calls()] == ["ok", "ok", "ok", "failed"]
     assert (starts(result, "step"), starts(result, "remind")) == ([1, 2, 3], [4])
+
+
+def test_story_ends_if_a_batch_waits_for_its_own_callback():
+    result = shop(
+        enqueue("step", 1, work="1s", using={"batch": "b"}),
+        enqueue("remind", 2, name="callback", using={"after": "b"}),
+        enqueue("step", 3, using={"batch": "b", "after": "callback"}),
+    )
+    assert "The work cannot go on: job B waits for a batch that is Pending" in result.tell()
 
 
 # ---------------------------------------------------------------------- rules
@@ -196,6 +211,10 @@ def test_story_ends_if_no_worker_has_the_task_of_a_job_or_of_its_parent():
     result = shop(enqueue("invoice", 1, app=NEW, name="a"), enqueue("step", 1, using={"after": "a"}))
     assert result.leases() == []
     assert "no worker that has its task and its queue is up and connected" in result.tell()
+
+
+def test_old_worker_takes_no_job_from_the_new_queue_of_its_task():
+    assert shop(enqueue("crawl", 1, app=NEW)).leases() == []
 
 
 def test_job_has_the_options_of_its_caller_and_runs_as_its_worker_says():

@@ -17,6 +17,7 @@ from typing import Final
 import trio
 
 from quorker.application import App
+from quorker.values.payload import call_values
 from quorker_sim.cases.case import HOUR_MS, Case
 from quorker_sim.cases.deployments.faults import RENEWALS, planned_ns, usual_delays
 from quorker_sim.cases.deployments.rules import Rule
@@ -69,6 +70,11 @@ def in_words_of_file(call: CallRecord) -> None:
     call.kind = CALL_WORDS.get(call.kind, call.kind)
 
 
+def _arguments_in(packed: bytes) -> dict[str, object]:
+    args, kwargs = call_values({"args": packed, "args_size": len(packed)})
+    return {"args": args, "kwargs": kwargs}
+
+
 class DeploymentRun(PhasedRun):
     """Runs a case that has `deployment`. `on_answer` is called when its story ends."""
 
@@ -98,6 +104,8 @@ class DeploymentRun(PhasedRun):
         self._declarations = Declarations(apps, self._case, caller)
         if story := self.site.trace.story:
             story.facts.is_deployment = True
+            if self._knobs.app:
+                story.facts.arguments_in = _arguments_in
             story.facts.about_app = [*self._about_app()] if self._knobs.app else []
         clock = self.stack.computers[member_id(1)].clock
         with without_sentry(), removed(self._knobs.without, clock), simulated_watchdog_clock():

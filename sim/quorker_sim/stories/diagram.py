@@ -110,20 +110,18 @@ def _renamed(story: Story) -> dict[int, str]:
 
 
 def _earlier_steps(story: Story) -> dict[int, list[int]]:
-    """Map each decision to the last ones about the same job, lock or session, and each start and
-    end of a holder's work to the decision that has made its token. These are causes too."""
+    """Return further causes: the decisions that have made the sessions and tokens of a decision or
+    of a holder's work, and the previous decision about the same job or lock."""
     found: dict[int, list[int]] = {}
-    last: dict[Reference, int] = {}
-    grants: dict[Reference, int] = {}
+    decided: dict[Reference, int] = {}
     for event in story.events:
-        if event.kind is EventKind.DECISION:
-            things = only(event.about, "job", "lock", "session")
-            found[event.number] = sorted({last[each] for each in things if each in last})
-            last |= dict.fromkeys(things, event.number)
-            for token in only(event.about, "token"):
-                grants.setdefault(token, event.number)
-        elif event.kind in (EventKind.HOLD, EventKind.LET_GO):
-            found[event.number] = sorted(grants[each] for each in event.about if each in grants)
+        if event.kind in (EventKind.HOLD, EventKind.LET_GO):
+            found[event.number] = [decided[each] for each in only(event.about, "token") if each in decided]
+        elif event.kind is EventKind.DECISION:
+            found[event.number] = sorted({decided[each] for each in event.about if each in decided})
+            decided |= dict.fromkeys(only(event.about, "job", "lock"), event.number)
+            for each in only(event.about, "token", "session"):
+                decided.setdefault(each, event.number)
     return found
 
 

@@ -61,8 +61,8 @@ def draw_logs(
             c.write(axes, index, top, str(index), ha="center", color=c.GREY, size=7.5)
         for row, log in enumerate(moment):
             _draw_log(axes, log, top + row + 0.85, shown)
-    c.box(axes, 0, 0, 0, 0, color=c.GREY, label="committed, as far as the member knows")
-    c.box(axes, 0, 0, 0, 0, facecolor="white", edgecolor=c.GREY, linewidth=1, label="not committed")
+    c.box(axes, 0, 0, 0, 0, color=c.GREY, label="the member knows that it is committed")
+    c.box(axes, 0, 0, 0, 0, facecolor="white", edgecolor=c.GREY, linewidth=1, label="it knows of no commit")
     axes.plot([], [], " ", label="A box is an entry with its term. S is a snapshot.")
     c.legend(axes, below_points=10)
 

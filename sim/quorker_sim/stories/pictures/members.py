@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
+from quorker_core.raft.messages import RequestVote, VoteResponse
 from quorker_sim.stories.events import EventKind, StoryEvent, Trait
 from quorker_sim.stories.pictures import canvas as c
 from quorker_sim.stories.pictures.faults import draw_faults, fault_rows
@@ -15,7 +16,19 @@ from quorker_sim.world.units import MS
 BAR: Final = 0.42  # the height of a member's bar, in rows
 FAULT_ROW: Final = 0.36
 STRENGTHS: Final = {"leader": 1.0, "candidate": 0.5, "pre-candidate": 0.35}
-MESSAGE_COLORS: Final = {"pre-vote": "#7c4dab", "vote": c.GREEN, "other message": "#9ca3af"}
+PURPOSES: Final = {  # by the kind of a message: its name in the legend, and its color
+    kind: (purpose, color)
+    for purpose, color, kinds in (
+        ("vote", c.GREEN, ("RequestVote", "VoteResponse")),
+        ("new entries", c.BLUE, ("AppendEntries",)),
+        ("answer to entries", c.AMBER, ("AppendResponse",)),
+        ("heartbeat", c.INK, ("Heartbeat", "HeartbeatResponse", "AppendEntries (empty)")),
+        ("ping of a connection", "#c4c9d1", ("Ping", "Pong")),
+    )
+    for kind in kinds
+}
+PRE_VOTE: Final = ("pre-vote", "#7c4dab")
+OTHER_MESSAGE: Final = ("other message", c.GREY)
 MESSAGES_MAX: Final = 300  # More arrows cannot be told apart.
 
 
@@ -100,17 +113,16 @@ def _draw_messages(axes: c.Drawing, events: list[StoryEvent], rows: Mapping[str,
     for send, arrival in pairs[:MESSAGES_MAX]:
         start = rows[send.lane]
         end = rows[arrival.lane]
-        purpose = _purpose(send)
+        purpose, color = _purpose(send)
         edge = BAR / 2 if end > start else -BAR / 2
-        color = MESSAGE_COLORS[purpose]
         c.arrow(axes, (send.at_ns / MS, start + edge), (arrival.at_ns / MS, end - edge), color)
         axes.plot([], [], color=color, label=purpose)  # An arrow has no entry in the legend.
     if len(pairs) > MESSAGES_MAX:
         axes.plot([], [], " ", label=f"only the first {MESSAGES_MAX} messages: choose a shorter time")
 
 
-def _purpose(send: StoryEvent) -> str:
-    """Return the key of `MESSAGE_COLORS` for a request or its response."""
-    if send.details.get("message") not in ("RequestVote", "VoteResponse"):
-        return "other message"
-    return "pre-vote" if getattr(send.body, "pre_vote", False) else "vote"
+def _purpose(send: StoryEvent) -> tuple[str, str]:
+    """Return the name of a message in the legend, and its color."""
+    if isinstance(send.body, RequestVote | VoteResponse) and send.body.pre_vote:
+        return PRE_VOTE
+    return PURPOSES.get(str(send.details.get("message")), OTHER_MESSAGE)

@@ -55,13 +55,14 @@ NAMES = [
     "11_what_can_go_wrong",
     "12_replication",
     "13_deploy_an_app",
+    "14_build_raft",
 ]
 HAVE_CODE = [
     NAMES[2],
     *NAMES[5:11],
-    NAMES[12],
+    *NAMES[12:],
 ]  # these define hosts, tasks, state machines and sweeps to change
-ON_RAFT = [*NAMES[:5], *NAMES[10:12]]
+WITHOUT_EXERCISES = NAMES[8:10]
 MARKS = {"10_two_transactions": [needs_postgres]}
 SHADES = 64  # how far a color of a stored picture may be from the one that is drawn now
 STALE = "a stored output is stale: run `make notebook-outputs`, and check the text beside it"
@@ -126,12 +127,26 @@ def test_notebooks_import_only_names_of_the_reference() -> None:
     assert names - {*re.findall(r"::: (\S+)", reference)} == set()
 
 
-@pytest.mark.parametrize("name", ON_RAFT)
-def test_notebook_on_raft_ends_with_an_exercise_and_its_solution(name: str) -> None:
-    exercise, solution, explanation = read(FOLDER / f"{name}.ipynb").cells[-3:]
-    assert re.search(r"^## Exercise$.*^### Solution$", exercise.source, re.MULTILINE | re.DOTALL)
-    assert solution.outputs
-    assert explanation.cell_type == "markdown"
+def test_every_exercise_has_a_solution_that_runs_and_is_explained() -> None:
+    for path in NOTEBOOKS:
+        cells = read(path).cells
+        text = "\n".join(cell.source for cell in cells if cell.cell_type == "markdown")
+        headings = re.findall(r"(?m)^#+ (\w+)", text)
+        exercises = ["Exercise", "Solution"] * headings.count("Exercise")
+        assert bool(exercises) == (path.stem not in WITHOUT_EXERCISES), path.name
+        assert headings[len(headings) - len(exercises) :] == exercises, path.name
+        solved = [at for at, cell in enumerate(cells) if cell.source.endswith("### Solution")]
+        assert len(solved) == headings.count("Exercise"), path.name
+        for at in solved:
+            solution, explanation = cells[at + 1 : at + 3]
+            assert solution.outputs, solution.source
+            assert FAILS not in solution.metadata.get("tags", []), solution.source
+            assert explanation.cell_type == "markdown", solution.source
+
+
+def test_every_notebook_asserts_what_its_text_says() -> None:
+    for path in NOTEBOOKS:
+        assert any(re.search(r"(?m)^assert ", cell.source) for cell in code_of(read(path))), path.name
 
 
 def test_every_scenario_that_a_notebook_writes_has_a_cluster() -> None:
@@ -140,8 +155,10 @@ def test_every_scenario_that_a_notebook_writes_has_a_cluster() -> None:
     assert [each for each in written if not isinstance(parse(each).case.subject, Deployment)] == []
 
 
-def test_index_links_every_notebook() -> None:
-    assert re.findall(r"\((\w+)\.ipynb\)", NOTEBOOKS[0].with_name("README.md").read_text()) == NAMES
+def test_index_links_every_notebook_once_in_the_order_of_the_site() -> None:
+    linked = re.findall(r"\((\w+)\.ipynb\)", (FOLDER / "README.md").read_text())
+    assert sorted(linked) == sorted(NAMES)
+    assert linked == re.findall(r"(\w+)\.ipynb", (FOLDER.parent / "mkdocs.yml").read_text())
 
 
 @pytest.mark.parametrize(

@@ -7,11 +7,12 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 
 from quorker_core.errors import InvalidInput
 from quorker_sim.cases.deployments.values import Values, table_at
 from quorker_sim.cases.deployments.vocabulary import OP_KEYS, RULE_SETTINGS
+from quorker_sim.cases.units import Table
 
 NOUNS: Final = ("tenant", "limit")
 
@@ -60,9 +61,10 @@ def rules_at_start(cluster: Values) -> Iterator[Rule]:
     for noun in NOUNS:
         key = f"{noun}s"
         for name, settings in table_at(cluster.given.get(key, {}), f"{cluster.where}.{key}").items():
-            if not settings or not isinstance(settings, dict):
+            if not settings or type(settings) is not dict:
                 cluster.refuse(
                     key, f"must give settings for each {noun}, as {{ acme = {{ concurrency = 1 }} }}"
                 )
             where = f"{cluster.where}.{key}.{name}"
-            yield Rule(noun, str(name), dict(Values(table_at(settings, where), where, keys).given), where)
+            checked = Values(cast("Table", settings), where, keys)
+            yield Rule(noun, str(name), dict(checked.given), where)

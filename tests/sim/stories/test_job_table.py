@@ -31,7 +31,7 @@ def test_story_of_many_jobs_without_a_fault_follows_the_one_that_waits_longest()
     story = run(file(jobs(12, work="1s"), slots=1)).tell()
     assert "33 of 39 events are left out. The story follows only job L." in story
     assert re.search(r"Job L spends 9\.9\d* s waiting for a worker with a free slot\.", story)
-    assert re.search(r"….* All work has ended", story)
+    assert re.search(r"….* Job L is leased", story)
     assert " ran " not in story
 
 

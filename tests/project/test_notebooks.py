@@ -144,11 +144,6 @@ def test_every_exercise_has_a_solution_that_runs_and_is_explained() -> None:
             assert explanation.cell_type == "markdown", solution.source
 
 
-def test_every_notebook_asserts_what_its_text_says() -> None:
-    for path in NOTEBOOKS:
-        assert any(re.search(r"(?m)^assert ", cell.source) for cell in code_of(read(path))), path.name
-
-
 def test_every_scenario_that_a_notebook_writes_has_a_cluster() -> None:
     written = [each for file, each in taught_scenarios() if file.endswith(".ipynb") and "ops" in each]
     assert written

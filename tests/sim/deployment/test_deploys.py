@@ -14,6 +14,8 @@ from quorker_sim.scenario_files.scenario import dump, load, parse
 from tests.sim.deployment.test_apps_in_scenarios import crashing, ends, enqueue, failing, jobs_of
 from tests.sim.scenario_files.test_deployments import file
 
+pytestmark = pytest.mark.slow
+
 OLD = "tests.sim.deployment.deployed_shop:app"
 NEW = "tests.sim.deployment.deployed_shop:next_app"
 QUESTIONS = Path(__file__).with_name("questions")

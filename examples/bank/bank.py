@@ -1,7 +1,7 @@
 """A bank on SQLAlchemy and redis-py. Each function with a bug is followed by its fix."""
 
 import time
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 
 from redis import Redis
 from sqlalchemy import create_engine, text
@@ -53,22 +53,20 @@ def transfer_in_order(source, target):
     change_balances(sorted([(source, -10), (target, 10)]))
 
 
-@contextmanager
 def last_invoice():
-    """Give the number of the last invoice, under a lock that expires after one second."""
-    with cache.lock("invoices", timeout=1, raise_on_release_error=False):
-        last = execute("SELECT last FROM invoices")
-        time.sleep(0.05)  # stands for rendering the next invoice
-        yield last
+    last = execute("SELECT last FROM invoices")
+    time.sleep(0.05)  # stands for rendering the next invoice
+    return last
 
 
 def issue_invoice():
-    """Bug: the lock of a slow process expires, and another process reads the same number."""
-    with last_invoice() as last:
-        return execute("UPDATE invoices SET last = :last + 1 RETURNING last", last=last)
+    """Bug: the lock of a slow process expires, and another process reads the same number. If the
+    clock of Redis is set back, the lock also lasts far longer than its second."""
+    with cache.lock("invoices", timeout=1, raise_on_release_error=False):
+        return execute("UPDATE invoices SET last = :last + 1 RETURNING last", last=last_invoice())
 
 
 def issue_invoice_if_unchanged():
-    """Fix: the database refuses a late write, and the caller gets None."""
-    with last_invoice() as last:
-        return execute("UPDATE invoices SET last = :last + 1 WHERE last = :last RETURNING last", last=last)
+    """Fix: instead of a lock, the database refuses a late write, and the caller gets None."""
+    update = "UPDATE invoices SET last = :last + 1 WHERE last = :last RETURNING last"
+    return execute(update, last=last_invoice())

@@ -60,6 +60,5 @@ with_key = Simulation(Programs({"db": db}), Payments("bank:pay_with_key"))
 deadlock = Simulation(Programs({"db": db}), Transfers("bank:transfer"))
 with_lock_order = Simulation(Programs({"db": db}), Transfers("bank:transfer_in_order"))
 
-with_cache = Programs({"db": db, "cache": Redis()})
-expired_lock = Simulation(with_cache, Invoices("bank:issue_invoice"))
-with_condition = Simulation(with_cache, Invoices("bank:issue_invoice_if_unchanged"))
+expired_lock = Simulation(Programs({"db": db, "cache": Redis()}), Invoices("bank:issue_invoice"))
+with_condition = Simulation(Programs({"db": db}), Invoices("bank:issue_invoice_if_unchanged"))

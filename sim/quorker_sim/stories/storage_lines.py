@@ -71,7 +71,10 @@ def _polls_of(lines: Sequence[StoryEvent], jobs: Sequence[str]) -> dict[int, int
 
 
 def _question(line: StoryEvent) -> str:
-    return TIMESTAMP.sub("", str(next(iter(line.values(Tag.REQUEST)), line.text)))
+    """Return what a read asks, without the current time, or else the whole line."""
+    for request in line.values(Tag.REQUEST):
+        return TIMESTAMP.sub("", str(request))
+    return line.text
 
 
 def _repeats(lines: Sequence[StoryEvent], needed: set[int]) -> dict[int, int]:

@@ -45,7 +45,6 @@ READERS = {
     "stories/outline.py": "finds the times and values in users' statements",
     "stories/pictures/explanation.py": "draws arrows",
     "stories/repeated_lines.py": "finds the times and transactions in users' statements",
-    "stories/storage_lines.py": "finds the times in users' reads",
     "stories/violation_subjects.py": "looks for the values that a user's oracle quotes",
 }
 """These modules search in the text of an event."""

@@ -36,6 +36,9 @@ from quorker_sim.world.violation import Violation
 K = FaultKind
 NO_MAJORITY: Final = "no majority of the members is up and connected"
 NO_TAKER: Final = "no worker that has its task and its queue is up and connected"
+UNFIT: Final = (
+    "no worker that is up and connected can take its arguments, so its attempt would fail after about an hour"
+)
 HELD_FOR_GOOD: Final = {
     "ordered": "waits for {subject}, which has its ordered key and is {state}",
     "parent": "waits for {subject}, which is its parent and is {state}",
@@ -220,10 +223,15 @@ class Ending:
         if len(workload.declarations.versions) == 1:
             return workers
         takers = [
-            [name for name in workers if workload.version_on(name).can_run(each.spec)]
+            [name for name in workers if workload.can_run(name, each)]
             for each in with_jobs_ahead(self._stack.log.store, job)
         ]
         return takers[0] if all(takers) else []
+
+    def _no_taker(self, job: Job, workers: Sequence[ProcessId]) -> str:
+        if not workers:
+            return "no worker is up and connected"
+        return UNFIT if any(self._workload.has_refused(name, job) for name in workers) else NO_TAKER
 
     def _are_awaited(self, job_ids: Iterable[str]) -> bool:
         """Return whether the story waits for one of these jobs."""
@@ -233,13 +241,11 @@ class Ending:
     def _left(self) -> Iterator[Left]:
         workers = self._workers()
         store = self._stack.log.store
-        no_worker = NO_TAKER if workers else "no worker is up and connected"
         if not any(each.has_lost_only_disk for each in self._stack.computers.values()):
             for job, state in self._workload.unfinished(store).items():
                 takers = self._takers(store.jobs[job], workers)
-                yield Left(
-                    fill("{} is still {}", tagged(Tag.JOB, job), state), "" if takers else no_worker, takers
-                )
+                obstacle = "" if takers else self._no_taker(store.jobs[job], workers)
+                yield Left(fill("{} is still {}", tagged(Tag.JOB, job), state), obstacle, takers)
         for number, client in self._awake_clients():
             yield from (self._wait_of(number, op) for op in client.waits)
         if self._operator.is_busy:

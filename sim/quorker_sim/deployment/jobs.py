@@ -91,6 +91,7 @@ class ScenarioRunner(TaskRunner):
         work_ms, fault = 0, None
         if not process.site.is_calm:
             if unfit := declarations.unfit(self.version, grant):
+                self._note_unfit(grant, unfit)
                 return unfit
             work_ms, fault = declarations.plan_of(self.version, grant, self.workload.faults_of(process.name))
         if fault:
@@ -109,6 +110,11 @@ class ScenarioRunner(TaskRunner):
                     await self.workload.crash(process, grant.job_id)
         self._checks.returned.add(grant.job_id)
         return Done(RESULT)
+
+    def _note_unfit(self, grant: JobGrant, failure: Failure) -> None:
+        self.workload.unfit.add((self.version.name, grant.task, grant.args))
+        if story := self.process.site.trace.story:
+            story.facts.unfit[grant.token] = failure.message
 
     async def _work_in_process(self, grant: JobGrant, seconds: float, *, fails: bool) -> Failure | None:
         """Return the failure of a timeout, or raise `LeaseOver`, as `ChildPool.run` does."""
@@ -206,6 +212,7 @@ class ScenarioWorkload(CommandWorkload):
         self.story_has_ended = trio.Event()
         self.task_faults: list[tuple[Fault, list[ProcessId]]] = []
         self.felt: set[Fault] = set()  # the faults of tasks that have struck an attempt
+        self.unfit: set[tuple[str, str, object]] = set()  # the version, task and arguments of each refusal
         self.crashed: set[Process] = set()  # by a job
         self.refusal: AppRefused | None = None
         self._stack = stack
@@ -225,6 +232,13 @@ class ScenarioWorkload(CommandWorkload):
 
     def version_on(self, name: ProcessId) -> Version:
         return self.declarations.version(self.installed.get(name, ""))
+
+    def has_refused(self, name: ProcessId, job: Job) -> bool:
+        """Return whether the version on a worker is known not to take the arguments of a job."""
+        return (self.version_on(name).name, job.spec.task, job.spec.args) in self.unfit
+
+    def can_run(self, name: ProcessId, job: Job) -> bool:
+        return self.version_on(name).can_run(job.spec) and not self.has_refused(name, job)
 
     def _clients_to_serve(self) -> Iterable[int]:
         """Leave out the clients inside members that were removed."""

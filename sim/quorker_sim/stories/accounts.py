@@ -6,7 +6,8 @@ entry the store is asked for the job's blockers. That costs a query for each wai
 so it is done only for the jobs that somebody asks for.
 
 The store knows nothing of the time between two entries. So the run adds what only it can know: that
-a delay was already over, that the cluster had no leader, and that a worker was frozen.
+a delay was already over, that the cluster had no leader, that a worker was frozen or could not take
+the arguments, and that other jobs started first.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from itertools import pairwise
 from operator import attrgetter
 from typing import Final, NamedTuple
 
+from quorker_core.jobs.commands.new_job import DEFAULT_QUEUE
 from quorker_core.jobs.queries.blockers import job_blockers
 from quorker_core.jobs.queries.rows import BlockerRow
 from quorker_core.jobs.records.lifecycle import FINISHED
@@ -163,7 +165,19 @@ class Accounts:
         ends = [*(part.from_ns for part in begun[1:]), job.until_ns]
         parts = [part._replace(to_ns=to_ns) for part, to_ns in zip(begun, ends, strict=True)]
         for part in _joined(each for each in parts if each.length_ns or each.kind == "attempt"):
-            yield from self._with_circumstances(part)
+            yield from self._with_circumstances(part._replace(subject=part.subject or self._why(job, part)))
+
+    def _why(self, job: JobRecord, part: Part) -> str:
+        """Return what the leases add to a blocker, or ""."""
+        if part.kind == "postponed":
+            earlier = [each for each in job.leases if each.from_ns <= part.from_ns]
+            if earlier and earlier[-1].token in self.story.facts.unfit:
+                return fill("{} cannot take its arguments", client(self.ledger.worker(earlier[-1].session)))
+        if part.kind == "workers_busy":
+            leases = (lease for other in self.jobs if _outranks(other, job) for lease in other.leases)
+            if any(part.from_ns < each.from_ns < part.to_ns for each in leases):
+                return "jobs with a higher priority start first"
+        return ""
 
     def _of_lease(self, lease: Lease) -> Iterator[Part]:
         """Yield the beginnings of the parts of a lease."""
@@ -240,7 +254,14 @@ def _subject_of(row: BlockerRow) -> str:
         return fill("{} at a time for {}", row.limit, tagged(Tag.NAME, row.subject))
     if row.code == "concurrency":
         return fill("{} at a time", row.limit)
+    if row.code == "no_worker" and row.subject != DEFAULT_QUEUE:
+        return tagged(Tag.NAME, row.subject)
     return ""
+
+
+def _outranks(other: JobRecord, job: JobRecord) -> bool:
+    is_rival = (other.spec.queue, other.tenant) == (job.spec.queue, job.tenant)
+    return is_rival and other.spec.priority > job.spec.priority
 
 
 def _extend(waits: list[Part], causes: Sequence[Part], next_ns: int) -> None:

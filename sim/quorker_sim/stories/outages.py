@@ -3,7 +3,8 @@
 A leader that is cut off still calls itself the leader, so roles do not show these periods. The
 commits do: an outage ends with a commit, or with the story, and since the commit before that, the
 leader has crashed, frozen or stepped down, or another member has been elected. The outage begins
-with the first such event, or with an earlier fault since that commit.
+with the first such event, or with the last fault between that commit and that event. An idle
+cluster commits nothing, so an earlier fault may have done no harm.
 """
 
 from __future__ import annotations
@@ -28,11 +29,13 @@ def outages(story: Story) -> Iterator[Period]:
     for event in story.events:
         is_election = event.kind is EventKind.ROLE and event.details["role"] == "leader"
         is_loss = event.kind in UNSEATING and event.lane == leader and not is_election
+        if not is_unseated and event.kind is EventKind.FAULT and concerns_members(event):
+            began_ns = event.at_ns
         if is_loss or (is_election and event.lane != leader):
             is_unseated = True
         if is_election:
             leader = event.lane
-        if began_ns is None and (is_unseated or (event.kind is EventKind.FAULT and concerns_members(event))):
+        if is_unseated and began_ns is None:
             began_ns = event.at_ns
         if event.kind is EventKind.COMMIT and event.lane == leader and event.at_ns in commits_ns:
             if is_unseated and began_ns is not None:

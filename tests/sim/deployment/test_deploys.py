@@ -231,6 +231,22 @@ def test_old_worker_leaves_a_job_whose_arguments_it_cannot_take():
     assert jobs_of(result, "remind")[0]["state"] == "Succeeded"
 
 
+def test_story_says_that_no_worker_can_take_the_arguments_and_does_not_wait_an_hour():
+    story = shop(enqueue("remind", 1, "sms", app=NEW)).tell()
+    assert "gives job A back, because the job does not fit its code: remind() cannot take the job's" in story
+    assert "offered to the workers again (worker 1 cannot take its arguments)" in story
+    assert "job A is still Scheduled, and no worker that is up and connected can take its arguments" in story
+
+
+def test_story_waits_while_another_version_may_take_the_arguments():
+    newer = {"kind": "add-worker", "at": "1100ms", "app": NEW}
+    assert jobs_of(shop(enqueue("remind", 1, "sms", app=NEW), newer), "remind")[0]["state"] == "Succeeded"
+
+
+def test_story_names_the_queue_that_no_worker_takes():
+    assert "waiting for a worker that takes its queue (crawls)" in shop(enqueue("crawl", 1, app=NEW)).tell()
+
+
 def test_new_worker_stores_its_schedules():
     result = shop({"kind": "add-worker", "app": NEW}, clock="2030-01-01T08:59:57Z", until="4s")
     assert starts(result, "digest") == [3]

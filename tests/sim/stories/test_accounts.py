@@ -103,6 +103,21 @@ def test_delay_that_ends_during_an_outage_is_not_blamed_for_it():
 
 
 @pytest.mark.slow
+def test_outage_does_not_begin_at_a_fault_that_the_leader_has_outlasted():
+    faults = at(0.2, "slow-disk", member=3, delay="5ms"), at(1.5, "kill", member=1)
+    parts = ran(call("plain"), *faults, members=3, workers=0, lease="1min", until="2s").account()
+    assert [part["from_ms"] for part in parts if accounts.NO_LEADER in part["text"]] == [1500]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("priority", "is_overtaken"), [(0, False), (1, True)])
+def test_wait_for_a_slot_names_the_priority_of_jobs_that_start_first(priority, is_overtaken):
+    others = call("plain", work="200ms", priority=priority, every="1ms", times=2)
+    story = ran(others, call("plain", seconds=0.11), slots=1).tell()
+    assert ("with a free slot (jobs with a higher priority start first)" in story) == is_overtaken
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["power-cut", "freeze"])
 def test_lost_lease_lasts_from_the_fault_to_the_next_grant(fault):
     lines = at(0.1, "enqueue", work="1s"), at(0.5, fault, target="holder")

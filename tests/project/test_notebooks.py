@@ -20,6 +20,7 @@ from PIL import Image, ImageChops, ImageDraw
 
 from quorker_sim.cases.subjects import Deployment
 from quorker_sim.scenario_files.scenario import parse
+from tests.project.test_tidy import LEFTOVER
 from tests.support.installations import environment_with, requirements_of
 from tests.support.postgres import needs_postgres
 from tests.support.taught_scenarios import taught_scenarios
@@ -113,6 +114,11 @@ def test_stored_outputs_are_small_and_name_no_local_path(path: Path) -> None:
     assert any(cell.outputs for cell in cells)
     assert path.stat().st_size < 100_000
     assert re.findall(r"""[\s"'(~]/\w+/\S*|site-packages|ipykernel_""", path.read_text()) == []
+
+
+def test_notebooks_have_no_leftover_markers() -> None:
+    cells = [cell for path in NOTEBOOKS for cell in read(path).cells]
+    assert [cell.source for cell in cells if LEFTOVER.search(cell.source)] == []
 
 
 def test_notebooks_import_only_names_of_the_reference() -> None:
@@ -217,6 +223,27 @@ def test_notebook_runs_and_gives_its_stored_outputs(path: Path, client: Notebook
             if "text/html" not in output.get("data", {}):  # A screenshot would need Chromium.
                 MAKER["reduce_output"](client, output)
                 assert not differ(before, output), f"{STALE}: {cell.source}"
+
+
+HASTY = """
+class Hasty(Raft):
+    def on_request(self, value, reply):
+        super().on_request(value, reply=lambda answer: None)
+        reply("ok" if self.role == "leader" else "not the leader")
+
+print(simulate(Hasty, CommitsStay, WritesAndRecovers).search(seeds=30).failure.violation.detail)
+"""
+
+
+def test_raft_notebook_finds_a_write_that_is_acknowledged_too_early(client: NotebookClient) -> None:
+    """The checks of the logs cannot see this bug, because the host commits correctly."""
+    code = "\n".join(cell.source for cell in code_of(read(FOLDER / "14_build_raft.ipynb")))
+    kept = (ast.Import, ast.ImportFrom, ast.ClassDef, ast.FunctionDef)
+    definitions = ast.Module([node for node in ast.parse(code).body if isinstance(node, kept)])
+    source = f"{ast.unparse(definitions)}\nlogger = logging.getLogger('raft')\n{HASTY}"
+    client.nb = nbformat.v4.new_notebook(cells=[cell := nbformat.v4.new_code_cell(source)])
+    client.execute_cell(cell, 0)
+    assert cell.outputs[-1].text.endswith("was acknowledged, but is lost\n")
 
 
 def test_progress_of_a_slow_search_is_not_stored_but_other_errors_are() -> None:

@@ -6,6 +6,7 @@ from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import AWAITING, ENQUEUED, UNFINISHED
 from quorker_core.jobs.store import JobStore
+from quorker_sim.oracles.owed_jobs import members_of
 
 
 def with_jobs_ahead(store: JobStore, job: Job) -> list[Job]:
@@ -24,8 +25,7 @@ def _directly_ahead(store: JobStore, job: Job) -> list[Job]:
     """Return the parent, the members of the parent batch, or the first job of the ordered key."""
     parent_id = job.spec.parent_id
     if job.state == AWAITING and parent_id.startswith(BATCH_REFERENCE):
-        batch_id = parent_id.removeprefix(BATCH_REFERENCE)
-        return [each for each in store.jobs.values() if each.spec.batch_id == batch_id]
+        return members_of(store, parent_id)
     if job.state not in (AWAITING, ENQUEUED):
         return []
     first = store.jobs.get(parent_id if job.state == AWAITING else store.ordered_keys.first_ahead_of(job))

@@ -18,6 +18,12 @@ from quorker_sim.cases.case import QUEUES
 WAITING: Final = frozenset({"Enqueued", "Scheduled", "Processing", "Awaiting"})
 
 
+def members_of(store: JobStore, reference: str) -> list[Job]:
+    """Return the stored jobs of the batch that a callback names as its parent."""
+    listed = store.index.batches.get(reference.removeprefix(BATCH_REFERENCE), ())
+    return [store.jobs[job_id] for _, job_id in listed]
+
+
 class OwedJobs:
     """Finds the jobs that must still run. `foreign` has the jobs that calls of the storage API have
     moved."""
@@ -79,8 +85,7 @@ class OwedJobs:
         batch = store.batches.get(job.spec.parent_id.removeprefix(BATCH_REFERENCE))
         if batch is None or not batch.pending:
             return batch is not None and batch.state == "Failed" and job.spec.on == "success"
-        members = [each for each in store.jobs.values() if each.spec.batch_id == batch.id]
-        return any(map(self._may_never_end, members))
+        return any(map(self._may_never_end, members_of(store, job.spec.parent_id)))
 
     def _is_held(self, job: Job) -> bool:
         """Return whether a pause, a fetched job of its tenant or a stuck first job of its ordered

@@ -100,6 +100,7 @@ def test_only_obstacle_of_a_job_is_named(kind):
 def test_delay_that_ends_during_an_outage_is_not_blamed_for_it():
     result = ran(call("plain", delay="1s"), at(0.5, "kill", member=1, for_="3600ms"))
     assert seconds_by_kind(result.account()) == {"delay": 1, "leader": 3}
+    assert [each["text"] for each in result.account() if each["kind"] == "delay"] == [accounts.PARTS["delay"]]
 
 
 @pytest.mark.slow

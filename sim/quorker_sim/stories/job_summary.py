@@ -45,8 +45,8 @@ def job_summary(accounts: Accounts) -> Iterator[str]:
         no_loss = "" if any(job.state == LOST for job in jobs) else " The cluster lost none."
         yield f"Of {counted(len(jobs), 'job')}, {counts}.{no_loss}"
         yield from _repeats([job for job in jobs if job.reasons])
-        yield from _starts(jobs)
-        yield from _longest_wait(accounts)
+        if waits := [*_starts(jobs), *_longest_wait(accounts)]:
+            yield fill("  {}", joined(" ", waits))
         yield from _waits_of_tenants(jobs)
 
 
@@ -78,9 +78,9 @@ def _starts(jobs: Sequence[JobRecord]) -> Iterator[str]:
     if early := [job for job in jobs if any(job.early_ns)]:
         earliest = max(early, key=lambda job: max(job.early_ns))
         most = format_duration(max(earliest.early_ns))
-        yield f"  {counted(len(early), 'job')} started early, by up to {most} (job {earliest.name})."
+        yield f"{counted(len(early), 'job')} started early, by up to {most} (job {earliest.name})."
     if unstarted := sum(not job.starts_ns for job in jobs):
-        yield f"  {counted(unstarted, 'job')} never started."
+        yield f"{counted(unstarted, 'job')} never started."
 
 
 def _longest_wait(accounts: Accounts) -> Iterator[str]:
@@ -91,7 +91,7 @@ def _longest_wait(accounts: Accounts) -> Iterator[str]:
     start = "its slot" if job.has_slot else "when it was due" if from_ns > job.stored_ns else "its commit"
     never = "" if job.starts_ns else ", which never started"
     wait = format_duration(to_ns - from_ns)
-    line = f"  The longest wait for a first start was {wait} (job {job.name}{never}), counted from {start}."
+    line = f"The longest wait for a first start was {wait} (job {job.name}{never}), counted from {start}."
     parts = [
         part._replace(from_ns=max(part.from_ns, from_ns), to_ns=min(part.to_ns, to_ns))
         for part in accounts.parts_of(job)

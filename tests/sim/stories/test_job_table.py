@@ -129,7 +129,7 @@ def test_grant_that_is_given_back_unused_is_not_said_to_run_again():
 def test_quarantined_job_is_not_said_to_run_again():
     story = run(file(jobs(1), at(2, "kill", worker=1), members=1, lease="5s", max_lost=1)).tell()
     assert "The lease of worker 1 has expired, so it loses job A." in story
-    assert "Job A ends in the state Quarantined (lost 1 deliveries, the last one because" in story
+    assert "Job A ends in the state Quarantined (lost 1 deliveries)." in story
 
 
 @pytest.mark.parametrize("seed", range(3))

@@ -10,6 +10,7 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from quorker.demo.ledger import Execution
+from quorker_core.jobs.queries.rows import BlockerRow
 from quorker_jepsen_like.real.clients import CallLog
 from quorker_jepsen_like.real.deployments.conclusions import (
     Conclusions,
@@ -20,6 +21,7 @@ from quorker_jepsen_like.real.deployments.conclusions import (
 )
 from quorker_jepsen_like.real.deployments.run import run_deployment
 from quorker_jepsen_like.real.deployments.stalls import StallWatch
+from quorker_jepsen_like.real.deployments.waiting_jobs import WaitingJob
 from quorker_jepsen_like.real.run import main
 from quorker_jepsen_like.real.story import story_of
 from quorker_jepsen_like.report import HeldLease, Injected, Observations
@@ -291,3 +293,9 @@ def test_real_deploy_has_worker_processes_and_the_letters_of_the_simulated_story
     ]
     assert killed.ended < second.began, story
     assert "The worker process of job B is killed." in story
+
+
+@pytest.mark.parametrize(("code", "expected"), [("retry", [2000, 1000]), ("postponed", [30_000, 30_000])])
+def test_job_that_workers_keep_putting_off_shows_no_progress(code, expected):
+    job = WaitingJob("id", "Scheduled", 0, {code: BlockerRow(code=code, until_wt=5000)})
+    assert [job.due_ms(now_wt) for now_wt in (3000, 4000)] == expected

@@ -11,6 +11,7 @@ from quorker.admin.search import JobSearch, search_page
 from quorker.client.operations import ConnectionHost, run_operation
 from quorker.demo.story import read_jobs
 from quorker.schedules import list_recurring
+from quorker.worker.attempts import POSTPONE_MS_MAX
 from quorker_core.errors import Rejected
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.queries.rows import BlockerCode, BlockerRow
@@ -40,6 +41,12 @@ class WaitingJob(NamedTuple):
     def needs_operator(self) -> bool:
         """Return whether the job waits for a failed job or batch, or for a paused limit."""
         return "limit_paused" in self.blockers or any(row.state in FAILURES for row in self.ahead)
+
+    def due_ms(self, now_wt: float) -> int:
+        """Return how long the job may still wait for a time. A worker may put it off again and
+        again, so that wait does not count down, which would look like progress."""
+        least_ms = POSTPONE_MS_MAX if "postponed" in self.blockers else 0
+        return max([least_ms, *(round(each.until_wt - now_wt) for each in self.blockers.values())])
 
 
 async def waiting_jobs(connection: Connection) -> list[WaitingJob]:

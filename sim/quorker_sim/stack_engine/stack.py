@@ -141,7 +141,7 @@ class Stack:
             return  # The run goes on, but the oracles cannot follow it.
         self.leases.on_term(entry.term)
         if outcome is not None:
-            self.leases.on_applied(self.log.store, outcome)
+            self.leases.on_applied(self.log.store, outcome, self.log.made_index)
         if self.member_checks:
             self.member_checks.on_entry(entry)
         self.workload.on_entry(node, entry, outcome)

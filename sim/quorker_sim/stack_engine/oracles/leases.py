@@ -7,7 +7,6 @@ overlap asks the product how long it believes that a lease lasts.
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Mapping
 from functools import partial
 from typing import Final, Unpack
@@ -62,7 +61,7 @@ class LeaseChecks:
         self._processes = processes
         self._held: dict[int, tuple[int, int]] = {}  # the session and the own deadline of each token
         self._asked_ms: dict[int, int] = {}  # the `ttl` for which each ticket has asked
-        self._overdue = Counter[Phrase]()  # for how many entries each lease has been overdue
+        self._overdue: dict[Phrase, int] = {}  # the last entry that was made before each was seen overdue
         self._term = 0
         self._leftovers = Leftovers(site, self.situations)
         self._local_deadlines = LocalDeadlines(site, self.holders)
@@ -75,8 +74,9 @@ class LeaseChecks:
             self._term = term
             self._overdue.clear()
 
-    def on_applied(self, store: JobStore, outcome: ApplyResult) -> None:
-        """Check the holders and the leases after a committed entry."""
+    def on_applied(self, store: JobStore, outcome: ApplyResult, made_index: int) -> None:
+        """Check the holders and the leases after a committed entry. The leader has made the entries
+        up to `made_index` before it could apply this one."""
         self._check_passed_locks(store, outcome)
         self._follow_ends(store, outcome)
         self.situations.on_applied(store, outcome)
@@ -84,7 +84,7 @@ class LeaseChecks:
             self.beliefs.check()
         except Violation as violation:  # If it is a lesson, the other checks of this entry go on.
             self._site.fail(violation)
-        self._check_overdue(store)
+        self._check_overdue(store, made_index)
         if self.holders:
             self._local_deadlines.on_applied(store, outcome)
         for holder in self.holders.values():
@@ -128,11 +128,13 @@ class LeaseChecks:
             elif self.forbids_early_ends and token not in cancelled:
                 self.beliefs.expire(token, "the store has ended its lease early")
 
-    def _check_overdue(self, store: JobStore) -> None:
+    def _check_overdue(self, store: JobStore, made_index: int) -> None:
+        """Count only the entries that the leader makes once it can know. After a stall, a session
+        can be overdue as soon as the entry that opens it is applied."""
         late = [what for what, end_lt in lease_ends(store) if end_lt + OVERDUE_MS < store.lt]
-        self._overdue = Counter({what: self._overdue[what] + 1 for what in late})
-        for what, entries in self._overdue.items():
-            if entries > OVERDUE_ENTRIES:
+        self._overdue = {what: self._overdue.get(what, made_index) for what in late}
+        for what, index in self._overdue.items():
+            if store.applied_index - index >= OVERDUE_ENTRIES:
                 problem = f"the leader has not ended {what}, which ran out over {OVERDUE_MS} ms ago"
                 raise Violation("leases end in time [T5]", problem, blames=LOG, **what.about)
 
@@ -178,6 +180,7 @@ class LeaseChecks:
     def on_restored(self, store: JobStore) -> None:
         self.first_token = store.first_future_token
         self._held = {}
+        self._overdue.clear()
         for holder in self.holders.values():
             self.beliefs.forget(holder)
         self._local_deadlines = LocalDeadlines(self._site, self.holders)

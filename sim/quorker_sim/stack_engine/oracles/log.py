@@ -43,6 +43,7 @@ class CommittedLog:
         )
         self.replies = Replies()
         self.entries: list[Entry] = []
+        self.made_index = 0  # the end of the log of the member that has committed the newest entry
         self._first = max(FIRST, store.applied_index)
         self._noted = 0  # how many of `entries` the story has
         self._site = site
@@ -150,6 +151,7 @@ class CommittedLog:
         for entry in raft.log.entries(first, raft.commit_index + 1):
             if entry.index == self.commit_index + 1:
                 self.entries.append(entry)
+                self.made_index = raft.last_index
                 if not is_ahead:
                     self._note_entries(node, entry.index)
                 self._on_committed(node, entry)

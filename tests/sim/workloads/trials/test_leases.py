@@ -284,6 +284,13 @@ def test_busy_new_leader_that_does_not_end_an_inherited_lease_is_noticed(monkeyp
     assert "the leader has not ended session" in found.detail
 
 
+@pytest.mark.parametrize("seed", range(4))
+def test_leader_is_not_blamed_for_entries_that_it_made_before_it_knew_of_a_session(seed):
+    stall = at(1, "stalled-disk", target="members", **{"for": "8s"})
+    lines = stall, at(1, "add-worker"), at(9, "write", every="3ms", times=40)
+    assert run_case(replace(parse(file(*lines, lease="5s")).case, seed=seed)).violation is None
+
+
 def test_leader_may_be_only_25_ms_later_after_a_burst_of_commands():
     offers = (Op(600 * MS, OpKind.OFFER, 1, draw=draw) for draw in range(6))
     burst = (Op(800 * MS + step * 3 * MS // 10, OpKind.SEND, 1) for step in range(10))

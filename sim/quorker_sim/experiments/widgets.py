@@ -45,7 +45,7 @@ FAULTS: Final = ("crash", "pause", "isolate", "deaf", "mute", "disk-stall", "fsy
 """The faults that need no setting besides their target and their duration."""
 OF_WORKERS: Final = ("client-crash", "client-pause")
 _PLAIN_WORDS: Final = [
-    name for name, word in WORDS_OF_DEPLOYMENTS.items() if {*word.keys} <= {"from", "torn"}
+    name for name, word in WORDS_OF_DEPLOYMENTS.items() if {*word.keys} <= {"from", "torn", "app"}
 ]
 LEASE_MAX_MS: Final = 20_000
 SLIDER_MS: Final = 30_000  # In a deployment, a fault may begin this late, and last this long.
@@ -228,7 +228,7 @@ def _changed_line(keys: CaseKeys, values: FieldValues) -> Fault:
     else:
         target = Target(values["target"])
     if word != WORDS[first.kind]:
-        first = replace(first, amount=0, others=usual_side(word, keys.case.process_names))
+        first = replace(first, amount=0, app="", others=usual_side(word, keys.case.process_names))
     is_endless = first.for_ns >= FOREVER_NS and values["for_ms"] == SLIDER_MS
     for_ns = first.for_ns if is_endless else values["for_ms"] * MS
     return replace(

@@ -45,7 +45,9 @@ def test_run_and_replay_tell_the_story_of_figure_8(capsys: Capture) -> None:
     assert main(["sim", "run", "figure-8"]) == EXIT_OK
     told = capsys.readouterr().out
     assert main(["sim", "replay", "figure-8"]) == EXIT_OK
-    assert told == capsys.readouterr().out + "1 of 1 seed ended as expected.\n"
+    bug = "commit-old-terms-by-counting"
+    hint = f"With the bug {bug}, it breaks D1. To see that, add --mutant {bug}."
+    assert told == f"{capsys.readouterr().out}1 of 1 seed ended as expected.\n{hint}\n"
     assert told.startswith("figure-8, seed 0\nFigure 8 of the Raft paper")
     logs = [re.split(r" {2,}", line.strip())[1:] for line in re.findall(r"^   member .*", told, re.MULTILINE)]
     a, b, c, d = zip(*logs, strict=True)

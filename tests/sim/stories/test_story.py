@@ -245,7 +245,7 @@ def test_sent_grant_is_caused_by_the_stores_decision_to_grant_the_job(stories: l
         decisions = {
             each.text.split()[-1]: each
             for each in of_kind(story, EventKind.DECISION)
-            if "granted" in each.text
+            if "is leased to" in each.text
         }
         for event in [event for event in of_kind(story, EventKind.SEND) if is_grant(event)][:40]:
             decided = decisions[event.text.split()[-1]]

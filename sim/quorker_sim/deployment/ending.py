@@ -24,6 +24,7 @@ from quorker_sim.cases.subjects import LONGEST_WORK_NS
 from quorker_sim.client_requests.scripts import OFFERED, resource_of
 from quorker_sim.deployment.jobs import ScenarioWorkload
 from quorker_sim.deployment.jobs_ahead import with_jobs_ahead
+from quorker_sim.stack_engine.devices import Process
 from quorker_sim.stack_engine.operator import Operator
 from quorker_sim.stack_engine.plain_commands import RealClient
 from quorker_sim.stack_engine.stack import Stack
@@ -91,6 +92,7 @@ class Ending:
         self._commit_index = stack.log.commit_index
         self._state: object = None
         self._former_states: list[object] = []
+        self._synced_at = 0.0  # when the syncs end that were under way at the last change
 
     def verdict(self) -> str:
         """Return the words with which the story ends, or "" while the run goes on. Raises
@@ -108,7 +110,7 @@ class Ending:
         self._note((left, has_majority))
         quiet_ns = now_ns - self._changed_ns
         if not left and has_majority:
-            return self._without_work()
+            return "" if self._is_story_behind() else self._without_work()
         if quiet_ns > ELECTIONS_TO_STEP_DOWN * case.subject.election_timeout_ms * MS and not has_majority:
             if not left:
                 return fill("no work is left, but {}", self._no_majority())
@@ -120,6 +122,14 @@ class Ending:
         if stuck_ns > case.calm_ns + 2 * self._stack.knobs.ttl_ms * MS and has_majority and possible:
             return self._excuse(possible, stuck_ns)
         return ""
+
+    def _members_ahead(self) -> list[Process]:
+        members = map(self._stack.processes.__getitem__, self._conditions.majority())
+        return [each for each in members if each.is_ahead]
+
+    def _is_story_behind(self) -> bool:
+        """Return whether the last change is in the store, but its slow sync has not ended yet."""
+        return self._site.seconds() <= self._synced_at and bool(self._members_ahead())
 
     def _without_work(self) -> str:
         """Name what the story does not wait for."""
@@ -147,6 +157,7 @@ class Ending:
         if state != self._state:
             self._state = state
             self._changed_ns = self._site.now_ns()
+            self._synced_at = max((each.perf_counter() for each in self._members_ahead()), default=0.0)
         if state not in self._former_states:
             self._former_states.append(state)
             self._progress_ns = self._site.now_ns()

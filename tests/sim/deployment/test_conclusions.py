@@ -184,3 +184,9 @@ def test_member_that_is_cut_off_can_be_removed(member, cut_off_at, seed):
     assert changes_ms(result)[0] < 10_000
     assert "All work has ended." in last_sentence(result)
     assert "refuses the request" not in result.tell()
+
+
+def test_story_does_not_end_before_the_slow_sync_of_its_last_report():
+    lines = at(1, "enqueue", work="2s"), at(2, "slow-disk", target="members", delay="150ms")
+    result = run(file(*lines, members=1, embedded=True)).check()
+    assert [job["state"] for job in result.jobs()] == ["Succeeded"]

@@ -9,24 +9,48 @@ bench/README.md describes the workloads. `store` and `trio` measure only quorker
 from __future__ import annotations
 
 import argparse
+import platform
 import signal
 import sys
 import tempfile
 import time
+from collections.abc import Sequence
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 from statistics import median
+from typing import Final, NamedTuple
 
 import option_costs
-from deployments import SYSTEMS, WORKLOADS, Deployment, Figures, programs_of
+from deployments import WORKLOADS, Deployment, Figures
 from disturbance import ForeignLoad, disturbed
 from member_protocol import Member
 from regressions import DEPLOYED, EMBEDDED, find_regressions
 from report import report
 from rounds import Round, in_turns, measure_rounds, parser_of
 from run import cpu_seconds, find_leader, quorker_cluster
-from servers import INSTALLED, LAST_RELEASE, CannotInstall, python_of
+from servers import INSTALLED, LAST_RELEASE, CannotInstall, install_servers, python_of
+from systems import REPLICATED_PEERS, SINGLE_PEERS, SYSTEMS, programs_of
+
+
+class Part(NamedTuple):
+    """Workloads that run in this order on the same servers, and the systems that run them unless
+    `--systems` names others."""
+
+    workloads: tuple[str, ...]
+    systems: Sequence[str]
+
+
+_FASTEST: Final = (*REPLICATED_PEERS, *reversed(DEPLOYED), "ardiq")
+PARTS: Final = (
+    Part(("enqueue", "callers", "drain", "asyncio", "bulk", "first-job"), [*SYSTEMS]),
+    Part(("backlog",), _FASTEST),
+    Part(("steady",), _FASTEST),
+    Part(
+        ("quiet", "paced", "json-5", "json-200", "model-5", "model-200", "start", "start-fresh"),
+        (*reversed(DEPLOYED), "quorker-1", *SINGLE_PEERS),
+    ),
+)
 
 
 def run_trio_jobs(members: list[Member], jobs: int) -> Figures:
@@ -50,33 +74,65 @@ def compare_trio(folder: Path, scale: float) -> Round:
     }
 
 
-def measure_system(given: argparse.Namespace, name: str, folder: Path) -> Round:
-    system, home = SYSTEMS[name], folder.absolute() / name
-    home.mkdir()
-    programs = programs_of(system, given.peers)
+def measure_system(given: argparse.Namespace, name: str, workloads: Sequence[str]) -> Round:
+    """Run the chosen ones of these workloads on new servers."""
+    chosen = [each for each in workloads if each in given.workloads]
+    programs = programs_of(SYSTEMS[name], given.peers)
     began, others = time.monotonic(), ForeignLoad()
     with ExitStack() as stack:
-        deployment = Deployment(system, programs, home, given.scale, stack)
-        found = {each: run(deployment) for each, run in WORKLOADS.items() if each in given.workloads}
-    print(f"{name} took {time.monotonic() - began:.0f} s", file=sys.stderr)
-    return found | {"machine": {"foreign_cores": others.cores()}}
+        folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="quorker-bench-", dir=given.folder))
+        home = Path(folder).absolute() / name
+        home.mkdir()
+        deployment = Deployment(SYSTEMS[name], programs, home, given.scale, stack)
+        found = {each: WORKLOADS[each](deployment) for each in chosen}
+    print(f"{name} took {time.monotonic() - began:.0f} s for {', '.join(chosen)}", file=sys.stderr)
+    load = {"foreign_cores": others.cores()}
+    return {workload: figures | load for workload, figures in found.items()}
+
+
+def chosen_parts(given: argparse.Namespace) -> list[Part]:
+    """Return the parts that have a chosen workload. `--systems` replaces their own systems."""
+    return [
+        part._replace(systems=[*dict.fromkeys(given.systems or part.systems)])
+        for part in PARTS
+        if {*part.workloads} & {*given.workloads}
+    ]
+
+
+def install(given: argparse.Namespace) -> None:
+    """Install everything before the first round, and print the versions that the figures need."""
+    systems = [SYSTEMS[name] for part in chosen_parts(given) for name in part.systems]
+    servers = install_servers(sorted({each.program for each in systems if each.program}))
+    for system in systems:
+        programs_of(system, given.peers)
+    print(", ".join([f"Python {platform.python_version()}", *servers]), flush=True)
+
+
+def disturbed_parts(rounds: list[Round]) -> dict[tuple[int, str, tuple[str, ...]], str]:
+    """Return a reason for each round, system and part's workloads that were disturbed."""
+    part_of = {workload: part.workloads for part in PARTS for workload in part.workloads}
+    return {
+        (index, name, part_of[workload]): f"{name} in round {index + 1}, {workload}: {reason}"
+        for index, name, workload, reason in disturbed(rounds, SYSTEMS)
+    }
 
 
 def repeat_disturbed(given: argparse.Namespace, rounds: list[Round]) -> None:
-    """Measure a system again where its round was disturbed, and warn of rounds that stay so."""
+    """Measure a part of a round again where it was disturbed, and warn of those that stay so."""
     for _ in range(given.repeats):
-        for index, name, reason in list(disturbed(rounds, SYSTEMS)):
-            print(f"repeating {name} of round {index + 1}: {reason}", flush=True)
-            with tempfile.TemporaryDirectory(prefix="quorker-bench-", dir=given.folder) as folder:
-                rounds[index][name] = measure_system(given, name, Path(folder))
-    for index, name, reason in disturbed(rounds, SYSTEMS):
-        print(f"Do not publish these figures. {name} was disturbed in round {index + 1}: {reason}")
+        for (index, name, workloads), reason in disturbed_parts(rounds).items():
+            print(f"repeating {reason}", flush=True)
+            rounds[index][name] |= measure_system(given, name, workloads)
+    for reason in disturbed_parts(rounds).values():
+        print(f"Do not publish the figures of {reason}")
 
 
 def measure_round(given: argparse.Namespace, number: int, folder: Path) -> Round:
-    systems = [*dict.fromkeys(given.systems)] if WORKLOADS.keys() & given.workloads else []
     step = -1 if number % 2 else 1  # so that a machine that slows down favours no system
-    found: Round = {name: measure_system(given, name, folder) for name in systems[::step]}
+    found: Round = {}
+    for part in chosen_parts(given):
+        for name in part.systems[::step]:
+            found.setdefault(name, {}).update(measure_system(given, name, part.workloads))
     if "store" in given.workloads:
         count = int(20_000 * given.scale)
         found |= {
@@ -95,7 +151,7 @@ def measure_suspects(given: argparse.Namespace, number: int, workloads: list[str
 def main() -> int | str:
     workloads = [*WORKLOADS, "store", "trio"]
     parser = parser_of(__doc__, rounds=3)
-    parser.add_argument("--systems", nargs="+", choices=SYSTEMS, default=[*SYSTEMS])
+    parser.add_argument("--systems", nargs="+", choices=SYSTEMS, help="default: depends on the workload")
     parser.add_argument("--workloads", nargs="+", choices=workloads, default=workloads)
     parser.add_argument("--scale", type=float, default=1, help="factor for all sizes and time limits")
     parser.add_argument("--peers", type=Path, default=INSTALLED, help="where the other queues are installed")
@@ -104,6 +160,7 @@ def main() -> int | str:
     if given.rounds < 1 or given.scale <= 0:
         parser.error("--rounds and --scale must be greater than 0")
     try:
+        install(given)
         rounds = measure_rounds(given, partial(measure_round, given))
         repeat_disturbed(given, rounds)
         report(rounds)

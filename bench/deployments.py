@@ -1,7 +1,7 @@
 """Runs one queue as users deploy it: its server, a client and workers are separate processes.
 
-`queues/` has the tasks and the client for each queue. A workload ends at its number of jobs or at
-its time limit, so that a slow queue takes no longer than a fast one.
+A workload ends at its number of jobs or at its time limit, so that a slow queue takes no longer
+than a fast one. Only the backlog is always filled completely.
 """
 
 from __future__ import annotations
@@ -16,91 +16,23 @@ from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from statistics import median
+from typing import Any, Final
 
 import psutil
-from servers import (
-    ENVIRONMENT,
-    LAST_RELEASE,
-    Server,
-    install_packages,
-    members,
-    postgres,
-    python_of,
-    redis,
-    started,
-    with_descendants,
-)
+from servers import ENVIRONMENT, started, with_descendants
+from systems import QUEUES, System
 
 from quorker_core.jobs.history.table import MEMORY_JOBS
 
-QUEUES: Final = Path(__file__).absolute().parent / "queues"
 JOBS: Final = 20_000
+BACKLOG_JOBS: Final = 200_000  # also the most jobs of the steady load
+LONG_SECONDS: Final = 20  # the time limit for running the backlog, and the length of the steady load
+STEADY_SNAPSHOTS: Final = 3
+STEADY_BATCH: Final = 1000
 PATIENCE_SECONDS: Final = 180.0
 PROJECT_IMPORTS: Final = "django.db.models django.contrib.admin sqlalchemy.orm"
 Figures = dict[str, float]
-
-
-class System(NamedTuple):
-    """Describes a job queue to measure. `workers` has the commands that run each kind of job, and
-    `requirements` names a file in `queues/`. quorker has none, and may be a `release`."""
-
-    module: str
-    server: Callable[[Path], AbstractContextManager[Server]]
-    workers: Mapping[str, Sequence[str]]
-    requirements: str = "others.txt"
-    release: str = ""
-
-
-_WORKER: Final = "quorker worker on_quorker:app --log-level warning --queues"
-_QUORKER: Final = {
-    "sync": [f"{_WORKER} sync --workers 2"],
-    "order": [f"{_WORKER} order --workers 2"],
-    "sleep": [f"{_WORKER} sleep --workers 500"],
-    "hold": [f"{_WORKER} hold --workers 10 --preload"],
-    "hold-fresh": [f"{_WORKER} hold-fresh --workers 10"],
-}
-_CELERY: Final = "celery -A on_celery worker -l WARNING --without-gossip --without-mingle --without-heartbeat"
-SYSTEMS: Final = {
-    "quorker-1": System("on_quorker", partial(members, count=1), _QUORKER, ""),
-    "quorker-3": System("on_quorker", partial(members, count=3), _QUORKER, ""),
-    f"quorker-3-{LAST_RELEASE}": System(
-        "on_quorker", partial(members, count=3, release=LAST_RELEASE), _QUORKER, "", release=LAST_RELEASE
-    ),
-    "quorker-3-tls": System("on_quorker", partial(members, count=3, tls=True), _QUORKER, ""),
-    "bullmq": System(
-        "on_bullmq",
-        redis,
-        {"sync": ["python -m on_bullmq 16"] * 2, "sleep": ["python -m on_bullmq 500"]},
-        "bullmq.txt",
-    ),
-    "celery": System("on_celery", redis, {"sync": [f"{_CELERY} -c 2"], "hold": [f"{_CELERY} -c 10"]}),
-    "dramatiq": System(
-        "on_dramatiq",
-        redis,
-        {"sync": ["dramatiq on_dramatiq -p 2"], "sleep": ["dramatiq on_dramatiq -p 1 -t 500"]},
-    ),
-    "huey": System("on_huey", redis, {"sync": ["huey_consumer on_huey.app -k process -w 2 -q -n"]}),
-    "pgqueuer": System(
-        "on_pgqueuer",
-        postgres,
-        {"sync": ["python -m on_pgqueuer 100"] * 2, "sleep": ["python -m on_pgqueuer 500"]},
-    ),
-    "streaq": System(
-        "on_streaq",
-        redis,
-        {"sync": ["streaq run on_streaq:app --workers 2"], "sleep": ["streaq run on_streaq:sleepers"]},
-    ),
-}
-
-
-def programs_of(system: System, peers: Path) -> Path:
-    """Return the folder with the Python of a system, which is installed if necessary."""
-    return (
-        install_packages(QUEUES / system.requirements, peers)
-        if system.requirements
-        else python_of(system.release).parent
-    )
 
 
 def _cpu_clock(pid: int) -> int:
@@ -133,8 +65,9 @@ class Deployment:
     def __init__(self, system: System, programs: Path, folder: Path, scale: float, stack: ExitStack) -> None:
         self._system, self._programs, self._folder, self._scale = system, programs, folder, scale
         self._jobs = max(20, int(JOBS * scale))
+        self._backlog = max(200, int(BACKLOG_JOBS * scale))
         self._server = stack.enter_context(system.server(folder))
-        memory, clock = _shared_memory(self._jobs, stack), _shared_memory(8, stack)
+        memory, clock = _shared_memory(self._backlog, stack), _shared_memory(8, stack)
         self._finished = stack.enter_context(mmap.mmap(memory, 0))
         self._environment = {
             **ENVIRONMENT,
@@ -173,23 +106,76 @@ class Deployment:
             return {"p50_ms": sent["p50_ms"], "cpu_us": cpu_us, "idle_percent": idle}
 
     def drain(self, kind: str) -> Figures:
-        """Run jobs from a full queue. The start of the workers and the last jobs do not count."""
+        """Run jobs from a full queue."""
         if kind not in self._system.workers:
             return {}
         self._warm_up()
         self._server.clear()
         jobs = self._send("in_bulk", kind, self._jobs, 2 * self._scale)["jobs"]
+        return self._run_waiting(kind, jobs, 1.5)
+
+    def run_backlog(self) -> Figures:
+        """Enqueue a large backlog in bulk, and then run its jobs."""
+        self._warm_up()
+        filled = self._send("in_bulk", "sync", self._backlog, 5 * PATIENCE_SECONDS)
+        if filled["jobs"] < self._backlog:
+            raise self._failure(f"only {filled['jobs']} of {self._backlog} jobs were enqueued in time")
+        full = {
+            "fill_per_second": filled["jobs"] / filled["seconds"],
+            "full_mib": _memory_mib(self._server.pids),
+        }
+        return full | self._run_waiting("sync", self._backlog, LONG_SECONDS)
+
+    def _run_waiting(self, kind: str, jobs: float, seconds_max: float) -> Figures:
+        """Run the jobs that wait. The start of the workers and the last jobs do not count."""
+        stretch = max(1, self._scale)  # Workers start no sooner for a small scale.
         with self._workers(kind) as workers:
             pids = [*self._server.pids, *(each.pid for each in workers)]
             self._require(1, workers)
-            self._wait(jobs / 3, self._scale, workers)
+            self._wait(jobs / 3, stretch, workers)
             before, first, began = cpu_seconds(pids), self._count(), time.perf_counter()
-            self._wait(0.95 * jobs, 1.5 * self._scale, workers)
+            self._wait(0.95 * jobs, seconds_max * stretch, workers)
             done, seconds = self._count() - first, time.perf_counter() - began
             if not done:
                 return {}
             rates = _rates(done, seconds, cpu_seconds(pids) - before)
             return rates | {"server_mib": _memory_mib(self._server.pids)}
+
+    def run_steadily(self) -> Figures:
+        """Enqueue by 64 callers as fast as sync workers run the jobs. The callers wait while more
+        than two batches are unfinished, so no backlog grows. quorker runs past the time limit until
+        a member has saved several snapshots."""
+        self._warm_up()
+        batch = min(STEADY_BATCH, self._backlog // 10)
+        wanted = int(STEADY_SNAPSHOTS * self._scale) if self._system.module == "on_quorker" else 0
+        with self._workers("sync") as workers:
+            pids = [self._client.pid, *self._server.pids, *(each.pid for each in workers)]
+            self._send("concurrently", "sync", batch, PATIENCE_SECONDS)
+            self._require(batch, workers)  # waits until the workers run
+            earlier, saved = self._server.snapshots(), set[Path]()
+            before, began = cpu_seconds(pids), time.perf_counter()
+            for first in range(batch, self._backlog - batch + 1, batch):
+                self._require(first - 2 * batch, workers)
+                self._send("concurrently", "sync", batch, PATIENCE_SECONDS, first)
+                saved |= self._server.snapshots() - earlier
+                if time.perf_counter() > began + LONG_SECONDS * self._scale and len(saved) >= wanted:
+                    break
+            rates = _rates(self._count() - batch, time.perf_counter() - began, cpu_seconds(pids) - before)
+        if len(saved) < wanted:
+            raise self._failure(f"the steady load ended after {len(saved)} of {wanted} snapshots")
+        return rates | {"snapshots": len(saved)}
+
+    def time_first_job(self) -> Figures:
+        """Time one worker from its command to its first sync job, as the median of three starts."""
+        seconds: list[float] = []
+        for _ in range(3):
+            self._server.clear()
+            self._send("in_bulk", "sync", 20, PATIENCE_SECONDS)
+            began = time.perf_counter()
+            with self._workers("sync", most=1) as workers:
+                self._require(1, workers)
+                seconds.append(time.perf_counter() - began)
+        return {"seconds": median(seconds)}
 
     def run_whole(self, kind: str) -> Figures:
         """Enqueue by 64 callers while sync workers run, and measure until the last job has run."""
@@ -200,7 +186,7 @@ class Deployment:
             pids = [self._client.pid, *self._server.pids, *(each.pid for each in workers)]
 
             def run(seconds: float) -> Figures:
-                self._finished[:] = bytes(self._jobs)
+                self._finished[:] = bytes(self._backlog)
                 before, began = cpu_seconds(pids), time.perf_counter()
                 jobs = int(self._send("concurrently", kind, self._jobs, seconds * self._scale)["jobs"])
                 self._require(jobs, workers)
@@ -240,20 +226,21 @@ class Deployment:
         environment = self._environment | {"BENCH_IMPORTS": imports}
         return started([self._programs / program, *arguments], self._folder, env=environment, **options)
 
-    def _send(self, how: str, kind: str, count: int, seconds: float) -> Figures:
-        print(json.dumps([how, kind, count, seconds]), file=self._client.stdin, flush=True)
+    def _send(self, how: str, kind: str, count: int, seconds: float, first: int = 0) -> Figures:
+        print(json.dumps([how, kind, first, count, seconds]), file=self._client.stdin, flush=True)
         ready, _, _ = select.select([self._client.stdout], [], [], seconds + PATIENCE_SECONDS)
         if not (line := ready and self._client.stdout.readline()):
             raise self._failure("the client did not answer")
         return json.loads(line)
 
     @contextmanager
-    def _workers(self, kind: str, imports: str = "") -> Generator[list[subprocess.Popen[Any]]]:
-        self._finished[:] = bytes(self._jobs)
+    def _workers(
+        self, kind: str, imports: str = "", most: int | None = None
+    ) -> Generator[list[subprocess.Popen[Any]]]:
+        self._finished[:] = bytes(self._backlog)
+        commands = self._system.workers[kind][:most]
         with ExitStack() as stack:
-            yield [
-                stack.enter_context(self._start(command, imports)) for command in self._system.workers[kind]
-            ]
+            yield [stack.enter_context(self._start(command, imports)) for command in commands]
 
     def _count(self) -> int:
         return self._finished[:].count(1)
@@ -299,6 +286,9 @@ WORKLOADS: Final[Mapping[str, Callable[[Deployment], Figures]]] = {
     "model-5": partial(Deployment.run_models, kind="model-5"),
     "model-200": partial(Deployment.run_models, kind="model-200"),
     "bulk": partial(Deployment.enqueue, how="in_bulk"),
+    "first-job": Deployment.time_first_job,
+    "backlog": Deployment.run_backlog,
+    "steady": Deployment.run_steadily,
     "start": partial(Deployment.start_ten, kind="hold"),
     "start-fresh": partial(Deployment.start_ten, kind="hold-fresh"),
 }

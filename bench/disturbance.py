@@ -14,11 +14,11 @@ from contextlib import suppress
 from typing import Final
 
 import psutil
+from report import SPREAD_MAX, is_rate
 from rounds import Round
 from servers import with_descendants
 
 FOREIGN_CORES_MAX: Final = 0.1
-SLOWDOWN_MAX: Final = 1.5
 KERNEL_THREADS: Final = 2  # the pid of kthreadd; its kernel threads do the benchmark's own I/O
 
 
@@ -50,21 +50,21 @@ def _foreign_seconds() -> dict[int, float]:
     return found
 
 
-def disturbed(rounds: list[Round], systems: Container[str]) -> Iterator[tuple[int, str, str]]:
-    """Yield the index of the round, the system and the reason for each disturbed measurement."""
+def disturbed(rounds: list[Round], systems: Container[str]) -> Iterator[tuple[int, str, str, str]]:
+    """Yield the index of the round, the system, the workload and the reason for each disturbed
+    measurement."""
     for index, found in enumerate(rounds):
-        for system in [each for each in found if each in systems]:
-            if reason := _reason(found[system], [each[system] for each in rounds]):
-                yield index, system, reason
+        measured = [(system, workload) for system in found if system in systems for workload in found[system]]
+        for system, workload in measured:
+            if reason := _reason(found[system][workload], [each[system][workload] for each in rounds]):
+                yield index, system, workload, reason
 
 
 def _reason(own: Round, all_rounds: list[Round]) -> str:
-    if (cores := own.get("machine", {}).get("foreign_cores", 0)) > FOREIGN_CORES_MAX:
+    if (cores := own["foreign_cores"]) > FOREIGN_CORES_MAX:
         return f"other processes used {cores:.2f} cores"
-    for workload, figures in own.items():
-        best = max(each[workload].get("per_second", 0) for each in all_rounds)
-        if figures.get("per_second", best) * SLOWDOWN_MAX < best:
-            return (
-                f"{workload} reached {figures['per_second']:,.0f} a second, and {best:,.0f} in another round"
-            )
+    for figure in filter(is_rate, own):
+        best = max(each.get(figure, 0) for each in all_rounds)
+        if own[figure] * SPREAD_MAX < best:
+            return f"it reached {own[figure]:,.0f} a second, and {best:,.0f} in another round"
     return ""

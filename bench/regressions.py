@@ -1,7 +1,7 @@
 """Decides whether this version is slower than the last release.
 
 Both versions are measured in each round, one right after the other. Equal code often differs by a
-tenth between two measurements, and sometimes by half. Among two dozen figures, three rounds would
+tenth between two measurements, and sometimes by half. Among three dozen figures, three rounds would
 therefore often show a regression that does not exist. So a figure whose median is more than
 `SLOWDOWN_MAX` times as bad is only a suspect, and its workload is measured again. It is a
 regression if it is still a suspect after `ROUNDS_TO_CONFIRM` rounds, and was worse in all of them
@@ -14,20 +14,21 @@ from collections.abc import Callable
 from statistics import median
 from typing import Final
 
-from report import TABLES, Ratio, cell, is_rate, known, print_table
+from report import FIGURES, Ratio, cell, is_rate, known, print_table
 from rounds import Round
 from servers import LAST_RELEASE
+from systems import RELEASE
 
 SLOWDOWN_MAX: Final = 1.2
 ROUNDS_TO_CONFIRM: Final = 9
-DEPLOYED: Final = ("quorker-3", f"quorker-3-{LAST_RELEASE}")
+DEPLOYED: Final = ("quorker-3", RELEASE)
 EMBEDDED: Final = ("this version", LAST_RELEASE)
 
 
 def slowdowns(rounds: list[Round]) -> dict[str, list[float]]:
     """Return for each figure how many times as bad as the release it was in each round."""
     found: dict[str, list[float]] = {}
-    for figure in [figure for columns in TABLES.values() for figure in columns.values()]:
+    for figure in FIGURES:
         for own, released in (DEPLOYED, EMBEDDED):
             if ratios := known(map(Ratio(figure, figure, own, [released]).of, rounds)):
                 found[figure] = [1 / each for each in ratios] if is_rate(figure) else ratios

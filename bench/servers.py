@@ -1,17 +1,19 @@
-"""Installs and starts what stores the jobs: Redis, PostgreSQL or members of quorker.
+"""Installs and starts what stores the jobs: Redis, Valkey, PostgreSQL or members of quorker.
 
-Each listens on loopback, and syncs a write to disk before it acknowledges the write.
+Each listens on loopback, and syncs a write to disk before it acknowledges the write. So does each
+replica and standby.
 """
 
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import signal
 import socket
 import subprocess
 import sys
-from collections.abc import Callable, Generator, Mapping
+from collections.abc import Callable, Generator, Iterable, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -20,6 +22,7 @@ import psutil
 import trustme
 
 from quorker.members.loopback_addresses import free_addresses, is_free
+from quorker_core.disk.snapshot_files import SNAPSHOT_DIRECTORY, SUFFIX
 from quorker_jepsen_like.commands import COMMAND_SCRIPT
 from quorker_jepsen_like.released import python_with
 from quorker_jepsen_like.waiting import until
@@ -38,13 +41,27 @@ class CannotInstall(Exception):
     """A program that the benchmark needs cannot be installed. The message says what is missing."""
 
 
+class Program(NamedTuple):
+    """The program of a server, and the name of its package in Debian and in conda-forge."""
+
+    name: str
+    package: str
+
+
+REDIS: Final = Program("redis-server", "redis-server")
+VALKEY: Final = Program("valkey-server", "valkey-server")
+POSTGRES: Final = Program("postgres", "postgresql")
+
+
 class Server(NamedTuple):
-    """A running server. `clear` deletes its jobs, and its clients need `environment`."""
+    """A running server. `clear` deletes its jobs, and its clients need `environment`. Only quorker
+    has `snapshots`, which returns the snapshot files that one member has at the moment."""
 
     pids: list[int]
     url: str
     clear: Callable[[], object]
     environment: Mapping[str, str]
+    snapshots: Callable[[], set[Path]] = set
 
 
 def _install(command: list[Any], what: str) -> None:
@@ -84,6 +101,21 @@ def install_program(name: str, package: str) -> Path:
     return own / name
 
 
+def install_servers(programs: Iterable[Program]) -> list[str]:
+    """Return the name and the version of each program. The error names all that are missing."""
+    versions, missing = list[str](), list[str]()
+    for program in programs:
+        try:
+            said = subprocess.check_output([install_program(*program), "--version"], text=True)
+        except CannotInstall as reason:
+            missing.append(str(reason))
+        else:
+            versions.append(f"{program.name} {re.findall(r'\d+[.\d]+', said)[0]}")
+    if missing:
+        raise CannotInstall("; ".join(missing))
+    return versions
+
+
 def with_descendants(pid: int) -> list[psutil.Process]:
     with suppress(psutil.NoSuchProcess):
         return [psutil.Process(pid), *psutil.Process(pid).children(recursive=True)]
@@ -109,47 +141,97 @@ def _kill(process: subprocess.Popen[Any]) -> None:
             each.kill()
 
 
+def _ask_redis(address: str, *commands: str) -> list[str]:
+    """Send commands on one connection, and return the first line of each answer. Only the last
+    answer may have more lines."""
+    host, port = address.split(":")
+    with socket.create_connection((host, int(port))) as connection, connection.makefile() as answers:
+        connection.sendall("".join(f"{each}\r\n" for each in commands).encode())
+        return [answers.readline().strip() for _ in commands]
+
+
+@contextmanager
+def _redis_process(program: Program, folder: Path, address: str, *options: str) -> Generator[int]:
+    host, port = address.split(":")
+    data = folder / f"data-{port}"
+    data.mkdir()
+    syncs = ["--dir", data, "--appendonly", "yes", "--appendfsync", "always", "--save", ""]
+    command = [install_program(*program), "--bind", host, "--port", port, *syncs, *options]
+    with started(command, folder) as process:
+        until(lambda: not is_free(int(port)), f"{program.name} listens")
+        yield process.pid
+
+
 @contextmanager
 def redis(folder: Path) -> Generator[Server]:
-    host, port = free_addresses(1)[0].split(":")
-    syncs = ["--appendonly", "yes", "--appendfsync", "always", "--save", ""]
-    program = install_program("redis-server", "redis-server")
+    (address,) = free_addresses(1)
 
     def clear() -> None:
-        with socket.create_connection((host, int(port))) as connection:
-            connection.sendall(b"FLUSHALL\r\n")
-            assert connection.recv(100) == b"+OK\r\n"
+        assert _ask_redis(address, "FLUSHALL") == ["+OK"]
 
-    with started([program, "--bind", host, "--port", port, *syncs], folder) as process:
-        until(lambda: not is_free(int(port)), "Redis listens")
-        yield Server([process.pid], f"redis://{host}:{port}", clear, {})
+    with _redis_process(REDIS, folder, address) as pid:
+        yield Server([pid], f"redis://{address}", clear, {})
 
 
 @contextmanager
-def postgres(folder: Path) -> Generator[Server]:
-    host, port = free_addresses(1)[0].split(":")
-    programs = install_program("initdb", "postgresql").resolve().parent
-    url = f"postgresql://postgres@{host}:{port}/postgres"
+def replicated_valkey(folder: Path) -> Generator[Server]:
+    """Start a primary and two replicas. The primary waits for a replica only if a client asks it
+    to, which `queues/waitaof.py` does."""
+    primary, *replicas = free_addresses(3)
+
+    def clear() -> None:
+        """Return when both replicas have synced the deletion, and so have caught up."""
+        answers = _ask_redis(primary, "FLUSHALL", "WAIT 2 60000", "WAITAOF 1 2 60000")
+        assert answers == ["+OK", ":2", "*2"], answers
+
+    with ExitStack() as stack:
+        at_once = ("--repl-diskless-sync-delay", "0")
+        pids = [stack.enter_context(_redis_process(VALKEY, folder, primary, *at_once))]
+        for address in replicas:
+            follows = ("--replicaof", *primary.split(":"))
+            pids.append(stack.enter_context(_redis_process(VALKEY, folder, address, *follows)))
+        clear()
+        yield Server(pids, f"redis://{primary}", clear, {"BENCH_WAITAOF": "yes"})
+
+
+@contextmanager
+def postgres(folder: Path, standbys: int = 0) -> Generator[Server]:
+    """Start a primary. If it has standbys, a commit waits until one of them has synced it too."""
+    primary, *others = free_addresses(1 + standbys)
+    programs = install_program(*POSTGRES).resolve().parent
+    url = f"postgresql://postgres@{primary}/postgres"
     user = "nobody" if os.geteuid() == 0 else None  # PostgreSQL refuses to run as root
     if user:
         folder.parent.chmod(0o711)
         shutil.chown(folder, user)
 
-    def run(sql: str, *, check: bool = True) -> bool:
-        return not subprocess.run(
-            [programs / "psql", url, "-c", sql], check=check, capture_output=True
-        ).returncode
+    def ask(sql: str, *, check: bool = True) -> str:
+        command = [programs / "psql", url, "--no-psqlrc", "-At", "-c", sql]
+        return subprocess.run(command, check=check, capture_output=True, text=True).stdout.strip()
 
-    create = [programs / "initdb", "-D", "data", "-A", "trust", "-U", "postgres", "--no-sync"]
-    subprocess.run(create, cwd=folder, user=user, check=True, stdout=subprocess.DEVNULL)
-    command = [programs / "postgres", "-D", "data", "-h", host, "-p", port, "-k", ""]
-    with started(command, folder, user=user) as process:
-        try:
-            until(lambda: run("SELECT 1", check=False), "PostgreSQL answers")
-            yield Server([process.pid], url, lambda: run("TRUNCATE pgqueuer"), {})
-        finally:
-            process.send_signal(signal.SIGQUIT)  # a kill would leave its shared memory behind
-            process.wait()
+    @contextmanager
+    def serving(address: str, creator: str, *options: str) -> Generator[int]:
+        host, port = address.split(":")
+        data = ("-D", f"data-{port}")
+        create = [programs / creator, *data, "--no-sync", *options]
+        subprocess.run(create, cwd=folder, user=user, check=True, stdout=subprocess.DEVNULL)
+        command = [programs / "postgres", *data, "-h", host, "-p", port, "-k", ""]
+        quorum = ["-c", "synchronous_standby_names=ANY 1 (*)"] if standbys else []
+        with started([*command, *quorum], folder, user=user) as process:
+            try:
+                yield process.pid
+            finally:
+                process.send_signal(signal.SIGQUIT)  # a kill would leave its shared memory behind
+                process.wait()
+
+    with ExitStack() as stack:
+        pids = [stack.enter_context(serving(primary, "initdb", "-A", "trust", "-U", "postgres"))]
+        until(lambda: ask("SELECT 1", check=False), "PostgreSQL answers")
+        copy = ("pg_basebackup", "-d", url, "--write-recovery-conf", "--checkpoint=fast")
+        pids += [stack.enter_context(serving(address, *copy)) for address in others]
+        in_quorum = "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'quorum'"
+        until(lambda: ask(in_quorum) == str(standbys), "the standbys are synchronous")
+        yield Server(pids, url, lambda: ask("TRUNCATE pgqueuer, pgqueuer_log"), {})
 
 
 @contextmanager
@@ -166,7 +248,9 @@ def members(folder: Path, count: int, *, tls: bool = False, release: str = "") -
             command = [*node_command, "--id", str(node), "--listen", address, "--members", listed]
             pids.append(stack.enter_context(started(command, folder, env=ENVIRONMENT | environment)).pid)
         url = ",".join(addresses)
-        yield Server(pids, url, lambda: None, environment | {"QUORKER_ADDRESS": url})
+        saved = folder / ".quorker/n1" / SNAPSHOT_DIRECTORY
+        environment |= {"QUORKER_ADDRESS": url}
+        yield Server(pids, url, lambda: None, environment, lambda: {*saved.glob(f"*{SUFFIX}")})
 
 
 def _secret(folder: Path) -> dict[str, str]:

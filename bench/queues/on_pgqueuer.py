@@ -1,13 +1,18 @@
-"""Defines the jobs on PgQueuer. As a script, it is a worker with the given number of slots."""
+"""Defines the jobs on PgQueuer. As a script, it is a worker with the given number of slots.
+
+It follows PgQueuer's guide on performance: pools of connections, large batches for short jobs, the
+settings of `pgq autovac`, and uvloop as in `pgq run`. Its tables keep the default, `durable`.
+"""
 
 import asyncio
 import json
 import sys
 
 import asyncpg
+import uvloop
 import work
 from pgqueuer import PgQueuer, Queries
-from pgqueuer.db import AsyncpgDriver, AsyncpgPoolDriver
+from pgqueuer.db import AsyncpgPoolDriver
 
 queries: Queries
 
@@ -16,6 +21,7 @@ async def connect(stack):
     global queries
     queries = Queries(AsyncpgPoolDriver(await stack.enter_async_context(asyncpg.create_pool(work.URL))))
     await queries.install()
+    await queries.optimize_autovacuum()
 
 
 async def asend(kind, number):
@@ -28,7 +34,7 @@ async def send_many(kind, numbers):
 
 
 async def serve(slots):
-    queuer = PgQueuer(AsyncpgDriver(await asyncpg.connect(work.URL)))
+    queuer = PgQueuer(AsyncpgPoolDriver(await asyncpg.create_pool(work.URL, min_size=2)))
 
     @queuer.entrypoint("sync")
     async def finish(job):
@@ -44,8 +50,8 @@ async def serve(slots):
     for kind in work.ORDERS:
         queuer.entrypoint(kind)(receive)
 
-    await queuer.run(batch_size=slots // 10, max_concurrent_tasks=slots)
+    await queuer.run(batch_size=slots // 2, max_concurrent_tasks=slots)
 
 
 if __name__ == "__main__":
-    asyncio.run(serve(int(sys.argv[1])))
+    uvloop.run(serve(int(sys.argv[1])))

@@ -1,6 +1,8 @@
 """Defines the jobs on quorker. As in most projects, each task has a timeout and a retry rule."""
 
 import work
+lazy import on_quorker_models
+lazy import orders
 
 from quorker import App, Retry
 
@@ -28,21 +30,17 @@ def receive_json(number: int, text: str) -> None:
     work.receive(number, text)
 
 
-@app.task(queue="order", **OPTIONS)
-def receive_model(number: int, order: work.Order) -> None:
-    work.finish(number, order)
-
-
 TASKS = {"parked": finish.using(queue="parked"), "sync": finish, "sleep": sleep, "hold": hold}
 TASKS["hold-fresh"] = hold.using(queue="hold-fresh")
-TASKS |= dict.fromkeys(work.ORDERS, receive_json) | dict.fromkeys(work.MODELS, receive_model)
+TASKS |= dict.fromkeys(work.ORDERS, receive_json)
 
 
 def argument_of(kind):
-    return work.MODELS.get(kind) or work.text_of(kind)
+    return orders.with_lines(work.MODELS[kind]) if kind in work.MODELS else work.text_of(kind)
 
 
 async def connect(stack):
+    TASKS.update(dict.fromkeys(work.MODELS, on_quorker_models.receive_model))
     async with app.connect(timeout=120):
         await asend("parked", 0)  # waits for the first election
     await stack.enter_async_context(app.connect())

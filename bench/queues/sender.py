@@ -89,9 +89,11 @@ async def in_bulk(kind, numbers):
     return {"jobs": jobs}
 
 
-async def measure(how, kind, count, seconds):
+async def measure(how, kind, first, count, seconds):
     began = perf_counter()
-    numbers = takewhile(lambda number: not number or perf_counter() < began + seconds, range(count))
+    numbers = takewhile(
+        lambda number: number == first or perf_counter() < began + seconds, range(first, first + count)
+    )
     ways = {way.__name__: way for way in (one_by_one, paced, until_started, concurrently, in_bulk)}
     return await ways[how](kind, numbers) | {"seconds": perf_counter() - began}
 

@@ -10,14 +10,14 @@ import importlib
 import mmap
 import os
 import time
-from datetime import UTC, datetime
-from decimal import Decimal
-from uuid import UUID, uuid4
+lazy import asyncio
 
-from pydantic import BaseModel
+lazy import orders  # pydantic would be a large part of the time to a worker's first job
 
 URL = os.environ["BENCH_URL"]
 TEXT = "x" * 200
+ORDERS = {"json-5": 5, "json-200": 200}  # the number of lines
+MODELS = {"model-5": 5, "model-200": 200}
 
 for module in os.environ.get("BENCH_IMPORTS", "").split():
     importlib.import_module(module)
@@ -29,34 +29,13 @@ with open(os.environ["BENCH_STARTED"], "r+b") as file:
     started = memoryview(mmap.mmap(file.fileno(), 0)).cast("d")  # when the newest job started
 
 
-class Line(BaseModel):
-    sku: str
-    count: int
-    price: Decimal
-
-
-class Order(BaseModel):
-    id: UUID
-    at: datetime
-    lines: list[Line]
-
-
-def new_order(size: int) -> Order:
-    lines = [Line(sku=f"sku-{number}", count=number, price=Decimal("9.99")) for number in range(size)]
-    return Order(id=uuid4(), at=datetime.now(UTC), lines=lines)
-
-
-ORDERS = {f"json-{size}": new_order(size) for size in (5, 200)}
-MODELS = {f"model-{len(order.lines)}": order for order in ORDERS.values()}
-
-
 def text_of(kind: str) -> str:
     """Return the argument of a job. An order is converted for each job, as a new order would be."""
-    return ORDERS[kind].model_dump_json() if kind in ORDERS else TEXT
+    return orders.with_lines(ORDERS[kind]).model_dump_json() if kind in ORDERS else TEXT
 
 
 def receive(number: int, text: str) -> None:
-    finish(number, Order.model_validate_json(text))
+    finish(number, orders.Order.model_validate_json(text))
 
 
 def finish(number: int, argument: object) -> None:
@@ -65,9 +44,7 @@ def finish(number: int, argument: object) -> None:
 
 
 async def sleep(number: int, text: str) -> None:
-    import asyncio
-
-    await asyncio.sleep(0.05)
+    await asyncio.sleep(0.005)
     finish(number, text)
 
 

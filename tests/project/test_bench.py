@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import importlib
 import random
+import re
+import runpy
 import subprocess
 import sys
 from argparse import Namespace
@@ -101,20 +103,104 @@ def test_exceeded_budget_fails_the_job_cost_check(load: Load, capsys: pytest.Cap
     assert exceeded == [["1", "leader", "fsyncs", "3.0", "2", "2", "EXCEEDED"]]
 
 
-def test_error_for_a_missing_redis_says_how_to_install_it(load, monkeypatch, tmp_path):
-    servers = load("servers")
-    monkeypatch.setattr(servers, "INSTALLED", tmp_path)
+def test_benchmark_names_every_missing_server_before_it_measures(load, monkeypatch, tmp_path):
+    compare = load("compare")
+    monkeypatch.setattr(load("servers"), "INSTALLED", tmp_path)
     monkeypatch.setenv("PATH", str(tmp_path))
-    with pytest.raises(
-        servers.CannotInstall, match="there is no redis-server: install your system's package"
-    ):
-        servers.install_program("redis-server", "redis-server")
+    monkeypatch.setattr(compare, "measure_system", lambda *_: pytest.fail("a system was measured"))
+    monkeypatch.setattr(sys, "argv", ["compare.py", "--systems", "quorker-3", "ardiq", "bullmq-3"])
+    assert compare.main() == (
+        "there is no redis-server: install your system's package redis-server, or micromamba; "
+        "there is no valkey-server: install your system's package valkey-server, or micromamba; "
+        "or choose other --systems"
+    )
 
 
-def test_benchmark_is_compared_with_the_best_other_system_of_the_same_round(load, capsys):
-    rates = {"celery": 100, "huey": 200, "quorker-1": 900, "quorker-3": 280}
-    load("report").report([{name: {"drain": {"per_second": rate}} for name, rate in rates.items()}])
-    assert "| sync jobs /s against the fastest peer | 1.40 |" in capsys.readouterr().out
+def report_of(load, capsys, rates):
+    """Return the printed tables by their titles, for each system's sync jobs in each round."""
+    rounds = [
+        {
+            name: {"drain": {"per_second": rate} if rate else {}}
+            for name, rate in zip(rates, each, strict=True)
+        }
+        for each in zip(*rates.values(), strict=True)
+    ]
+    load("report").report(rounds)
+    titled = re.split(r"^(.+):\n\n(?=\|)", capsys.readouterr().out, flags=re.MULTILINE)
+    return dict(zip(titled[1::2], titled[2::2], strict=True))
+
+
+def test_three_members_are_compared_with_the_best_queue_of_each_kind(load, capsys):
+    rates = {
+        "quorker-3": 600,
+        "quorker-1": 900,
+        "bullmq-3": 100,
+        "pgqueuer-3": 200,
+        "ardiq": 300,
+        "huey": 400,
+    }
+    tables = report_of(load, capsys, {name: [rate] for name, rate in rates.items()})
+
+    def rates_in(title):
+        return re.findall(r"^\| .+? \| (\d+) \|", tables[title], re.MULTILINE)
+
+    assert rates_in("Replicated queues") == ["600", "200", "100"]
+    assert rates_in("Queues with one server") == ["600", "900", "300", "400"]
+    ratios = tables["The figure of three members, divided by that of"]
+    assert "| Sync jobs per second | 3.00 | 2.00 | 1.50 |" in ratios
+
+
+@pytest.mark.parametrize(
+    ("rates", "cell"),
+    [
+        ([7640, 7220, 7724], "7,640 (7,220\N{EN DASH}7,724)"),
+        ([7640, 5000, 7724], "noisy"),
+        ([7640, None, 7724], "noisy"),
+    ],
+)
+def test_figure_is_the_median_of_all_rounds_or_else_noisy(load, capsys, rates, cell):
+    table = report_of(load, capsys, {"quorker-3": rates})["Replicated queues"]
+    assert f"| quorker, three members | {cell} |" in table
+    assert ("Noisy: quorker, three members; Sync jobs per second: 7,6" in table) == (cell == "noisy")
+
+
+def measured_by(load, monkeypatch, *arguments):
+    """Return the systems and the workloads that `compare.py` would run, in their order."""
+    compare, asked = load("compare"), []
+
+    def measure_system(given, name, workloads):
+        asked.append((name, *(each for each in workloads if each in given.workloads)))
+        return {}
+
+    monkeypatch.setattr(compare, "install", lambda _: None)
+    monkeypatch.setattr(compare, "measure_system", measure_system)
+    monkeypatch.setattr(sys, "argv", ["compare.py", *arguments])
+    assert compare.main() == 0
+    return asked
+
+
+def test_chosen_systems_take_turns_and_get_new_servers_for_a_backlog(load, monkeypatch):
+    chosen = "--rounds 2 --systems quorker-3 celery --workloads backlog bulk drain"
+    assert measured_by(load, monkeypatch, *chosen.split()) == [
+        *[("quorker-3", "drain", "bulk"), ("celery", "drain", "bulk")],
+        *[("quorker-3", "backlog"), ("celery", "backlog")],
+        *[("celery", "drain", "bulk"), ("quorker-3", "drain", "bulk")],
+        *[("celery", "backlog"), ("quorker-3", "backlog")],
+    ]
+
+
+def test_every_workload_runs_on_this_version_and_on_the_last_release(load, monkeypatch):
+    workloads = load("deployments").WORKLOADS
+    asked = measured_by(load, monkeypatch, "--rounds", "1", "--workloads", *workloads)
+    for system in load("regressions").DEPLOYED:
+        assert sorted(each for name, *part in asked if name == system for each in part) == sorted(workloads)
+
+
+def test_enqueue_that_no_replica_has_synced_is_an_error():
+    confirmed = runpy.run_path(str(BENCH / "queues/waitaof.py"))["confirmed"]
+    assert confirmed(["id", 1, [1, 1]]) == ["id"]
+    with pytest.raises(TimeoutError, match="1 primary and 0 replicas synced"):
+        confirmed(["id", 1, [1, 0]])
 
 
 class NoisyMachine:
@@ -125,7 +211,7 @@ class NoisyMachine:
     def __init__(self, load, seed, factors):
         self.regressions, self.report = load("regressions"), load("report")
         self.random, self.factors = random.Random(seed), factors
-        self.figures = [name for columns in self.report.TABLES.values() for name in columns.values()]
+        self.figures = self.report.FIGURES
 
     def measure(self, _, workloads):
         found, base = {}, self.random.uniform(100, 200)
@@ -175,8 +261,9 @@ def test_benchmark_fails_only_if_further_rounds_confirm_a_regression(
     def measure_system(given, name, _):
         asked.append((name, given.workloads))
         cost = next(left) if name == "quorker-3" else 0.01 if name == "huey" else 1
-        return {"drain": {"cpu_us": cost}, "machine": {"foreign_cores": 1}}
+        return {"drain": {"cpu_us": cost, "foreign_cores": 1}}
 
+    monkeypatch.setattr(compare, "install", lambda _: None)
     monkeypatch.setattr(compare, "measure_system", measure_system)
     monkeypatch.setattr(sys, "argv", ["compare.py", "--repeats", "0", "--workloads", "drain", "bulk"])
     assert compare.main() == (code and code.format(compare.LAST_RELEASE))
@@ -196,24 +283,24 @@ def test_foreign_process_that_has_ended_disturbs_the_benchmark_too(load, monkeyp
     assert others.cores() > 0
 
 
-def test_benchmark_of_a_system_is_repeated_if_it_was_unusually_slow_or_disturbed(load, monkeypatch, capsys):
-    def figures(per_second, cores=0.0):
-        return {"drain": {"per_second": per_second}, "machine": {"foreign_cores": cores}}
+def test_only_the_part_of_a_round_that_was_unusually_slow_or_disturbed_is_repeated(load, monkeypatch, capsys):
+    def drain(per_second, cores=0.0):
+        return {"drain": {"per_second": per_second, "foreign_cores": cores}}
 
-    compare = load("compare")
+    compare, backlog = load("compare"), {"backlog": {"per_second": 900, "foreign_cores": 0}}
     rounds = [
-        {"pgqueuer": figures(3200), "celery": figures(350, cores=0.8)},
-        {"pgqueuer": figures(555), "celery": figures(340)},
+        {"pgqueuer": drain(3200) | backlog, "celery": drain(350, cores=0.8)},
+        {"pgqueuer": drain(555) | backlog, "celery": drain(340)},
     ]
-    again = {"pgqueuer": figures(3100), "celery": figures(350, cores=0.9)}
-    monkeypatch.setattr(compare, "measure_system", lambda _, name, folder: again[name])
-    compare.repeat_disturbed(Namespace(repeats=2, folder=None), rounds)
-    assert rounds[1]["pgqueuer"] == figures(3100)
+    again = {("pgqueuer", False): drain(3100), ("celery", False): drain(350, cores=0.9)}
+    monkeypatch.setattr(compare, "measure_system", lambda _, name, part: again[name, "backlog" in part])
+    compare.repeat_disturbed(Namespace(repeats=2), rounds)
+    assert rounds[1]["pgqueuer"] == drain(3100) | backlog
     assert capsys.readouterr().out.splitlines() == [
-        "repeating celery of round 1: other processes used 0.80 cores",
-        "repeating pgqueuer of round 2: drain reached 555 a second, and 3,200 in another round",
-        "repeating celery of round 1: other processes used 0.90 cores",
-        "Do not publish these figures. celery was disturbed in round 1: other processes used 0.90 cores",
+        "repeating celery in round 1, drain: other processes used 0.80 cores",
+        "repeating pgqueuer in round 2, drain: it reached 555 a second, and 3,200 in another round",
+        "repeating celery in round 1, drain: other processes used 0.90 cores",
+        "Do not publish the figures of celery in round 1, drain: other processes used 0.90 cores",
     ]
 
 

@@ -15,7 +15,8 @@ A *version* is a fingerprint of all the declarations of an app. The cluster has 
 A process stores a recurring job unless a newer version that is running declares the same id. The
 holder of the lock also checks every few seconds whether other code has replaced a definition, and
 applies the same rule again. That completes a rollback when the last newer process has stopped. It
-also repairs what a race has overwritten.
+also repairs what a race has overwritten. A check that finds nothing to do is repeated only when its
+result may differ (`QuietCheck`), so an idle process does not read its recurring jobs.
 
 The decision is made for each id, because two services can share the name of an app and declare
 different recurring jobs. For the same reason, nothing is ever removed here.
@@ -118,7 +119,8 @@ async def _declare(app: AppHost, connection: Connection, stored: set[str]) -> No
             await _until_answered(leftovers.find)
         while not declarer.is_in_another_cluster():
             await trio.sleep(CHECK_SECONDS)
-            if late := app.declared.keys() - stored:  # Their modules were imported after the start.
+            if len(app.declared) > len(stored):  # Their modules were imported after the start.
+                late = app.declared.keys() - stored
                 await declarer.add_late(late)
                 stored |= late
             if app.declared:
@@ -142,6 +144,46 @@ def _fingerprint(value: object) -> str:
     return blake2b(repr(value).encode(), digest_size=6).hexdigest()
 
 
+async def _is_held(connection: Connection, lock: str) -> bool:
+    return (await connection.query("lock", {"resource": lock}, consistency="linearizable")).value is not None
+
+
+class QuietCheck:
+    """Remembers that a check of the recurring jobs has found nothing to do. That stays true until a
+    recurring job changes, or a version of the app stops on which the check has relied."""
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+        self._digest: int | None = None
+        self._locks: list[str] | None = None  # None unless the last check has found nothing to do
+
+    async def is_due(self) -> bool:
+        """Return whether the check must be made again. Call this directly before it."""
+        before = self._digest
+        locks = self._locks
+        self._locks = None
+        self._digest = await self._read_digest()
+        if locks is None or self._digest is None or self._digest != before:
+            return True
+        if not all([await _is_held(self._connection, lock) for lock in locks]):
+            return True
+        self._locks = locks
+        return False
+
+    def found_nothing(self, locks: Iterable[str]) -> None:
+        """Note that there is nothing to do while the versions with these locks are running."""
+        self._locks = sorted(set(locks))
+
+    async def _read_digest(self) -> int | None:
+        try:
+            digest: int = (await self._connection.query("recurring:digest", {})).value
+        except Rejected as refused:
+            if refused.reason != "invalid_input":
+                raise
+            return None  # A member of 0.12.0 lacks the query.
+        return digest
+
+
 class Version:
     """Registers this process's version of the recurring jobs in the cluster, and finds the newer
     versions that are running."""
@@ -152,6 +194,7 @@ class Version:
         self._ids = sorted(app.declared if ids is None else ids)
         self._name = _fingerprint([encode(app.declared[each].command) for each in self._ids])
         self._entry = " ".join([self._name, *map(_fingerprint, self._ids)])
+        self._own_lock = self._lock(self._entry)
         # This is the lock's token, or the ticket that identifies this process's waiting request for
         # the lock.
         self._ticket = 0
@@ -164,9 +207,7 @@ class Version:
         jobs."""
         with suppress(Rejected):
             if not self._ticket:
-                _, self._ticket = await join_line(
-                    self._connection, LockRequest(self._lock(self._entry), 0, None)
-                )
+                _, self._ticket = await join_line(self._connection, LockRequest(self._own_lock, 0, None))
             entries = await self._entries()
             if self._entry not in entries:
                 self.was_forgotten |= self._was_listed
@@ -178,7 +219,7 @@ class Version:
     def leave(self) -> None:
         if self._ticket:
             with suppress(QuorkerError):  # If the connection is closed, its locks have ended anyway.
-                submit_release(self._connection, self._lock(self._entry), self._ticket)
+                submit_release(self._connection, self._own_lock, self._ticket)
 
     async def is_waiting(self) -> bool:
         """Return whether another process holds the lock that marks this version as running. If this
@@ -194,29 +235,32 @@ class Version:
     async def _lock_state(self) -> Literal["held", "waiting", "lost"]:
         if not self._ticket:
             return "lost"
-        resource = self._lock(self._entry)
+        resource = self._own_lock
         request = TicketRow.of(await self._query("lock_ticket", resource=resource, ticket=self._ticket))
         if request.waiting:
             return "waiting"
         lock = await self._query("lock", resource=resource)  # A request that never waited has no ticket.
         return "held" if request.token or (lock and LockRow.of(lock).token == self._ticket) else "lost"
 
-    async def superseded_ids(self) -> set[str]:
+    async def superseded_ids(self) -> dict[str, str]:
         """Return the ids of this process's recurring jobs that a newer, running version of the app
-        also declares."""
+        also declares, each with the lock of such a version."""
         entries = [*await self._entries()]
         newer = entries[entries.index(self._entry) + 1 :] if self._entry in entries else []
-        theirs = {each for entry in newer if await self._is_running(entry) for each in entry.split()[1:]}
-        return {each for each in self._ids if _fingerprint(each) in theirs}
+        return await self._declared_by(newer, self._ids)
 
-    async def declared_by_running(self, ids: Iterable[str]) -> set[str]:
-        """Return those of `ids` that any running version of the app declares."""
+    async def declared_by_running(self, ids: Iterable[str]) -> dict[str, str]:
+        """Return those of `ids` that any running version of the app declares, each with the lock of
+        such a version."""
+        return await self._declared_by(await self._entries(), ids)
+
+    async def _declared_by(self, entries: Iterable[str], ids: Iterable[str]) -> dict[str, str]:
         wanted = {_fingerprint(each): each for each in ids}
-        found: set[str] = set()
-        for entry in await self._entries():
-            theirs = {wanted[each] for each in entry.split()[1:] if each in wanted}
-            if theirs - found and await self._is_running(entry):
-                found |= theirs
+        found: dict[str, str] = {}
+        for entry in entries:
+            theirs = {wanted[each] for each in entry.split()[1:] if each in wanted} - found.keys()
+            if theirs and await self._is_running(entry):
+                found |= dict.fromkeys(theirs, self._lock(entry))
         return found
 
     async def _entries(self) -> dict[str, float]:
@@ -230,7 +274,7 @@ class Version:
                 await self._connection.submit(RemoveFromSet(self._key, entry))
 
     async def _is_running(self, entry: str) -> bool:
-        return await self._query("lock", resource=self._lock(entry)) is not None
+        return await _is_held(self._connection, self._lock(entry))
 
     def _lock(self, entry: str) -> str:
         return f"{self._key}:{entry.partition(' ')[0]}"
@@ -253,6 +297,7 @@ class Declarer:
         self._own_revisions: dict[str, int] = {}
         self._refused: set[str] = set()
         self._identity = connection.cluster_identity
+        self._quiet = QuietCheck(connection)
 
     def is_in_another_cluster(self) -> bool:
         """Return whether the cluster has been replaced or restored since the first call."""
@@ -269,7 +314,7 @@ class Declarer:
                 recurring_id,
                 self._app.name,
             )
-        await self.store_all(self._unstored - superseded, {})
+        await self.store_all(self._unstored - superseded.keys(), {})
 
     async def add_late(self, ids: set[str]) -> None:
         """Store recurring jobs that were declared after the start. They form a version of their
@@ -287,11 +332,15 @@ class Declarer:
         """Store the recurring jobs that could not be stored before, or that other code has
         replaced or suspended."""
         is_waiting = [await version.is_waiting() for version in (self.version, *self._late_versions)]
-        if all(is_waiting):
+        if all(is_waiting) or not await self._quiet.is_due():
             return
         unknown = await self._unknown_revisions()
-        if doubtful := self._unstored | unknown.keys():
-            await self.store_all(doubtful - await self.version.superseded_ids(), unknown)
+        doubtful = self._unstored | unknown.keys()
+        superseded = await self.version.superseded_ids() if doubtful else {}
+        if outdated := doubtful - superseded.keys():
+            await self.store_all(outdated, unknown)
+        else:
+            self._quiet.found_nothing(superseded[each] for each in doubtful)
 
     async def _unknown_revisions(self) -> dict[str, int]:
         """Return the recurring jobs that another version of this app may have overwritten, as a map
@@ -346,6 +395,7 @@ class Leftovers:
         self._connection = connection
         self._version = version
         self._ids: list[str] = []
+        self._quiet = QuietCheck(connection)
         # Maps an id and its revision to the time since which every check has found it undeclared.
         self._undeclared_since: dict[tuple[str, int], float] = {}
         self._refused: set[str] = set()
@@ -353,20 +403,23 @@ class Leftovers:
     async def find(self) -> None:
         rows = await run_operation(list_recurring("linearizable"), ConnectionHost(self._connection))
         self._ids = vanished(rows, self._app)
+        gone = set(self._ids)
         for row in rows:
-            if row.id in self._ids and row.task not in self._app.tasks and not row.suspended:
+            if row.id in gone and row.task not in self._app.tasks and not row.suspended:
                 self._warn(row.id, f"this code does not have its task {row.task}")
 
     async def check(self) -> None:
         # If the cluster does not answer, the wait begins again, as nobody knows what ran meanwhile.
         before = self._undeclared_since
         self._undeclared_since = {}
-        rows = await self._active_rows()
-        if not rows:
+        if not self._ids or not await self._quiet.is_due():
             return
-        declared = await self._version.declared_by_running(row.id for row in rows)
+        rows = await self._active_rows()
+        declared = await self._version.declared_by_running(row.id for row in rows) if rows else {}
         now = trio.current_time()
         undeclared = [(row.id, row.revision) for row in rows if row.id not in declared]
+        if not undeclared:
+            self._quiet.found_nothing(declared.values())
         since = {each: before.get(each, now) for each in undeclared}
         for each in undeclared:
             if now - since[each] >= SUSPEND_SECONDS:
@@ -378,7 +431,7 @@ class Leftovers:
         """Return the leftovers that still exist, are not suspended, and run a task of this code."""
         replies = [(await self._connection.query("recurring:get", {"id": each})).value for each in self._ids]
         rows = [RecurringRow.of(reply) for reply in replies if reply is not None]
-        gone = vanished(rows, self._app)
+        gone = set(vanished(rows, self._app))
         return [row for row in rows if row.id in gone and row.task in self._app.tasks and not row.suspended]
 
     async def _suspend(self, recurring_id: str, revision: int) -> None:

@@ -321,22 +321,30 @@ def _jobs(store: JobStore) -> Iterator[Finding]:
             yield kinds.TASK_WITHOUT_WORKER.found(summary, task, remedy=remedy)
 
 
-def _schedules(store: JobStore) -> Iterator[Finding]:
-    for schedule in store.recurring.values():
-        if schedule.error:
-            summary = f"schedule {schedule.id!r} creates no jobs, because of {schedule.error!r}"
-            yield kinds.SCHEDULE_BROKEN.found(summary, schedule.id)
+def _schedules(store: JobStore) -> list[Finding]:
+    broken = store.recurring.broken
+    summary = "schedule {!r} creates no jobs, because of {!r}"
+    listed = [
+        kinds.SCHEDULE_BROKEN.found(summary.format(name, store.recurring[name].error), name)
+        for (name,) in broken.page(0, SUBJECTS_MAX)
+    ]
+    return first_findings(listed, SUBJECTS_MAX, len(broken))
 
 
 def _suspended_schedules(store: JobStore) -> list[Finding]:
-    found = [name for name, entry in store.recurring.items() if entry.suspended]
+    found = store.recurring.suspended
     summary = "schedule {!r} is suspended, because the running code no longer declares it"
-    listed = [kinds.SCHEDULE_SUSPENDED.found(summary.format(name), name) for name in found[:SUBJECTS_MAX]]
+    listed = [
+        kinds.SCHEDULE_SUSPENDED.found(summary.format(name), name) for (name,) in found.page(0, SUBJECTS_MAX)
+    ]
     return first_findings(listed, SUBJECTS_MAX, len(found))
 
 
 def _skipping_schedules(store: JobStore, now_wt: int) -> list[Finding]:
-    found = [(name, row) for name, entry in store.recurring.items() if (row := skipping_of(store, entry))]
+    recurring = store.recurring
+    found = [
+        (name, row) for (name,) in recurring.with_skipped_slot if (row := skipping_of(store, recurring[name]))
+    ]
     listed = [_skipping_schedule(name, row, now_wt) for name, row in found[:SUBJECTS_MAX]]
     return first_findings(listed, SUBJECTS_MAX, len(found))
 
@@ -358,7 +366,7 @@ def _skipping_schedule(name: str, row: SkippingRow, now_wt: int) -> Finding:
 def _restore(store: JobStore, queues: int, *, is_exact: bool) -> Iterator[Finding]:
     """Yield a finding if queues or schedules are still paused by a restore. `queues` is the number
     of such queues among those that were checked."""
-    schedules = sum(schedule.author == PAUSED_BY for schedule in store.recurring.values())
+    schedules = store.recurring.pauses[PAUSED_BY]
     if queues or schedules:
         paused = f"{_counted(queues, 'queue')} and {_counted(schedules, 'schedule')}"
         yield kinds.RESTORE_PAUSED.found(f"the restore has paused {'' if is_exact else 'at least '}{paused}")

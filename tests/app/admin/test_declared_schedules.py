@@ -5,12 +5,13 @@ from __future__ import annotations
 import logging
 from contextlib import asynccontextmanager
 from datetime import date
+from unittest.mock import Mock
 
 import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from quorker import App
+from quorker import App, Rejected
 from quorker.admin.declared_schedules import CHECK_SECONDS, SUSPEND_SECONDS, VERSIONS_KEPT, declaring
 from quorker_core.jobs.commands.catalogue import (
     NewJob,
@@ -258,3 +259,53 @@ async def test_deleted_schedule_is_reported_once_and_suspended_when_the_level_ha
         memory.store.switch_to_level(9)
         await wait_past_suspension()
         assert stored(memory, "suspended") == {"purge": True}
+
+
+async def test_idle_process_reads_no_schedules(memory, monkeypatch, autojump_clock):
+    """Some are its own, some are superseded, some belong to another service, and some suspended."""
+    own, others, gone = ({f"{kind}{number}": OLD for number in range(5)} for kind in "abc")
+    await start_and_stop(memory, code(**gone))
+    async with (
+        process(memory, code(**others)),
+        process(memory, code(**own)) as connection,
+        process(memory, code(a1=NEW, a2=NEW)),
+    ):
+        await trio.sleep(SUSPEND_SECONDS + 3.5 * CHECK_SECONDS)
+        monkeypatch.setattr(connection, "query", query := Mock(wraps=connection.query))
+        await trio.sleep(CHECK_SECONDS)
+        asked = sorted(call.args[0] for call in query.call_args_list)
+    assert asked == [*["lock"] * 3, "lock_ticket", *["recurring:digest"] * 2]
+    assert [name for name, is_suspended in stored(memory, "suspended").items() if is_suspended] == [*gone]
+
+
+@pytest.mark.parametrize("has_digest", [True, False])
+async def test_idle_process_repairs_a_schedule_at_its_next_check(
+    memory, monkeypatch, autojump_clock, has_digest
+):
+    async with process(memory, code(report=OLD)) as connection:
+        query = connection.query
+
+        async def of_member(name, *args, **options):
+            if name == "recurring:digest" and not has_digest:
+                raise Rejected("invalid_input", "it is not known here")
+            return await query(name, *args, **options)
+
+        monkeypatch.setattr(connection, "query", of_member)
+        await trio.sleep(10.5 * CHECK_SECONDS)
+        await connection.submit(code(report=NEW).declared["report"].command)
+        await trio.sleep(CHECK_SECONDS)
+        assert stored(memory) == {"report": OLD}
+
+
+async def test_idle_process_suspends_a_leftover_in_time_when_its_code_stops(memory, autojump_clock):
+    async with trio.open_nursery() as nursery:
+
+        async def old_code():
+            async with process(memory, code(report=OLD)):
+                await trio.sleep(100)
+
+        nursery.start_soon(old_code)
+        await trio.sleep(1)
+        async with process(memory, code()):
+            await trio.sleep(100 + SUSPEND_SECONDS + CHECK_SECONDS)
+            assert stored(memory, "suspended") == {"report": True}

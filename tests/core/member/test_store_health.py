@@ -17,6 +17,7 @@ from quorker_core.jobs.commands.catalogue import (
     SetRangeInHash,
     SetRecurring,
     Subscribe,
+    SuspendRecurring,
 )
 from quorker_core.jobs.commands.new_job import StartOptions
 from quorker_core.jobs.levels import LEVELS
@@ -188,6 +189,21 @@ def test_schedule_that_a_restore_has_paused_is_reported():
     lone.do(SetRecurring("tick", NewJob("t"), every_ms=60_000))
     lone.do(PauseRecurring("tick", paused=True, author=PAUSED_BY))
     assert summaries(lone) == ["the restore has paused 0 queues and 1 schedule"]
+
+
+def test_health_check_visits_only_the_schedules_that_it_reports(monkeypatch):
+    lone = LoneStore()
+    for number in range(3 * SUBJECTS_MAX):
+        lone.do(SetRecurring(f"tick{number:02}", NewJob("t"), every_ms=60_000))
+    for entry in [*lone.store.recurring.values()][SUBJECTS_MAX:]:
+        lone.do(SuspendRecurring(entry.id, entry.revision))
+    for name in ("__iter__", "values", "items"):
+        monkeypatch.setattr(type(lone.store.recurring), name, None, raising=False)
+    found = store_findings(lone.store, lone.store.wt)
+    assert [each.subject for each in found] == [
+        f"tick{SUBJECTS_MAX + number}" for number in range(SUBJECTS_MAX)
+    ]
+    assert found[-1].unlisted == SUBJECTS_MAX
 
 
 def test_evicted_failures_are_not_reported_once_the_store_has_room():

@@ -40,6 +40,11 @@ def recurring_get(
     return recurring_row(found, skipping_of(tables, found)) if found else None
 
 
+def recurring_digest(tables: Tables) -> int:
+    """Return a number that changes when a recurring job is added, removed or revised."""
+    return tables.recurring.digest
+
+
 def recurring_row(entry: Recurring, skipping: SkippingRow | None = None) -> RecurringRow:
     return RecurringRow(
         id=entry.id,
@@ -77,4 +82,8 @@ def recurring_row(entry: Recurring, skipping: SkippingRow | None = None) -> Recu
     )
 
 
-QUERIES: Final = {"recurring:list": query(recurring_list), "recurring:get": query(recurring_get)}
+QUERIES: Final = {
+    "recurring:list": query(recurring_list),
+    "recurring:get": query(recurring_get),
+    "recurring:digest": query(recurring_digest),
+}

@@ -20,12 +20,12 @@ from quorker_core.jobs.records.lifecycle import QUARANTINED
 from quorker_core.jobs.schedules.table import Recurring
 from quorker_core.jobs.tables import Tables
 
-NEWEST_STEPS: Final = 32  # Members check all schedules every second, so no check reads all steps.
+NEWEST_STEPS: Final = 32  # Members check the schedules every second, so no check reads all steps.
 
 
 def skipping_of(tables: Tables, entry: Recurring) -> SkippingRow | None:
     """Return why a recurring job skips its slots, or None if it does not, or does so on purpose."""
-    if entry.last_slot_wt <= entry.last_fired_wt or not entry.job.unique_key or not entry.is_live():
+    if not entry.has_skipped_slot():
         return None
     job = tables.jobs.get(holder_for(tables, entry.job) or "")
     if job is None or job.spec.unique_ms > 0:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
+from hashlib import blake2b
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from quorker_core.jobs.commands.bounds import MISFIRE
@@ -67,6 +69,10 @@ class Recurring(NamedTuple):
         schedule continues if a wall clock that was ahead is corrected."""
         return 0 < self.end_wt < self.next_wt
 
+    def has_skipped_slot(self) -> bool:
+        """Return whether the last slot has made no job, because the unique key was held."""
+        return self.last_slot_wt > self.last_fired_wt and bool(self.job.unique_key) and self.is_live()
+
     def is_within_dates(self, slot: int) -> bool:
         return self.start_wt <= slot and not 0 < self.end_wt < slot
 
@@ -96,12 +102,22 @@ class RecurringJobs(dict[str, Recurring], Table):
     `ids` is sorted, for paging. `plan` has (next_wt, id) of those for which `is_live` is true.
     Those whose next slot is not planned yet sort first. From format level 4 on, `fired_slots` has
     the cron slots that have fired, by id.
+
+    Members and workers check the schedules every few seconds, which must not visit all of them. So
+    `broken`, `suspended` and `with_skipped_slot` list the ids that a finding may be about, and
+    `pauses` counts the paused ones by author. `digest` changes when a recurring job is added,
+    removed or gets a new revision, and is equal in stores that have the same revisions.
     """
 
     def __init__(self) -> None:
         self.ids: OrderedRows[tuple[str]] = OrderedRows()
         self.plan: OrderedRows[tuple[int, str]] = OrderedRows()
         self.fired_slots: dict[str, Stretches] = {}
+        self.broken: OrderedRows[tuple[str]] = OrderedRows()
+        self.suspended: OrderedRows[tuple[str]] = OrderedRows()
+        self.with_skipped_slot: OrderedRows[tuple[str]] = OrderedRows()
+        self.pauses = Counter[str]()
+        self.digest = 0
 
     def put(self, entry: Recurring) -> None:
         """Add a recurring job, or replace the one with the same id."""
@@ -109,22 +125,36 @@ class RecurringJobs(dict[str, Recurring], Table):
         if old is None:
             self.ids.add((entry.id,))
         else:
-            self._forget(old)
+            self._index(old, is_added=False)
         self[entry.id] = entry
-        self._bytes += entry.size
-        if entry.is_live():
-            self.plan.add((entry.next_wt, entry.id))
+        self._index(entry, is_added=True)
 
     def remove(self, entry: Recurring) -> None:
         del self[entry.id]
         self.fired_slots.pop(entry.id, None)
         self.ids.remove((entry.id,))
-        self._forget(entry)
+        self._index(entry, is_added=False)
 
-    def _forget(self, entry: Recurring) -> None:
-        self._bytes -= entry.size
+    def _index(self, entry: Recurring, *, is_added: bool) -> None:
+        """Add a recurring job to the sums and lists, or remove it from them."""
+        sign = 1 if is_added else -1
+        self._bytes += sign * entry.size
+        self.digest ^= int.from_bytes(
+            blake2b(f"{entry.revision} {entry.id}".encode(), digest_size=8).digest()
+        )
+        if entry.paused:
+            self.pauses[entry.author] += sign
+            if not self.pauses[entry.author]:
+                del self.pauses[entry.author]
         if entry.is_live():
-            self.plan.remove((entry.next_wt, entry.id))
+            self.plan.toggle((entry.next_wt, entry.id), was=not is_added, now=is_added)
+        for ids, is_listed in (
+            (self.broken, entry.error),
+            (self.suspended, entry.suspended),
+            (self.with_skipped_slot, entry.has_skipped_slot()),
+        ):
+            if is_listed:
+                ids.toggle((entry.id,), was=not is_added, now=is_added)
 
     def freeze(self) -> FrozenRows:
         entries = list(self.values())
@@ -149,6 +179,19 @@ class RecurringJobs(dict[str, Recurring], Table):
         self.fired_slots[recurring_id] = stretches
 
     def problems(self) -> Iterator[str]:
+        for name, ids, expected in (
+            ("broken", self.broken, [each.id for each in self.values() if each.error]),
+            ("suspended", self.suspended, [each.id for each in self.values() if each.suspended]),
+            (
+                "skipping",
+                self.with_skipped_slot,
+                [each.id for each in self.values() if each.has_skipped_slot()],
+            ),
+        ):
+            if [each for (each,) in ids] != sorted(expected):
+                yield f"the list of {name} recurring jobs is not {sorted(expected)}"
+        if self.pauses != Counter(each.author for each in self.values() if each.paused):
+            yield "the paused recurring jobs are miscounted"
         for recurring_id, entry in self.items():
             if entry.id != recurring_id or bool(entry.cron) == bool(entry.every_ms):
                 yield f"recurring job {recurring_id} has another id, or not one schedule"

@@ -64,6 +64,7 @@ class ChangeResult:
     # The ids of the dependent jobs (continuations) that were restored with this job.
     also_changed: tuple[str, ...] = ()
     side_effects: SideEffects = NO_SIDE_EFFECTS  # A delete changed these too.
+    has_parent: bool = False  # A skipped job may be restored after the job or batch that it waits for.
 
     def document(self) -> Mapping[str, object]:
         return {"id": self.id, "ending": self.ending, "why": self.why, **self.more}
@@ -150,7 +151,8 @@ def _restore(job_id: str, expected: States) -> Operation[ChangeResult]:
     except Rejected as refused:
         if refused.reason not in NOT_RESTORABLE:
             raise
-        return ChangeResult(job_id, "skipped", refused.detail)
+        job = yield from reads.find_job(job_id, "local")
+        return ChangeResult(job_id, "skipped", refused.detail, has_parent=bool(job and job.parent))
     if not restored:
         return (yield from _why_unchanged(job_id, expected))
     others = tuple(restored[1:])
@@ -192,10 +194,14 @@ def change_job(actor: str, verb: JobVerb, job_id: str, expected: States = ()) ->
     )
 
 
-def cancel_batch(actor: str, batch: BatchRow) -> Operation[int]:
-    """Delete the unfinished jobs of a batch, and return how many there were."""
+def cancel_batch(
+    actor: str, batch: BatchRow, on_progress: Callable[[int], None] = lambda _: None
+) -> Operation[int]:
+    """Delete the unfinished jobs of a batch, and return how many there were. `on_progress` gets the
+    running total."""
     what = f"Cancel: batch {batch.name or batch.id}"
-    return audited(batches.cancel_batch(batch.id), actor, what, f"/batches/{batch.id}", is_change=bool)
+    cancelling = batches.cancel_batch(batch.id, on_progress)
+    return audited(cancelling, actor, what, f"/batches/{batch.id}", is_change=bool)
 
 
 # Queues, workers and recurring jobs -------------------------------------------------------------

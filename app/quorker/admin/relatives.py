@@ -3,7 +3,7 @@ that cannot be restored."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Sequence
 
 from quorker.admin import reads
 from quorker.client.operations import Operation
@@ -35,11 +35,9 @@ def batch_text(job: JobDetailRow) -> Operation[str]:
     return f"The batch {batch.name or batch.id} then counts as failed. {callbacks_text(batch)}".strip()
 
 
-def had_succeeded(ids: Iterable[str]) -> Operation[frozenset[str]]:
+def had_succeeded(ids: Sequence[str]) -> Operation[frozenset[str]]:
     """Return the jobs that were deleted after their success, and so cannot be restored."""
-    found = set[str]()
-    for job_id in ids:
-        job = yield from reads.find_job(job_id, "local")
-        if job and [each.name for each in job.history[:2]] == [DELETED, SUCCEEDED]:
-            found.add(job_id)
-    return frozenset(found)
+    jobs = yield from reads.find_jobs(ids, "local")
+    return frozenset(
+        job.id for job in jobs if [each.name for each in job.history[:2]] == [DELETED, SUCCEEDED]
+    )

@@ -141,6 +141,10 @@ class EffectGraph:
         """Return the effects of deleting all these jobs."""
         return Deletions(self).add(ids)
 
+    def named_ids(self) -> set[str]:
+        """Return the ids of all that has an effect or is affected."""
+        return {*self.by_cause, *(row.id for rows in self.by_cause.values() for row in rows)}
+
     def without(self, effect: Effect) -> EffectGraph:
         by_cause = {
             cause: [row for row in rows if row.effect != effect] for cause, rows in self.by_cause.items()
@@ -223,9 +227,11 @@ class Preview:
     refused: frozenset[str] = frozenset()
 
 
-def preview(ids: Collection[str], *, cancels: bool, batch_id: str = "") -> Operation[Preview]:
-    """Return the preview for these jobs. It does not count the batch that is being cancelled."""
-    graph = yield from read_effects(ids, cancels=cancels)
+def preview(selected: Iterable[str], *, cancels: bool, batch_id: str = "") -> Operation[Preview]:
+    """Return the preview for these jobs, which are read twice. It does not count the batch that is
+    being cancelled."""
+    graph = yield from read_effects(selected, cancels=cancels)
+    ids = graph.named_ids().intersection(selected)
     effects = graph.of(ids)
     # A cancelled job needs a run to cancel its children, so some of them may start first.
     early = graph.without("cancelled").of(ids).of("started") if cancels else set[str]()
@@ -234,7 +240,7 @@ def preview(ids: Collection[str], *, cancels: bool, batch_id: str = "") -> Opera
         effects, ids={**effects.ids, "batch": batches, "cancelled": effects.of("cancelled") - early}
     )
     refused = frozenset(effects.of("refused"))
-    return Preview(counted([effects], set(ids) - refused), refused)
+    return Preview(counted([effects], ids - refused), refused)
 
 
 def preview_search(

@@ -11,7 +11,14 @@ from quorker.admin.side_effects import Preview, preview_batch
 from quorker.admin.text import count_text, duration_text, instant_text
 from quorker.cli.jobs import JOBS
 from quorker.cli.options import ChangeOptions, ClientOptions, PageOptions, command_group
-from quorker.cli.output import print_fields, print_json, print_line, print_result
+from quorker.cli.output import (
+    ProgressNotes,
+    noting_interruption,
+    print_fields,
+    print_json,
+    print_line,
+    print_result,
+)
 from quorker.cli.resources import Resource, is_confirmed, note_machine, print_page, read, write
 from quorker.cli.values import StateOption, option
 from quorker.values.checks import checked_option, checked_states
@@ -113,6 +120,8 @@ async def cancel(batch: str, *, client: ChangeOptions = ChangeOptions()) -> None
     remarks = others.counts.text() and f", which {others.counts.text()}"
     if not is_confirmed(client, JOBS, "cancel", rows, f" of batch {batch}{remarks}"):
         return
-    deleted = await write(client, changes.cancel_batch(client.actor, found))
+    progress = ProgressNotes("jobs deleted")
+    with noting_interruption(lambda: f"deleted at least {count_text(progress.count, 'job')}"):
+        deleted = await write(client, changes.cancel_batch(client.actor, found, progress))
     text = f"{batch}  {count_text(deleted, 'job')} deleted"
     print_result(client.output, {"id": batch, "deleted": deleted}, text)

@@ -12,13 +12,14 @@ import trio
 from cyclopts import Parameter
 
 from quorker.admin import kinds, reads
-from quorker.admin.bulk import change_jobs, found_states, keys_of, rechecking
+from quorker.admin.bulk import change_found, change_jobs, rechecking
 from quorker.admin.changes import CANCEL, DELETE, REQUEUE, RESTORE, JobVerb, States, cancellable
+from quorker.admin.found_jobs import FoundJobs, open_found_jobs
 from quorker.admin.reads import run
 from quorker.admin.relatives import had_succeeded
 from quorker.admin.retries import RetryGroup, retry_groups
 from quorker.admin.rows import JobView
-from quorker.admin.search import JobSearch, search_page
+from quorker.admin.search import JobSearch, SearchPages
 from quorker.admin.search_language import search_of, terms_of, value_of
 from quorker.admin.side_effects import preview
 from quorker.admin.text import count_text, detail_fields, duration_text, instant_text, row_call
@@ -28,6 +29,8 @@ from quorker.cli.options import ChangeOptions, ClientOptions, command_group
 from quorker.cli.output import (
     Columns,
     Format,
+    JsonRows,
+    ProgressNotes,
     print_fields,
     print_json,
     print_line,
@@ -36,7 +39,9 @@ from quorker.cli.output import (
     print_rows,
 )
 from quorker.cli.resources import (
+    PREVIEW_ROWS,
     Resource,
+    change_and_count,
     change_and_report,
     is_confirmed,
     note_machine,
@@ -46,15 +51,16 @@ from quorker.cli.resources import (
 )
 from quorker.cli.steps import list_steps, requeue_from, signal
 from quorker.cli.values import DurationOption, SearchedStateOption, check_range, option
+from quorker.client.operations import Operation
 from quorker.values.checks import shortened
 from quorker_core.errors import InvalidInput, QuorkerError
 from quorker_core.jobs.queries.rows import JobLogRow, JobSummaryRow, LogLineRow
 from quorker_core.jobs.records.lifecycle import ENDED, STATES
 from quorker_transport.clock import wall_ms
+from quorker_transport.connection import Connection
 
 LOG_LINES_SHOWN: Final = 10
 FOLLOW_SECONDS: Final = 1.0
-EVERYTHING: Final = 1 << 31
 
 
 JOBS: Final = Resource[JobSummaryRow](
@@ -181,10 +187,24 @@ async def list_jobs(
     """
     search = which.search(wall_ms())
     check_range("--limit", limit, 1)
-    rows, rest = await read(client, search_page(search, limit, after))
-    JOBS.print(rows, client.output)
-    if rest:
-        print_note(f"more jobs match: continue with --after {rest}")
+    pages = SearchPages(search, limit, after)
+    async with client.connect() as connection:
+        await note_staleness(connection)
+        await print_matches(connection, pages, client.output)
+    if pages.after:
+        print_note(f"more jobs match: continue with --after {pages.after}")
+
+
+async def print_matches(connection: Connection, pages: SearchPages, output: Format) -> None:
+    """Print jobs page by page. A table has a heading for each page."""
+    documents = JsonRows(output)
+    while pages.has_more:
+        rows = await run(connection, pages.read())
+        if output == "table":
+            JOBS.print(rows, output)
+        else:
+            documents.add(rows)
+    documents.end()
 
 
 @job_program.command(name="retries")
@@ -344,12 +364,20 @@ async def change(
         if client.dry_run:
             await _show_named(verb, names, search, client)
         else:
-            await _change(client, verb, dict.fromkeys(names, states), None)
+            await _change_named(client, verb, dict.fromkeys(names, states))
         return
     _require_filters(verb, which, states, limit)
-    rows, _ = await read(client, search_page(search, limit or EVERYTHING))
-    if await _is_confirmed(client, verb, rows):
-        await _change(client, verb, found_states(rows), search.text, keys_of(rows))
+    with open_found_jobs() as found:
+        if await _find_and_confirm(client, verb, SearchPages(search, limit), found):
+            await change_and_count(
+                client,
+                JOBS,
+                verb.done,
+                len(found),
+                lambda connection, note: change_found(
+                    connection, client.actor, verb, found, search.text, note
+                ),
+            )
 
 
 async def requeue(
@@ -367,56 +395,95 @@ async def requeue(
         await requeue_from(ids, from_step, which != SearchFilters() or limit is not None, client)
 
 
-async def _change(
-    client: ClientOptions,
-    verb: JobVerb,
-    expected: Mapping[str, States],
-    scope: str | None,
-    keys: Mapping[str, str] | None = None,
-) -> None:
+async def _change_named(client: ClientOptions, verb: JobVerb, expected: Mapping[str, States]) -> None:
     await change_and_report(
         client,
         JOBS,
         verb.done,
         list(expected),
-        lambda connection, note: change_jobs(connection, client.actor, verb, expected, scope, note, keys),
-        are_named=scope is None,
+        lambda connection, note: change_jobs(connection, client.actor, verb, expected, note),
     )
 
 
-async def _is_confirmed(client: ChangeOptions, verb: JobVerb, rows: Sequence[JobSummaryRow]) -> bool:
-    """Ask, or print a dry run, with the side effects and without the jobs that refuse the
-    change."""
-    refused = frozenset[str]()
-    remarks = ""
-    is_shown = rows and (client.dry_run or not client.yes)
-    if is_shown and verb.deletes:
-        found = await read(client, preview([row.id for row in rows], cancels=verb.cancels))
-        refused = found.refused
-        remarks = found.counts.text() and f", which {found.counts.text()}"
-    elif is_shown and verb == RESTORE:
-        refused = await read(client, had_succeeded([row.id for row in rows if row.deliveries]))
-    if refused:
-        why = (
-            "past the commit, being undone, or not durable and quarantined"
-            if verb.cancels
-            else "deleted after a success"
-        )
-        print_note(f"cannot {verb.name} {count_text(len(refused), 'job')}: {why}")
-    return is_confirmed(client, JOBS, verb.name, [row for row in rows if row.id not in refused], remarks)
+async def _find_and_confirm(
+    client: ChangeOptions, verb: JobVerb, pages: SearchPages, found: FoundJobs
+) -> bool:
+    """Add the matches of a search to `found`, and return whether to change them."""
+    preview = _JobPreview(client, verb, found)
+    progress = ProgressNotes("jobs found")
+    async with client.connect() as connection:
+        await note_staleness(connection)
+        while pages.has_more:
+            await run(connection, preview.add(await run(connection, pages.read())))
+            progress(len(found))
+        others = await run(connection, preview.side_effects())
+    return preview.is_confirmed(others)
+
+
+class _JobPreview:
+    """Asks, or prints a dry run, with the side effects and without the jobs that refuse the change.
+    It takes the jobs page by page, and adds them to `found`."""
+
+    def __init__(self, client: ChangeOptions, verb: JobVerb, found: FoundJobs) -> None:
+        self._client = client
+        self._verb = verb
+        self._found = found
+        self._is_shown = client.dry_run or not client.yes
+        self._documents = JsonRows(client.output) if client.dry_run and client.output != "table" else None
+        self._first_rows: list[JobSummaryRow] = []
+        self._refused = 0
+
+    def add(self, rows: Sequence[JobSummaryRow]) -> Operation[None]:
+        self._found.add(rows)
+        refused = frozenset[str]()
+        if self._is_shown and self._verb.cancels:
+            refused = (yield from preview([row.id for row in rows], cancels=True)).refused
+        elif self._is_shown and self._verb == RESTORE:
+            refused = yield from had_succeeded([row.id for row in rows if row.deliveries])
+        self._refused += len(refused)
+        accepted = [row for row in rows if row.id not in refused]
+        self._first_rows += accepted[: PREVIEW_ROWS - len(self._first_rows)]
+        if self._documents:
+            self._documents.add(accepted)
+
+    def side_effects(self) -> Operation[str]:
+        if not self._is_shown or not self._verb.deletes:
+            return ""
+        return (yield from preview(self._found, cancels=self._verb.cancels)).counts.text()
+
+    def is_confirmed(self, side_effects: str) -> bool:
+        verb = self._verb
+        if self._documents:
+            self._documents.end()
+        if self._refused:
+            why = (
+                "past the commit, being undone, or not durable and quarantined"
+                if verb.cancels
+                else "deleted after a success"
+            )
+            print_note(f"cannot {verb.name} {count_text(self._refused, 'job')}: {why}")
+        if self._documents:
+            return False
+        remarks = side_effects and f", which {side_effects}"
+        count = len(self._found) - self._refused
+        return is_confirmed(self._client, JOBS, verb.name, self._first_rows, remarks, count)
 
 
 async def _show_named(verb: JobVerb, names: Sequence[str], search: JobSearch, client: ChangeOptions) -> None:
-    async with client.connect() as connection:
-        await note_machine(connection)
-        found = {name: await run(connection, reads.find_job(name)) for name in names}
-        rows = [row for row in found.values() if row is not None]
-        states = cancellable(search.states) if verb.cancels else search.states
-        in_state = [row for row in rows if not states or row.state in states]
-        matches = [row for row in in_state if await run(connection, search.matches_failure(row))]
-    await _is_confirmed(client, verb, matches)
+    with open_found_jobs() as found:
+        preview = _JobPreview(client, verb, found)
+        async with client.connect() as connection:
+            await note_machine(connection)
+            rows = await run(connection, reads.find_jobs(names))
+            states = cancellable(search.states) if verb.cancels else search.states
+            in_state = [row for row in rows if not states or row.state in states]
+            matches = [row for row in in_state if await run(connection, search.matches_failure(row))]
+            await run(connection, preview.add(matches))
+            others = await run(connection, preview.side_effects())
+        preview.is_confirmed(others)
     if len(rows) < len(names):
-        raise QuorkerError(f"unknown: {', '.join(name for name, row in found.items() if row is None)}")
+        known = {row.id for row in rows}
+        raise QuorkerError(f"unknown: {', '.join(name for name in names if name not in known)}")
 
 
 def _require_filters(verb: JobVerb, which: SearchFilters, states: States, limit: int | None) -> None:

@@ -23,11 +23,32 @@ def print_rows[T](output: Format, rows: Sequence[T], columns: Columns[T]) -> Non
     """Print rows as a table, as one JSON list, or as one JSON document a line."""
     if output == "table":
         print_table(list(columns), [[cell(row) for cell in columns.values()] for row in rows])
-    elif output == "json":
-        print_json(rows)
-    else:
-        for row in rows:
-            print_json(row, output)
+        return
+    printer = JsonRows(output)
+    printer.add(rows)
+    printer.end()
+
+
+class JsonRows:
+    """Prints rows as they arrive: as one JSON list, or as one JSON document a line. A list is
+    complete only after `end`, so one that an error has cut short is not valid."""
+
+    def __init__(self, output: Format) -> None:
+        self._output: Format = output
+        self._has_begun = False
+
+    def add(self, rows: Sequence[object]) -> None:
+        if self._output == "jsonl":
+            for row in rows:
+                print_json(row, self._output)
+        elif rows:
+            items = _json_text(rows, self._output).removeprefix("[").removesuffix("\n]")
+            print("," if self._has_begun else "[", items, sep="", end="")
+            self._has_begun = True
+
+    def end(self) -> None:
+        if self._output == "json":
+            print("\n]" if self._has_begun else "[]")
 
 
 def print_table(heads: Sequence[str], rows: Sequence[Sequence[object]]) -> None:
@@ -92,8 +113,12 @@ def print_note(text: str) -> None:
 
 def print_json(value: object, output: Format = "json") -> None:
     """Print a JSON document, on one line if the format is jsonl."""
+    print(_json_text(value, output))
+
+
+def _json_text(value: object, output: Format) -> str:
     is_ascii = not (sys.stdout.encoding or "utf-8").lower().startswith("utf")
-    print(json_text(value, 2 if output == "json" else None, is_ascii))
+    return json_text(value, 2 if output == "json" else None, is_ascii)
 
 
 class ProgressNotes:

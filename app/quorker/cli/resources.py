@@ -4,27 +4,31 @@ reporting."""
 from __future__ import annotations
 
 import sys
+from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from functools import partial
+from operator import attrgetter
 from typing import Annotated, Final, Generic, TypeAlias, TypeVar
 
 import trio
 from cyclopts import App as Program
 
 from quorker.admin import changes, kinds, reads
-from quorker.admin.bulk import Change, change_all, side_effects_of
-from quorker.admin.changes import ChangeResult
+from quorker.admin.bulk import Change, change_all
+from quorker.admin.changes import ChangeResult, Ending
 from quorker.admin.kinds import Kind
 from quorker.admin.reads import run
+from quorker.admin.side_effects import SideEffectCounts
 from quorker.admin.text import count_text
 from quorker.cli.options import ChangeOptions, ClientOptions, PageOptions
 from quorker.cli.output import (
     Columns,
     Fields,
     Format,
+    JsonRows,
     ProgressNotes,
     noting_interruption,
     print_json,
@@ -34,7 +38,7 @@ from quorker.cli.output import (
     print_table,
 )
 from quorker.cli.values import option
-from quorker.client.operations import Operation
+from quorker.client.operations import PAGE_ROWS, Operation
 from quorker.records import Page
 from quorker.values.checks import reason_and_author
 from quorker_core.errors import InvalidInput, QuorkerError, Unknown
@@ -198,7 +202,7 @@ def is_confirmed[T](
     count: int | None = None,
 ) -> bool:
     """Return whether to change the objects in `rows`. A dry run prints them, and without --yes the
-    user is prompted. `count` is the total number of objects if `rows` has only some of them.
+    user is prompted. `count` is the total number of objects if `rows` has only the first of them.
 
     Raises `InvalidInput` where there is no terminal, and `QuorkerError` when the answer is no.
     """
@@ -234,7 +238,7 @@ def _ask(question: str) -> None:
         raise QuorkerError("nothing was changed")
 
 
-Apply: TypeAlias = Callable[[Connection, Callable[[ChangeResult], None]], Awaitable[object]]
+type Apply[R] = Callable[[Connection, Callable[[ChangeResult], None]], Awaitable[R]]
 """This function makes changes over a connection, and passes each outcome to the callback that it is
 given."""
 
@@ -253,69 +257,113 @@ def _outcome_text(result: ChangeResult, done: str) -> str:
     return f"{outcome}: {result.why}" if result.why else outcome
 
 
-async def change_and_report[T](
-    client: ClientOptions,
-    resource: Resource[T],
-    done: str,
-    ids: Sequence[str],
-    apply: Apply,
-    *,
-    are_named: bool = True,
-) -> None:
-    """Make changes and print their outcomes. If a filter selected the objects, the table lists only
-    the objects that were not changed.
+class _Progress:
+    """Counts the outcomes of a change of `total` objects, and says on stderr how far it has got."""
 
-    Raises `QuorkerError` if a change failed, or if an object that the user named was skipped.
+    def __init__(self, kind: Kind, done: str, total: int) -> None:
+        self.endings = Counter[Ending]()
+        self._done = done
+        self._all = count_text(total, kind.noun)
+        self._notes = ProgressNotes("done", total)
+        self._unknown = 0
+
+    def add(self, result: ChangeResult) -> None:
+        self.endings[result.ending] += 1
+        self._unknown += isinstance(result.error, Unknown)
+        self._notes(self.endings.total())
+
+    def so_far(self) -> str:
+        text = f"{self._done} {self.endings['changed']} of {self._all}"
+        return f"{text}, and the outcome is unknown for {self._unknown} more" if self._unknown else text
+
+    def failure(self, count: int) -> QuorkerError:
+        return QuorkerError(f"{count} of {self._all} could not be {self._done}")
+
+
+async def change_and_report[T](
+    client: ClientOptions, resource: Resource[T], done: str, ids: Sequence[str], apply: Apply[object]
+) -> None:
+    """Change objects that the user has named, and print the outcomes.
+
+    Raises `QuorkerError` if a change failed, or if an object was skipped.
     """
     results: dict[str, ChangeResult] = {}
     unprinted = list(reversed(ids)) if client.output == "jsonl" else []
-
-    progress = ProgressNotes("done", len(ids))
+    progress = _Progress(resource.kind, done, len(ids))
 
     def note(result: ChangeResult) -> None:
         results[result.id] = result
-        progress(len(results))
+        progress.add(result)
         while unprinted and unprinted[-1] in results:
             print_json(results[unprinted.pop()].document(), client.output)
 
-    def so_far() -> str:
-        changed = sum(each.ending == "changed" for each in results.values())
-        unknown = sum(isinstance(each.error, Unknown) for each in results.values())
-        text = f"{done} {changed} of {count_text(len(ids), resource.kind.noun)}"
-        return f"{text}, and the outcome is unknown for {unknown} more" if unknown else text
-
     if ids:
         async with client.connect(writes=True) as connection:
-            with noting_interruption(so_far):
+            with noting_interruption(progress.so_far):
                 await apply(connection, note)
     ordered = [results[each] for each in ids]
-    failed = [each for each in ordered if each.ending == "failed" or (are_named and each.ending == "skipped")]
-    if are_named and len(ids) == 1 and failed:
+    failed = [each for each in ordered if each.ending in ("failed", "skipped")]
+    if len(ids) == 1 and failed:
         raise failed[0].error or QuorkerError(
             f"{resource.kind.noun} {ids[0]} was not {done}: {failed[0].why}"
         )
     if client.output == "json":
         print_json([each.document() for each in ordered])
+    elif client.output == "table" and ordered:
+        _print_outcomes(resource, done, ordered)
     elif client.output == "table":
-        _print_results(resource, done, ordered, are_named)
-    if failed:
-        raise QuorkerError(f"{len(failed)} of {count_text(len(ids), resource.kind.noun)} could not be {done}")
-
-
-def _print_results[T](resource: Resource[T], done: str, results: list[ChangeResult], are_named: bool) -> None:
-    shown = results if are_named else [each for each in results if each.ending != "changed"]
-    if shown:
-        print_table(
-            (next(iter(resource.columns)), "OUTCOME"),
-            [(each.id, _outcome_text(each, done)) for each in shown],
-        )
-    if not results:
         print(f"no {resource.kind.noun} matches")
-    elif not are_named:
-        others = side_effects_of(results).text(is_done=True)
-        print(
-            f"{done} {count_text(len(results) - len(shown), resource.kind.noun)}{others and f', and {others}'}"
-        )
+    if failed:
+        raise progress.failure(len(failed))
+
+
+async def change_and_count[T](
+    client: ClientOptions, resource: Resource[T], done: str, total: int, apply: Apply[SideEffectCounts]
+) -> None:
+    """Change the `total` objects that a filter has selected, and print the outcomes page by page. A
+    table lists only the objects that were not changed.
+
+    Raises `QuorkerError` if a change failed.
+    """
+    progress = _Progress(resource.kind, done, total)
+    documents = JsonRows(client.output)
+    page: list[ChangeResult] = []
+    others = ""
+
+    def print_outcomes() -> None:
+        page.sort(key=attrgetter("id"))
+        if client.output != "table":
+            documents.add([each.document() for each in page])
+        elif page:
+            _print_outcomes(resource, done, page)
+        page.clear()
+
+    def note(result: ChangeResult) -> None:
+        progress.add(result)
+        if client.output != "table" or result.ending != "changed":
+            page.append(result)
+        if len(page) == PAGE_ROWS:
+            print_outcomes()
+
+    if total:
+        async with client.connect(writes=True) as connection:
+            try:
+                with noting_interruption(progress.so_far):
+                    others = (await apply(connection, note)).text(is_done=True)
+            finally:
+                print_outcomes()
+    documents.end()
+    noun = resource.kind.noun
+    if client.output == "table":
+        summary = f"{done} {count_text(progress.endings['changed'], noun)}{others and f', and {others}'}"
+        print(summary if total else f"no {noun} matches")
+    if progress.endings["failed"]:
+        raise progress.failure(progress.endings["failed"])
+
+
+def _print_outcomes[T](resource: Resource[T], done: str, results: Sequence[ChangeResult]) -> None:
+    cells = [(each.id, _outcome_text(each, done)) for each in results]
+    print_table((next(iter(resource.columns)), "OUTCOME"), cells)
 
 
 # Changes by name or pattern ---------------------------------------------------------------------

@@ -24,6 +24,20 @@ logger = get_logger("quorker.audit")
 
 CHARS_MAX: Final = 300
 WRITE_SECONDS: Final = 5.0
+PROGRESS_JOBS: Final = 10_000
+
+
+class ProgressLog:
+    """Logs how far a long change has got, after every `PROGRESS_JOBS` jobs."""
+
+    def __init__(self, done: str) -> None:
+        self._done = done
+        self._logged = 0
+
+    def __call__(self, count: int) -> None:
+        if count - self._logged >= PROGRESS_JOBS:
+            self._logged = count
+            logger.info("%s jobs %s so far", count, self._done)
 
 
 def write(actor: str, what: str, path: str = "", *, routine: bool = False) -> Operation[None]:

@@ -2,15 +2,15 @@
 
 A read has two steps. `plan` takes what it needs from the store, on the event loop. The function
 that it returns reads the disk, in a thread. A job that moves to disk in between is seen twice and
-listed once. The jobs from both places go into temporary tables, on which the usual query runs, so
-an answer looks the same wherever its jobs were. The simulator checks that for every query, in
-`oracles/history_answers.py`.
+listed once. The code of the usual query makes the answer, from the jobs of both places or from
+temporary tables that hold them. So an answer looks the same wherever its jobs were. The simulator
+checks that for every query, in `oracles/history_answers.py`.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain, islice
 from typing import Final, TypeAlias
 
@@ -27,15 +27,17 @@ from quorker_core.jobs.queries.jobs import RESULTS_BYTES_MAX, key_names, summary
 from quorker_core.jobs.queries.rows import Fields, JobPage, ParentRow, TaskRow
 from quorker_core.jobs.queries.search import CHANGED, CREATED
 from quorker_core.jobs.records.finished import Record, batch_label, tag_label
+from quorker_core.jobs.records.job_map import JobMap
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import AWAITING
 from quorker_core.jobs.records.ordered import OrderedIds
 from quorker_core.jobs.tables import Tables
 
 Read: TypeAlias = Callable[[Archive], object]
+ReadRows: TypeAlias = Callable[[Archive], list[Fields | None]]
 
 EXAMINED_MAX: Final = 1000
-_INDEXED: Final = frozenset({"count", "examine", "after", "states", "task", "tag"})
+READ_AHEAD: Final = 100  # A search that needs further jobs reads at least this many at a time.
 
 
 def plan(tables: Tables, name: str, given: Fields) -> Read | None:
@@ -54,7 +56,7 @@ def plan(tables: Tables, name: str, given: Fields) -> Read | None:
 
 def newest_record(archive: Archive, job_id: str, lt: int) -> Record | None:
     """Return the record of a job, unless it has expired by log time `lt`."""
-    return next((each for each in archive.find([job_id]).records[-1:] if each.expires_lt > lt), None)
+    return _first_records(archive, [job_id], lt)[job_id]
 
 
 def _empty_like(tables: Tables) -> Tables:
@@ -93,29 +95,47 @@ def _details(tables: Tables, name: str, args: Fields) -> Read | None:
     if args["job_id"] in tables.jobs:
         return _with_parents(tables, details := catalogue.run(tables, name, args), [details])
     loaded = _empty_like(tables)
+
+    def read(archive: Archive) -> list[Fields | None]:
+        _load(archive, loaded, args["job_id"])
+        return [catalogue.run(loaded, name, args)]
+
+    read_whole = _with_parents_anywhere(tables, read)
+    return lambda archive: read_whole(archive)[0]
+
+
+def _details_of_jobs(tables: Tables, name: str, args: Fields) -> Read | None:
+    if read := _several_jobs(tables, name, args):
+        return _with_parents_anywhere(tables, read)
+    return _with_parents(tables, rows := catalogue.run(tables, name, args), rows)
+
+
+def _with_parents_anywhere(tables: Tables, read_rows: ReadRows) -> ReadRows:
+    """Extend a function that reads the details of jobs from the disk by the states of their
+    parents, which temporary tables do not know."""
     jobs = tables.jobs.frozen_map()
     batches = tables.batches.copy()
+    lt = tables.lt
 
     def state_of(archive: Archive, parent_id: str) -> str | None:
         if parent_id.startswith(BATCH_REFERENCE):
             found = batches.get(parent_id.removeprefix(BATCH_REFERENCE))
             return found and found.state
-        return jobs.state_of(parent_id) or _state_on_disk(archive, parent_id, loaded.lt)
+        return jobs.state_of(parent_id) or _state_on_disk(archive, parent_id, lt)
 
-    def read(archive: Archive) -> object:
-        _load(archive, loaded, args["job_id"])
-        details = catalogue.run(loaded, name, args)
-        if details and details.parent:
-            details.parent["state"] = state_of(archive, details.parent.id)
-        return details
+    def read(archive: Archive) -> list[Fields | None]:
+        rows = read_rows(archive)
+        for parent in (row["parent"] for row in rows if row and row["parent"]):
+            parent["state"] = state_of(archive, parent.id)
+        return rows
 
     return read
 
 
-def _with_parents(tables: Tables, answer: object, rows: Iterable[Fields]) -> Read | None:
+def _with_parents(tables: Tables, answer: object, rows: Iterable[Fields | None]) -> Read | None:
     """Return the function that completes an answer from memory with the states of those parents of
     its `rows` that may be on disk, or None if there are no such parents."""
-    parents: list[ParentRow] = [row["parent"] for row in rows if row["parent"]]
+    parents: list[ParentRow] = [row["parent"] for row in rows if row and row["parent"]]
     absent = [each for each in parents if each.state is None and not each.id.startswith(BATCH_REFERENCE)]
     lt = tables.lt
 
@@ -154,22 +174,39 @@ def _key_holders(tables: Tables, name: str, args: Fields) -> Read | None:
     return read
 
 
-def _results(tables: Tables, name: str, args: Fields) -> Read | None:
+def _several_jobs(tables: Tables, name: str, args: Fields) -> ReadRows | None:
+    """Return the function that reads a row for each of the first jobs in `job_ids`."""
     if all(job_id in tables.jobs for job_id in args["job_ids"]):
         return None
-    known = catalogue.run(tables, name, args)
+    known = [*zip(args["job_ids"], catalogue.run(tables, name, args), strict=False)]
     loaded = _empty_like(tables)
 
-    def read(archive: Archive) -> object:
+    def read(archive: Archive) -> list[Fields | None]:
+        records = _first_records(archive, [job_id for job_id, row in known if row is None], loaded.lt)
         rows: list[Fields | None] = []
-        for job_id, row in zip(args["job_ids"], known, strict=False):
-            is_on_disk = row is None and _load(archive, loaded, job_id)
-            rows += catalogue.run(loaded, name, {"job_ids": [job_id]}) if is_on_disk else [row]
-            if loaded.jobs.size() > RESULTS_BYTES_MAX // 4:  # jobs from memory may fill most of the answer
+        for job_id, row in known:
+            if row is None and job_id not in records:
                 break
+            record = records.get(job_id)
+            if record and job_id not in loaded.jobs:
+                load_record(loaded, record.data)
+            if rows and loaded.jobs.size() > RESULTS_BYTES_MAX // 4:  # Jobs from memory may fill the rest.
+                break
+            rows += catalogue.QUERIES[name].answer(loaded, (job_id,)) if record else [row]
         return rows
 
     return read
+
+
+def _first_records(archive: Archive, job_ids: Sequence[str], lt: int) -> dict[str, Record | None]:
+    """Return the records of as many of the first jobs as one lookup can read. A job without a
+    record, or whose record has expired by log time `lt`, gets None."""
+    found = archive.find(job_ids)
+    while not found.is_complete and len(job_ids) > 1:
+        job_ids = job_ids[: max(1, min(len(found.records), len(job_ids) // 2))]
+        found = archive.find(job_ids)
+    newest = {record.job_id: record if record.expires_lt > lt else None for record in found.records}
+    return {job_id: newest.get(job_id) for job_id in job_ids}
 
 
 def _batch(tables: Tables, name: str, args: Fields) -> Read | None:
@@ -307,43 +344,55 @@ def _page(tables: Tables, name: str, args: Fields) -> Read | None:
 
 
 def _search(tables: Tables, name: str, args: Fields) -> Read | None:
-    """Return the function that runs a search. It applies the store's search query to the newest
-    possible matches from memory and disk."""
+    """Return the function that runs a search on the newest jobs in memory and on disk."""
     wanted = search.Wanted(**{field: args[field] for field in search.Wanted._fields})
     if wanted.states and tables.history.states.isdisjoint(wanted.states):
         return None
     # The disk finds a task's jobs in one state in either order, so the lists in memory decide.
     by, below = args["after"] or (CREATED if wanted.tag else search.sort_order(tables, wanted), INT64_MAX)
-    is_indexed = all(field in _INDEXED for field, value in args.items() if value)
-    is_exact = is_indexed and sum(map(bool, (wanted.states, wanted.task, wanted.tag))) <= 1
-    limit = min(args["examine"], args["count"] if is_exact else EXAMINED_MAX)
-    known, floor = _candidates(tables, islice(search.candidates(tables, wanted, by, below), limit))
+    examine = min(args["examine"], EXAMINED_MAX)
+    listed = [*islice(search.candidates(tables, wanted, by, below), examine)]
+    in_memory = tables.jobs.frozen_map() if listed else JobMap()
     until_wt = min(filter(None, (wanted.created_until, wanted.changed_until)), default=None)
+    limit = examine if args["count_by"] else min(examine, args["count"])
     scan = RecordScan(
         by, limit, True, below=below, label=wanted.tag and tag_label(wanted.tag), created_before_wt=until_wt
     )
-    loaded = _empty_like(tables)
 
     def read(archive: Archive) -> object:
         groups = [group.id for group in _groups(archive) if _may_match(wanted, group)]
-        positions, jobs, is_cut = _newest_jobs(archive, scan._replace(groups=groups), known, floor)
-        _add(loaded, reversed(jobs))
-        page = catalogue.run(loaded, name, {**args, "after": (by, below)})
-        is_past = jobs and wanted.wants_only_newer_than(jobs[-1], by)
-        if page["next"] is None and (is_cut or len(positions) == limit) and not is_past:
-            page["next"] = by, positions[-1]
-        return page
+        jobs = _newest_first(archive, scan._replace(groups=groups), listed, in_memory)
+        return search.page_of_matches(jobs, wanted, by, args["count"], examine, args["count_by"])
 
     return read
 
 
-def _candidates(tables: Tables, rows: Iterable[tuple[int, str]]) -> tuple[dict[int, Job], int]:
+def _newest_first(
+    archive: Archive, scan: RecordScan, listed: Sequence[tuple[int, str]], in_memory: JobMap
+) -> Iterator[Job]:
+    """Yield the jobs of a descending scan together with the `listed` jobs from memory, and read
+    only as many as the caller takes. Outdated records of a job that was yielded are left out."""
+    seen = set[str]()
+    while True:
+        rows = (row for row in listed if row[0] < scan.below)
+        known, floor = _candidates(in_memory, islice(rows, scan.limit))
+        positions, jobs, is_cut = _newest_jobs(archive, scan, known, floor)
+        for job in jobs:
+            if job.id not in seen:
+                seen.add(job.id)
+                yield job
+        if not is_cut and len(positions) < scan.limit:
+            return
+        scan = scan._replace(below=positions[-1], limit=max(scan.limit, READ_AHEAD))
+
+
+def _candidates(in_memory: JobMap, rows: Iterable[tuple[int, str]]) -> tuple[dict[int, Job], int]:
     """Load the jobs of `rows` until their total size exceeds `EXAMINED_BYTES_MAX`. Return them by
     position, and the position at which loading stopped, or 0 if the limit was not exceeded."""
     jobs = dict[int, Job]()
     size = 0
     for position, job_id in rows:
-        jobs[position] = tables.jobs[job_id]
+        jobs[position] = in_memory[job_id]
         size += jobs[position].size
         if size > EXAMINED_BYTES_MAX:
             return jobs, position
@@ -370,7 +419,7 @@ def _may_match(wanted: search.Wanted, group: Group) -> bool:
 
 def _task_figures(tables: Tables, name: str, args: Fields) -> Read:
     listing = tables.index.tasks.get(args["task"]) or OrderedIds()
-    known, floor = _candidates(tables, islice(listing.before(INT64_MAX), args["sample"]))
+    known, floor = _candidates(tables.jobs, islice(listing.before(INT64_MAX), args["sample"]))
     in_memory = len(listing)
 
     def read(archive: Archive) -> object:
@@ -386,7 +435,8 @@ def _task_figures(tables: Tables, name: str, args: Fields) -> Read:
 _PLANNERS: Final[dict[str, Callable[[Tables, str, Fields], Read | None] | None]] = {
     "borrower": None,  # It names a job, but reads only the leases.
     "job_details": _details,
-    "job_results": _results,
+    "details_of_jobs": _details_of_jobs,
+    "job_results": _several_jobs,
     "batch": _batch,
     "batch_graph": _batch_graph,
     "tasks": _tasks,

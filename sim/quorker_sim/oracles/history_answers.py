@@ -145,7 +145,7 @@ def _all_results(ask: Ask, name: str, args: Arguments) -> list[Decoded]:
     return rows
 
 
-_PAGED: Final = {"search_jobs": _all_matches, "job_results": _all_results}
+_PAGED: Final = {"search_jobs": _all_matches, "job_results": _all_results, "details_of_jobs": _all_results}
 
 
 # Arguments --------------------------------------------------------------------------------------
@@ -164,6 +164,7 @@ def queries_about(whole: JobStore, store: JobStore, draw: Stream) -> Iterator[tu
         yield from (("search_jobs", args) for args in _searches_near(job, jobs, whole, draw))
     for job in draw.sample([job for job in jobs if job.spec.parent_id], 2 * JOBS_MAX):
         yield "job_details", {"job_id": job.id}
+        yield "details_of_jobs", {"job_ids": [job.id, chosen[0].id]}
     for job in draw.sample([job for job in jobs if whole.unique_keys.held_by(job)], 2 * JOBS_MAX):
         yield "unique_key_holder", {"key": job.spec.unique_key, "task": job.spec.task}
     for task in sorted({job.spec.task for job in jobs if not job.state}):  # No list of a state has them.

@@ -24,6 +24,7 @@ from quorker_core.jobs.history.failures import is_awaited_failed_batch, is_await
 from quorker_core.jobs.options.key_scopes import parts_of
 from quorker_core.jobs.records.jobs import Job, could_start_wt
 from quorker_core.jobs.records.lifecycle import AWAITING, FINAL, RESTORED
+from quorker_core.jobs.schedules.table import RecurringJobs
 from quorker_core.jobs.store import JobStore
 from quorker_core.packing import Decoded
 from quorker_sim.cases.case import QUEUES
@@ -280,6 +281,7 @@ class Survey:
         )
         steps = store.steps.of(job.id)
         self._expect("job_details", details, job_id=job.id)
+        self._expect("details_of_jobs", [details], job_ids=[job.id])
         self._expect("job", having(job, "id result", state=job.state or None), job_id=job.id)
         self._expect("state", having(job.current, "name reason at_wt"), job_id=job.id)
         self._expect("new_job", to_wire(job.spec), job_id=job.id)
@@ -425,6 +427,7 @@ class Survey:
         self._expect_page("scheduled_jobs", [self._entry(job.id, due_wt=job.due_wt) for job in due])
         self._expect_page("retry_jobs", [Having(id=job.id) for job in due if job.failures])
         recurring = self._store.recurring
+        self._digest_of_schedules()
         for name in ("tick", "tock"):
             self._expect(
                 "recurring:get", having(recurring.get(name), "id cron every_ms fired paused"), id=name
@@ -432,6 +435,16 @@ class Survey:
             self._expect(
                 "recurring:list", [Having(id=each) for each in sorted(recurring) if each > name], after=name
             )
+
+    def _digest_of_schedules(self) -> None:
+        """Check that the digest depends on the present revisions, and not on earlier ones."""
+        same = RecurringJobs()
+        for entry in reversed(self._store.recurring.values()):
+            same.put(entry)
+        digest = self._expect("recurring:digest", same.digest)
+        for entry in [*same.values()][:1]:
+            same.put(entry._replace(revision=entry.revision + 1))
+            self._agree("whether a new revision changes recurring:digest", same.digest != digest, True)
 
     def _sessions(self) -> None:
         sessions = self._store.sessions

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from contextlib import nullcontext
+from contextlib import asynccontextmanager, nullcontext
 from unittest.mock import DEFAULT, Mock
 
 import pytest
@@ -14,19 +14,20 @@ from quorker import JobNotFound, Rejected
 from quorker.admin import bulk, reads, side_effects
 from quorker.admin.bulk import (
     BulkStep,
+    change_found,
     change_jobs,
     change_matches,
     change_step,
-    found_states,
     waiting_search,
 )
 from quorker.admin.changes import CANCEL, DELETE, RESTORE
+from quorker.admin.found_jobs import open_found_jobs
 from quorker.admin.reads import run
 from quorker.admin.search import search_page
 from quorker.admin.search_language import read_search
 from quorker.admin.side_effects import SideEffectCounts, preview
 from quorker.cli.jobs import JOBS
-from quorker.cli.resources import change_and_report
+from quorker.cli.resources import change_and_count
 from quorker_core.errors import NotApplied, Unknown
 from quorker_core.jobs.commands.catalogue import (
     DeleteJob,
@@ -72,9 +73,28 @@ def test_undoing_a_purge_does_not_restore_older_deletions(app, quorker):
     assert [job.id for job in app.monitoring.jobs(search="-state:enqueued", queue="default,mail")] == [old.id]
 
 
-async def by_id(connection, search):
-    rows, _ = await run(connection, search_page(search, 99))
-    return BulkStep.of(await change_jobs(connection, "ann", RESTORE, found_states(rows), search.text))
+@asynccontextmanager
+async def finding(connection, search):
+    rows, _ = await run(connection, search_page(search, 999))
+    with open_found_jobs() as found:
+        found.add(rows)
+        yield found
+
+
+async def change_all_found(connection, verb, text):
+    """Change the matches of a search as the command line does, and return the outcomes."""
+    results = []
+    async with finding(connection, read_search(text, 0)) as found:
+        await change_found(connection, "ann", verb, found, "all", results.append)
+        assert sorted(each.id for each in results) == sorted(found), "each job has one outcome"
+    return results
+
+
+async def after_a_preview(connection, search):
+    results = []
+    async with finding(connection, search) as found:
+        await change_found(connection, "ann", RESTORE, found, search.text, results.append)
+    return BulkStep.of(results)
 
 
 async def in_steps(connection, search):
@@ -88,7 +108,7 @@ async def at_once(connection, search):
 @pytest.mark.trio
 @pytest.mark.parametrize("page_rows", [2, 50])
 @pytest.mark.parametrize("order", [iter, reversed])
-@pytest.mark.parametrize("restore", [by_id, in_steps, at_once])
+@pytest.mark.parametrize("restore", [after_a_preview, in_steps, at_once])
 async def test_deleted_chain_is_restored_with_all_its_jobs(
     memory, monkeypatch, autojump_clock, restore, order, page_rows
 ):
@@ -120,9 +140,10 @@ async def test_bulk_delete_asks_for_continuations_once_per_page(memory, monkeypa
     expected = SideEffectCounts(Counter(deleted=2, started=1))
     assert (await run(connection, preview(ids, cancels=False))).counts == expected
     monkeypatch.setattr(connection, "query", query := Mock(wraps=connection.query))
-    results = await change_jobs(connection, "ann", verb, dict.fromkeys(ids, ("Enqueued",)), "all", keys={})
+    results = await change_jobs(connection, "ann", verb, dict.fromkeys(ids, ("Enqueued",)))
     assert BulkStep.of(results) == BulkStep(changed=300, side_effects=expected)
-    assert [call.args[0] for call in query.call_args_list] == ["delete_effects"] * 4  # one for the order
+    names = Counter(call.args[0] for call in query.call_args_list)
+    assert names == {"details_of_jobs": 3, "delete_effects": 4}  # one for the order
 
 
 @pytest.mark.trio
@@ -138,12 +159,12 @@ async def test_bulk_delete_reports_a_continuation_that_is_added_meanwhile(memory
         return await submit(command, **options)
 
     monkeypatch.setattr(connection, "submit", adding)
-    results = await change_jobs(connection, "ann", DELETE, dict.fromkeys(ids, ()), "all")
+    results = await change_jobs(connection, "ann", DELETE, dict.fromkeys(ids, ()))
     assert BulkStep.of(results) == BulkStep(changed=6, side_effects=SideEffectCounts(Counter(deleted=1)))
 
 
 @pytest.mark.trio
-@pytest.mark.parametrize(("answers", "changed"), [(0, 0), (2, 2)])
+@pytest.mark.parametrize(("answers", "changed"), [(1, 0), (3, 2)])
 async def test_bulk_delete_reports_each_job_if_the_continuations_cannot_be_read(
     memory, monkeypatch, answers, changed
 ):
@@ -152,7 +173,7 @@ async def test_bulk_delete_reports_each_job_if_the_continuations_cannot_be_read(
     ids = await connection.submit(EnqueueJobs((NewJob("send", b""),) * 5))
     query = Mock(wraps=connection.query, side_effect=[*[DEFAULT] * answers, NotApplied("no member answers")])
     monkeypatch.setattr(connection, "query", query)
-    results = await change_jobs(connection, "ann", DELETE, dict.fromkeys(ids, ()), "all", keys={})
+    results = await change_all_found(connection, DELETE, "state:enqueued")
     assert BulkStep.of(results) == BulkStep(
         changed=changed, failed=(*ids[changed:],), error="not tried: no member answers"
     )
@@ -169,9 +190,9 @@ async def test_selected_jobs_that_are_deleted_with_their_parent_are_reported_as_
     ids = [*await connection.submit(EnqueueJobs((NewJob("send", b""),)))]
     for _ in range(100):
         ids.append(await child_of(connection, ids[-1]))
-    results = await change_jobs(connection, "ann", DELETE, dict.fromkeys(ids[:-1], states), "all")
+    results = await change_jobs(connection, "ann", DELETE, dict.fromkeys(ids[:-1], states))
     assert [each.ending for each in results] == ["changed"] * 100
-    assert (await trail(connection))[-1] == "ann: Delete: 100 jobs (also deleted 1 continuation) matching all"
+    assert (await trail(connection))[-1].startswith("ann: Delete (also deleted 1 continuation): 100 jobs")
 
 
 @pytest.mark.trio
@@ -195,13 +216,13 @@ async def test_selected_continuation_counts_as_changed_only_if_it_is_seen_delete
         return await submit(command, **options)
 
     monkeypatch.setattr(connection, "submit", disturbed)
-    results = await change_jobs(connection, "ann", DELETE, {parent: (), child: ("Awaiting",)}, "all")
+    results = await change_jobs(connection, "ann", DELETE, {parent: (), child: ("Awaiting",)})
     assert [each.why for each in results[1:]] == ["it is Enqueued" if trouble == "requeued" else trouble]
     assert BulkStep.of(results).changed == 1
     if trouble == "no leader":
-        assert "1 job (also deleted 1 continuation)" in (await trail(connection))[-1]
+        assert f"(also deleted 1 continuation): job {parent}" in (await trail(connection))[-1]
     if trouble == "no answer":
-        assert "2 jobs (outcome unknown for 1) matching" in (await trail(connection))[-1]
+        assert "(outcome unknown for 1): 2 jobs" in (await trail(connection))[-1]
 
 
 @pytest.mark.trio
@@ -245,13 +266,14 @@ async def test_interrupted_change_counts_the_jobs_whose_answer_is_missing(memory
                 await trio.sleep_forever()
         return result
 
-    def apply(_, note):
-        return change_jobs(connection, "ann", DELETE, dict.fromkeys(ids, ("Enqueued",)), "all", note)
+    async def apply(_, note):
+        async with finding(connection, read_search("state:enqueued", 0)) as found:
+            return await change_found(connection, "ann", DELETE, found, "all", note)
 
     monkeypatch.setattr(connection, "submit", answering_ten)
     client = Mock(output="table", connect=lambda **_: nullcontext())
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(change_and_report, client, JOBS, "deleted", ids, apply)
+        nursery.start_soon(change_and_count, client, JOBS, "deleted", len(ids), apply)
         await trio.testing.wait_all_tasks_blocked()
         nursery.cancel_scope.cancel()
     assert [await run(connection, reads.job_state(each)) for each in ids].count("Deleted") == 74

@@ -1,5 +1,7 @@
 """A change of many jobs keeps the order of each ordered key, however the jobs are selected."""
 
+from itertools import product
+
 import pytest
 
 from quorker import Rejected
@@ -9,6 +11,7 @@ from quorker.admin.reads import run
 from quorker.admin.search_language import read_search
 from quorker_core.jobs.commands import catalogue as c
 from tests.app.admin.test_audit import refuse
+from tests.app.admin.test_bulk import change_all_found
 
 pytestmark = pytest.mark.trio
 
@@ -28,6 +31,10 @@ async def by_id(connection, verb, search, ids):
     return bulk.BulkStep.of(await bulk.change_jobs(connection, "ann", verb, dict.fromkeys(ids, ()))).changed
 
 
+async def found(connection, verb, search, ids):
+    return bulk.BulkStep.of(await change_all_found(connection, verb, search)).changed
+
+
 async def in_steps(connection, verb, search, ids):
     return (await bulk.change_step(connection, "ann", verb, read_search(search, 0))).changed
 
@@ -38,7 +45,7 @@ async def at_once(connection, verb, search, ids):
 
 @pytest.mark.parametrize(
     ("change", "verb"),
-    [(by_id, RESTORE), (by_id, REQUEUE), (in_steps, RESTORE), (in_steps, REQUEUE), (at_once, RESTORE)],
+    [*product((by_id, found, in_steps), (RESTORE, REQUEUE)), (at_once, RESTORE)],
 )
 async def test_restored_ordered_jobs_keep_their_original_order(memory, change, verb):
     connection = memory.connect()
@@ -48,7 +55,9 @@ async def test_restored_ordered_jobs_keep_their_original_order(memory, change, v
     assert [tuple(memory.store.ordered_keys[key]) for key in "ab"] == [ids[::2], ids[1::2]]
 
 
-@pytest.mark.parametrize(("change", "verb"), [(by_id, CANCEL), (in_steps, CANCEL), (at_once, DELETE)])
+@pytest.mark.parametrize(
+    ("change", "verb"), [(by_id, CANCEL), (found, CANCEL), (in_steps, CANCEL), (at_once, DELETE)]
+)
 async def test_no_job_starts_while_the_jobs_of_its_ordered_key_are_deleted(memory, change, verb):
     connection = memory.connect()
     ids = await enqueue(connection, "a" * 8)

@@ -18,7 +18,7 @@ from quorker.admin.reads import run
 from quorker.admin.search import JobSearch, count_jobs, search_page
 from quorker.admin.search_language import read_search
 from quorker.admin.text import retries_text
-from quorker.cli.jobs import EVERYTHING, Filters, SearchFilters
+from quorker.cli.jobs import Filters, SearchFilters
 from quorker.cli.tail import follow
 from quorker.cli.values import Duration
 from quorker.client.operations import ConnectionHost, run_operation
@@ -59,7 +59,7 @@ async def found(connection: MemoryConnection, **given: Any) -> list[str]:
 
 
 async def everything(connection: MemoryConnection, search: JobSearch) -> list[JobSummaryRow]:
-    return (await run(connection, search_page(search, EVERYTHING)))[0]
+    return (await run(connection, search_page(search, 1 << 31)))[0]
 
 
 async def ids_by_page(connection: MemoryConnection, search: JobSearch, limit: int) -> list[list[str]]:

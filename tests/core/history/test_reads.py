@@ -1,10 +1,11 @@
 """Counts and figures include the jobs in the history, or say that they cannot."""
 
 from collections import Counter
+from unittest.mock import Mock
 
 import pytest
 
-from quorker_core.history import reads
+from quorker_core.history import archive, reads
 from quorker_core.history.counts import DiskCounts, LatestCounts
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.queries import search
@@ -119,3 +120,27 @@ def test_list_of_awaiting_jobs_shows_the_state_of_a_parent_in_the_history(lone):
     assert (
         row.parent == lone.query("job_details", job_id=child).parent == {"id": parent, "state": "Succeeded"}
     )
+
+
+@pytest.mark.parametrize("criteria", [{}, {"queue": "default", "changed_until": 2**50}])
+def test_search_decodes_only_the_jobs_of_its_page(lone, monkeypatch, criteria):
+    ids = run_jobs(lone, 30, lambda _: False)
+    monkeypatch.setattr(reads, "decode_record", decode := Mock(wraps=reads.decode_record))
+    page = lone.query("search_jobs", states=["Succeeded"], count=4, **criteria)
+    assert [row["id"] for row in page["rows"]] == list(ids[::-1][:4])
+    assert decode.call_count == 4
+
+
+def test_search_reads_on_until_it_finds_a_rare_job(lone, monkeypatch):
+    monkeypatch.setattr(reads, "READ_AHEAD", 2)
+    (rare,) = run_jobs(lone, 1, lambda _: False, args=b"rare")
+    run_jobs(lone, 9, lambda _: False)
+    page = lone.query("search_jobs", args_hold=[b"rare"], count=2)
+    assert ([row["id"] for row in page["rows"]], page["examined"], page["next"]) == ([rare], 10, None)
+
+
+@pytest.mark.parametrize("name", ["job_results", "details_of_jobs"])
+def test_rows_of_large_jobs_end_early_instead_of_lacking_a_job(lone, monkeypatch, name):
+    monkeypatch.setattr(archive, "COPY_BYTES", 5000)
+    ids = run_jobs(lone, 9, lambda _: False, args=bytes(2000))
+    assert [row["id"] for row in lone.query(name, job_ids=ids)] == list(ids[:3])

@@ -71,6 +71,7 @@ def commands_for(job_id):
         *[kind(job_id, "Odd", "", ()) for kind in (c.SetJobState, c.AddJobState)],
         c.EnqueueBatch(name="batch", jobs=follower),
         c.DeleteJobs((job_id,)),
+        c.LoadJobs((job_id,)),
         c.EditJob(job_id, b""),
         c.SignalJob(job_id, "name"),
         c.CreateJob(job_id, "other", b"", "default", (), 1000),
@@ -104,6 +105,20 @@ def test_every_command_with_a_job_id_either_checks_the_history_or_takes_a_lease_
 def test_command_for_a_job_in_memory_takes_one_log_entry():
     member = Member()
     assert member.do(c.DeleteJob(*member.enqueue(JOB)), member.session)
+
+
+def test_commands_for_jobs_that_were_loaded_together_take_one_log_entry():
+    member = Member(careful=True)
+    assert member.call(c.LoadJobs((*member.ids, job_id_of(1)))) == (0, None)
+    assert member.entry(*((member.session, c.RequeueJob(each)) for each in member.ids)) == [(0, True)] * 3
+
+
+def test_loading_stops_once_its_jobs_take_much_memory(monkeypatch):
+    monkeypatch.setattr(recalls, "RECORDS_MAX", 1)
+    monkeypatch.setattr("quorker_core.jobs.history.recall.LOADED_BYTES_MAX", 1)
+    member = Member()
+    assert member.call(c.LoadJobs(member.ids)) == (0, None)
+    assert len(member.store.jobs) == 1
 
 
 def test_command_takes_effect_once_and_not_after_its_client_gave_up():

@@ -37,7 +37,6 @@ EXPORTS: Final = Quota("exports", 16)
 STALLED_SECONDS: Final = 3600.0
 PART_CHARS: Final = 64 * 1024
 ROWS_AT_A_TIME: Final = 250
-CHUNK_BYTES: Final = 256 * 1024  # One chunk of an export has about this many bytes of arguments.
 COLUMNS: Final = (
     *("id", "state", "task", "args", "kwargs", "queue", "priority", "tags"),
     *("created (UTC)", "changed (UTC)", "failures", "error", "message", "tenant", "result"),
@@ -174,26 +173,13 @@ async def _export(request: SiteRequest, media: str, head: str, encode: Encoder) 
 async def _encoded(
     request: SiteRequest, rows: Sequence[JobSummaryRow], encode: Encoder
 ) -> AsyncGenerator[str]:
-    for group in _groups(rows):
-        left = [await request.run(reads.with_all_arguments(row)) for row in group]
+    for group in reads.argument_groups(rows):
+        left = await request.run(reads.with_all_arguments(group))
         while left:
             text, count = await encode(request, left)
             left = left[count:]
             for start in range(0, len(text), PART_CHARS):
                 yield text[start : start + PART_CHARS]
-
-
-def _groups(rows: Sequence[JobSummaryRow]) -> list[list[JobSummaryRow]]:
-    """Split rows into groups with about `CHUNK_BYTES` of arguments each."""
-    groups: list[list[JobSummaryRow]] = []
-    size = CHUNK_BYTES
-    for row in rows:
-        if size >= CHUNK_BYTES:
-            groups.append([])
-            size = 0
-        groups[-1].append(row)
-        size += row.args_size
-    return groups
 
 
 def _csv_text(rows: Iterable[Sequence[object]]) -> str:

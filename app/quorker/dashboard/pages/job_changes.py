@@ -279,7 +279,8 @@ async def _changeable_ids(
 ) -> list[str]:
     """Return the selected jobs that are in a state which the action changes."""
     states = bulk.states_to_change(search, action.verb, action.states)
-    return [each for each in dict.fromkeys(selected) if await request.run(reads.job_state(each)) in states]
+    jobs = await request.run(reads.find_jobs([*dict.fromkeys(selected)], "local"))
+    return [job.id for job in jobs if job.state in states]
 
 
 async def _preview_of_many(

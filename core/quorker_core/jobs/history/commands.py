@@ -59,3 +59,11 @@ class SetRetention(Command):
     name: Annotated[str, bounds.text("name", 1, bounds.TASK_CHARS_MAX)]
     keep_ms: Annotated[int | None, bounds.maybe(bounds.whole("keep_ms", 0, bounds.DURATION_MAX))] = None
     max_bytes: Annotated[int | None, bounds.maybe(bounds.whole("max_bytes", 0, 2**60))] = None
+
+
+@declare(123, level=10, urgency=Urgency.CLEANUP)
+class LoadJobs(Command):
+    """Bring jobs back from the history together, so that the commands which follow need not wait
+    for each of them. It changes no job, and may leave some of the jobs on disk."""
+
+    job_ids: Annotated[tuple[str, ...], bounds.many("jobs", bounds.JOB_ID, 1, bounds.JOBS_PER_COMMAND_MAX)]

@@ -66,6 +66,8 @@ from quorker_core.jobs.tenants.limiters import FairQueue
 
 ARGS_SHOWN_BYTES: Final = 1024
 RESULTS_BYTES_MAX: Final = 2 * 1024 * 1024
+DETAILS_BYTES_MAX: Final = RESULTS_BYTES_MAX // 4  # The details of a failed job repeat its error.
+CONTINUATIONS_SHOWN: Final = 1000
 SCHEDULE_SET: Final = "schedule"
 JobIds: TypeAlias = Annotated[
     tuple[str, ...], bounds.many("job ids", bounds.JOB_ID, 1, bounds.JOBS_PER_COMMAND_MAX)
@@ -153,8 +155,11 @@ def job_parameters(tables: Tables, job_id: AnyJobId) -> dict[str, str | None] | 
 def job_details(tables: Tables, job_id: AnyJobId) -> JobDetailRow | None:
     """Return everything about a job, or None if the job is missing."""
     found = tables.jobs.get(job_id)
-    if found is None:
-        return None
+    return found and _detail_fields(tables, found)
+
+
+def _detail_fields(tables: Tables, found: Job) -> JobDetailRow:
+    job_id = found.id
     lease = tables.leases.get(found.token)
     is_kept = is_awaited_failure(tables, found) or stays_in_history(tables, found)
     expires_lt = 0 if is_kept else found.expires_lt
@@ -176,10 +181,26 @@ def job_details(tables: Tables, job_id: AnyJobId) -> JobDetailRow | None:
         behind=tables.ordered_keys.first_ahead_of(found),
         waits_for_limit=_waits_for_limit(tables, found),
         start_by_wt=tables.start_by.get(job_id, 0),
-        continuations=list(islice(tables.continuations.children.get(job_id, ()), 1000)),
+        continuations=list(islice(tables.continuations.children.get(job_id, ()), CONTINUATIONS_SHOWN)),
         batch=found.spec.batch_id or None,
         at_wt=found.spec.at_wt or 0,
     )
+
+
+def details_of_jobs(tables: Tables, job_ids: JobIds) -> list[JobDetailRow | None]:
+    """Return `job_details` for each job. The list ends before a job that would make it too large,
+    but has at least one row. The client then asks for the rest."""
+    rows: list[JobDetailRow | None] = []
+    size = 0
+    for job_id in job_ids:
+        if found := tables.jobs.get(job_id):
+            size += found.size + sum(
+                map(len, islice(tables.continuations.children.get(job_id, ()), CONTINUATIONS_SHOWN))
+            )
+        if rows and size > DETAILS_BYTES_MAX:
+            break
+        rows.append(found and _detail_fields(tables, found))
+    return rows
 
 
 def new_job(tables: Tables, job_id: AnyJobId) -> Wire | None:
@@ -493,6 +514,6 @@ QUERIES: Final = {
     for each in (
         job, state, job_parameter, job_parameters, job_details, new_job, job_journal, jobs_by_state, jobs_by_task, jobs_by_tag,
         state_count, scheduled_jobs, scheduled_count, enqueued_jobs, fetched_jobs, queue_counts, has_waiting,
-        unique_key_holder, unique_key_holders, job_results, waiting_below,
+        unique_key_holder, unique_key_holders, job_results, waiting_below, details_of_jobs,
     )
 }  # fmt: skip

@@ -8,7 +8,7 @@ call. So its cost depends neither on the number or size of the jobs nor on how r
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from fnmatch import fnmatchcase
 from heapq import merge
 from itertools import chain, islice
@@ -145,7 +145,16 @@ def search_jobs(
         states, task, queue, tag, created_from, created_until, changed_from, changed_until, error, args_hold
     )
     by, listings = _leading(tables, wanted, after[0] if after else None)
-    number = after[1] if after else bounds.INT64_MAX
+    newest_first = _newest_first(listings, after[1] if after else bounds.INT64_MAX)
+    jobs = (tables.jobs[job_id] for _, job_id in newest_first)
+    return page_of_matches(jobs, wanted, by, count, examine, count_by)
+
+
+def page_of_matches(
+    newest_first: Iterable[Job], wanted: Wanted, by: str, count: int, examine: int, count_by: Sequence[str]
+) -> SearchPage:
+    """Return the answer to `search_jobs`, from jobs in the order `by`. This takes no more jobs than
+    it examines."""
     rows: list[JobSummaryRow] = []
     counted: list[Job] = []
     examined = 0
@@ -153,30 +162,25 @@ def search_jobs(
     job = None
     examine = min(examine, EXAMINED_MAX)
     bytes_left = EXAMINED_BYTES_MAX
-    for position, job_id in islice(_newest_first(listings, number), examine):
-        if bytes_left <= 0:
-            break
+    for job in islice(newest_first, examine):
         examined = examined + 1
-        number = position
-        job = tables.jobs[job_id]
         # Each search text costs one more pass over the arguments.
-        bytes_left -= job.size + len(job.spec.args) * len(args_hold)
+        bytes_left -= job.size + len(job.spec.args) * len(wanted.args_hold)
         is_past = wanted.wants_only_newer_than(job, by)
         if is_past:
             break
-        if not wanted.holds_for(job):
-            continue
-        if count_by:
+        is_match = wanted.holds_for(job)
+        if is_match and count_by:
             counted.append(job)
-        else:
+        elif is_match:
             rows.append(summary(job))
-            if len(rows) == count:
-                break
+        if len(rows) == count or bytes_left <= 0:
+            break
     counters = {name: Counter(chain.from_iterable(map(COUNTED_BY[name], counted))) for name in count_by}
     is_done = is_past or (examined < examine and len(rows) < count and bytes_left > 0)
     return SearchPage(
         rows=rows,
-        next=None if is_done else (by, number),
+        next=None if is_done or job is None else (by, job.created if by == CREATED else job.order),
         examined=examined,
         by=by,
         reached_wt=_changed_wt(job, by) if job else 0,

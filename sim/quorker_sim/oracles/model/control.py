@@ -170,4 +170,5 @@ JOB_CHANGES: Final[dict[type, Callable[[ModelState, Any], Reply]]] = {
     c.DeleteJobs: _delete_many,
     c.EditJob: _edit,
     c.RestoreJob: _restore,
+    c.LoadJobs: lambda state, command: (0, None),
 }

@@ -40,7 +40,7 @@ RATES: Final[Mapping[object, tuple[int, int, int]]] = {"20/s": (20, 1_000, 1), "
 
 
 def _changes(use: Use) -> list[Sent]:
-    return [each for each in use.sent if not isinstance(each.command, c.AppendAudit)]
+    return [each for each in use.sent if not isinstance(each.command, c.AppendAudit | c.LoadJobs)]
 
 
 def _require_outcome(use: Use, expected: object, *, is_audited: object) -> None:

@@ -18,9 +18,11 @@ import trio
 from trio.testing import MockClock
 
 from quorker.admin import bulk, changes, reads, side_effects
+from quorker.admin.found_jobs import open_found_jobs
 from quorker.admin.search import JobSearch, search_page
 from quorker.admin.side_effects import Preview
 from quorker_core.jobs.commands import catalogue as c
+from quorker_core.jobs.queries.rows import JobSummaryRow
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import (
     AWAITING,
@@ -133,13 +135,17 @@ async def _of_jobs(connection: Connection, draw: Stream, shown_wt: int) -> _Chan
     preview = await reads.run(connection, previewing)
     ways: dict[str, Callable[[], Awaitable[object]]] = {
         "named": lambda: bulk.change_jobs(connection, ACTOR, verb, dict.fromkeys(ids, states)),
-        "found": lambda: bulk.change_jobs(
-            connection, ACTOR, verb, bulk.found_states(rows), "all", keys=bulk.keys_of(rows)
-        ),
+        "found": lambda: _change_found(connection, verb, rows),
         "in steps": lambda: bulk.change_step(connection, ACTOR, verb, search),
         "purge": lambda: reads.run(connection, bulk.change_matches(ACTOR, verb, search)),
     }
     return _Change(f"the {verb.name} of {listed(ids[:8])} ({way})", ids, preview, ways[way])
+
+
+async def _change_found(connection: Connection, verb: changes.JobVerb, rows: Sequence[JobSummaryRow]) -> None:
+    with open_found_jobs() as found:
+        found.add(rows)
+        await bulk.change_found(connection, ACTOR, verb, found, "all", lambda _: None)
 
 
 def _has_no_safe_order(trial: TrialStore, change: _Change, before: dict[str, Job]) -> bool:

@@ -1,0 +1,162 @@
+"""A change of the jobs that a search has found goes page by page, and reports each job truly."""
+
+import json
+import logging
+import sqlite3
+from collections import Counter
+from contextlib import closing
+from unittest.mock import Mock
+
+import pytest
+
+from quorker import QuorkerError, Rejected
+from quorker.admin import bulk, reads, search
+from quorker.admin.bulk import BulkStep, change_found
+from quorker.admin.changes import CANCEL, DELETE, REQUEUE, RESTORE
+from quorker.admin.found_jobs import FoundJobs
+from quorker.admin.reads import run
+from quorker.admin.search_language import read_search
+from quorker.admin.side_effects import SideEffectCounts, preview
+from quorker.cli.jobs import print_matches
+from quorker.client import audit
+from quorker_core.errors import NotApplied
+from quorker_core.jobs.commands import catalogue as c
+from quorker_core.jobs.queries.rows import JobSummaryRow
+from tests.app.admin.test_audit import refuse, trail
+from tests.app.admin.test_bulk import change_all_found, child_of, finding
+
+pytestmark = pytest.mark.trio
+JOB = c.NewJob("send", b"")
+
+
+@pytest.fixture(autouse=True)
+def small_pages(monkeypatch):
+    monkeypatch.setattr(bulk, "PAGE_ROWS", 3)
+    monkeypatch.setattr(bulk, "IN_FLIGHT_MAX", 1)
+    monkeypatch.setattr(search, "ROWS_MAX", 3)
+
+
+async def deleted_jobs(connection, count):
+    ids = await connection.submit(c.EnqueueJobs((JOB,) * count))
+    await connection.submit(c.DeleteJobs(ids))
+    return list(ids)
+
+
+@pytest.mark.parametrize("verb", [CANCEL, DELETE, REQUEUE, RESTORE], ids=lambda verb: verb.name)
+async def test_change_holds_only_a_page_and_the_jobs_that_depend_on_each_other(memory, monkeypatch, verb):
+    connection = memory.connect()
+    ids = await connection.submit(c.EnqueueJobs((JOB,) * 20))
+    ids += (await child_of(connection, ids[0], on="any"),)
+    if not verb.deletes:
+        await connection.submit(c.DeleteJobs(ids[::-1]))
+    monkeypatch.setattr(bulk, "_apply_all", apply_all := Mock(wraps=bulk._apply_all))
+    results = await change_all_found(connection, verb, "state:enqueued,awaiting,deleted")
+    assert BulkStep.of(results) == BulkStep(changed=21)
+    assert max(len(call.args[2].expected) for call in apply_all.call_args_list) == 3
+
+
+async def test_requeued_jobs_keep_their_order_across_pages(memory):
+    connection = memory.connect()
+    ids = await deleted_jobs(connection, 8)
+    await change_all_found(connection, REQUEUE, "state:deleted")
+    assert [row.id for row in await run(connection, reads.enqueued_jobs("default"))] == ids
+
+
+async def test_change_has_the_side_effects_of_its_preview_although_they_span_pages(memory):
+    connection = memory.connect()
+    _, ids, _ = await connection.submit(c.EnqueueBatch(name="batch", jobs=(JOB,) * 7))
+    await child_of(connection, ids[0])
+    async with finding(connection, read_search("state:enqueued", 0)) as found:
+        announced = (await run(connection, preview(found, cancels=False))).counts
+        (late,) = await connection.submit(c.EnqueueJobs((JOB,)))
+        caused = await change_found(connection, "ann", DELETE, found, "all", lambda _: None)
+    assert announced == caused == SideEffectCounts(Counter(batch=1, deleted=1))
+    assert await run(connection, reads.job_state(late)) == "Enqueued"
+
+
+async def test_job_is_restored_although_its_parent_comes_last(memory):
+    connection = memory.connect()
+    (parent,) = await connection.submit(
+        c.EnqueueJobs((JOB._replace(start=c.StartOptions("a", ordered="hold")),))
+    )
+    child = await child_of(connection, parent)
+    for job_id in (child, parent):
+        await connection.submit(c.DeleteJob(job_id))
+    assert BulkStep.of(await change_all_found(connection, RESTORE, "state:deleted")) == BulkStep(changed=2)
+    assert (await trail(connection))[-1] == "ann: Restore: 2 jobs matching all"
+
+
+@pytest.mark.parametrize("kind", [c.LoadJobs, c.RequeueJob])
+async def test_no_later_page_is_tried_once_the_cluster_stops_answering(memory, monkeypatch, kind):
+    connection = memory.connect()
+    ids = await deleted_jobs(connection, 9)
+    submit = connection.submit
+
+    async def failing(command, **options):
+        if isinstance(command, kind) and ids[3] in repr(command):
+            raise NotApplied("no leader")
+        return await submit(command, **options)
+
+    monkeypatch.setattr(connection, "submit", failing)
+    results = await change_all_found(connection, REQUEUE, "state:deleted")
+    assert [each.ending for each in results] == ["changed"] * 3 + ["failed"] * 6
+    assert [await run(connection, reads.job_state(each)) for each in ids] == ["Enqueued"] * 3 + [
+        "Deleted"
+    ] * 6
+    assert (await trail(connection))[-1] == "ann: Requeue: 3 jobs matching all"
+
+
+async def test_running_job_is_not_deleted_after_a_failure_because_its_slot_would_start_that_job(
+    memory, monkeypatch
+):
+    connection = memory.connect()
+    running, waiting = await connection.submit(c.EnqueueJobs((JOB,) * 2))
+    await connection.submit(c.Subscribe(("default",), 1))
+    refuse(monkeypatch, connection, c.DeleteJob, Rejected("internal_error"))
+    results = await change_all_found(connection, DELETE, "state:enqueued,processing")
+    assert (results[-1].id, results[-1].why) == (running, f"not tried: job {waiting} must be changed first")
+
+
+async def test_jobs_are_changed_in_a_cluster_that_cannot_load_or_read_several_yet(memory, monkeypatch):
+    connection = memory.connect()
+    ids = await deleted_jobs(connection, 5)
+    refuse(monkeypatch, connection, c.LoadJobs, Rejected("bad_command"))
+    query = connection.query
+
+    async def without_new_query(name, *args, **options):
+        if name == "details_of_jobs":
+            raise Rejected("invalid_input", "it is not known here")
+        return await query(name, *args, **options)
+
+    monkeypatch.setattr(connection, "query", without_new_query)
+    assert [row.id for row in await run(connection, reads.find_jobs([*ids, "missing"]))] == ids
+    assert BulkStep.of(await change_all_found(connection, RESTORE, "state:deleted")) == BulkStep(changed=5)
+
+
+async def test_change_through_the_app_logs_its_progress(memory, monkeypatch, caplog):
+    monkeypatch.setattr(audit, "PROGRESS_JOBS", 5)
+    caplog.set_level(logging.INFO, "quorker.audit")
+    connection = memory.connect()
+    await connection.submit(c.EnqueueJobs((JOB,) * 13))
+    await run(connection, bulk.change_matches("ann", DELETE, read_search("state:enqueued", 0)))
+    assert caplog.messages == [f"{count} jobs matching state:enqueued deleted so far" for count in (6, 12)]
+
+
+@pytest.mark.parametrize(("count", "limit"), [(0, None), (3, None), (7, None), (7, 4)])
+async def test_list_that_is_printed_page_by_page_is_one_json_document(memory, capsys, count, limit):
+    connection = memory.connect()
+    ids = await deleted_jobs(connection, count) if count else []
+    pages = search.SearchPages(read_search("state:deleted", 0), limit)
+    await print_matches(connection, pages, "json")
+    text = capsys.readouterr().out
+    assert [row["id"] for row in json.loads(text)] == ids[::-1][:limit]
+    assert text == json.dumps(json.loads(text), indent=2) + "\n"
+    assert bool(pages.after) == bool(limit)
+
+
+async def test_lack_of_space_for_the_ids_is_reported_with_its_remedy():
+    with closing(sqlite3.connect("")) as database:
+        found = FoundJobs(database)
+        database.execute("PRAGMA max_page_count = 4")
+        with pytest.raises(QuorkerError, match=r"nothing was changed: set TMPDIR"):
+            found.add(JobSummaryRow(id=str(number), state="Failed") for number in range(2000))

@@ -8,6 +8,8 @@ from types import MappingProxyType
 from typing import Final, Literal, TypeAlias
 
 Profile: TypeAlias = Literal["default", "fast"]
+NEVER: Final = 1 << 62  # a deadline that is never reached
+UNKNOWN: Final = -1  # the age of an answer that is not known
 
 
 @dataclass(frozen=True, slots=True)

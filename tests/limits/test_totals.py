@@ -11,7 +11,7 @@ from quorker.cli.options import ClientOptions
 from quorker.cli.status import QUEUES_SHOWN, status
 from quorker.client.gateway import SubmitEach, perform
 from quorker_core.jobs.commands import catalogue as c
-from quorker_core.jobs.queries.search import SAMPLE_MAX
+from quorker_core.jobs.queries.rows import SAMPLE_MAX
 from quorker_core.member.store_health import QUEUES_CHECKED_MAX
 from quorker_transport.member.memory import MemoryStore
 from tests.support.calls import enqueue, ignore_cancel

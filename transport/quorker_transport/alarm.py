@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import trio
 
-from quorker_core.member.reads import NEVER
+from quorker_core.timing import NEVER
 from quorker_transport.clock import monotonic_ms
 
 

@@ -13,6 +13,7 @@ import importlib.util
 import os
 import sys
 from collections.abc import Sequence
+from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from typing import Final
 
@@ -29,18 +30,26 @@ def main(arguments: Sequence[str] | None = None, *, is_program: bool = False) ->
     if importlib.util.find_spec("cyclopts") is None:
         print('quorker: the command line needs an extra: pip install "quorker[cli]"', file=sys.stderr)
         return EXIT_USAGE
-    from quorker.cli.program import run  # This import fails without the `cli` extra.
-
     words = sys.argv[1:] if arguments is None else arguments
+    is_first = arguments is None and "quorker.application" not in sys.modules
     code = EXIT_REFUSED
     try:
-        code = run(words, is_first=arguments is None and "quorker.application" not in sys.modules)
+        with _early_process() if is_first and "worker" in words[:1] else nullcontext():
+            from quorker.cli.program import run  # This import fails without the `cli` extra.
+
+            code = run(words, is_first=is_first)
     finally:
         if (is_program or arguments is None) and words and words[0] in _RUNNING_TASKS:
             from quorker.runtime.exiting import exit_despite_threads  # Other commands start sooner.
 
             exit_despite_threads(partial(_exit_now, code), THREADS_SECONDS, EXIT_SECONDS_MAX)
     return code
+
+
+def _early_process() -> AbstractContextManager[None]:
+    from quorker.runtime.early_process import early_process  # Other commands start sooner.
+
+    return early_process()
 
 
 def _exit_now(code: int) -> None:

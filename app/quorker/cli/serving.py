@@ -22,6 +22,7 @@ from quorker.cli.program import failure_code
 from quorker.connection_context import OpenConnection
 from quorker.options import QueueChoice, WorkerSettings, WorkerSlots
 from quorker.runtime.closed_output import ignore_closed_output
+from quorker.runtime.first_process import continue_in_child
 from quorker.runtime.loop_choice import enter_internal_loop
 from quorker.runtime.unsupported import refuse_members_and_workers
 from quorker.telemetry.task_logging import LogFormat, app_may_configure_logging, log_tasks
@@ -40,7 +41,7 @@ _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 def prepare_process(log_level: str, log_format: LogFormat) -> None:
     """Set up the process of a member or worker. Call this before the app is imported."""
     refuse_members_and_workers()
-    _continue_in_child()
+    continue_in_child()
     ignore_closed_output()
     log_tasks(logging.getLevelNamesMapping()[log_level.upper()], log_format)
 
@@ -182,38 +183,3 @@ def work_text(workers: WorkerSlots | None, queues: QueueChoice | Sequence[str]) 
         return "no slots"
     named = [f"{name} ({queues[name]})" for name in queues] if isinstance(queues, Mapping) else queues
     return f"{count_text(slots, 'slot')} on {', '.join(named)}"
-
-
-# The duties of a container's first process ------------------------------------------------------
-
-
-def _continue_in_child() -> None:
-    """If this process has PID 1, as in a container, fork and return only in the child. The parent
-    forwards signals, reaps orphans, and exits with the child's exit code.
-
-    Processes that tasks leave behind become children of process 1, and stay as zombies until it
-    waits for them. Call this before any thread starts.
-    """
-    if os.getpid() != 1:
-        return
-    passed_on = (*_STOP_SIGNALS, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
-    signal.pthread_sigmask(signal.SIG_BLOCK, passed_on)
-    child = os.fork()
-    if child:
-        for number in passed_on:
-            signal.signal(number, lambda number, _: os.kill(child, number))
-    else:
-        os.setsid()  # Otherwise Ctrl-C would arrive twice: directly, and through process 1.
-    signal.pthread_sigmask(signal.SIG_UNBLOCK, passed_on)
-    if child:
-        os._exit(_reap_until_end_of(child))
-
-
-def _reap_until_end_of(child: int) -> int:
-    while True:
-        ended, status = os.wait()
-        if ended == child:
-            code = os.waitstatus_to_exitcode(status)
-            if code < 0:
-                announce(f"stopped by signal {-code} ({signal.strsignal(-code)})")
-            return code if code >= 0 else 128 - code

@@ -41,6 +41,7 @@ from quorker.cli.options import (
 from quorker.cli.values import LevelOption, LogFormatOption, option, read_queues, read_workers
 from quorker.connection_context import OpenConnection, open_client_connection
 from quorker.options import ProcessLimits, read_worker_settings
+from quorker.runtime.early_process import end_early_process
 from quorker.runtime.environment import tls_paths
 from quorker.values.checks import read_lease
 from quorker_core.errors import IdentityMismatch, InvalidInput, OperationError
@@ -152,6 +153,8 @@ async def _run_worker(app: App, options: WorkerOptions, opened: list[OpenConnect
     )
     if options.exit_when_empty and not plan.slots:
         raise InvalidInput("--exit-when-empty would wait forever with --workers 0: give at least 1")
+    if not plan.slots or plan.preload or all(task.runs_in != "process" for task in app.tasks.values()):
+        end_early_process()
     _collect_less_often(plan.slots)
     addresses = ",".join(options.address).split(",")
     cluster = options.cluster or app.name

@@ -14,10 +14,10 @@ from collections.abc import Iterable
 from typing import Final
 
 from quorker_core.jobs.commands.catalogue import SuspendSessions
-from quorker_core.member.reads import NEVER
 from quorker_core.member.replica import Replica, submit_own
 from quorker_core.raft.messages import NOBODY, NodeId
 from quorker_core.raft.roles import Leader
+from quorker_core.timing import NEVER
 
 SESSIONS_MAX: Final = 1000  # the most sessions that one `SuspendSessions` command may name
 

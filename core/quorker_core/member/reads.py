@@ -12,14 +12,13 @@ from quorker_core.member.machine_store import MachineStore
 from quorker_core.member.restore import PLACEHOLDER_INDEX, is_placeholder
 from quorker_core.member.state_machine import CHANGE_MARK
 from quorker_core.raft.effects import ReadFailed, ReadReady
+from quorker_core.timing import NEVER, UNKNOWN
 
-if TYPE_CHECKING:  # Clients import the constants below, and would start later with all of Raft.
+if TYPE_CHECKING:
     from quorker_core.member.replica import Replica
 
-UNKNOWN: Final = -1
 UNDER_WAY_MAX: Final = 64
 RETRY_REQUEST_MS: Final = 100
-NEVER: Final = 1 << 62
 
 
 @dataclass(slots=True)

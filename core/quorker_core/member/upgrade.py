@@ -17,9 +17,9 @@ from typing import Final
 from quorker_core.jobs.capacity import LEVEL_KEY
 from quorker_core.jobs.commands.bounds import FIRST_LEVEL
 from quorker_core.jobs.commands.catalogue import SetRangeInHash
-from quorker_core.member.reads import NEVER
 from quorker_core.member.replica import Replica
 from quorker_core.raft.messages import NodeId
+from quorker_core.timing import NEVER
 
 # Operators control upgrades through the hash `LEVEL_KEY`, which every version can write. The field
 # `hold` has a reason to keep the current format level, or "" to release the hold. The field

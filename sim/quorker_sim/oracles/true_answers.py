@@ -13,7 +13,7 @@ from bisect import bisect_right
 from dataclasses import dataclass
 from typing import Final
 
-from quorker_core.member.reads import UNKNOWN
+from quorker_core.timing import UNKNOWN
 from quorker_sim.world.units import MS
 from quorker_sim.world.violation import Violation, call_of
 

@@ -26,11 +26,12 @@ from quorker_core.member.deliveries import SendToClient
 from quorker_core.member.disk_trouble import RECLAIM_AFTER_MS, SpaceReclaimer
 from quorker_core.member.machine_store import SavedMachineStore
 from quorker_core.member.member import DISK_SLOW
-from quorker_core.member.reads import NEVER, UNKNOWN, Wait
+from quorker_core.member.reads import Wait
 from quorker_core.member.shutdown import OPENING_MS, STOP_MS, Shutdown
 from quorker_core.member.state_machine import CHANGE_MARK
 from quorker_core.raft.effects import Persist
 from quorker_core.session import ClientSession, SessionConfig
+from quorker_core.timing import NEVER, UNKNOWN
 from quorker_core.wire.requests import ProposeRefused
 from quorker_sim.oracles.lease_times import is_maintenance
 from tests.core.member.conftest import ELECTION_MS

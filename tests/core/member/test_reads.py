@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from quorker_core.member.reads import UNDER_WAY_MAX, UNKNOWN, Freshness
+from quorker_core.member.reads import UNDER_WAY_MAX, Freshness
+from quorker_core.timing import UNKNOWN
 
 REFRESH_MS = 50
 

@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from quorker_core.member.reads import UNKNOWN
+from quorker_core.timing import UNKNOWN
 from quorker_sim.oracles.true_answers import Ages
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.verification.mutants.cases import asking

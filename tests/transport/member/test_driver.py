@@ -18,11 +18,11 @@ from quorker_core.jobs.commands.catalogue import OpenSession, encode
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.deliveries import ClientMessage, Replies
 from quorker_core.member.member import Member
-from quorker_core.member.reads import NEVER
 from quorker_core.member.replica import Replica, ReplicaConfig
 from quorker_core.raft.config import DurableState, RaftConfig
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import ConfState, HardState, SnapshotMeta
+from quorker_core.timing import NEVER
 from quorker_transport import alarm
 from quorker_transport.directory.disk_thread import DiskThread
 from quorker_transport.machine import REAL, running_on

@@ -18,9 +18,12 @@ from collections.abc import Mapping, Sequence
 from functools import cache, partial
 from inspect import get_annotations
 from operator import itemgetter
-from typing import Literal, Self, TypeAlias, cast, dataclass_transform, get_args, get_type_hints
+from typing import Final, Literal, Self, TypeAlias, cast, dataclass_transform, get_args, get_type_hints
 
 from quorker_core.packing import Decoded
+
+SAMPLE_MAX: Final = 2_000
+"""A `TaskStatsRow` describes at most this many jobs."""
 
 Fields: TypeAlias = Mapping[str, Decoded]
 """A msgpack map as it has arrived, before it is turned into a row."""

@@ -19,7 +19,7 @@ from quorker_core.jobs.commands.bounds import MaybeInstant, StateNames, refuse
 from quorker_core.jobs.kernel.transitions import own_ttl_ms
 from quorker_core.jobs.queries.form import EXAMINED_BYTES_MAX, Count, Start, page_end, query
 from quorker_core.jobs.queries.jobs import last_error, summary
-from quorker_core.jobs.queries.rows import JobSummaryRow, SearchPage, TaskRow, TaskStatsRow
+from quorker_core.jobs.queries.rows import SAMPLE_MAX, JobSummaryRow, SearchPage, TaskRow, TaskStatsRow
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import FAILED, STATES, SUCCEEDED
 from quorker_core.jobs.records.ordered import OrderedIds
@@ -30,7 +30,6 @@ EXAMINE_ACCEPTED_MAX: Final = 5_000  # A call that asks for more than `EXAMINED_
 ROWS_MAX: Final = 500
 NEEDLES_MAX: Final = 16
 NEEDLE_BYTES_MAX: Final = 1024
-SAMPLE_MAX: Final = 2_000
 CREATED: Final = "created"
 CHANGED: Final = "changed"
 # If the store has more tasks than this, a search for a task pattern does not use the task index,

@@ -8,7 +8,7 @@ from typing import Final
 from quorker_core.member import deliveries
 from quorker_core.member.deliveries import Deliveries
 from quorker_core.member.member import Member
-from quorker_core.member.reads import NEVER
+from quorker_core.timing import NEVER
 from quorker_core.wire.records import session_of
 from quorker_sim.verification.mutants.mutant import Argument, after, always, before, bug, instead
 from quorker_sim.verification.mutants.real_clients import take_the_session

@@ -8,11 +8,12 @@ from typing import Final
 from quorker_core.jobs.commands.outcome import Notice
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.effects import EntryApplied
-from quorker_core.member.reads import UNKNOWN, Wait
+from quorker_core.member.reads import Wait
 from quorker_core.raft.core import Raft
 from quorker_core.raft.effects import Persist, Role, RoleChanged
 from quorker_core.raft.messages import NOBODY, NodeId
 from quorker_core.raft.roles import Leader
+from quorker_core.timing import UNKNOWN
 from quorker_core.wire.records import session_of
 from quorker_sim.core_engine.members.member_node import MemberNode
 from quorker_sim.core_engine.members.world import SimWorld

@@ -1,6 +1,8 @@
 """Lists the queues that `compare.py` measures, each with its servers and its workers.
 
-`queues/` has the tasks and the client of each queue, and the reasons for its settings.
+`queues/` has the tasks and the client of each queue, and the reasons for its settings. Sync jobs
+run on two processes, and asyncio jobs on one process with at most 500 slots. Within these bounds,
+the numbers of slots and threads are those that did best in trials.
 """
 
 import re
@@ -68,27 +70,26 @@ def _on_valkey(peer: System) -> System:
     return peer._replace(title=f"{peer.title}, two replicas", server=replicated_valkey, program=VALKEY)
 
 
+_ARDIQ: Final = "ardiq run on_ardiq:app --quiet"
 _CELERY: Final = "celery -A on_celery worker -l WARNING --without-gossip --without-mingle --without-heartbeat"
 _BULLMQ: Final = _peer(
-    "BullMQ", "bullmq.txt", sync=["python -m on_bullmq 16"] * 2, sleep=["python -m on_bullmq 500"]
+    "BullMQ", "bullmq.txt", sync=["python -m on_bullmq 250"] * 2, sleep=["python -m on_bullmq 500"]
 )
 _DRAMATIQ: Final = _peer(
-    "Dramatiq", sync=["dramatiq on_dramatiq -p 2"], sleep=["dramatiq on_dramatiq -p 1 -t 500"]
+    "Dramatiq", sync=["dramatiq on_dramatiq -p 2 -t 32"], sleep=["dramatiq on_dramatiq -p 1 -t 100"]
 )
 _PGQUEUER: Final = _peer(
-    "PgQueuer", sync=["python -m on_pgqueuer 100"] * 2, sleep=["python -m on_pgqueuer 500"]
+    "PgQueuer", sync=["python -m on_pgqueuer 1000"] * 2, sleep=["python -m on_pgqueuer 500"]
 )._replace(server=postgres, program=POSTGRES)
 
 SINGLE_PEERS: Final = {
-    "ardiq": _peer(
-        "ArdiQ", sync=["ardiq run on_ardiq:app --quiet"] * 2, sleep=["ardiq run on_ardiq:sleepers --quiet"]
-    ),
+    "ardiq": _peer("ArdiQ", sync=[_ARDIQ] * 2, sleep=[_ARDIQ]),
     "pgqueuer": _PGQUEUER,
     "dramatiq": _DRAMATIQ,
     "bullmq": _BULLMQ,
     "huey": _peer("Huey", sync=["huey_consumer on_huey.app -k process -w 2 -q -n"]),
     "streaq": _peer(
-        "streaQ", sync=["streaq run on_streaq:app --workers 2"], sleep=["streaq run on_streaq:sleepers"]
+        "streaQ", sync=["streaq run on_streaq:app --workers 2"], sleep=["streaq run on_streaq:app"]
     ),
     "celery": _peer("Celery", sync=[f"{_CELERY} -c 2"], hold=[f"{_CELERY} -c 10"]),
 }

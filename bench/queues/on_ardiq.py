@@ -3,11 +3,9 @@
 import work
 from ardiq import Ardiq
 
-app = Ardiq(redis_url=work.URL, concurrency=64, result_ttl_ms=0)
-sleepers = Ardiq(redis_url=work.URL, concurrency=500, result_ttl_ms=0)
+app = Ardiq(redis_url=work.URL, concurrency=500, result_ttl_ms=0)
 finish, sleep, receive = map(app.task, (work.finish, work.sleep, work.receive))
 TASKS = {"sleep": sleep} | dict.fromkeys(work.ORDERS, receive)
-sleepers.task(work.sleep)
 
 
 async def asend(kind, number):

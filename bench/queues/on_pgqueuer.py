@@ -1,7 +1,8 @@
 """Defines the jobs on PgQueuer. As a script, it is a worker with the given number of slots.
 
-It follows PgQueuer's guide on performance: pools of connections, large batches for short jobs, the
-settings of `pgq autovac`, and uvloop as in `pgq run`. Its tables keep the default, `durable`.
+It follows PgQueuer's guide on performance: a pool for the client, one connection for a worker, the
+largest batches that its slots allow, the settings of `pgq autovac`, and uvloop as in `pgq run`. The
+tables keep the default durability, so a standby has all of them.
 """
 
 import asyncio
@@ -12,7 +13,7 @@ import asyncpg
 import uvloop
 import work
 from pgqueuer import PgQueuer, Queries
-from pgqueuer.db import AsyncpgPoolDriver
+from pgqueuer.db import AsyncpgDriver, AsyncpgPoolDriver
 
 queries: Queries
 
@@ -34,7 +35,7 @@ async def send_many(kind, numbers):
 
 
 async def serve(slots):
-    queuer = PgQueuer(AsyncpgPoolDriver(await asyncpg.create_pool(work.URL, min_size=2)))
+    queuer = PgQueuer(AsyncpgDriver(await asyncpg.connect(work.URL)))
 
     @queuer.entrypoint("sync")
     async def finish(job):

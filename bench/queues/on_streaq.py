@@ -3,10 +3,9 @@
 import work
 from streaq import Worker
 
-app, sleepers = Worker(redis_url=work.URL), Worker(redis_url=work.URL, concurrency=500)
+app = Worker(redis_url=work.URL, concurrency=500)
 finish, sleep, receive = map(app.task(ttl=0, silent=True), (work.finish, work.sleep, work.receive))
 TASKS = {"sleep": sleep} | dict.fromkeys(work.ORDERS, receive)
-sleepers.task(ttl=0, silent=True)(work.sleep)
 
 
 async def connect(stack):

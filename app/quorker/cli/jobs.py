@@ -12,9 +12,10 @@ import trio
 from cyclopts import Parameter
 
 from quorker.admin import kinds, reads
-from quorker.admin.bulk import change_found, change_jobs, rechecking
+from quorker.admin.bulk import change_jobs, rechecking
 from quorker.admin.changes import CANCEL, DELETE, REQUEUE, RESTORE, JobVerb, States, cancellable
 from quorker.admin.found_jobs import FoundJobs, open_found_jobs
+from quorker.admin.paged_change import change_found
 from quorker.admin.reads import run
 from quorker.admin.relatives import had_succeeded
 from quorker.admin.retries import RetryGroup, retry_groups

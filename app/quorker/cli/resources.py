@@ -6,7 +6,7 @@ from __future__ import annotations
 import sys
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from functools import partial
@@ -346,12 +346,10 @@ async def change_and_count[T](
             print_outcomes()
 
     if total:
-        async with client.connect(writes=True) as connection:
-            try:
-                with noting_interruption(progress.so_far):
-                    others = (await apply(connection, note)).text(is_done=True)
-            finally:
-                print_outcomes()
+        with ExitStack() as ending, noting_interruption(progress.so_far):
+            ending.callback(print_outcomes)
+            async with client.connect(writes=True) as connection:
+                others = (await apply(connection, note)).text(is_done=True)
     documents.end()
     noun = resource.kind.noun
     if client.output == "table":

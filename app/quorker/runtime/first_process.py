@@ -30,11 +30,12 @@ def continue_in_child() -> None:
 
 
 def _reap_until_end_of(child: int) -> int:
-    while True:
+    ended, status = os.wait()
+    while ended != child:
         ended, status = os.wait()
-        if ended == child:
-            code = os.waitstatus_to_exitcode(status)
-            if code < 0:
-                with suppress(OSError):  # The exit code names the signal too.
-                    print(f"stopped by signal {-code} ({signal.strsignal(-code)})", flush=True)
-            return code if code >= 0 else 128 - code
+    code = os.waitstatus_to_exitcode(status)
+    if code >= 0:
+        return code
+    with suppress(OSError):  # The exit code names the signal too.
+        print(f"stopped by signal {-code} ({signal.strsignal(-code)})", flush=True)
+    return 128 - code

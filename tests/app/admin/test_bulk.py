@@ -14,7 +14,6 @@ from quorker import JobNotFound, Rejected
 from quorker.admin import bulk, reads, side_effects
 from quorker.admin.bulk import (
     BulkStep,
-    change_found,
     change_jobs,
     change_matches,
     change_step,
@@ -22,6 +21,7 @@ from quorker.admin.bulk import (
 )
 from quorker.admin.changes import CANCEL, DELETE, RESTORE
 from quorker.admin.found_jobs import open_found_jobs
+from quorker.admin.paged_change import change_found
 from quorker.admin.reads import run
 from quorker.admin.search import search_page
 from quorker.admin.search_language import read_search

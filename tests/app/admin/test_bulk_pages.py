@@ -11,9 +11,10 @@ import pytest
 
 from quorker import QuorkerError, Rejected
 from quorker.admin import bulk, reads, search
-from quorker.admin.bulk import BulkStep, change_found
+from quorker.admin.bulk import BulkStep
 from quorker.admin.changes import CANCEL, DELETE, REQUEUE, RESTORE
 from quorker.admin.found_jobs import FoundJobs
+from quorker.admin.paged_change import change_found
 from quorker.admin.reads import run
 from quorker.admin.search_language import read_search
 from quorker.admin.side_effects import SideEffectCounts, preview

@@ -19,6 +19,7 @@ from trio.testing import MockClock
 
 from quorker.admin import bulk, changes, reads, side_effects
 from quorker.admin.found_jobs import open_found_jobs
+from quorker.admin.paged_change import change_found
 from quorker.admin.search import JobSearch, search_page
 from quorker.admin.side_effects import Preview
 from quorker_core.jobs.commands import catalogue as c
@@ -145,7 +146,7 @@ async def _of_jobs(connection: Connection, draw: Stream, shown_wt: int) -> _Chan
 async def _change_found(connection: Connection, verb: changes.JobVerb, rows: Sequence[JobSummaryRow]) -> None:
     with open_found_jobs() as found:
         found.add(rows)
-        await bulk.change_found(connection, ACTOR, verb, found, "all", lambda _: None)
+        await change_found(connection, ACTOR, verb, found, "all", lambda _: None)
 
 
 def _has_no_safe_order(trial: TrialStore, change: _Change, before: dict[str, Job]) -> bool:

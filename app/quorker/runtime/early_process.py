@@ -121,7 +121,7 @@ def _inherited() -> tuple[object, ...]:
     umask = os.umask(0o077)
     os.umask(umask)
     users = os.getuid(), os.geteuid(), os.getgid(), os.getegid(), os.getgroups()
-    files = [(each.st_dev, each.st_ino) for each in map(os.stat, (0, 1, 2, ".", "/"))]
+    files = [(each.st_dev, each.st_ino) for each in (*map(os.fstat, range(3)), os.stat("."), os.stat("/"))]
     limits = [
         resource.getrlimit(value) for name, value in vars(resource).items() if name.startswith("RLIMIT_")
     ]

@@ -56,7 +56,7 @@ def plan(tables: Tables, name: str, given: Fields) -> Read | None:
 
 def newest_record(archive: Archive, job_id: str, lt: int) -> Record | None:
     """Return the record of a job, unless it has expired by log time `lt`."""
-    return _first_records(archive, [job_id], lt)[job_id]
+    return next(_newest_records(archive, [job_id], lt))
 
 
 def _empty_like(tables: Tables) -> Tables:
@@ -121,7 +121,7 @@ def _with_parents_anywhere(tables: Tables, read_rows: ReadRows) -> ReadRows:
         if parent_id.startswith(BATCH_REFERENCE):
             found = batches.get(parent_id.removeprefix(BATCH_REFERENCE))
             return found and found.state
-        return jobs.state_of(parent_id) or _state_on_disk(archive, parent_id, lt)
+        return jobs.state_of(parent_id) if parent_id in jobs else _state_on_disk(archive, parent_id, lt)
 
     def read(archive: Archive) -> list[Fields | None]:
         rows = read_rows(archive)
@@ -182,31 +182,32 @@ def _several_jobs(tables: Tables, name: str, args: Fields) -> ReadRows | None:
     loaded = _empty_like(tables)
 
     def read(archive: Archive) -> list[Fields | None]:
-        records = _first_records(archive, [job_id for job_id, row in known if row is None], loaded.lt)
+        records = _newest_records(archive, [job_id for job_id, row in known if row is None], loaded.lt)
         rows: list[Fields | None] = []
         for job_id, row in known:
-            if row is None and job_id not in records:
-                break
-            record = records.get(job_id)
+            record = next(records) if row is None else None
             if record and job_id not in loaded.jobs:
                 load_record(loaded, record.data)
             if rows and loaded.jobs.size() > RESULTS_BYTES_MAX // 4:  # Jobs from memory may fill the rest.
                 break
-            rows += catalogue.QUERIES[name].answer(loaded, (job_id,)) if record else [row]
+            rows += catalogue.run(loaded, name, {"job_ids": [job_id]}) if record else [row]
         return rows
 
     return read
 
 
-def _first_records(archive: Archive, job_ids: Sequence[str], lt: int) -> dict[str, Record | None]:
-    """Return the records of as many of the first jobs as one lookup can read. A job without a
-    record, or whose record has expired by log time `lt`, gets None."""
-    found = archive.find(job_ids)
-    while not found.is_complete and len(job_ids) > 1:
-        job_ids = job_ids[: max(1, min(len(found.records), len(job_ids) // 2))]
-        found = archive.find(job_ids)
-    newest = {record.job_id: record if record.expires_lt > lt else None for record in found.records}
-    return {job_id: newest.get(job_id) for job_id in job_ids}
+def _newest_records(archive: Archive, job_ids: Sequence[str], lt: int) -> Iterator[Record | None]:
+    """Yield the record of each job, or None if it has none, or that has expired by log time `lt`.
+    One lookup reads as many of the next jobs as it can."""
+    count = len(job_ids)
+    while wanted := job_ids[:count]:
+        found = archive.find(wanted)
+        if found.is_complete or len(wanted) == 1:
+            newest = {each.job_id: each if each.expires_lt > lt else None for each in found.records}
+            yield from map(newest.get, wanted)
+            job_ids = job_ids[count:]
+        else:
+            count = max(1, min(len(found.records), len(wanted) // 2))
 
 
 def _batch(tables: Tables, name: str, args: Fields) -> Read | None:

@@ -5,7 +5,7 @@ from itertools import product
 import pytest
 
 from quorker import Rejected
-from quorker.admin import bulk
+from quorker.admin import bulk, paged_change
 from quorker.admin.changes import CANCEL, DELETE, REQUEUE, RESTORE
 from quorker.admin.reads import run
 from quorker.admin.search_language import read_search
@@ -20,6 +20,7 @@ pytestmark = pytest.mark.trio
 def small_pages(monkeypatch, autojump_clock):
     for name in ("PAGE_ROWS", "ROWS_AT_A_TIME", "IN_FLIGHT_MAX"):
         monkeypatch.setattr(bulk, name, 3)
+    monkeypatch.setattr(paged_change, "PAGE_ROWS", 3)
 
 
 async def enqueue(connection, keys):

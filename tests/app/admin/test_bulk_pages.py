@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 from quorker import QuorkerError, Rejected
-from quorker.admin import bulk, reads, search
+from quorker.admin import bulk, paged_change, reads, search
 from quorker.admin.bulk import BulkStep
 from quorker.admin.changes import CANCEL, DELETE, REQUEUE, RESTORE
 from quorker.admin.found_jobs import FoundJobs
@@ -32,7 +32,7 @@ JOB = c.NewJob("send", b"")
 
 @pytest.fixture(autouse=True)
 def small_pages(monkeypatch):
-    monkeypatch.setattr(bulk, "PAGE_ROWS", 3)
+    monkeypatch.setattr(paged_change, "PAGE_ROWS", 3)
     monkeypatch.setattr(bulk, "IN_FLIGHT_MAX", 1)
     monkeypatch.setattr(search, "ROWS_MAX", 3)
 
@@ -135,6 +135,7 @@ async def test_jobs_are_changed_in_a_cluster_that_cannot_load_or_read_several_ye
 
 
 async def test_change_through_the_app_logs_its_progress(memory, monkeypatch, caplog):
+    monkeypatch.setattr(bulk, "PAGE_ROWS", 3)
     monkeypatch.setattr(audit, "PROGRESS_JOBS", 5)
     caplog.set_level(logging.INFO, "quorker.audit")
     connection = memory.connect()

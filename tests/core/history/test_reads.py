@@ -140,7 +140,8 @@ def test_search_reads_on_until_it_finds_a_rare_job(lone, monkeypatch):
 
 
 @pytest.mark.parametrize("name", ["job_results", "details_of_jobs"])
-def test_rows_of_large_jobs_end_early_instead_of_lacking_a_job(lone, monkeypatch, name):
+def test_rows_of_jobs_are_whole_although_one_lookup_cannot_read_them_all(lone, monkeypatch, name):
     monkeypatch.setattr(archive, "COPY_BYTES", 5000)
     ids = run_jobs(lone, 9, lambda _: False, args=bytes(2000))
-    assert [row["id"] for row in lone.query(name, job_ids=ids)] == list(ids[:3])
+    rows = lone.query(name, job_ids=[*ids, "missing", ids[0]])
+    assert [row and row["id"] for row in rows] == [*ids, None, ids[0]]

@@ -155,7 +155,7 @@ def job_parameters(tables: Tables, job_id: AnyJobId) -> dict[str, str | None] | 
 def job_details(tables: Tables, job_id: AnyJobId) -> JobDetailRow | None:
     """Return everything about a job, or None if the job is missing."""
     found = tables.jobs.get(job_id)
-    return found and _detail_fields(tables, found)
+    return None if found is None else _detail_fields(tables, found)
 
 
 def _detail_fields(tables: Tables, found: Job) -> JobDetailRow:
@@ -199,7 +199,7 @@ def details_of_jobs(tables: Tables, job_ids: JobIds) -> list[JobDetailRow | None
             )
         if rows and size > DETAILS_BYTES_MAX:
             break
-        rows.append(found and _detail_fields(tables, found))
+        rows.append(None if found is None else _detail_fields(tables, found))
     return rows
 
 

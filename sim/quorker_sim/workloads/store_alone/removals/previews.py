@@ -17,9 +17,8 @@ from unittest.mock import patch
 import trio
 from trio.testing import MockClock
 
-from quorker.admin import bulk, changes, reads, side_effects
+from quorker.admin import bulk, changes, paged_change, reads, side_effects
 from quorker.admin.found_jobs import open_found_jobs
-from quorker.admin.paged_change import change_found
 from quorker.admin.search import JobSearch, search_page
 from quorker.admin.side_effects import Preview
 from quorker_core.jobs.commands import catalogue as c
@@ -86,6 +85,7 @@ def check_preview(chunks: Sequence[bytes], draw: Stream, foreign: Sequence[str] 
     with ExitStack() as undo:
         for name in ("PAGE_ROWS", "ROWS_AT_A_TIME"):
             undo.enter_context(patch.object(bulk, name, draw.choice((1, 2, 5, 500))))
+        undo.enter_context(patch.object(paged_change, "PAGE_ROWS", vars(bulk)["PAGE_ROWS"]))
         undo.enter_context(tasks_ordered_by(Stream(trial.store.applied_index, "order of tasks")))
         trio.run(_check, trial, draw, clock=MockClock())
 
@@ -146,7 +146,7 @@ async def _of_jobs(connection: Connection, draw: Stream, shown_wt: int) -> _Chan
 async def _change_found(connection: Connection, verb: changes.JobVerb, rows: Sequence[JobSummaryRow]) -> None:
     with open_found_jobs() as found:
         found.add(rows)
-        await change_found(connection, ACTOR, verb, found, "all", lambda _: None)
+        await paged_change.change_found(connection, ACTOR, verb, found, "all", lambda _: None)
 
 
 def _has_no_safe_order(trial: TrialStore, change: _Change, before: dict[str, Job]) -> bool:

@@ -93,8 +93,8 @@ class Listings(JobIndex):
         if not self.changed:
             return
         changed, self.changed = self.changed, {}
-        # `recent` has every changed job, because `Jobs.pack` updates this index before it removes
-        # jobs from `recent`.
+        # `recent` has every changed job, because `Jobs` updates this index before it removes jobs
+        # from `recent`.
         recent = self._jobs.recent
         states: defaultdict[str, Listed] = defaultdict(dict)
         left: defaultdict[str, Listed] = defaultdict(dict)

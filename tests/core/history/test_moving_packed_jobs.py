@@ -1,4 +1,4 @@
-"""Finished jobs wait as bytes until they move to the history, and a move decodes only their
+"""If finished jobs wait as bytes until they move to the history, a move decodes only their
 outlines."""
 
 from dataclasses import replace
@@ -18,9 +18,10 @@ AT_ONCE = 50
 JOB = c.NewJob("send", bytes(200), timeout_ms=600_000, retry=c.RetryPolicy(3), tags=("mail",))
 
 
-def drain(rounds):
+def drain(rounds, memory_jobs=None):
     """Return a store that has run `AT_ONCE` jobs in each round, and the ids of these jobs."""
     lone = LoneStore(careful=False)
+    lone.do(c.ConfigureHistory(memory_jobs=memory_jobs))
     ids = lone.enqueue(*[JOB] * (rounds * AT_ONCE))
     worker = lone.worker(slots=AT_ONCE)
     for _ in range(rounds):
@@ -30,9 +31,9 @@ def drain(rounds):
     return lone, ids
 
 
-def test_busy_store_keeps_few_finished_jobs_as_objects():
+def test_busy_store_keeps_few_finished_jobs_as_objects_unless_they_move_soon():
     """An object needs about five times the memory of a packed job."""
-    lone, ids = drain(20)
+    lone, ids = drain(20, memory_jobs=100_000)
     objects = [each for each in lone.store.jobs.frozen_jobs()() if isinstance(each, Job)]
     assert len(objects) <= job_table.RECENT_MAX + 2 * AT_ONCE < len(ids)
 

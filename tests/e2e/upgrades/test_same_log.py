@@ -24,6 +24,7 @@ from itertools import pairwise
 from pathlib import Path
 from types import NoneType, UnionType
 from typing import Annotated, Literal, Union, get_args, get_origin, get_type_hints
+from unittest.mock import patch
 
 import msgpack
 import pytest
@@ -34,6 +35,8 @@ from quorker_core.jobs.commands.batch import encode_entry, encode_group
 from quorker_core.jobs.commands.bounds import FIRST_LEVEL, INSTANT_MAX, INT64_MAX, SEQUENCE_MAX, BadCommand
 from quorker_core.jobs.commands.catalogue import (
     COMMANDS,
+    CompleteJobs,
+    ConfigureHistory,
     CreateJob,
     EnqueueJobs,
     KeepAlive,
@@ -55,6 +58,7 @@ from quorker_core.jobs.store import JobStore
 from quorker_jepsen_like.released import python_with
 from quorker_sim.workloads.store_alone.traffic import Raise
 from tests.e2e.upgrades.corpus import RELEASED, WHEELS, listed_seeds, released_log, up_to
+from tests.support.lone_store import LoneStore
 
 pytestmark = pytest.mark.slow
 
@@ -294,6 +298,30 @@ def test_every_release_gives_the_same_outcome_for_every_drawn_entry():
     for version, wheel in sorted(WHEELS.items(), key=lambda each: [-int(n) for n in each[0].split(".")]):
         logs = shared_with(newest_level_of(version), drawn_logs())
         assert list(differences(applied(logs, python_with(wheel)), new)) == [], version
+
+
+def busy_log(level):
+    """Return a log that is long enough for a store to spare, pack and move jobs. Drawn logs are too
+    short for that."""
+    lone = LoneStore(careful=False, level=level)
+    with patch.object(lone, "apply", wraps=lone.apply) as applying:
+        lone.do(ConfigureHistory(memory_jobs=700))
+        lone.enqueue(*[NewJob("parked", b"%d" % number, "parked") for number in range(300)])
+        worker = lone.worker(slots=200)
+        for turn in range(10):
+            lone.advance(2000 if turn == 8 else 10)
+            tokens = tuple(grant.token for grant in lone.take_grants())
+            if tokens:
+                lone.do(CompleteJobs(tokens, (b"done",) * len(tokens)), worker)
+            lone.enqueue(*[NewJob("send", b"%d" % number, timeout_ms=60_000) for number in range(260)])
+    assert lone.store.history.last
+    return [call.args[0] for call in applying.call_args_list]
+
+
+def test_last_release_gives_the_same_outcome_in_a_busy_store():
+    version = max(RELEASED, key=RELEASED.get)
+    logs = {"busy": (RELEASED[version], True, busy_log(RELEASED[version]))}
+    assert list(differences(applied(logs, python_with(WHEELS[version])), applied(logs))) == []
 
 
 def test_drawn_logs_begin_at_every_released_level_and_raise_the_store_to_each():

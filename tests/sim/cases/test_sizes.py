@@ -2,8 +2,10 @@
 
 import pytest
 
+from quorker_core.jobs.records.job_map import JobMap
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.log_time import batch_in, founding_in, level_in
+from quorker_sim import run
 from quorker_sim.cases.case import SizeKnobs
 from quorker_sim.cases.sizes import resized
 from quorker_sim.runner.any_case import build
@@ -13,6 +15,7 @@ from quorker_sim.workloads.profiles import PROFILES, expand
 TINY = SizeKnobs(
     unpacked_jobs=1, option_sets=1, bucket_rows=2, chunk_items=2, reseal_every=1, joined_bytes=200
 )
+FORMS = {"Enqueued", "Succeeded", "packed later", "read"}
 
 
 def chains(entries, *, restarts):
@@ -41,3 +44,27 @@ def test_applying_a_log_gives_the_same_states_with_tiny_size_constants_and_resta
     assert len(expected) > 20
     with resized(TINY):
         assert [*chains(entries, restarts=True)] == expected
+
+
+@pytest.mark.slow
+def test_drawn_runs_spare_jobs_pack_them_later_and_read_packed_ones(monkeypatch):
+    reached = set()
+    spare, pack_spared, read = JobMap._spare, JobMap._pack_spared, JobMap._open
+
+    def on_spare(jobs, spared):
+        reached.update(job.state for job in spared)
+        spare(jobs, spared)
+
+    def on_pack_spared(jobs, count):
+        if count and jobs._spared:
+            reached.add("packed later")
+        pack_spared(jobs, count)
+
+    monkeypatch.setattr(JobMap, "_spare", on_spare)
+    monkeypatch.setattr(JobMap, "_pack_spared", on_pack_spared)
+    monkeypatch.setattr(JobMap, "_open", lambda *stored: reached.add("read") or read(*stored))
+    for seed in range(20):
+        case = expand(seed, PROFILES["store"])
+        if case.subject.sizes.unpacked_jobs and not reached >= FORMS:
+            run(case).check()
+    assert reached >= FORMS

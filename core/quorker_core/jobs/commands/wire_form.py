@@ -150,9 +150,10 @@ def all_from_wire[RecordT](record_type: type[RecordT], rows: Sequence[Decoded]) 
 
 def _checked_column(check: Check[object], values: tuple[object, ...]) -> Sequence[object]:
     # Equal values are not enough: True and 1.0 equal 1, but a check may accept only one of them.
-    pack = packing.new_packer().pack
-    same = values[:1] * len(values)
-    if pack(values[0]) == pack(values[-1]) and pack(values) == pack(same):
+    packer = packing.new_packer()
+    first = packer.pack(values[0])
+    header = packer.pack_array_header(len(values))
+    if first == packer.pack(values[-1]) and packer.pack(values) == header + first * len(values):
         return [check(values[0])] * len(values)
     return [*map(check, values)]
 

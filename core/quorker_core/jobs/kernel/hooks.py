@@ -57,6 +57,11 @@ class Hooks:
 
     # --- a log entry ---
 
+    def is_needed_soon(self, job: Job) -> bool:
+        """Guess whether a busy store will read this job again within seconds, so that packing it
+        would not pay. The answer changes no replicated state."""
+        return False
+
     def before_commands(self, lt: int, former_lt: int, back_ms: int) -> None:
         """Update the state that depends on time, such as rate limits and due times, before an
         entry's commands are applied. `lt` is the entry's log time, and `former_lt` is the store's

@@ -83,16 +83,19 @@ _OWN: Final = ("args", "delay_ms", "at_wt", "unique_key", "parent_id", "headers"
 once, and shared by the jobs that have the same values."""
 _SHARED: Final = tuple(name for name in NewJob._fields if name not in _OWN)
 _JOB_FIELDS: Final = tuple(each.name for each in fields(Job))
-_IN_BODY: Final = tuple(
-    name for name in _JOB_FIELDS if name not in ("id", "spec", "created", "current", "states")
-)
+_BETWEEN: Final = _JOB_FIELDS[_JOB_FIELDS.index("order") + 1 : _JOB_FIELDS.index("size")]
+"""A body has these fields of `Job` after `created_wt` and `order`, and before `size`."""
 
 shared_options: Final = _picker(_SHARED, NewJob._fields)
 queue_and_priority: Final = _picker(("queue", "priority"), _SHARED)
-_own_options: Final = _picker(_OWN, NewJob._fields)
-_body_fields: Final = attrgetter(*_IN_BODY)
+_options_after_args: Final = _picker(_OWN[1:], NewJob._fields)
+_fields_between: Final = attrgetter(*_BETWEEN)
 _in_spec_order: Final = _picker(NewJob._fields, _SHARED + _OWN)
-_in_job_order: Final = _picker(_JOB_FIELDS, ("id", "spec", "created", "current", "states", *_IN_BODY))
+
+# In msgpack, an array of fewer than 16 items is a header of one byte, followed by the items.
+_array_header: Final = packing.new_packer().pack_array_header
+_BEFORE_ARGS: Final = _array_header(4) + _array_header(len(_OWN))
+_BEFORE_FIELDS: Final = _array_header(len(_BETWEEN) + 3)
 
 _LAYOUTS: Final[tuple[tuple[str, tuple[str, ...]], ...]] = (
     (ENQUEUED, ()),
@@ -125,31 +128,49 @@ def options_from_row(row: Row) -> Row:
 
 
 def pack_bodies(jobs: Iterable[Job]) -> list[bytes]:
-    """Encode each job without its id, its `created` and its shared options."""
+    """Encode each job without its id, its `created` and its shared options.
+
+    A body is the array [own options, other fields, current state, states]. Jobs that were enqueued
+    or completed together differ in few values, so a body is joined from pieces, and a piece is
+    encoded only if it differs from that of the job before.
+    """
     pack = packing.new_packer().pack
     bodies = list[bytes]()
     last: Job | None = None
-    encoded: Row = ()
+    options: Row = ()
+    between: Row = ()
+    packed_options = packed_between = packed_states = b""
     for job in jobs:
+        spec = job.spec
+        if (values := _options_after_args(spec)) != options:
+            options = values
+            packed_options = pack(options)[1:] + _BEFORE_FIELDS
+        if (values := _fields_between(job)) != between:
+            between = values
+            packed_between = pack(between)[1:]
         # Jobs that were enqueued together share their `states` tuple until they start.
         if last is None or job.current is not last.current or job.states is not last.states:
             last = job
-            encoded = _encode_states(job)
-        bodies.append(pack((_own_options(job.spec), _body_fields(job), encoded[0], encoded[1])))
+            packed_states = pack(_encode_states(job))[1:]
+        pieces = (
+            _BEFORE_ARGS, pack(spec.args), packed_options,
+            pack(job.created_wt), pack(job.order), packed_between, pack(job.size),
+            packed_states,
+        )  # fmt: skip
+        bodies.append(b"".join(pieces))
     return bodies
 
 
 def _encode_states(job: Job) -> Row:
     rows: list[Row] = []
     for name, reason, at_wt, data, log_index in job.states:
-        keys, values = zip(*data) if data else _NO_DATA  # noqa: B905  see `unpack_job`
+        keys, values = zip(*data) if data else _NO_DATA  # noqa: B905  see `_decode_states`
         layout = name, keys
         rows.append((_LAYOUT_NUMBERS.get(layout, layout), reason, at_wt - job.created_wt, log_index, values))
     return _encode_current(job), rows
 
 
 _START: Final = _OWN.index("start")
-_CREATED_WT: Final = _IN_BODY.index("created_wt")
 
 
 def unpack_job(job_id: str, options: Row, created: int, body: bytes, *, is_outline: bool = False) -> Job:
@@ -161,8 +182,9 @@ def unpack_job(job_id: str, options: Row, created: int, body: bytes, *, is_outli
     if is_outline and current == LAST_TRANSITION:
         layout, reason, after_ms, log_index, _ = rows[-1]
         rows = ((layout, reason, after_ms, log_index, ()),)
-    states = _decode_states(rows, others[_CREATED_WT])
-    return Job(*_in_job_order((job_id, spec, created, _decode_current(current, states), states, *others)))
+    created_wt = others[0]
+    states = _decode_states(rows, created_wt)
+    return Job(job_id, spec, created, created_wt, _decode_current(current, states), states, *others[1:])
 
 
 @lru_cache(maxsize=1)  # Jobs that are read together have often entered their states together.

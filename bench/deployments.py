@@ -93,7 +93,7 @@ class Deployment:
     def run_quietly(self) -> Figures:
         """Run ten jobs a second, and then measure the same processes at rest."""
         self._server.clear()
-        with self._workers("sync") as workers:
+        with self._workers("arriving") as workers:
             pids = [self._client.pid, *self._server.pids, *(each.pid for each in workers)]
             self._send("until_started", "sync", 20, PATIENCE_SECONDS)  # waits until the workers run
             before = cpu_seconds(pids)
@@ -148,7 +148,7 @@ class Deployment:
         self._warm_up()
         batch = min(STEADY_BATCH, self._backlog // 10)
         wanted = int(STEADY_SNAPSHOTS * self._scale) if self._system.module == "on_quorker" else 0
-        with self._workers("sync") as workers:
+        with self._workers("arriving") as workers:
             pids = [self._client.pid, *self._server.pids, *(each.pid for each in workers)]
             self._send("concurrently", "sync", batch, PATIENCE_SECONDS)
             self._require(batch, workers)  # waits until the workers run
@@ -182,7 +182,7 @@ class Deployment:
         self._warm_up()
         self._server.clear()
         # quorker is never cleared, so its orders have a queue in which no drain has left jobs.
-        with self._workers("order" if "order" in self._system.workers else "sync") as workers:
+        with self._workers("order") as workers:
             pids = [self._client.pid, *self._server.pids, *(each.pid for each in workers)]
 
             def run(seconds: float) -> Figures:
@@ -238,7 +238,7 @@ class Deployment:
         self, kind: str, imports: str = "", most: int | None = None
     ) -> Generator[list[subprocess.Popen[Any]]]:
         self._finished[:] = bytes(self._backlog)
-        commands = self._system.workers[kind][:most]
+        commands = self._system.workers.get(kind, self._system.workers["sync"])[:most]
         with ExitStack() as stack:
             yield [stack.enter_context(self._start(command, imports)) for command in commands]
 

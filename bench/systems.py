@@ -31,9 +31,10 @@ QUEUES: Final = Path(__file__).absolute().parent / "queues"
 
 
 class System(NamedTuple):
-    """Describes a job queue to measure. `workers` has the commands that run each kind of job.
-    `requirements` names a file in `queues/`, and `program` is what its server needs. quorker has
-    neither, and may be a `release`."""
+    """Describes a job queue to measure. `workers` has the commands that run each kind of job. Those
+    of "sync" also run an "order", and sync jobs that are "arriving" instead of waiting in a full
+    queue, unless these have their own. `requirements` names a file in `queues/`, and `program` is
+    what the server needs. quorker has neither, and may be a `release`."""
 
     title: str
     module: str
@@ -72,8 +73,14 @@ def _on_valkey(peer: System) -> System:
 
 _ARDIQ: Final = "ardiq run on_ardiq:app --quiet"
 _CELERY: Final = "celery -A on_celery worker -l WARNING --without-gossip --without-mingle --without-heartbeat"
+# Many slots make BullMQ faster with a full queue, but much slower with one that is often empty.
 _BULLMQ: Final = _peer(
-    "BullMQ", "bullmq.txt", sync=["python -m on_bullmq 250"] * 2, sleep=["python -m on_bullmq 500"]
+    "BullMQ",
+    "bullmq.txt",
+    sync=["python -m on_bullmq 250"] * 2,
+    arriving=["python -m on_bullmq 16"] * 2,
+    order=["python -m on_bullmq 16"] * 2,
+    sleep=["python -m on_bullmq 500"],
 )
 _DRAMATIQ: Final = _peer(
     "Dramatiq", sync=["dramatiq on_dramatiq -p 2 -t 32"], sleep=["dramatiq on_dramatiq -p 1 -t 100"]

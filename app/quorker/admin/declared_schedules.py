@@ -62,6 +62,7 @@ CHECK_SECONDS: Final = 5.0
 SUSPEND_SECONDS: Final = 30.0
 RETRY_SECONDS: Final = 1.0
 VERSIONS_KEPT: Final = 20
+ROWS_AT_A_TIME: Final = 100
 
 
 @asynccontextmanager
@@ -146,6 +147,22 @@ def _fingerprint(value: object) -> str:
 
 async def _is_held(connection: Connection, lock: str) -> bool:
     return (await connection.query("lock", {"resource": lock}, consistency="linearizable")).value is not None
+
+
+async def _read_rows(connection: Connection, ids: Iterable[str]) -> list[RecurringRow]:
+    """Return the rows of these recurring jobs. Neighbours in the order of ids share a query."""
+    wanted = set(ids)
+    rows: list[RecurringRow] = []
+    after = ""
+    for recurring_id in sorted(wanted):
+        while after < recurring_id:
+            args = {"after": max(after, recurring_id[:-1]), "limit": ROWS_AT_A_TIME}
+            page = [*map(RecurringRow.of, (await connection.query("recurring:list", args)).value)]
+            rows += [row for row in page if row.id in wanted]
+            if len(page) < ROWS_AT_A_TIME:
+                return rows
+            after = page[-1].id
+    return rows
 
 
 class QuietCheck:
@@ -349,15 +366,9 @@ class Declarer:
         A recurring job that was changed or removed at run time is left alone, and so is one that
         has stopped with an error. Both kinds are stored again when a process starts.
         """
-        found: dict[str, int] = {}
-        for recurring_id in [*self._app.declared]:
-            reply = (await self._connection.query("recurring:get", {"id": recurring_id})).value
-            row = None if reply is None else RecurringRow.of(reply)
-            if row is None or row.error or managing_app(row) != self._app.name:
-                continue
-            if row.revision != self._own_revisions.get(recurring_id):
-                found[recurring_id] = row.revision
-        return found
+        rows = await _read_rows(self._connection, self._app.declared)
+        managed = [row for row in rows if not row.error and managing_app(row) == self._app.name]
+        return {row.id: row.revision for row in managed if row.revision != self._own_revisions.get(row.id)}
 
     async def store_all(self, ids: set[str], revisions: dict[str, int]) -> None:
         async with trio.open_nursery() as nursery:  # Commands that are sent together share a log entry.
@@ -429,8 +440,7 @@ class Leftovers:
 
     async def _active_rows(self) -> list[RecurringRow]:
         """Return the leftovers that still exist, are not suspended, and run a task of this code."""
-        replies = [(await self._connection.query("recurring:get", {"id": each})).value for each in self._ids]
-        rows = [RecurringRow.of(reply) for reply in replies if reply is not None]
+        rows = await _read_rows(self._connection, self._ids)
         gone = set(vanished(rows, self._app))
         return [row for row in rows if row.id in gone and row.task in self._app.tasks and not row.suspended]
 

@@ -309,3 +309,19 @@ async def test_idle_process_suspends_a_leftover_in_time_when_its_code_stops(memo
         async with process(memory, code()):
             await trio.sleep(100 + SUSPEND_SECONDS + CHECK_SECONDS)
             assert stored(memory, "suspended") == {"report": True}
+
+
+async def test_check_finds_its_schedules_among_many_others_with_few_queries(
+    memory, monkeypatch, autojump_clock
+):
+    monkeypatch.setattr("quorker.admin.declared_schedules.ROWS_AT_A_TIME", 4)
+    own = dict.fromkeys(["a", "b1", "b2", "b3", "m9", "z"], OLD)
+    async with process(memory, code(**own)) as connection:
+        for name in (f"{letter}{number}" for letter in "cdmn" for number in range(8)):
+            await connection.submit(SetRecurring(name, NewJob("other"), cron=NEW))
+        for each in code(**dict.fromkeys(own, NEW)).declared.values():
+            await connection.submit(each.command)
+        monkeypatch.setattr(connection, "query", query := Mock(wraps=connection.query))
+        await trio.sleep(1.5 * CHECK_SECONDS)
+        assert [name for name, cron in stored(memory).items() if cron == OLD] == [*own]
+        assert [call.args[0] for call in query.call_args_list].count("recurring:list") == 6  # of 10 pages

@@ -18,9 +18,8 @@ import os
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Generator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
-from functools import partial
+from collections.abc import Sequence
+from contextlib import AbstractContextManager, ExitStack, suppress
 from pathlib import Path
 from statistics import median
 from tempfile import mkdtemp
@@ -43,6 +42,22 @@ QUORKER: Final = (sys.executable, "-m", "quorker")
 PLACES: Final = ("memory", "history")
 PATIENCE_SECONDS: Final = 600
 POLL_SECONDS: Final = 0.05
+STEPS: Final = {
+    "job ls --state failed --limit ALL -o jsonl": "failed",
+    "GET /jobs.csv?q=state:failed": "failed",
+    "GET /jobs.jsonl?q=state:failed": "failed",
+    "job delete --state failed --dry-run": "failed",
+    "job delete --state failed --yes": "deleted",
+    "job restore --queue default --dry-run": "deleted",
+    "job requeue --state deleted --yes": "enqueued",
+    "job cancel --queue default --yes": "deleted",
+    "job restore --queue default --yes": "enqueued",
+    "queue purge default --yes": "deleted",
+    "app.queues.restore": "enqueued",
+    "POST /jobs/cancel state:enqueued": "deleted",
+    "POST /jobs/restore state:deleted": "enqueued",
+}
+"""The commands in their order, each with the state in which it leaves the jobs."""
 
 app = App("bench", runs_in="trio")
 
@@ -59,29 +74,11 @@ class Cost(NamedTuple):
     command_mib: float  # 0 unless the command line makes the change
 
 
-def command(words: str) -> float:
-    """Run a command line, and return its peak memory."""
-    peak = 0.0
-    with subprocess.Popen(
-        [*QUORKER, *words.split()], stdout=subprocess.DEVNULL, stderr=subprocess.PIPE
-    ) as process:
-        while process.poll() is None:
-            with suppress(IndexError):  # A process that has just ended has no memory.
-                peak = peak_mib(process.pid)
-            time.sleep(POLL_SECONDS)
-        assert process.returncode == 0, process.communicate()[1]
-    return peak
-
-
 def request(url: str, body: object = None) -> bytes:
     headers = {"Authorization": f"Bearer {DASHBOARD_TOKEN}", "Content-Type": "application/json"}
     data = None if body is None else json.dumps(body).encode()
     with urlopen(Request(url, data, headers)) as response:
         return response.read()
-
-
-def export(url: str, jobs: int) -> None:
-    assert request(url).count(b"\n") >= jobs
 
 
 def change_over_http(url: str, search: str, jobs: int) -> None:
@@ -91,102 +88,100 @@ def change_over_http(url: str, search: str, jobs: int) -> None:
         step = json.loads(request(url, {"q": search, "after": step["next"]}))
 
 
-def steps(api: str, jobs: int) -> list[tuple[str, Callable[[], object], str]]:
-    """Return each command with its title, and with the state in which it leaves the jobs."""
+class Cluster:
+    """A member and its dashboard, which run until `running` ends."""
 
-    def line(words: str, state: str) -> tuple[str, Callable[[], object], str]:
-        return words.removesuffix(" --yes"), partial(command, words.replace("ALL", str(jobs))), state
-
-    return [
-        line("job ls --state failed --limit ALL -o jsonl", "failed"),
-        ("HTTP: export as CSV", partial(export, f"{api}/jobs.csv?q=state:failed", jobs), "failed"),
-        ("HTTP: export as JSON lines", partial(export, f"{api}/jobs.jsonl?q=state:failed", jobs), "failed"),
-        line("job delete --state failed --dry-run", "failed"),
-        line("job delete --state failed --yes", "deleted"),
-        line("job restore --queue default --dry-run", "deleted"),
-        line("job requeue --state deleted --yes", "enqueued"),
-        line("job cancel --queue default --yes", "deleted"),
-        line("job restore --queue default --yes", "enqueued"),
-        line("queue purge default --yes", "deleted"),
-        ("app.queues.restore", partial(app.queues.restore, "default", within="1h"), "enqueued"),
-        ("HTTP: cancel", partial(change_over_http, f"{api}/jobs/cancel", "state:enqueued", jobs), "deleted"),
-        (
-            "HTTP: restore",
-            partial(change_over_http, f"{api}/jobs/restore", "state:deleted", jobs),
-            "enqueued",
-        ),
-    ]
-
-
-@contextmanager
-def cluster(folder: Path) -> Generator[tuple[Sequence[int], str]]:
-    """Run a member and a dashboard, and provide the member's process ids and the URL of the API."""
-    with ExitStack() as running:
-        server = running.enter_context(members(folder, 1))
-        os.environ.update(server.environment)
+    def __init__(self, running: ExitStack, folder: Path) -> None:
+        self._server = running.enter_context(members(folder, 1))
+        self._environment = {**os.environ, **self._server.environment}
         (address,) = free_addresses(1)
+        self._api = f"http://{address}/api/v1"
         (folder / "token").write_text(DASHBOARD_TOKEN)
-        until(lambda: not is_free(int(server.url.split(":")[1])), "the member listens")
-        running.enter_context(
-            started([*QUORKER, "dashboard", "--listen", address, "--token-file", "token"], folder)
-        )
+        until(lambda: not is_free(int(self._server.url.split(":")[1])), "the member listens")
+        words = [*QUORKER, "dashboard", "--listen", address, "--token-file", "token"]
+        running.enter_context(started(words, folder, env=self._environment))
         until(lambda: not is_free(int(address.split(":")[1])), "the dashboard listens")
-        yield server.pids, f"http://{address}/api/v1"
+
+    def connect(self, workers: int = 0) -> AbstractContextManager[object]:
+        os.environ.update(self._server.environment)
+        return app.connect(workers=workers)
+
+    def command(self, words: str) -> float:
+        """Run a command line, and return its peak memory."""
+        peak = 0.0
+        streams = {"stdout": subprocess.DEVNULL, "stderr": subprocess.PIPE}
+        with subprocess.Popen([*QUORKER, *words.split()], env=self._environment, **streams) as process:
+            while process.poll() is None:
+                with suppress(IndexError):  # A process that has just ended has no memory.
+                    peak = peak_mib(process.pid)
+                time.sleep(POLL_SECONDS)
+            assert process.returncode == 0, process.communicate()[1]
+        return peak
+
+    def make_failed_jobs(self, jobs: int, place: str) -> None:
+        self.command(f"history set --memory-jobs {0 if place == 'history' else jobs}")
+        self.command(f"store set --keep-failed {'1s' if place == 'history' else '1d'}")
+        with self.connect(workers=100):
+            app.enqueue_many(fail.call(number, "x" * 200) for number in range(jobs))
+            until(lambda: app.monitoring.statistics()["failed"] == jobs, "all have failed", PATIENCE_SECONDS)
+        until(lambda: self._in_history() == (jobs if place == "history" else 0), "they are in their place")
+
+    def _in_history(self) -> int:
+        words = [*QUORKER, "history", "show", "-o", "json"]
+        return json.loads(subprocess.check_output(words, env=self._environment))["jobs"]
+
+    def measure(self, step: str, jobs: int) -> Cost:
+        with self.connect():
+            before = self._clocks()
+            peak = self._run(step, jobs)
+            assert app.monitoring.statistics()[STEPS[step]] == jobs, step  # This also writes the history.
+            return Cost(*(after - began for after, began in zip(self._clocks(), before, strict=True)), peak)
+
+    def _clocks(self) -> tuple[float, float, float]:
+        return time.perf_counter(), cpu_seconds([os.getpid()]), cpu_seconds(self._server.pids)
+
+    def _run(self, step: str, jobs: int) -> float:
+        match step.split():
+            case ["GET", path]:
+                assert request(self._api + path).count(b"\n") >= jobs
+            case ["POST", path, search]:
+                change_over_http(self._api + path, search, jobs)
+            case ["app.queues.restore"]:
+                app.queues.restore("default", within="1d")
+            case _:
+                return self.command(step.replace("ALL", str(jobs)))
+        return 0.0
 
 
-def in_history() -> int:
-    shown = subprocess.run([*QUORKER, "history", "show", "-o", "json"], capture_output=True, check=True)
-    return json.loads(shown.stdout)["jobs"]
-
-
-def make_failed_jobs(jobs: int, place: str) -> None:
-    command(f"history set --memory-jobs {0 if place == 'history' else jobs}")
-    command(f"store set --keep-failed {'1s' if place == 'history' else '1d'}")
-    with app.connect(workers=100):
-        app.enqueue_many(fail.call(number, "x" * 200) for number in range(jobs))
-        until(lambda: app.monitoring.statistics()["failed"] == jobs, "all jobs have failed", PATIENCE_SECONDS)
-    until(lambda: in_history() == (jobs if place == "history" else 0), "the jobs are in their place")
-
-
-def measure(folder: Path, jobs: int, place: str) -> dict[str, Cost]:
-    costs: dict[str, Cost] = {}
-    with cluster(folder) as (member, api):
-        make_failed_jobs(jobs, place)
-
-        def clocks() -> tuple[float, float, float]:
-            return time.perf_counter(), cpu_seconds([os.getpid()]), cpu_seconds(member)
-
-        with app.connect():
-            for title, run, state in steps(api, jobs):
-                before = clocks()
-                result = run()
-                assert app.monitoring.statistics()[state] == jobs, title  # This also writes the history.
-                spent = [after - began for after, began in zip(clocks(), before, strict=True)]
-                costs[title] = Cost(*spent, result if isinstance(result, float) else 0.0)
-    return costs
+def measure(folder: Path, jobs: int) -> dict[str, list[Cost]]:
+    """Return the costs of each step in both places, which take turns."""
+    with ExitStack() as running:
+        clusters = [Cluster(running, Path(mkdtemp(dir=folder))) for _ in PLACES]
+        for cluster, place in zip(clusters, PLACES, strict=True):
+            cluster.make_failed_jobs(jobs, place)
+        return {step: [cluster.measure(step, jobs) for cluster in clusters] for step in STEPS}
 
 
 def report(rounds: Sequence[Round], sizes: Sequence[int]) -> list[str]:
     """Print the medians, and return the goals that they miss."""
 
-    def cost(title: str, jobs: int, place: str) -> Cost:
-        return Cost(*map(median, zip(*(each[f"{jobs} {place}"][title] for each in rounds), strict=True)))
+    def costs(step: str, jobs: int) -> list[Cost]:
+        by_place = zip(*(each[str(jobs)][step] for each in rounds), strict=True)
+        return [Cost(*map(median, zip(*measured, strict=True))) for measured in by_place]
 
     missed: list[str] = []
     for jobs in sizes:
         heads = "seconds", "CPU seconds", "of the member", "MiB of the command"
         print(f"\n{f'{jobs:,} jobs: memory, history, ratio':44}", *(f"{head:>20}" for head in heads))
-        for title in rounds[0][f"{jobs} memory"]:
-            memory, history = (cost(title, jobs, place) for place in PLACES)
+        for title in STEPS:
+            memory, history = costs(title, jobs)
             pairs = [pair for pair in zip(memory, history, strict=True) if pair[0]]
             print(f"{title:44}", *(f"{one:8.2f}{other:7.2f}{other / one:5.1f}" for one, other in pairs))
             if (ratio := history.cpu_seconds / memory.cpu_seconds) > RATIO_MAX:
                 missed.append(
                     f"{title} needs {ratio:.1f} times the CPU time for {jobs:,} jobs in the history"
                 )
-            if (
-                growth := history.command_mib - cost(title, sizes[0], "history").command_mib
-            ) > GROWTH_MIB_MAX:
+            if (growth := history.command_mib - costs(title, sizes[0])[1].command_mib) > GROWTH_MIB_MAX:
                 missed.append(f"{title} needs {growth:.0f} MiB more for {jobs:,} jobs")
     return missed
 
@@ -198,11 +193,7 @@ def main() -> int:
     logging.disable()  # The worker would log each failed job.
 
     def measure_round(_: int, folder: Path) -> Round:
-        return {
-            f"{jobs} {place}": measure(Path(mkdtemp(dir=folder)), jobs, place)
-            for jobs in given.jobs
-            for place in PLACES
-        }
+        return {str(jobs): measure(folder, jobs) for jobs in given.jobs}
 
     missed = report(measure_rounds(given, measure_round), given.jobs)
     for line in missed:

@@ -233,7 +233,8 @@ def new_jobs_to_wire(jobs: Iterable[NewJob]) -> list[Wire]:
     encoded: Wire = []
     for job in jobs:
         options = options_of(job)
-        if not all(map(is_, options, shared, strict=False)):  # `==` would take True or 1.0 for 1
+        # `==` would take True or 1.0 for 1.
+        if not all(map(is_, options, shared)):  # noqa: B912  a keyword is slow
             shared = options
             encoded = fields_to_wire(options, _DEFAULT_OPTIONS)
         rows.append([job.task, job.args, *encoded] if job.args else to_wire(job))

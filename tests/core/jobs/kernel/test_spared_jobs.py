@@ -90,7 +90,9 @@ def test_jobs_of_a_queue_without_workers_are_packed(work):
     assert objects_of(lone.store) == 0
 
 
-@pytest.mark.parametrize("setting", [{"max_bytes": 0}, {"memory_jobs": SPARED_MAX}], ids=str)
+@pytest.mark.parametrize(
+    "setting", [{"max_bytes": 0}, {"paused": True}, {"memory_jobs": SPARED_MAX}], ids=str
+)
 def test_finished_jobs_that_stay_in_memory_are_packed(work, setting):
     lone, worker = busy_store(waiting=0)
     lone.do(c.ConfigureHistory(**setting))
@@ -98,7 +100,8 @@ def test_finished_jobs_that_stay_in_memory_are_packed(work, setting):
     assert objects_of(lone.store) <= 3 * SLICE
 
 
-def test_objects_and_the_work_of_an_entry_are_bounded_if_the_guess_is_wrong(work):
+def test_objects_and_the_work_of_an_entry_are_bounded_if_the_guess_is_wrong(work, monkeypatch):
+    monkeypatch.setattr(JobStore, "is_needed_soon", lambda *_: True)
     lone, worker = busy_store(waiting=0)
     lone.do(c.ConfigureHistory(paused=True))
     for _ in range(60):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from itertools import batched, filterfalse
+from typing import Final
 
 import trio
 
@@ -13,10 +14,12 @@ from quorker.admin.delete_order import Selection
 from quorker.admin.found_jobs import FoundJob, FoundJobs
 from quorker.admin.reads import run
 from quorker.admin.side_effects import EffectGraph, SideEffectCounts, read_effects
-from quorker.client.operations import PAGE_ROWS
 from quorker_core.errors import QuorkerError
+from quorker_core.jobs.history.commands import RECORDS_MAX
 from quorker_core.jobs.records.lifecycle import DELETED
 from quorker_transport.connection import Connection
+
+PAGE_JOBS: Final = RECORDS_MAX  # One recall brings this many jobs back from the history.
 
 
 async def change_found(
@@ -35,7 +38,7 @@ async def change_found(
     except QuorkerError as error:
         bulk.report_untried(found, error, on_result)
         return SideEffectCounts()
-    if len(found) > PAGE_ROWS:
+    if len(found) > PAGE_JOBS:
         await run(connection, bulk.record_change(actor, verb, len(found), scope, "started"))
     try:
         await change.apply(found, effects)
@@ -74,7 +77,7 @@ class _PagedChange:
                 return effects.is_complete and job.id not in named
             return not job.key
 
-        for page in batched(found.oldest_first(by_id=self._verb == RESTORE), PAGE_ROWS, strict=False):
+        for page in batched(found.oldest_first(by_id=self._verb == RESTORE), PAGE_JOBS, strict=False):
             self._last += filterfalse(is_independent, page)
             await self._apply_to([*filter(is_independent, page)], self._note_or_put_off)
         if self._failed_id and self._verb.deletes and self._is_answered:  # They could start that job.

@@ -410,18 +410,18 @@ async def _find_and_confirm(
     client: ChangeOptions, verb: JobVerb, pages: SearchPages, found: FoundJobs
 ) -> bool:
     """Add the matches of a search to `found`, and return whether to change them."""
-    preview = _JobPreview(client, verb, found)
+    confirmation = _Confirmation(client, verb, found)
     progress = ProgressNotes("jobs found")
     async with client.connect() as connection:
         await note_staleness(connection)
         while pages.has_more:
-            await run(connection, preview.add(await run(connection, pages.read())))
+            await run(connection, confirmation.add(await run(connection, pages.read())))
             progress(len(found))
-        others = await run(connection, preview.side_effects())
-    return preview.is_confirmed(others)
+        others = await run(connection, confirmation.side_effects())
+    return confirmation.is_confirmed(others)
 
 
-class _JobPreview:
+class _Confirmation:
     """Asks, or prints a dry run, with the side effects and without the jobs that refuse the change.
     It takes the jobs page by page, and adds them to `found`."""
 
@@ -472,16 +472,16 @@ class _JobPreview:
 
 async def _show_named(verb: JobVerb, names: Sequence[str], search: JobSearch, client: ChangeOptions) -> None:
     with open_found_jobs() as found:
-        preview = _JobPreview(client, verb, found)
+        confirmation = _Confirmation(client, verb, found)
         async with client.connect() as connection:
             await note_machine(connection)
             rows = await run(connection, reads.find_jobs(names))
             states = cancellable(search.states) if verb.cancels else search.states
             in_state = [row for row in rows if not states or row.state in states]
             matches = [row for row in in_state if await run(connection, search.matches_failure(row))]
-            await run(connection, preview.add(matches))
-            others = await run(connection, preview.side_effects())
-        preview.is_confirmed(others)
+            await run(connection, confirmation.add(matches))
+            others = await run(connection, confirmation.side_effects())
+        confirmation.is_confirmed(others)
     if len(rows) < len(names):
         known = {row.id for row in rows}
         raise QuorkerError(f"unknown: {', '.join(name for name in names if name not in known)}")

@@ -114,7 +114,7 @@ async def test_deleted_chain_is_restored_with_all_its_jobs(
 ):
     monkeypatch.setattr(bulk, "PAGE_ROWS", page_rows)
     monkeypatch.setattr(bulk, "ROWS_AT_A_TIME", page_rows)
-    monkeypatch.setattr(paged_change, "PAGE_ROWS", page_rows)
+    monkeypatch.setattr(paged_change, "PAGE_JOBS", page_rows)
     connection, ids = memory.connect(), []
     for _ in range(7):
         ids += await connection.submit(EnqueueJobs((NewJob("send", b"", parent_id=ids[-1] if ids else ""),)))
@@ -169,7 +169,7 @@ async def test_bulk_delete_reports_a_continuation_that_is_added_meanwhile(memory
 async def test_bulk_delete_reports_each_job_if_the_continuations_cannot_be_read(
     memory, monkeypatch, answers, changed
 ):
-    monkeypatch.setattr(paged_change, "PAGE_ROWS", 2)
+    monkeypatch.setattr(paged_change, "PAGE_JOBS", 2)
     connection = memory.connect()
     ids = await connection.submit(EnqueueJobs((NewJob("send", b""),) * 5))
     query = Mock(wraps=connection.query, side_effect=[*[DEFAULT] * answers, NotApplied("no member answers")])

@@ -20,7 +20,7 @@ pytestmark = pytest.mark.trio
 def small_pages(monkeypatch, autojump_clock):
     for name in ("PAGE_ROWS", "ROWS_AT_A_TIME", "IN_FLIGHT_MAX"):
         monkeypatch.setattr(bulk, name, 3)
-    monkeypatch.setattr(paged_change, "PAGE_ROWS", 3)
+    monkeypatch.setattr(paged_change, "PAGE_JOBS", 3)
 
 
 async def enqueue(connection, keys):

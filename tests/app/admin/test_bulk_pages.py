@@ -32,7 +32,7 @@ JOB = c.NewJob("send", b"")
 
 @pytest.fixture(autouse=True)
 def small_pages(monkeypatch):
-    monkeypatch.setattr(paged_change, "PAGE_ROWS", 3)
+    monkeypatch.setattr(paged_change, "PAGE_JOBS", 3)
     monkeypatch.setattr(bulk, "IN_FLIGHT_MAX", 1)
     monkeypatch.setattr(search, "ROWS_MAX", 3)
 

@@ -85,7 +85,7 @@ def check_preview(chunks: Sequence[bytes], draw: Stream, foreign: Sequence[str] 
     with ExitStack() as undo:
         for name in ("PAGE_ROWS", "ROWS_AT_A_TIME"):
             undo.enter_context(patch.object(bulk, name, draw.choice((1, 2, 5, 500))))
-        undo.enter_context(patch.object(paged_change, "PAGE_ROWS", vars(bulk)["PAGE_ROWS"]))
+        undo.enter_context(patch.object(paged_change, "PAGE_JOBS", vars(bulk)["PAGE_ROWS"]))
         undo.enter_context(tasks_ordered_by(Stream(trial.store.applied_index, "order of tasks")))
         trio.run(_check, trial, draw, clock=MockClock())
 

@@ -289,8 +289,8 @@ COMBINATIONS: Final = (
     bug("failed-jobs-outlive-their-own-retention", "A failed job moves to the history although its `retention` removes it.",
         instead(failures, "own_ttl_ms", always(0)), oracles=MODEL, budget=35, case=store_alone("batches")),
     bug("failed-jobs-never-return", "A failed job in the history counts as expired when a command needs it.",
-        around(recall, "_load", lambda load, tables, number, data:
-            moving.decode_record(data)[0].expires_lt and load(tables, number, data)),
+        around(recall, "_load", lambda load, tables, number, job, rows:
+            job.expires_lt and load(tables, number, job, rows)),
         oracles=(SAME_ANSWERS,), budget=35, case=store_alone("operators")),
     bug("history-forgets-the-queue", "The history's record of a job of the storage API lacks its queue.",
         instead(ApiNotes, "rows_of", always(())), oracles=(SAME_ANSWERS,), budget=35, case=store_alone("storage_api")),

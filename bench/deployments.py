@@ -129,6 +129,7 @@ class Deployment:
     def _run_waiting(self, kind: str, jobs: float, seconds_max: float) -> Figures:
         """Run the jobs that wait. The start of the workers and the last jobs do not count."""
         stretch = max(1, self._scale)  # Workers start no sooner for a small scale.
+        self._server.after_bulk()
         with self._workers(kind) as workers:
             pids = [*self._server.pids, *(each.pid for each in workers)]
             self._require(1, workers)

@@ -15,6 +15,7 @@ import subprocess
 import sys
 from collections.abc import Callable, Generator, Iterable, Mapping
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -55,13 +56,15 @@ POSTGRES: Final = Program("postgres", "postgresql")
 
 class Server(NamedTuple):
     """A running server. `clear` deletes its jobs, and its clients need `environment`. Only quorker
-    has `snapshots`, which returns the snapshot files that one member has at the moment."""
+    has `snapshots`, which returns the snapshot files that one member has at the moment.
+    `after_bulk` does what the server's manual advises after many inserts."""
 
     pids: list[int]
     url: str
     clear: Callable[[], object]
     environment: Mapping[str, str]
     snapshots: Callable[[], set[Path]] = set
+    after_bulk: Callable[[], object] = lambda: None
 
 
 def _install(command: list[Any], what: str) -> None:
@@ -231,7 +234,9 @@ def postgres(folder: Path, standbys: int = 0) -> Generator[Server]:
         pids += [stack.enter_context(serving(address, *copy)) for address in others]
         in_quorum = "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'quorum'"
         until(lambda: ask(in_quorum) == str(standbys), "the standbys are synchronous")
-        yield Server(pids, url, lambda: ask("TRUNCATE pgqueuer, pgqueuer_log"), {})
+        clear = partial(ask, "TRUNCATE pgqueuer, pgqueuer_log")
+        # Without statistics, fetching from a new backlog takes several times as much CPU time.
+        yield Server(pids, url, clear, {}, after_bulk=partial(ask, "ANALYZE"))
 
 
 @contextmanager

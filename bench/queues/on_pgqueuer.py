@@ -1,13 +1,14 @@
 """Defines the jobs on PgQueuer. As a script, it is a worker with the given number of slots.
 
 It follows PgQueuer's guide on performance: a pool for the client, one connection for a worker, the
-largest batches that its slots allow, the settings of `pgq autovac`, and uvloop as in `pgq run`. The
-tables keep the default durability, so a standby has all of them.
+largest batches that its slots allow, no periodic statistics, the settings of `pgq autovac`, and
+uvloop as in `pgq run`. The tables keep the default durability, so a standby has all of them.
 """
 
 import asyncio
 import json
 import sys
+from datetime import timedelta
 
 import asyncpg
 import uvloop
@@ -51,7 +52,7 @@ async def serve(slots):
     for kind in work.ORDERS:
         queuer.entrypoint(kind)(receive)
 
-    await queuer.run(batch_size=slots // 2, max_concurrent_tasks=slots)
+    await queuer.run(batch_size=slots // 2, max_concurrent_tasks=slots, log_aggregation_interval=timedelta(0))
 
 
 if __name__ == "__main__":

@@ -101,9 +101,8 @@ async def test_no_later_page_is_tried_once_the_cluster_stops_answering(memory, m
     monkeypatch.setattr(connection, "submit", failing)
     results = await change_all_found(connection, REQUEUE, "state:deleted")
     assert [each.ending for each in results] == ["changed"] * 3 + ["failed"] * 6
-    assert [await run(connection, reads.job_state(each)) for each in ids] == ["Enqueued"] * 3 + [
-        "Deleted"
-    ] * 6
+    states = [await run(connection, reads.job_state(each)) for each in ids]
+    assert states == ["Enqueued"] * 3 + ["Deleted"] * 6
     assert (await trail(connection))[-1] == "ann: Requeue: 3 jobs matching all"
 
 

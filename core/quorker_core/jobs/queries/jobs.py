@@ -181,10 +181,14 @@ def _detail_fields(tables: Tables, found: Job) -> JobDetailRow:
         behind=tables.ordered_keys.first_ahead_of(found),
         waits_for_limit=_waits_for_limit(tables, found),
         start_by_wt=tables.start_by.get(job_id, 0),
-        continuations=list(islice(tables.continuations.children.get(job_id, ()), CONTINUATIONS_SHOWN)),
+        continuations=_shown_continuations(tables, job_id),
         batch=found.spec.batch_id or None,
         at_wt=found.spec.at_wt or 0,
     )
+
+
+def _shown_continuations(tables: Tables, job_id: str) -> list[str]:
+    return [*islice(tables.continuations.children.get(job_id, ()), CONTINUATIONS_SHOWN)]
 
 
 def details_of_jobs(tables: Tables, job_ids: JobIds) -> list[JobDetailRow | None]:
@@ -194,9 +198,7 @@ def details_of_jobs(tables: Tables, job_ids: JobIds) -> list[JobDetailRow | None
     size = 0
     for job_id in job_ids:
         if found := tables.jobs.get(job_id):
-            size += found.size + sum(
-                map(len, islice(tables.continuations.children.get(job_id, ()), CONTINUATIONS_SHOWN))
-            )
+            size += found.size + sum(map(len, _shown_continuations(tables, job_id)))
         if rows and size > DETAILS_BYTES_MAX:
             break
         rows.append(None if found is None else _detail_fields(tables, found))

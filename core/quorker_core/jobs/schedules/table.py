@@ -139,9 +139,8 @@ class RecurringJobs(dict[str, Recurring], Table):
         """Add a recurring job to the sums and lists, or remove it from them."""
         sign = 1 if is_added else -1
         self._bytes += sign * entry.size
-        self.digest ^= int.from_bytes(
-            blake2b(f"{entry.revision} {entry.id}".encode(), digest_size=8).digest()
-        )
+        hashed = blake2b(f"{entry.revision} {entry.id}".encode(), digest_size=8)
+        self.digest ^= int.from_bytes(hashed.digest())
         if entry.paused:
             self.pauses[entry.author] += sign
             if not self.pauses[entry.author]:

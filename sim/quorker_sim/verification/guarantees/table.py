@@ -16,11 +16,8 @@ from quorker_sim.cases.case import RunReport
 from quorker_sim.verification.mutants.mutant import Mutant
 from quorker_sim.world.violation import plain_name
 
-PREVIEWS: Final = (
-    "quorker.admin.bulk",
-    "quorker.admin.paged_change",
-    "quorker.admin.side_effects",
-)  # The store's fuzzer runs these.
+# The store's fuzzer runs these.
+PREVIEWS: Final = ("quorker.admin.bulk", "quorker.admin.paged_change", "quorker.admin.side_effects")
 BEYOND_TWINS: Final = (
     "quorker.",
     "quorker_transport.",

@@ -13,7 +13,7 @@ from quorker.cli.jobs import JOBS
 from quorker.cli.options import ChangeOptions, ClientOptions, PageOptions, command_group
 from quorker.cli.output import (
     ProgressNotes,
-    noting_interruption,
+    making_change,
     print_fields,
     print_json,
     print_line,
@@ -121,7 +121,7 @@ async def cancel(batch: str, *, client: ChangeOptions = ChangeOptions()) -> None
     if not is_confirmed(client, JOBS, "cancel", rows, f" of batch {batch}{remarks}"):
         return
     progress = ProgressNotes("jobs deleted")
-    with noting_interruption(lambda: f"deleted at least {count_text(progress.count, 'job')}"):
+    with making_change(lambda: f"deleted at least {count_text(progress.count, 'job')}"):
         deleted = await write(client, changes.cancel_batch(client.actor, found, progress))
     text = f"{batch}  {count_text(deleted, 'job')} deleted"
     print_result(client.output, {"id": batch, "deleted": deleted}, text)

@@ -9,6 +9,7 @@ from time import monotonic
 from typing import Literal, TypeAlias, TypeVar
 
 from quorker.admin.text import json_text
+from quorker.runtime.closed_output import ignore_closed_output
 from quorker.values.printable import printable
 from quorker_core.errors import abridged
 
@@ -95,8 +96,10 @@ def print_line(text: str) -> None:
 
 
 @contextmanager
-def noting_interruption(describe: Callable[[], str]) -> Generator[None]:
-    """Say how far a change has got if Ctrl-C ends the block."""
+def making_change(describe: Callable[[], str]) -> Generator[None]:
+    """Say how far a change has got if Ctrl-C ends the block. A reader of the output that exits, as
+    `head` does, does not end it."""
+    ignore_closed_output()
     try:
         yield
     except BaseException as error:

@@ -6,7 +6,7 @@ from __future__ import annotations
 import sys
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from functools import partial
@@ -30,7 +30,7 @@ from quorker.cli.output import (
     Format,
     JsonRows,
     ProgressNotes,
-    noting_interruption,
+    making_change,
     print_json,
     print_note,
     print_one,
@@ -299,7 +299,7 @@ async def change_and_report[T](
 
     if ids:
         async with client.connect(writes=True) as connection:
-            with noting_interruption(progress.so_far):
+            with making_change(progress.so_far):
                 await apply(connection, note)
     ordered = [results[each] for each in ids]
     failed = [each for each in ordered if each.ending in ("failed", "skipped")]
@@ -345,12 +345,14 @@ async def change_and_count[T](
         if len(page) == PAGE_ROWS:
             print_outcomes()
 
-    if total:
-        with ExitStack() as ending, noting_interruption(progress.so_far):
-            ending.callback(print_outcomes)
+    try:
+        if total:
             async with client.connect(writes=True) as connection:
-                others = (await apply(connection, note)).text(is_done=True)
-    documents.end()
+                with making_change(progress.so_far):
+                    others = (await apply(connection, note)).text(is_done=True)
+    finally:
+        print_outcomes()
+        documents.end()
     noun = resource.kind.noun
     if client.output == "table":
         summary = f"{done} {count_text(progress.endings['changed'], noun)}{others and f', and {others}'}"

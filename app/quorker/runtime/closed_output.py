@@ -1,5 +1,5 @@
-"""Keeps jobs from failing when nobody reads their output, as after a restart of the log
-collector."""
+"""Keeps jobs and bulk changes from failing when nobody reads their output, as after a restart of
+the log collector."""
 
 from __future__ import annotations
 

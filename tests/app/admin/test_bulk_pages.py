@@ -2,12 +2,15 @@
 
 import json
 import logging
+import os
 import sqlite3
+import sys
 from collections import Counter
-from contextlib import closing
+from contextlib import closing, nullcontext, suppress
 from unittest.mock import Mock
 
 import pytest
+import trio
 
 from quorker import QuorkerError, Rejected
 from quorker.admin import bulk, paged_change, reads, search
@@ -18,7 +21,9 @@ from quorker.admin.paged_change import change_found
 from quorker.admin.reads import run
 from quorker.admin.search_language import read_search
 from quorker.admin.side_effects import SideEffectCounts, preview
-from quorker.cli.jobs import print_matches
+from quorker.cli import resources
+from quorker.cli.jobs import JOBS, print_matches
+from quorker.cli.output import ProgressNotes
 from quorker.client import audit
 from quorker_core.errors import NotApplied
 from quorker_core.jobs.commands import catalogue as c
@@ -153,6 +158,45 @@ async def test_list_that_is_printed_page_by_page_is_one_json_document(memory, ca
     assert [row["id"] for row in json.loads(text)] == ids[::-1][:limit]
     assert text == json.dumps(json.loads(text), indent=2) + "\n"
     assert bool(pages.after) == bool(limit)
+
+
+async def delete_as_command(connection, output, after_each=lambda: None):
+    async def apply(_, note):
+        def noting(result):
+            note(result)
+            after_each()
+
+        return await change_found(connection, "ann", DELETE, found, "all", noting)
+
+    client = Mock(output=output, connect=lambda **_: nullcontext())
+    async with finding(connection, read_search("state:enqueued", 0)) as found:
+        await resources.change_and_count(client, JOBS, "deleted", len(found), apply)
+
+
+@pytest.mark.parametrize("stream", ["stdout", "stderr"])
+async def test_change_goes_on_if_the_reader_of_its_output_has_ended(memory, monkeypatch, stream):
+    """That happens with `| head`."""
+    monkeypatch.setattr(resources, "PAGE_ROWS", 2)
+    monkeypatch.setattr(ProgressNotes, "SECONDS", 0)
+    connection = memory.connect()
+    ids = await connection.submit(c.EnqueueJobs((JOB,) * 7))
+    reader, writer = os.pipe()
+    os.close(reader)
+    with suppress(BrokenPipeError), open(writer, "w", buffering=1) as pipe, monkeypatch.context() as patched:  # noqa: ASYNC230
+        patched.setattr(sys, "stdout", sys.stdout)
+        patched.setattr(sys, "stderr", sys.stderr)
+        patched.setattr(sys, stream, pipe)
+        await delete_as_command(connection, "json")
+    assert [await run(connection, reads.job_state(each)) for each in ids] == ["Deleted"] * 7
+
+
+async def test_interrupted_change_prints_a_whole_list_of_its_outcomes(memory, capsys):
+    connection = memory.connect()
+    ids = await connection.submit(c.EnqueueJobs((JOB,) * 7))
+    with trio.CancelScope() as scope:
+        await delete_as_command(connection, "json", scope.cancel)
+    assert scope.cancelled_caught
+    assert json.loads(capsys.readouterr().out)[0] == {"id": ids[0], "ending": "changed", "why": ""}
 
 
 async def test_lack_of_space_for_the_ids_is_reported_with_its_remedy():

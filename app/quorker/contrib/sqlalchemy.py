@@ -85,6 +85,7 @@ class _SessionJobs:
 
     def __init__(self) -> None:
         self._waiting: list[tuple[SessionTransaction, AfterCommits]] = []
+        self._rolled_back: set[SessionTransaction] = set()
         self._committed: list[Work] = []
         self._is_committing = False
 
@@ -118,12 +119,14 @@ class _SessionJobs:
         """Mark the waiting jobs as committed if the outermost transaction has committed.
         SQLAlchemy also sends this event when a savepoint is released."""
         if not session.in_nested_transaction():
-            self._committed += [each.work for _, each in self._waiting if each.count_one()]
+            kept = [each for inner, each in self._waiting if self._rolled_back.isdisjoint(_with_outer(inner))]
+            self._committed += [each.work for each in kept if each.count_one()]
             self._waiting = []
 
     def _after_rollback(self, session: Session, ended: SessionTransaction) -> None:
-        """Drop the jobs of a savepoint, and of the savepoints inside it."""
-        self._waiting = [each for each in self._waiting if ended not in _with_outer(each[0])]
+        """Let the commit leave out the jobs of a savepoint, and of the savepoints inside it."""
+        if self._waiting:
+            self._rolled_back.add(ended)
 
     def _after_end(self, session: Session, ended: SessionTransaction) -> None:
         """Enqueue the committed jobs when the outermost transaction ends. `_after_commit` is too
@@ -137,6 +140,7 @@ class _SessionJobs:
         if ended.parent is None:
             committed, self._committed = self._committed, []
             self._waiting = []
+            self._rolled_back.clear()
             self._is_committing = False
             commit_all(committed)
 

@@ -9,6 +9,7 @@ from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from quorker import BadPayload, BlockingCall, Filter, InvalidInput, NotConnected
 from quorker.contrib.sqlalchemy import enqueue_on_commit
+from tests.support.counted_work import calls_made_by
 
 DJANGO = """
 import django
@@ -132,6 +133,20 @@ def test_rolled_back_savepoint_drops_only_its_own_jobs(send, session, quorker):
     savepoint.rollback()
     session.commit()
     assert enqueued(quorker) == [1, 2, 3]
+
+
+def test_work_of_a_rolled_back_savepoint_does_not_grow_with_the_earlier_jobs(send, session, quorker):
+    def calls_of_a_rollback_after(jobs):
+        for number in range(jobs):
+            enqueue_on_commit(session, send, number)
+        savepoint = session.begin_nested()
+        enqueue_on_commit(session, send, -1)
+        return calls_made_by(savepoint.rollback)
+
+    few = calls_of_a_rollback_after(1)
+    assert calls_of_a_rollback_after(100) < 1.5 * few
+    session.commit()
+    assert sorted(enqueued(quorker)) == [0, *range(100)]
 
 
 def test_scoped_session_is_accepted_and_an_async_session_is_refused(engine, send, quorker):

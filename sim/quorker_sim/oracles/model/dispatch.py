@@ -14,12 +14,12 @@ from quorker_sim.oracles.model.lifecycle import (
     schedule_in,
 )
 from quorker_sim.oracles.model.limits import (
+    Lines,
     are_turns_taken,
     count_start,
     first_startable,
     has_capacity,
     is_at_limit,
-    is_behind,
     is_stopped,
     next_in_turn,
     running_of,
@@ -266,7 +266,7 @@ def _note_rivals(state: ModelState, job: ModelJob) -> None:
         state.note("tenant got a further slot")
     queued = (each.id for each in state.jobs.values() if each.state == "Enqueued")
     of_its_key = (each for each in queued if state.own_options_of(each).key == options.key)
-    if options.ordered and any(is_behind(state, each) for each in of_its_key):
+    if options.ordered and any(map(Lines(state).is_behind, of_its_key)):
         state.note("job waited in its line")
 
 
@@ -290,7 +290,7 @@ def what_forbids(state: ModelState, job_id: str) -> str:
 
 def _what_limits(state: ModelState, job: ModelJob) -> str:
     options = state.start_options_of(job.id)
-    if is_behind(state, job.id):
+    if Lines(state).is_behind(job.id):
         return "in the order of its key [F3]"
     if is_stopped(state, options) or (options != job.spec.start and not has_capacity(state, options)):
         return "rules hold at once [F5]"
@@ -333,7 +333,7 @@ def _may_borrow(state: ModelState, lender: ModelJob, job: ModelJob) -> bool:
         return False
     if any(each.job_id == job.id for each in state.fetched.values()) or is_suspect(state, job):
         return False
-    if 0 < job.start_by <= state.wt or is_behind(state, job.id):
+    if 0 < job.start_by <= state.wt or Lines(state).is_behind(job.id):
         return False
     if state.setting("limit", options.key, "paused") or (options.rate and options.key in state.shut):
         return False

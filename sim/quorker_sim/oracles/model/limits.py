@@ -12,6 +12,8 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
+from functools import cached_property
+from operator import attrgetter
 from typing import Final
 
 from quorker_core.jobs.commands.catalogue import StartOptions
@@ -27,9 +29,10 @@ def first_startable(state: ModelState, queue: str) -> QueueEntry | None:
 
 def startable(state: ModelState, queue: str) -> Iterator[QueueEntry]:
     held_up: set[str] = set()
+    lines = Lines(state)
     for entry in state.queues[queue]:
         own = state.own_options_of(entry[2])
-        if own.key in held_up or (own.ordered and is_behind(state, entry[2])):
+        if own.key in held_up or (own.ordered and lines.is_behind(entry[2])):
             continue
         options = state.start_options_of(entry[2])
         if state.rules and is_stopped(state, options):
@@ -40,14 +43,22 @@ def startable(state: ModelState, queue: str) -> Iterator[QueueEntry]:
             held_up.add(options.key)
 
 
-def is_behind(state: ModelState, job_id: str) -> bool:
-    """Return whether this job must wait behind an earlier job with the same ordered key."""
-    since = state.jobs[job_id].in_line_since
-    key = state.own_options_of(job_id).key
-    return any(
-        0 < job.in_line_since < since and state.own_options_of(job.id).key == key
-        for job in state.jobs.values()
-    )
+class Lines:
+    """Finds the first job of all ordered keys with one scan. It is valid until a job changes."""
+
+    def __init__(self, state: ModelState) -> None:
+        self._state = state
+
+    def is_behind(self, job_id: str) -> bool:
+        """Return whether this job must wait behind an earlier job with the same ordered key."""
+        since = self._state.jobs[job_id].in_line_since
+        return since > 0 and self._earliest[self._state.own_options_of(job_id).key] < since
+
+    @cached_property
+    def _earliest(self) -> dict[str, int]:
+        in_line = [job for job in self._state.jobs.values() if job.in_line_since]
+        in_line.sort(key=attrgetter("in_line_since"), reverse=True)
+        return {self._state.own_options_of(job.id).key: job.in_line_since for job in in_line}
 
 
 def is_stopped(state: ModelState, options: StartOptions) -> bool:

@@ -30,10 +30,9 @@ from deployments import cpu_seconds
 from machine import peak_mib
 from member_protocol import DASHBOARD_TOKEN
 from rounds import Round, measure_rounds, parser_of
-from servers import members, started
+from servers import dashboard, members
 
 from quorker import NO_RETRY, App
-from quorker.members.loopback_addresses import free_addresses, is_free
 from quorker_jepsen_like.waiting import until
 
 RATIO_MAX: Final = 2.0
@@ -94,13 +93,7 @@ class Cluster:
     def __init__(self, running: ExitStack, folder: Path) -> None:
         self._server = running.enter_context(members(folder, 1))
         self._environment = {**os.environ, **self._server.environment}
-        (address,) = free_addresses(1)
-        self._api = f"http://{address}/api/v1"
-        (folder / "token").write_text(DASHBOARD_TOKEN)
-        until(lambda: not is_free(int(self._server.url.split(":")[1])), "the member listens")
-        words = [*QUORKER, "dashboard", "--listen", address, "--token-file", "token"]
-        running.enter_context(started(words, folder, env=self._environment))
-        until(lambda: not is_free(int(address.split(":")[1])), "the dashboard listens")
+        self._api = running.enter_context(dashboard(folder, self._environment)) + "/api/v1"
 
     def connect(self, workers: int = 0) -> AbstractContextManager[object]:
         os.environ.update(self._server.environment)

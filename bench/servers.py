@@ -21,6 +21,7 @@ from typing import Any, Final, NamedTuple
 
 import psutil
 import trustme
+from member_protocol import DASHBOARD_TOKEN
 
 from quorker.members.loopback_addresses import free_addresses, is_free
 from quorker_core.disk.snapshot_files import SNAPSHOT_DIRECTORY, SUFFIX
@@ -256,6 +257,18 @@ def members(folder: Path, count: int, *, tls: bool = False, release: str = "") -
         saved = folder / ".quorker/n1" / SNAPSHOT_DIRECTORY
         environment |= {"QUORKER_ADDRESS": url}
         yield Server(pids, url, lambda: None, environment, lambda: {*saved.glob(f"*{SUFFIX}")})
+
+
+@contextmanager
+def dashboard(folder: Path, environment: Mapping[str, str]) -> Generator[str]:
+    """Start the dashboard of the only member that `environment` names, and yield its URL."""
+    (address,) = free_addresses(1)
+    (folder / "token").write_text(DASHBOARD_TOKEN)
+    until(lambda: not is_free(int(environment["QUORKER_ADDRESS"].split(":")[1])), "the member listens")
+    command = [sys.executable, "-m", "quorker", "dashboard", "--listen", address, "--token-file", "token"]
+    with started(command, folder, env=environment):
+        until(lambda: not is_free(int(address.split(":")[1])), "the dashboard listens")
+        yield f"http://{address}"
 
 
 def _secret(folder: Path) -> dict[str, str]:

@@ -309,3 +309,18 @@ def test_fairness_benchmark_passes_on_a_small_store(load: Load) -> None:
     fairness = load("fairness")
     assert fairness.small_tenant_is_next("a shared rate", 100)
     assert fairness.group_opens_in_pieces(600)
+
+
+@pytest.mark.parametrize(
+    ("cost_ms", "code"),
+    [(lambda size: 50 + size, 0), (lambda size: size + size**2 / 100, 1), (lambda size: size**2 / 10**5, 0)],
+    ids=["linear", "quadratic", "negligible"],
+)
+def test_feature_whose_items_cost_more_in_a_large_input_fails_the_benchmark(load, monkeypatch, cost_ms, code):
+    feature_growth = load("feature_growth")
+
+    def group(size):
+        yield "work", lambda: cost_ms(size)
+
+    monkeypatch.setattr(feature_growth, "cpu_ms", lambda work: work())
+    assert feature_growth.count_growing({"group": (group, 10)}, None) == code

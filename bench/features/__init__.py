@@ -1,0 +1,1 @@
+"""The groups of work that `feature_growth.py` times."""

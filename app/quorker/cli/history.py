@@ -67,9 +67,9 @@ async def set_limits(
 
     --memory-jobs is the number of the newest succeeded and deleted jobs that stay in memory. While
     all jobs together take more than 64 MiB, at most 100 stay. Some finished jobs never move to
-    disk: quarantined jobs, jobs that hold a unique key, jobs that a continuation or a batch
-    callback still needs, jobs that were deleted with their parent, and durable jobs with more than
-    1 MiB of records. Failed jobs move after `quorker store set --keep-failed`.
+    disk: quarantined jobs, jobs that hold a unique key, jobs that a continuation or a batch still
+    needs, jobs that were deleted with their parent, and durable jobs with more than 1 MiB of
+    records. Failed jobs move after `quorker store set --keep-failed`.
 
     A job counts towards --max-mib with its arguments, result and log, plus about 400 bytes.
     `--max-mib 0` deletes the history and turns it off. Finished jobs then stay in memory until they

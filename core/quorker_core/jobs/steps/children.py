@@ -137,6 +137,14 @@ class NeededJobs:
                 pending += self._awaited[reference]
 
 
+def protects_its_batch(tables: Tables, job: Job) -> bool:
+    """Return whether the job is a shared callback, which makes the jobs of its batch needed."""
+    if job.id not in tables.callers.shared_continuations or not tables.at_level.spares_awaited_batches:
+        return False
+    batch = tables.batches.get(job.spec.parent_id.removeprefix(BATCH_REFERENCE))
+    return batch is not None and job.id in batch.callbacks
+
+
 def _waiting_for(tables: Tables, reference: str) -> Iterator[str]:
     """Yield the continuations of a job or batch, and the batch of a job. A callback counts in any
     state, so that it does not matter whether a bulk delete reaches it first."""

@@ -100,6 +100,17 @@ def test_finished_jobs_that_stay_in_memory_are_packed(work, setting):
     assert objects_of(lone.store) <= 3 * SLICE
 
 
+def test_jobs_with_many_states_are_packed(work):
+    """As objects, their states would need several times the memory."""
+    lone, worker = busy_store(waiting=4 * SLICE)
+    for _ in range(5 * SLICE):
+        for grant in lone.take_grants():
+            lone.do(c.ReleaseJob(grant.job_id, grant.token), worker)
+    run_jobs(lone, worker, 5, enqueues=False)
+    assert [job for job in lone.store.jobs._spared.values() if len(job.states) > 4] == []
+    assert max(len(job.states) for job in lone.store.jobs.values()) > 4
+
+
 def test_objects_and_the_work_of_an_entry_are_bounded_if_the_guess_is_wrong(work, monkeypatch):
     monkeypatch.setattr(JobStore, "is_needed_soon", lambda *_: True)
     lone, worker = busy_store(waiting=0)

@@ -337,6 +337,25 @@ def test_shared_callback_is_spared_with_the_jobs_of_its_batch_and_their_parents(
     assert [*map(flow.state, (parent, member, shared, own))] == [*needed, "Awaiting", "Deleted"]
 
 
+@pytest.mark.parametrize(
+    ("level", "is_shared", "stays"), [(9, True, False), (10, False, False), (10, True, True)]
+)
+def test_deleted_callback_stays_in_memory_while_it_protects_its_batch(level, is_shared, stays):
+    """The history does not record that a job is shared."""
+    flow = Flow(None, {"level": level})
+    callback = UNIQUE_CHILDREN[0]
+    _, callback_id = flow.write(
+        "batch#1", "command", c.EnqueueBatch("import", (CHILD,), (callback,))
+    ).children
+    if is_shared:
+        flow.enqueue(callback)
+    flow.do(c.CompleteJob(*flow.lease))
+    flow.do(c.DeleteJob(callback_id))
+    flow.do(c.ConfigureHistory(memory_jobs=0))
+    flow.enqueue(*[CHILD] * history.MOVE_EVERY)
+    assert (callback_id in flow.store.jobs) == stays
+
+
 @pytest.fixture
 def reads(monkeypatch):
     """Lists the ids of the jobs that the store reads."""

@@ -64,7 +64,7 @@ class ChangeResult:
     # The ids of the dependent jobs (continuations) that were restored with this job.
     also_changed: tuple[str, ...] = ()
     side_effects: SideEffects = NO_SIDE_EFFECTS  # A delete changed these too.
-    has_parent: bool = False  # A skipped job may be restored after the job or batch that it waits for.
+    waits_for_parent: bool = False  # A skipped job may be restored after that job or batch.
 
     def document(self) -> Mapping[str, object]:
         return {"id": self.id, "ending": self.ending, "why": self.why, **self.more}
@@ -152,7 +152,8 @@ def _restore(job_id: str, expected: States) -> Operation[ChangeResult]:
         if refused.reason not in NOT_RESTORABLE:
             raise
         job = yield from reads.find_job(job_id, "local")
-        return ChangeResult(job_id, "skipped", refused.detail, has_parent=bool(job and job.parent))
+        former = [each.name for each in job.history[1:2]] if job else []
+        return ChangeResult(job_id, "skipped", refused.detail, waits_for_parent=former == [AWAITING])
     if not restored:
         return (yield from _why_unchanged(job_id, expected))
     others = tuple(restored[1:])

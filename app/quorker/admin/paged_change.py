@@ -101,7 +101,7 @@ class _PagedChange:
         self.add_up()
 
     def _note_or_put_off(self, result: ChangeResult) -> None:
-        if result.has_parent:  # A later page may have the parent.
+        if result.waits_for_parent:  # A later page may have the parent.
             self._last.append(FoundJob(result.id, DELETED, ""))
         else:
             self._note(result)

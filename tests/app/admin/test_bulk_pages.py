@@ -92,6 +92,20 @@ async def test_job_is_restored_although_its_parent_comes_last(memory):
     assert (await trail(connection))[-1] == "ann: Restore: 2 jobs matching all"
 
 
+async def test_continuation_that_had_succeeded_is_tried_only_once(memory, monkeypatch):
+    connection = memory.connect()
+    (parent,) = await connection.submit(c.EnqueueJobs((JOB,)))
+    child = await child_of(connection, parent)
+    for job_id in (parent, child):
+        await connection.submit(c.FetchJobs(("default",), 1))
+        await connection.submit(c.CompleteJob(job_id, memory.store.jobs[job_id].token))
+    await connection.submit(c.DeleteJob(child))
+    monkeypatch.setattr(connection, "submit", submit := Mock(wraps=connection.submit))
+    (result,) = await change_all_found(connection, RESTORE, "state:deleted")
+    assert "had succeeded" in result.why
+    assert [type(call.args[0]) for call in submit.call_args_list] == [c.RestoreJob]
+
+
 @pytest.mark.parametrize("kind", [c.LoadJobs, c.RequeueJob])
 async def test_no_later_page_is_tried_once_the_cluster_stops_answering(memory, monkeypatch, kind):
     connection = memory.connect()

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from quorker.admin.changes import States
-from quorker.admin.side_effects import EffectGraph, SideEffects
+from quorker.admin.side_effects import Deletions, EffectGraph, SideEffects
 from quorker_core.jobs.queries.rows import Effect
 from quorker_core.jobs.records.lifecycle import AWAITING, ENQUEUED
 
@@ -64,12 +64,14 @@ def delete_rounds(selection: Selection) -> list[list[str]]:
 
 def _parts(selection: Selection, ids: list[str]) -> list[list[str]]:
     """Halve a long list of jobs that start only their own continuations, which are newer. A chain
-    would otherwise be examined once for each of its jobs."""
+    would otherwise be examined once for each of its jobs. A batch matters only if it ends."""
     if len(ids) < HALVED_MIN:
         return [ids]
     graph = selection.effects
-    effects = graph.of(ids)
-    if effects.of("cancelled", "woken", "slot", "key") or not effects.of("batch").isdisjoint(graph.by_cause):
+    deletions = Deletions(graph)
+    effects = deletions.add(ids)
+    awaited_batches = effects.of("batch").intersection(graph.by_cause)
+    if effects.of("cancelled", "woken", "slot", "key") or any(map(deletions.has_ended, awaited_batches)):
         return [ids]
     oldest_first = sorted(ids)
     half = len(ids) // 2

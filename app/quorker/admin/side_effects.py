@@ -175,6 +175,10 @@ class Deletions:
                     pending.append(row.id)
         return SideEffects(found, self._graph.is_complete)
 
+    def has_ended(self, job_or_batch: str) -> bool:
+        """Return whether the deletes so far have ended this job or batch."""
+        return job_or_batch in self._gone
+
     def _ends_batch(self, row: EffectRow) -> bool:
         if not row.pending:
             return False

@@ -11,7 +11,7 @@ from quorker.admin.changes import CANCEL, DELETE
 from quorker.admin.delete_order import Selection, delete_rounds
 from quorker.admin.reads import run
 from quorker.admin.search import JobSearch
-from quorker.admin.side_effects import EffectGraph
+from quorker.admin.side_effects import Deletions, EffectGraph
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.queries.rows import EffectRow
 from tests.app.admin.test_bulk_ordered import at_once, by_id, in_steps
@@ -150,15 +150,33 @@ async def test_durable_job_is_not_woken_by_the_delete_of_its_chain(memory, monke
     ]
 
 
-async def test_order_of_a_long_chain_follows_each_effect_only_a_few_times(monkeypatch):
+@pytest.mark.parametrize("change", [by_id, in_steps, at_once])
+async def test_long_chain_does_not_start_the_older_callback_of_its_batch(memory, change):
+    connection = memory.connect()
+    batch_id, (first,), callbacks = await connection.submit(c.EnqueueBatch("import", (LATER,), (MAIL,)))
+    links = [MAIL._replace(parent_id=f"#{at}", batch_id=batch_id) for at in range(20)]
+    ids = [*callbacks, *await enqueue(connection, LATER, *links)]
+    await connection.submit(c.DeleteJob(first))
+    await connection.submit(c.Subscribe(("default",), 5))
+    assert await change(connection, DELETE, "state:scheduled,awaiting", ids) == len(ids)
+    assert {(job.state, job.deliveries) for job in memory.store.jobs.values()} == {("Deleted", 0)}
+
+
+@pytest.mark.parametrize("is_in_batch", [False, True])
+async def test_order_of_a_long_chain_follows_each_effect_only_a_few_times(monkeypatch, is_in_batch):
     ids = [f"{number:04}" for number in range(1000)]
     rows = {
         one: [EffectRow.of({"id": other, "cause_id": one, "effect": "started"})]
         for one, other in pairwise(ids)
     }
+    if is_in_batch:
+        rows["batch"] = [EffectRow.of({"id": "callback", "cause_id": "batch", "effect": "started"})]
+        for each in ids:
+            loss = EffectRow.of({"id": "batch", "cause_id": each, "effect": "batch", "pending": len(ids)})
+            rows.setdefault(each, []).append(loss)
     followed = []
-    follow = EffectGraph.of
-    monkeypatch.setattr(EffectGraph, "of", lambda graph, ids: followed.extend(ids) or follow(graph, ids))
+    follow = Deletions.add
+    monkeypatch.setattr(Deletions, "add", lambda self, ids: followed.extend(ids) or follow(self, ids))
     selection = Selection(dict.fromkeys(ids, ("Awaiting",)), {}, effects=EffectGraph(rows))
     assert delete_rounds(selection) == [[each] for each in reversed(ids)]
     assert len(followed) < 30 * len(ids)

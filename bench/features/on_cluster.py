@@ -53,16 +53,21 @@ def cancels(shape: str, size: int) -> Timed:
         yield "app.queues.purge", partial(app.queues.purge, "default")
 
 
+def failed_batch(size: int) -> Batch:
+    with app.batch("import", retention="1d") as batch:
+        for number in range(size):
+            batch.add(fail.using(unique=f"order {number}").call(number))
+    batch.wait_ended(PATIENCE_SECONDS)
+    return batch
+
+
 def failed_jobs(size: int) -> Timed:
     """Answers that include the history, which has a batch of `size` failed jobs."""
     with member_with_dashboard() as site:
         run_command("history set --memory-jobs 0")
         run_command("store set --keep-failed 1s")
         with app.connect(workers=100):
-            with app.batch("import", retention="1d") as batch:
-                for number in range(size):
-                    batch.add(fail.using(unique=f"order {number}").call(number))
-            batch.wait_ended(PATIENCE_SECONDS)
+            batch = failed_batch(size)
         _, read_history = site.get("/api/v1/store/history")
         until(lambda: f'"jobs":{size}' in read_history().replace(" ", ""), "the jobs are in the history")
         with app.connect():

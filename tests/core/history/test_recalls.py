@@ -121,6 +121,14 @@ def test_loading_stops_once_its_jobs_take_much_memory(monkeypatch):
     assert len(member.store.jobs) == 1
 
 
+@pytest.mark.parametrize("limits", [StoreLimits(max_jobs=4), StoreLimits(max_state_bytes=1 << 20)])
+def test_loading_leaves_the_last_room_of_a_store_to_new_jobs(limits):
+    member = Member(limits=limits)
+    assert member.call(c.LoadJobs(member.ids)) == (0, None)
+    assert len(member.store.jobs) == 0
+    assert member.call(c.RequeueJob(member.ids[0])) == (0, True)
+
+
 def test_command_takes_effect_once_and_not_after_its_client_gave_up():
     member = Member(careful=True)
     command = c.EnqueueJobs((JOB._replace(parent_id=member.ids[0], on="deleted"),))

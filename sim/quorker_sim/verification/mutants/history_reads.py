@@ -9,6 +9,7 @@ from quorker_core.history.archive import Archive
 from quorker_core.history.counts import DiskCounts
 from quorker_core.jobs.queries import catalogue, search
 from quorker_core.jobs.queries.rows import Fields
+from quorker_core.jobs.records.job_map import JobMap
 from quorker_core.jobs.records.lifecycle import FAILED
 from quorker_core.jobs.tables import Tables
 from quorker_sim.oracles.general.copies import SAME_ANSWERS
@@ -40,6 +41,12 @@ def _sample_from_memory(plan: Original, tables: Tables, name: str, args: Fields)
     return read_total if figures["sampled"] == args["sample"] else read
 
 
+def _without_spared(frozen_map: Original, jobs: JobMap) -> object:
+    copy: Argument = frozen_map(jobs)
+    copy.recent = jobs.recent.copy()
+    return copy
+
+
 # fmt: off
 READS: Final = (
     bug("statistics-miss-failed-jobs-on-disk", "The number of failed jobs leaves out those in the history.",
@@ -66,5 +73,8 @@ READS: Final = (
     bug("borrower-reads-an-empty-store", "A query that names a job in the history is answered without the leases.",
         instead(reads._PLANNERS, "borrower", reads._one_job),
         oracles=(SAME_ANSWERS,), budget=4, case=reads_with_a_history, known="quorker 0.12.0"),
+    bug("reads-of-the-history-miss-spared-jobs", "A read of memory and disk lacks the jobs that a busy store keeps as objects.",
+        around(JobMap, "frozen_map", _without_spared),
+        oracles=(SAME_ANSWERS, "exception"), budget=4, case=reads_with_a_history),
 )
 # fmt: on

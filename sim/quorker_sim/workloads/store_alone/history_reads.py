@@ -14,6 +14,8 @@ from quorker_core.jobs.records.finished import Record
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import FINISHED
 from quorker_core.jobs.store import JobStore
+from quorker_sim.cases.case import SizeKnobs
+from quorker_sim.cases.sizes import resized
 from quorker_sim.oracles.general.copies import MovingStore, copy_miscounts
 from quorker_sim.oracles.history_answers import check_answers, check_inexact_counts
 from quorker_sim.world.randomness import Stream
@@ -36,6 +38,7 @@ def check_with_history(running: JobStore, snapshot: bytes, draw: Stream, note: C
     store = MovingStore.restore([snapshot])
     assert isinstance(store, MovingStore)
     copy_miscounts(running, store)
+    _spare_some(store)
     earlier = store.history.last
     records = _move_some(store, draw)
     if not records:
@@ -47,6 +50,14 @@ def check_with_history(running: JobStore, snapshot: bytes, draw: Stream, note: C
         check_answers(WHO, running, store, archive, draw)
         archive.uncover([draw.between(earlier + 1, store.history.last)])
         check_inexact_counts(WHO, running, store, archive)
+
+
+def _spare_some(store: JobStore) -> None:
+    """Keep every other job as an object, as a busy store does. Loading has packed them all."""
+    for job in [*store.jobs.values()][::2]:
+        store.jobs.change(job, job)
+    with resized(SizeKnobs(unpacked_jobs=1)):
+        store.jobs.pack_slice(store.lt, lambda _: True)
 
 
 def _move_some(store: MovingStore, draw: Stream) -> Sequence[Record]:

@@ -16,8 +16,8 @@ import logging
 import os
 import sys
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import chdir
+from collections.abc import Callable, Generator, Mapping, Sequence
+from contextlib import chdir, closing, contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
@@ -39,21 +39,21 @@ def cpu_ms(work: Callable[[], object]) -> float:
     return (cpu_seconds(own) - before) * 1000
 
 
-def in_new_folder(timed: Timed, home: Path | None) -> Timed:
-    with TemporaryDirectory(prefix="quorker-bench-", dir=home) as folder, chdir(folder):
-        yield from timed
+@contextmanager
+def in_new_folder(timed: Timed, home: Path | None) -> Generator[Timed]:
+    """Run a group in an empty directory, and stop its servers also after an error."""
+    with TemporaryDirectory(prefix="quorker-bench-", dir=home) as folder, chdir(folder), closing(timed):
+        yield timed
 
 
-def measure(
-    group: Callable[[int], Timed], smallest: int, home: Path | None
-) -> Iterator[tuple[str, list[float]]]:
-    """Yield the CPU times of each piece of work, by factor. A first pass pays for the imports."""
+def measure(group: Callable[[int], Timed], smallest: int, home: Path | None) -> dict[str, list[float]]:
+    """Return the CPU times of each piece of work, by factor. A first pass pays for the imports."""
     found = defaultdict[str, list[float]](list)
     for factor in (1, *FACTORS):
-        for name, work in in_new_folder(group(smallest * factor), home):
-            found[name].append(cpu_ms(work))
-            if factor == FACTORS[-1]:
-                yield name, found[name][1:]
+        with in_new_folder(group(smallest * factor), home) as timed:
+            for name, work in timed:
+                found[name].append(cpu_ms(work))
+    return {name: times[1:] for name, times in found.items()}
 
 
 def report(name: str, times: Sequence[float]) -> bool:
@@ -71,7 +71,7 @@ def count_growing(groups: Mapping[str, tuple[Callable[[int], Timed], int]], home
     for title, (group, smallest) in groups.items():
         sizes = [f"{smallest * factor:9,}" for factor in FACTORS]
         print(f"{f'{title}: CPU ms by size':60}", *sizes, " growth", flush=True)
-        growing += sum(report(name, times) for name, times in measure(group, smallest, home))
+        growing += sum(report(name, times) for name, times in measure(group, smallest, home).items())
     return growing
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Awaitable, Callable, Generator, Iterator
+from collections.abc import Awaitable, Callable, Generator
 from contextlib import contextmanager, redirect_stderr, redirect_stdout
 from functools import partial
 from io import StringIO
@@ -19,7 +19,7 @@ from servers import dashboard, members
 from quorker.cli import main
 
 type Work = tuple[str, Callable[[], object]]
-type Timed = Iterator[Work]
+type Timed = Generator[Work]
 
 
 def run_command(words: str, codes: tuple[int, ...] = (0,)) -> None:

@@ -328,7 +328,6 @@ async def change_and_count[T](
     progress = _Progress(resource.kind, done, total)
     documents = JsonRows(client.output)
     page: list[ChangeResult] = []
-    others = ""
 
     def print_outcomes() -> None:
         page.sort(key=attrgetter("id"))
@@ -345,11 +344,13 @@ async def change_and_count[T](
         if len(page) == PAGE_ROWS:
             print_outcomes()
 
+    async def change() -> SideEffectCounts:
+        async with client.connect(writes=True) as connection:
+            with making_change(progress.so_far):
+                return await apply(connection, note)
+
     try:
-        if total:
-            async with client.connect(writes=True) as connection:
-                with making_change(progress.so_far):
-                    others = (await apply(connection, note)).text(is_done=True)
+        others = (await change()).text(is_done=True) if total else ""
     finally:
         print_outcomes()
         documents.end()

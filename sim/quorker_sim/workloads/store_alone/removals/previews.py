@@ -34,6 +34,7 @@ from quorker_core.jobs.records.lifecycle import (
     WAITING,
 )
 from quorker_core.packing import Decoded, packb, unpackb
+from quorker_sim.oracles.queries import RIGHT_ANSWERS
 from quorker_sim.workloads.store_alone.removals.trial_store import TrialStore, waits_for_parent
 from quorker_sim.world.phrases import listed
 from quorker_sim.world.randomness import Stream
@@ -59,6 +60,9 @@ class _TrialConnection:
 
     async def query(self, name: str, args: dict[str, Decoded], **_: object) -> QueryResult:
         value = unpackb(packb(self._trial.query(name, **args)), strict_map_key=False)
+        if name == "search_jobs" and args.get("after") and value["next"]:  # The change would never end.
+            problem = "a page of a search does not get beyond the one before it"
+            _require(value["next"][1] < args["after"][1], RIGHT_ANSWERS, problem, ())
         return QueryResult(value, self._trial.store.applied_index, 0)
 
 

@@ -7,7 +7,6 @@ so that such a process starts soon.
 
 from __future__ import annotations
 
-import fcntl
 import os
 import signal
 import time
@@ -47,6 +46,8 @@ def work(orders: str, seconds: float, *, fails: bool, crashes: bool) -> None:
 @contextmanager
 def _working(path: Path) -> Generator[None]:
     """Keep a locked file at this path during the block. It has its lock before it has its name."""
+    import fcntl  # Windows lacks this module.
+
     new = path.with_name(f"new-{path.name}")
     with new.open("w") as file:
         fcntl.flock(file, fcntl.LOCK_EX)
@@ -59,6 +60,8 @@ def _working(path: Path) -> Generator[None]:
 
 def newly_killed(folder: Path) -> Iterator[int]:
     """Yield the token of each job whose process has been killed since the last call."""
+    import fcntl  # Windows lacks this module.
+
     for path in folder.glob(f"{WORKING}*"):
         with suppress(BlockingIOError, FileNotFoundError), path.open() as file:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)

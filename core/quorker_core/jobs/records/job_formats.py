@@ -93,9 +93,8 @@ _fields_between: Final = attrgetter(*_BETWEEN)
 _in_spec_order: Final = _picker(NewJob._fields, _SHARED + _OWN)
 
 # In msgpack, an array of fewer than 16 items is a header of one byte, followed by the items.
-_array_header: Final = packing.new_packer().pack_array_header
-_BEFORE_ARGS: Final = _array_header(4) + _array_header(len(_OWN))
-_BEFORE_FIELDS: Final = _array_header(len(_BETWEEN) + 3)
+_BEFORE_ARGS: Final = b"".join(map(packing.new_packer().pack_array_header, (4, len(_OWN))))
+_BEFORE_FIELDS: Final = packing.new_packer().pack_array_header(len(_BETWEEN) + 3)
 
 _LAYOUTS: Final[tuple[tuple[str, tuple[str, ...]], ...]] = (
     (ENQUEUED, ()),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Final
 
 from quorker_core.history import reads
@@ -41,9 +42,11 @@ def _sample_from_memory(plan: Original, tables: Tables, name: str, args: Fields)
     return read_total if figures["sampled"] == args["sample"] else read
 
 
-def _without_spared(frozen_map: Original, jobs: JobMap) -> object:
+def _with_outdated_spared(frozen_map: Original, jobs: JobMap) -> object:
     copy: Argument = frozen_map(jobs)
-    copy.recent = jobs.recent.copy()
+    copy.recent |= {
+        job.id: replace(job, current=job.states[0]) for job in jobs._spared.values() if job.states
+    }
     return copy
 
 
@@ -73,8 +76,8 @@ READS: Final = (
     bug("borrower-reads-an-empty-store", "A query that names a job in the history is answered without the leases.",
         instead(reads._PLANNERS, "borrower", reads._one_job),
         oracles=(SAME_ANSWERS,), budget=4, case=reads_with_a_history, known="quorker 0.12.0"),
-    bug("reads-of-the-history-miss-spared-jobs", "A read of memory and disk lacks the jobs that a busy store keeps as objects.",
-        around(JobMap, "frozen_map", _without_spared),
-        oracles=(SAME_ANSWERS, "exception"), budget=4, case=reads_with_a_history),
+    bug("reads-of-the-history-see-outdated-spared-jobs", "A read of memory and disk sees each spared job in its first state.",
+        around(JobMap, "frozen_map", _with_outdated_spared),
+        oracles=(SAME_ANSWERS,), budget=4, case=reads_with_a_history),
 )
 # fmt: on

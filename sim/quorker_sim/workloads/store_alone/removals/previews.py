@@ -60,9 +60,8 @@ class _TrialConnection:
 
     async def query(self, name: str, args: dict[str, Decoded], **_: object) -> QueryResult:
         value = unpackb(packb(self._trial.query(name, **args)), strict_map_key=False)
-        if name == "search_jobs" and args.get("after") and value["next"]:  # The change would never end.
-            problem = "a page of a search does not get beyond the one before it"
-            _require(value["next"][1] < args["after"][1], RIGHT_ANSWERS, problem, ())
+        if name == "search_jobs" and args.get("after") and value["next"]:
+            _require_progress(args["after"], value)
         return QueryResult(value, self._trial.store.applied_index, 0)
 
 
@@ -179,6 +178,13 @@ def _met_mixed_limits(trial: TrialStore, before: dict[str, Job]) -> bool:
 def _require(holds: object, oracle: str, problem: str, job_ids: Sequence[str]) -> None:
     if not holds:
         raise Violation(oracle, problem, job=tuple(job_ids[:8]))
+
+
+def _require_progress(after: Decoded, page: Decoded) -> None:
+    """A change would never end if a page of its search did not move the cursor."""
+    ids = [row["id"] for row in page["rows"]]
+    problem = f"a search gets no further with its page of {listed(ids) if ids else 'no jobs'}"
+    _require(page["next"][1] < after[1], RIGHT_ANSWERS, problem, ids)
 
 
 def _is_released(before: Job, after: Job) -> bool:

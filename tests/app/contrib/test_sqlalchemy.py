@@ -9,7 +9,7 @@ from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from quorker import BadPayload, BlockingCall, Filter, InvalidInput, NotConnected
 from quorker.contrib.sqlalchemy import enqueue_on_commit
-from tests.support.counted_work import calls_made_by
+from tests.support.documented_limits import counted_calls
 
 DJANGO = """
 import django
@@ -141,7 +141,9 @@ def test_work_of_a_rolled_back_savepoint_does_not_grow_with_the_earlier_jobs(sen
             enqueue_on_commit(session, send, number)
         savepoint = session.begin_nested()
         enqueue_on_commit(session, send, -1)
-        return calls_made_by(savepoint.rollback)
+        with counted_calls() as events:
+            savepoint.rollback()
+        return events["call"]
 
     few = calls_of_a_rollback_after(1)
     assert calls_of_a_rollback_after(100) < 1.5 * few

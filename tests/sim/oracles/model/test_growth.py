@@ -3,7 +3,7 @@
 import pytest
 
 from quorker_core.jobs.commands import catalogue as c
-from tests.support.counted_work import calls_made_by
+from tests.support.documented_limits import counted_calls
 from tests.support.store_and_model import Pair
 
 
@@ -12,9 +12,10 @@ def calls_for_the_next_start(finished, waiting, start):
     pair.do(*map(c.DeleteJob, pair.jobs(finished)))
     first, second, *_ = pair.jobs(waiting, start=start)
     pair.worker(2)
-    calls = calls_made_by(lambda: pair.complete(first))
+    with counted_calls() as events:
+        pair.complete(first)
     assert pair.store.jobs.state_of(second) == "Processing"
-    return calls
+    return events["call"]
 
 
 @pytest.mark.parametrize("ordered", ["continue", "hold"])

@@ -25,7 +25,7 @@ import trio
 from quorker import App
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
 from quorker_sim.cases.case import Case, DiskKnobs, NetworkKnobs
-from quorker_sim.cases.subjects import JobsOnStack
+from quorker_sim.cluster.cases.subjects import JobsOnStack
 from quorker_sim.stack_engine import devices
 from quorker_sim.stack_engine.devices import SECRET, Computer, Process, Site
 from quorker_sim.stack_engine.loop import JumpingClock, run_loop

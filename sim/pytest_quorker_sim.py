@@ -3,8 +3,6 @@
 pytest loads this plugin in every project, so it imports the simulator only when an option is given.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import sys

@@ -31,7 +31,7 @@ SIMULATED_CLUSTER = [
     "sim/test_regressions.py",
     "sim/verification/mutants/*",
     "sim/verification/guarantees/*",
-    "sim/stories/narration/*",
+    "sim/cluster/stories/narration/*",
 ]
 REAL_CLUSTER = ["e2e/cluster/*", "e2e/upgrades/*", "jepsen_like/*", "limits/*"]
 ON_STACK = ["sim/stack_engine/*", "sim/deployment/*", "sim/workloads/an_app/*", "sim/workloads/trials/*"]

@@ -9,7 +9,7 @@ import pytest
 from quorker_core import self_checks
 from quorker_core.jobs.commands import catalogue as c
 from quorker_sim.cases.case import Case, Move, StoreKnobs
-from quorker_sim.cases.subjects import StoreAlone
+from quorker_sim.cluster.cases.subjects import StoreAlone
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.mutant import around, bug, planted

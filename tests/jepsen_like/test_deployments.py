@@ -33,7 +33,7 @@ from tests.jepsen_like.drawn_deployments import FORMER_FAULTS, generated, is_not
 from tests.sim.deployment.test_apps_in_scenarios import crashing, enqueue, failing
 from tests.sim.deployment.test_deploys import NEW, OLD
 from tests.sim.deployment.test_runs import at
-from tests.sim.scenario_files.test_deployments import file
+from tests.sim.cluster.files.test_deployments import file
 
 DRAWN_APP = "tests.sim.deployment.drawn_app:app"
 LEASES = [HeldLease("job A", 1, 1, 2), HeldLease("job A", 2, 10, 18)]

@@ -22,7 +22,7 @@ from quorker_jepsen_like.real import run as real_run
 from quorker_jepsen_like.real.pace import LEASE_SECONDS, pace_of
 from quorker_jepsen_like.real.workers import job_holder
 from quorker_sim import run
-from quorker_sim.scenario_files.real_processes import NEEDS_CLUSTER, NOT_BUILT, left_out, obstacles
+from quorker_sim.cluster.files.real_processes import NEEDS_CLUSTER, NOT_BUILT, left_out, obstacles
 from quorker_sim.scenario_files.scenario import find, load, parse
 from tests.support.manual import DOCS
 from tests.support.taught_scenarios import taught_scenarios

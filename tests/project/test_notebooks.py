@@ -18,7 +18,7 @@ import pytest
 from nbclient import NotebookClient
 from PIL import Image, ImageChops, ImageDraw
 
-from quorker_sim.cases.subjects import Deployment
+from quorker_sim.cluster.cases.subjects import Deployment
 from quorker_sim.scenario_files.scenario import parse
 from tests.project.test_tidy import LEFTOVER
 from tests.support.installations import environment_with, requirements_of

@@ -27,7 +27,7 @@ from quorker_core.raft.messages import NOBODY
 from quorker_core.session import ClientSession
 from quorker_core.wire.roster import Roster
 from quorker_sim.cases.case import Case, DiskKnobs, Fault, FaultKind, Op, OpKind, Target, at_level
-from quorker_sim.cases.subjects import BareRaft
+from quorker_sim.cluster.cases.subjects import BareRaft
 from quorker_sim.core_engine.members.host import MemberHost
 from quorker_sim.core_engine.members.member_node import MemberNode
 from quorker_sim.core_engine.steady import Steadiness

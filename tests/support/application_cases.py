@@ -1,7 +1,7 @@
 """Builds small cases of the simulated application."""
 
 from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind, by_time
-from quorker_sim.cases.subjects import BuiltInApp
+from quorker_sim.cluster.cases.subjects import BuiltInApp
 from quorker_sim.scenario_files.limits import check_case
 from quorker_sim.world.units import MS
 

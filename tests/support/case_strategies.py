@@ -35,9 +35,9 @@ from quorker_sim.cases.case import (
 )
 from quorker_sim.cases.fault_rules import VOTERS_MIN, without_idle_faults
 from quorker_sim.cases.fault_table import rule_of
-from quorker_sim.cases.numbered_ops import parts_of
-from quorker_sim.cases.subjects import BareRaft, JobsOnCore
-from quorker_sim.generators.settings import SMALL
+from quorker_sim.cluster.cases.numbered_ops import parts_of
+from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnCore
+from quorker_sim.cluster.generators.settings import SMALL
 from quorker_sim.generators.strategies import (
     DURATIONS,
     FAULTS_MAX,

@@ -4,7 +4,7 @@ inputs.
 `QKREC1\\n`, then frames of `length u32 | crc32 u32 | crc32 u32 | payload`. The checksums, of length
 and payload, are chained, so damage never looks like the end of the file. The first payload is the
 initial state; the last one says why the recording ended, unless the process was killed.
-`quorker_sim.stories.recordings.replay` replays a file.
+`quorker_sim.cluster.stories.recordings.replay` replays a file.
 """
 
 from __future__ import annotations

@@ -8,7 +8,7 @@ guarantee was broken, or that the cluster did not recover.
 
 from __future__ import annotations
 
-from quorker_sim.cases.subjects import JobsOnCore
+from quorker_sim.cluster.cases.subjects import JobsOnCore
 
 if __name__ == "__main__":
     from quorker_jepsen_like.extras import exit_without_simulator

@@ -29,7 +29,7 @@ from quorker_sim.cases.case import OF_MEMBERSHIP, Case, Fault, FaultKind, Op, Op
 from quorker_sim.cases.fault_rules import length_of
 from quorker_sim.cases.fault_table import OF_NO_MEMBER
 from quorker_sim.cases.fault_targets import links_cut_by, swizzled
-from quorker_sim.core_engine.faults.network import PARTITIONS
+from quorker_sim.sans_io.network_faults import PARTITIONS
 from quorker_sim.disks.damage import DAMAGE
 from quorker_sim.world.clock import STOPPED_PPM
 from quorker_sim.world.randomness import Stream

@@ -12,7 +12,7 @@ import trio
 
 from quorker_core.timing import TIMINGS
 from quorker_sim.cases.case import Case
-from quorker_sim.scenario_files.case_keys import CaseKeys
+from quorker_sim.cluster.files.case_keys import CaseKeys
 from quorker_sim.world.units import MS
 
 CHAOS_SECONDS_MAX: Final = 10.0

@@ -31,7 +31,7 @@ FAR_MS: Final = 20_000  # A run does not wait for jobs that are due later than t
 
 
 class FullWorkload(ScenarioWorkload):
-    """Performs all operations that `quorker_sim.scenario_files.real_processes` lists."""
+    """Performs all operations that `quorker_sim.cluster.files.real_processes` lists."""
 
     def __init__(
         self, case: Case, links: Proxies, pace: TimeScale, stopwatch: Stopwatch | None = None

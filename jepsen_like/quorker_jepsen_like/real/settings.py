@@ -10,9 +10,9 @@ from quorker_jepsen_like.real.cluster import LinkedCluster
 from quorker_jepsen_like.real.machine import Controls
 from quorker_jepsen_like.real.workers import separate_workers
 from quorker_sim.cases.case import Case
-from quorker_sim.cases.stack_times import member_lease_ms_of
-from quorker_sim.cases.subjects import Deployment
-from quorker_sim.scenario_files.case_keys import CaseKeys
+from quorker_sim.cluster.cases.stack_times import member_lease_ms_of
+from quorker_sim.cluster.cases.subjects import Deployment
+from quorker_sim.cluster.files.case_keys import CaseKeys
 from quorker_transport.client.client import open_client
 
 

@@ -1,7 +1,5 @@
 """The command line of the campaigns."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 

@@ -1,8 +1,6 @@
 """Implements the campaigns `check`, which tries all states of a small Raft cluster, and
 `check-determinism`."""
 
-from __future__ import annotations
-
 from dataclasses import asdict
 from typing import Annotated, Final
 

@@ -2,8 +2,6 @@
 generated bugs that ordinary runs find, the conditions and lines that they reach, and which pairs of
 job features they test together."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import asdict

@@ -4,8 +4,6 @@ The features of a job are its options, as they are declared, and being durable. 
 an event if it was acknowledged before the event, and ended after it.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from itertools import combinations, pairwise

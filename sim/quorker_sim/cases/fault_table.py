@@ -5,8 +5,6 @@ generates the table of docs/reference/faults.md. `tests/sim/core_engine/faults/t
 each row on each kind of code that the row names.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import KW_ONLY, dataclass
 from difflib import get_close_matches

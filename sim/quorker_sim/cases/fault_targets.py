@@ -1,7 +1,5 @@
 """Says which links and peers a fault strikes, on both engines and on real processes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import permutations
 from typing import TypeAlias

@@ -1,7 +1,5 @@
 """Keeps the end of one fault from ending another fault of the same kind on the same process."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Container
 from functools import partial

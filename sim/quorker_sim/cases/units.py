@@ -4,8 +4,6 @@ and lists of nodes.
 Cases hold only integers. Each conversion is exact or refused.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from decimal import Decimal
@@ -14,7 +12,7 @@ from typing import Final, TypeAlias, TypeGuard
 from quorker_core.durations import UNIT_NS, exact_nanoseconds
 from quorker_core.errors import InvalidInput
 from quorker_core.packing import Decoded
-from quorker_sim.world.message_keys import FILTERED
+from quorker_sim.core_engine.network.message_keys import FILTERED
 from quorker_sim.world.randomness import MILLION
 
 _SHOWN: Final = ("s", "ms", "us", "ns")

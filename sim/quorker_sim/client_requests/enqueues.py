@@ -1,7 +1,5 @@
 """Makes the jobs that a client enqueues, and records for the oracles what it was told."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from typing import Final
@@ -13,7 +11,7 @@ from quorker_core.packing import Decoded
 from quorker_core.session_terms import Resolve
 from quorker_sim.cases.case import JobsKnobs, Op, OpKind
 from quorker_sim.oracles.applied_entries import JobOracles, Order
-from quorker_sim.stories.facts import PADDING, name_in
+from quorker_sim.cluster.stories.facts import PADDING, name_in
 
 POISON: Final = "poison"  # a task that kills its worker, unless the worker runs inside a member
 RETRIES: Final = (

@@ -4,8 +4,6 @@ A client also sends commands of its own accord: it subscribes, reports jobs, rel
 probes the recovery. Nobody waits for those, so they are not calls.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import TypeAlias
@@ -17,9 +15,9 @@ from quorker_core.session_terms import Resolve
 from quorker_sim.oracles.applied_entries import Order
 from quorker_sim.stories.calls import FAILED, OK, UNKNOWN
 from quorker_sim.stories.events import EventKind
-from quorker_sim.stories.facts import name_of
+from quorker_sim.cluster.stories.facts import name_of
 from quorker_sim.stories.story import Story
-from quorker_sim.stories.words import format_answer, format_value
+from quorker_sim.cluster.stories.words import format_answer, format_value
 
 OnRead: TypeAlias = Callable[[Decoded, QuorkerError | None, int], None]
 """Takes the value or the error of a query, and the log index that the value reflects."""

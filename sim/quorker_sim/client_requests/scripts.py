@@ -1,7 +1,5 @@
 """Defines what `offer`, `fetch` and `lock` do with `jobs.reliable`, for every kind of client."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorker_core.jobs.commands import catalogue as c

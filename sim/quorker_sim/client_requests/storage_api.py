@@ -4,8 +4,6 @@ The client works as a Hangfire worker does, in many commands with crashes betwee
 sends random calls.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final
 
@@ -13,7 +11,7 @@ from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.packing import Decoded
 from quorker_sim.cases.case import Case, Op
-from quorker_sim.cases.subjects import WithClients
+from quorker_sim.cluster.cases.subjects import WithClients
 from quorker_sim.client_requests.scripts import CREATE, enqueueing
 from quorker_sim.client_requests.store import OUTCOME_MS, K, Requester, Requests, Ways
 from quorker_sim.world.randomness import Stream

@@ -4,8 +4,6 @@ The details of an operation are given, or drawn from a number of the case. Oracl
 answers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final, Protocol, TypeAlias
@@ -16,8 +14,8 @@ from quorker_core.jobs.commands.catalogue import Command
 from quorker_core.packing import Decoded
 from quorker_core.session_terms import Resolve
 from quorker_sim.cases.case import QUEUES, Case, Op, OpKind
-from quorker_sim.cases.numbered_ops import op_from_number
-from quorker_sim.cases.subjects import WithClients
+from quorker_sim.cluster.cases.numbered_ops import op_from_number
+from quorker_sim.cluster.cases.subjects import WithClients
 from quorker_sim.client_requests.recorder import CallRecorder, OnRead
 from quorker_sim.oracles.applied_entries import JobOracles, Order
 from quorker_sim.oracles.true_answers import SimQuery

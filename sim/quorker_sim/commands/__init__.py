@@ -3,8 +3,6 @@
 This module works without the `sim` extra; the others need it.
 """
 
-from __future__ import annotations
-
 import importlib.util
 from typing import Annotated
 

@@ -1,7 +1,5 @@
 """`quorker sim fuzz` runs the simulator with many seeds, on all cores."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import contextmanager
@@ -15,9 +13,9 @@ from quorker.cli.output import print_fields, print_json, print_note
 from quorker.cli.values import DurationOption, option
 from quorker.isolation.not_tested import require_assertions
 from quorker_core.errors import EXIT_INTERRUPTED, EXIT_OK, EXIT_REFUSED, InvalidInput
-from quorker_sim.cases.broken_guarantees import breach_label
+from quorker_sim.cluster.cases.broken_guarantees import breach_label
 from quorker_sim.cases.case import Case
-from quorker_sim.cases.lease_situations import OF_LEASES
+from quorker_sim.cluster.cases.lease_situations import OF_LEASES
 from quorker_sim.cases.units import duration_text
 from quorker_sim.commands.failures import print_failure
 from quorker_sim.commands.progress import campaign_progress

@@ -1,7 +1,5 @@
 """`quorker sim ls` and `keys` list the shipped scenarios, and the words of scenario files."""
 
-from __future__ import annotations
-
 import re
 import textwrap
 from collections.abc import Mapping, Sequence
@@ -14,17 +12,17 @@ from quorker.cli.values import option
 from quorker_core.errors import EXIT_OK
 from quorker_sim.cases.case import OpKind, Point
 from quorker_sim.cases.fault_table import KINDS
-from quorker_sim.cases.oracle_names import ORACLES
-from quorker_sim.cases.subjects import Deployment
+from quorker_sim.cluster.cases.oracle_names import ORACLES
+from quorker_sim.cluster.cases.subjects import Deployment
 from quorker_sim.commands.replay import Output
-from quorker_sim.scenario_files.key_listing import (
+from quorker_sim.cluster.files.key_listing import (
     NOTES,
     Section,
     common_sections,
     deployment_sections,
     sections,
 )
-from quorker_sim.scenario_files.real_processes import obstacles
+from quorker_sim.cluster.files.real_processes import obstacles
 from quorker_sim.scenario_files.scenario import Scenario, load, shipped
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.workloads.profiles import PROFILES

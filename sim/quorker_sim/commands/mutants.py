@@ -1,7 +1,5 @@
 """`quorker sim mutants` plants each deliberate bug, and searches for it."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 from dataclasses import asdict, replace
@@ -11,7 +9,7 @@ from typing import Annotated
 from quorker.cli.output import Format, print_json
 from quorker.cli.values import option
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
-from quorker_sim.cases.broken_guarantees import breach_words
+from quorker_sim.cluster.cases.broken_guarantees import breach_words
 from quorker_sim.cases.case import Case
 from quorker_sim.commands.failures import print_failure
 from quorker_sim.commands.replay import (

@@ -1,7 +1,5 @@
 """Registers the commands of `quorker sim`."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from cyclopts import App as Program

@@ -1,7 +1,5 @@
 """Shows on stderr how far a long simulated run or a campaign has come."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Generator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Implements `quorker sim test` and `quorker sim replay` for `Races`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path

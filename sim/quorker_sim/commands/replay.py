@@ -5,8 +5,6 @@ The other `sim` commands also use this module to select a run, plant a mutant an
 It imports mutants, profiles and simulations late, because a scenario needs none of them.
 """
 
-from __future__ import annotations
-
 import shlex
 import sys
 from collections import Counter
@@ -25,7 +23,7 @@ from quorker.isolation.not_tested import SKIPS_ASSERTIONS
 from quorker.runtime.cpus import usable_cpus
 from quorker_core.errors import EXIT_INTERRUPTED, EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_core.wire.recording import Recording, read_recording
-from quorker_sim.cases.broken_guarantees import breach_words
+from quorker_sim.cluster.cases.broken_guarantees import breach_words
 from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.cases.units import duration_text
 from quorker_sim.commands.failures import failure_lines, print_failure
@@ -48,7 +46,7 @@ from quorker_sim.search.shrink import RESEEDS, RUNS_MAX, ShrinkStep, describe
 from quorker_sim.stories.diagram import page_of
 from quorker_sim.stories.explain import EVENTS_MAX, NothingToExplain
 from quorker_sim.stories.explain import explain as explanation
-from quorker_sim.stories.recordings.story import MemberStory, ending_of, merged, tell
+from quorker_sim.cluster.stories.recordings.story import MemberStory, ending_of, merged, tell
 from quorker_sim.stories.story import Story
 from quorker_sim.world.phrases import counted
 from quorker_sim.world.warning import printed_warnings, warn

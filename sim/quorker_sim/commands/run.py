@@ -1,7 +1,5 @@
 """`quorker sim run` runs all seeds of a scenario."""
 
-from __future__ import annotations
-
 import shlex
 import signal
 import subprocess
@@ -14,7 +12,7 @@ from typing import Annotated
 from quorker.cli.values import option
 from quorker.isolation.not_tested import NotTested, require_assertions
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
-from quorker_sim.cases.broken_guarantees import breach_label
+from quorker_sim.cluster.cases.broken_guarantees import breach_label
 from quorker_sim.commands.failures import print_failure
 from quorker_sim.commands.replay import (
     Bug,

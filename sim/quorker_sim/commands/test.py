@@ -1,7 +1,5 @@
 """Implements `quorker sim test`, which runs a user's own simulation."""
 
-from __future__ import annotations
-
 import shlex
 import sys
 import traceback

@@ -1,7 +1,5 @@
 """`quorker sim verify` runs everything that tests some guarantees, and gives a verdict on each."""
 
-from __future__ import annotations
-
 import textwrap
 from collections import Counter
 from collections.abc import Sequence

@@ -11,16 +11,16 @@ A *stand-in* is a simplified module that replaces I/O code. Each item names modu
 * `core_engine/members/member_node.py` for `member/node.py`, `member/request_handler.py` and
   `directory/snapshot*.py`: a member with its store, and its clients.
 * `workloads/jobs_on_core/upgrades.py` for `member/start.py`: members of different versions.
-* `core_engine/network/links.py` for `network/peers.py`: links between members.
+* `sans_io/links.py` for `network/peers.py`: links between members.
 * `core_engine/network/wire.py` for `network/stream.py` and `connection.py`: messages as bytes,
   encoded by the real codec.
 * `core_engine/network/connection.py` for `client/route.py`: a connection from a client to a member.
 * `core_engine/session_client.py` for `client/client.py` and `client/session_driver.py`: a
   client process.
 * `disks/record_disk.py` for `directory/disk.py`: writes, at the level of records.
-* `disks/file_disk.py` and `disks/crash_states.py` for `directory/disk.py`: writes,
+* `disks/file_disk.py` and `world/crash_states.py` for `directory/disk.py`: writes,
   at the level of files.
 * `world/clock.py` for `clock.py`: wall and monotonic time.
-* `stories/recordings/replay.py` for `directory/flight_recorder.py`: inputs of a real member, run
+* `cluster/stories/recordings/replay.py` for `directory/flight_recorder.py`: inputs of a real member, run
   again.
 """

@@ -4,8 +4,6 @@ Each phase is a simpy process. Beside it run the processes of the nemesis and of
 Subclasses in `cluster` and `jobs_cluster` define the replicated state and its clients.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
 from dataclasses import replace
@@ -17,15 +15,15 @@ from simpy.events import ProcessGenerator
 from quorker_core.raft.messages import ConfState, HardState, NodeId, SnapshotMeta
 from quorker_sim.cases.case import Case, ClockKnobs, DiskKnobs, Fault, FaultKind, NetworkKnobs
 from quorker_sim.cases.fault_rules import obstacle
-from quorker_sim.cases.long_work import event_budget, waiting_ns
-from quorker_sim.cases.sizes import resized
-from quorker_sim.cases.subjects import OnCore
+from quorker_sim.cluster.cases.long_work import event_budget, waiting_ns
+from quorker_sim.cluster.cases.sizes import resized
+from quorker_sim.cluster.cases.subjects import OnCore
 from quorker_sim.core_engine.faults.nemesis import Nemesis
-from quorker_sim.core_engine.faults.network import Strike
+from quorker_sim.sans_io.network_faults import Strike
 from quorker_sim.core_engine.members.host import MemberHost
 from quorker_sim.core_engine.members.world import SimWorld, Traps
-from quorker_sim.core_engine.network.links import Network
-from quorker_sim.core_engine.network.recording import RecordingKernel, RecordingNetwork
+from quorker_sim.sans_io.links import Network
+from quorker_sim.sans_io.recording import RecordingKernel, RecordingNetwork
 from quorker_sim.core_engine.steady import Steadiness
 from quorker_sim.disks.file_disk import FileDisk
 from quorker_sim.disks.record_disk import DurableLog, SimDisk, SnapshotState

@@ -4,8 +4,6 @@ member.
 It stands in for `quorker_transport.client`, and can crash, freeze and lose its connection.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
@@ -16,11 +14,11 @@ from quorker_core.packing import Decoded
 from quorker_core.session import ClientSession, SessionConfig, SessionState
 from quorker_core.wire.requests import ProposeRefused
 from quorker_sim.cases.fault_rules import PAUSE_ENDED
-from quorker_sim.cases.subjects import WithClients
+from quorker_sim.cluster.cases.subjects import WithClients
 from quorker_sim.core_engine.members.member_node import MemberNode
 from quorker_sim.core_engine.members.world import SimWorld
 from quorker_sim.core_engine.network.connection import SimConnection
-from quorker_sim.core_engine.network.recording import inbox_for
+from quorker_sim.sans_io.recording import inbox_for
 from quorker_sim.core_engine.oracles.prompt_sessions import WatchedSession
 from quorker_sim.oracles.replies import Answer, CheckedSession
 from quorker_sim.stories.events import CRASHES, EventKind, Note

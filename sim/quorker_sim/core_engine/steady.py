@@ -7,8 +7,6 @@ a leader's disk also fills up, and a leader is stopped, which must hand over bef
 timeout.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
@@ -18,7 +16,7 @@ from simpy.events import ProcessGenerator
 
 from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.case import NetworkKnobs
-from quorker_sim.cases.promised_times import SUCCESSION_TIMEOUTS
+from quorker_sim.cluster.cases.promised_times import SUCCESSION_TIMEOUTS
 from quorker_sim.core_engine.members.host import MemberHost, leader_of
 from quorker_sim.core_engine.members.world import SimWorld
 from quorker_sim.stories.events import NEMESIS, EventKind

@@ -1,7 +1,5 @@
 """Runs members and the clients that connect to them, whatever the members replicate."""
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections.abc import Callable, Collection, Container, Mapping
 from typing import Final, cast
@@ -13,8 +11,8 @@ from quorker_core.raft.core import Raft
 from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.case import ClockKnobs, Fault, FaultKind, Op
 from quorker_sim.cases.fault_rules import struck_client
-from quorker_sim.cases.subjects import WithClients
-from quorker_sim.core_engine.faults.network import End, Strike, missed
+from quorker_sim.cluster.cases.subjects import WithClients
+from quorker_sim.sans_io.network_faults import End, Strike, missed
 from quorker_sim.core_engine.members.host import MemberHost, leader_of
 from quorker_sim.core_engine.members.member_node import MemberNode
 from quorker_sim.core_engine.members.membership import CHANGES, planned

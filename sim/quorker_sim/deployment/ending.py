@@ -8,8 +8,6 @@ that this part needs, the run ends after a long wait. Without such a cause, that
 liveness.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
 from typing import Final, NamedTuple
@@ -19,8 +17,8 @@ from quorker_core.jobs.queries.blockers import job_blockers
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import AWAITING, ENQUEUED, SCHEDULED
 from quorker_sim.cases.case import FaultKind, Op, OpKind
-from quorker_sim.cases.deployments.faults import ENDLESS_WAIT_MS
-from quorker_sim.cases.subjects import LONGEST_WORK_NS
+from quorker_sim.cluster.cases.deployments.faults import ENDLESS_WAIT_MS
+from quorker_sim.cluster.cases.subjects import LONGEST_WORK_NS
 from quorker_sim.client_requests.scripts import OFFERED, resource_of
 from quorker_sim.deployment.jobs import ScenarioWorkload
 from quorker_sim.deployment.jobs_ahead import with_jobs_ahead

@@ -1,7 +1,5 @@
 """Performs the faults of a deployment, each exactly at its time."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack
 from dataclasses import replace
@@ -10,7 +8,7 @@ from typing import Final
 import trio
 
 from quorker_sim.cases.case import FOREVER_NS, Fault, FaultKind, Target
-from quorker_sim.cases.deployments.faults import (
+from quorker_sim.cluster.cases.deployments.faults import (
     OF_DISKS,
     OF_FREEZES,
     OF_RATES,
@@ -24,7 +22,7 @@ from quorker_sim.cases.deployments.faults import (
     later_members,
     links_of,
 )
-from quorker_sim.cases.deployments.safeguards import BOUNDED_DRIFT, DRIFT_MAX_PPM
+from quorker_sim.cluster.cases.deployments.safeguards import BOUNDED_DRIFT, DRIFT_MAX_PPM
 from quorker_sim.deployment.jobs import ScenarioWorkload
 from quorker_sim.disks.damage import LOG, rot
 from quorker_sim.stack_engine.faults import Strike

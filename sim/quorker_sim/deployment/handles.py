@@ -1,8 +1,6 @@
 """Gives each `enqueue` the ids of the jobs and batches that it names, in the simulator and on real
 processes. `chains_and_batches` explains the handles."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
@@ -14,7 +12,7 @@ from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE, NewJob
 from quorker_core.packing import Decoded
 from quorker_sim.cases.case import Op
-from quorker_sim.cases.deployments.task_calls import COLLECTED, AppRefused, TaskCall
+from quorker_sim.cluster.cases.deployments.task_calls import COLLECTED, AppRefused, TaskCall
 
 NO_HANDLE: Final = "the call that makes its parent or its batch was not acknowledged"
 """Says why a call is skipped."""

@@ -1,13 +1,11 @@
 """Draws scenario files with `[cluster]` for Hypothesis."""
 
-from __future__ import annotations
-
 from typing import Any, Final, TypeAlias
 
 from hypothesis import strategies as st
 
 from quorker_core.version import VERSION
-from quorker_sim.cases.deployments.vocabulary import CHANGES, FAULTS
+from quorker_sim.cluster.cases.deployments.vocabulary import CHANGES, FAULTS
 
 File: TypeAlias = dict[str, Any]
 LAST_SECOND: Final = 6  # Every line begins by then.

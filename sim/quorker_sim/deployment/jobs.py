@@ -1,7 +1,5 @@
 """Enqueues and runs the jobs of a deployment, for the user's App and for the built-in one."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
@@ -28,9 +26,9 @@ from quorker_core.jobs.schedules.commands import SLOT_HEADER
 from quorker_core.jobs.store import JobStore
 from quorker_core.packing import Decoded
 from quorker_sim.cases.case import Fault, Op, OpKind
-from quorker_sim.cases.deployments.faults import RETRIES_AWAITED_MS, planned_ns
-from quorker_sim.cases.deployments.rules import Rule
-from quorker_sim.cases.deployments.task_calls import AppRefused, TaskCall
+from quorker_sim.cluster.cases.deployments.faults import RETRIES_AWAITED_MS, planned_ns
+from quorker_sim.cluster.cases.deployments.rules import Rule
+from quorker_sim.cluster.cases.deployments.task_calls import AppRefused, TaskCall
 from quorker_sim.client_requests.recorder import CallRecorder
 from quorker_sim.deployment.declarations import RESTART_SECONDS, Declarations, Version, WorkerCrash
 from quorker_sim.deployment.handles import NO_HANDLE, Enqueued, Handles, command_of, needed_by

@@ -1,7 +1,5 @@
 """Finds the unfinished jobs that must end before a job can start."""
 
-from __future__ import annotations
-
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import AWAITING, ENQUEUED, UNFINISHED

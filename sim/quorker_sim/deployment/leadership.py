@@ -3,13 +3,11 @@
 The search checks both guarantees in its steady phase, which a deployment does not have.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorker_core.raft.messages import NOBODY
 from quorker_core.raft.roles import Leader
-from quorker_sim.cases.deployments.safeguards import STABLE_LEADER, SUCCESSION
+from quorker_sim.cluster.cases.deployments.safeguards import STABLE_LEADER, SUCCESSION
 from quorker_sim.stack_engine.stack import Stack
 from quorker_sim.world.process_ids import member_id
 from quorker_sim.world.violation import Violation

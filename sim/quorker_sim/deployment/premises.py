@@ -4,11 +4,9 @@ An oracle is silent while its premise does not hold. Without this, a cluster tha
 for the whole run would end with "Every guarantee held".
 """
 
-from __future__ import annotations
-
 from typing import Final
 
-from quorker_sim.cases.promised_times import FAST_SECONDS
+from quorker_sim.cluster.cases.promised_times import FAST_SECONDS
 from quorker_sim.deployment.ending import STEPS_PER_ELECTION, not_counting
 from quorker_sim.stack_engine.stack import Stack
 from quorker_sim.world.process_ids import member_id

@@ -1,7 +1,5 @@
 """Sets the rules of a deployment with the code of `quorker tenant` and `quorker limit`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Final
 
@@ -12,9 +10,9 @@ from quorker_core.jobs.commands.bounds import ALL_TENANTS
 from quorker_core.jobs.commands.new_job import StartOptions
 from quorker_core.jobs.tenants.rule_table import GROUP_END
 from quorker_sim.cases.case import Case, OpKind
-from quorker_sim.cases.deployments.rules import Rule
-from quorker_sim.cases.deployments.task_calls import AppRefused
-from quorker_sim.cases.subjects import Deployment
+from quorker_sim.cluster.cases.deployments.rules import Rule
+from quorker_sim.cluster.cases.deployments.task_calls import AppRefused
+from quorker_sim.cluster.cases.subjects import Deployment
 from quorker_transport.connection import Connection
 
 KINDS: Final = {kind.noun: kind for kind in rules.SETTINGS}

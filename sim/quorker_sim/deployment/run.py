@@ -4,8 +4,6 @@ The story begins at time zero, when the cluster is healthy, and ends with the wo
 then end all faults and test the recovery. Their events are dropped, unless they find a violation.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Callable, Generator, Iterator, Mapping
@@ -19,10 +17,10 @@ import trio
 from quorker.application import App
 from quorker.values.payload import call_values
 from quorker_sim.cases.case import HOUR_MS, Case
-from quorker_sim.cases.deployments.faults import RENEWALS, planned_ns, usual_delays
-from quorker_sim.cases.deployments.rules import Rule
-from quorker_sim.cases.deployments.vocabulary import CALL_WORDS, OF_TASKS
-from quorker_sim.cases.subjects import Deployment, OnStack
+from quorker_sim.cluster.cases.deployments.faults import RENEWALS, planned_ns, usual_delays
+from quorker_sim.cluster.cases.deployments.rules import Rule
+from quorker_sim.cluster.cases.deployments.vocabulary import CALL_WORDS, OF_TASKS
+from quorker_sim.cluster.cases.subjects import Deployment, OnStack
 from quorker_sim.deployment.declarations import Caller, Declarations, built_in_app, directly, without_sentry
 from quorker_sim.deployment.ending import Ending
 from quorker_sim.deployment.faults import PlannedFault
@@ -41,7 +39,7 @@ from quorker_sim.stack_engine.phases import PhasedRun
 from quorker_sim.stack_engine.troubles import Troubles
 from quorker_sim.stories.calls import CallRecord
 from quorker_sim.stories.events import RUN, EventKind
-from quorker_sim.stories.narration.tasks import wall_words
+from quorker_sim.cluster.stories.narration.tasks import wall_words
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.phrases import listed
 from quorker_sim.world.process_ids import ProcessId, member_id

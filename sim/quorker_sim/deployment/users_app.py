@@ -8,8 +8,6 @@ Many Apps cannot be imported twice, because they register models or metrics. So 
 imported, until one of their files changes or a scenario of another folder runs.
 """
 
-from __future__ import annotations
-
 import importlib
 import sys
 import traceback
@@ -30,7 +28,7 @@ from quorker.isolation.guard import Guard, guarded_frames
 from quorker.isolation.stored_clocks import expect_subject
 from quorker_core.errors import QuorkerError
 from quorker_sim.cases.case import DeploymentKnobs
-from quorker_sim.cases.deployments.task_calls import AppRefused
+from quorker_sim.cluster.cases.deployments.task_calls import AppRefused
 from quorker_sim.stack_engine.devices import Process, Site
 from quorker_sim.world.host_randomness import HostRandomness, replacing
 from quorker_sim.world.units import MS

@@ -11,8 +11,6 @@ can freeze after a renewal and before it has told the watchdog.
 
 # pyright: reportPrivateUsage=false
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from contextlib import AbstractContextManager

@@ -1,7 +1,5 @@
 """Damages the files of a stopped member, on both engines and on real disks."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Final, Protocol
 

@@ -8,8 +8,6 @@ The recovery of a copy is judged like that of the disk itself
 Each kind of damage can be told from a torn write, so no copy may lose data without reporting it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
@@ -19,7 +17,7 @@ from quorker_core.disk.filesystem import SECTOR_BYTES
 from quorker_core.disk.identity import IDENT, decode_identity
 from quorker_core.disk.state_slots import SLOT_NAMES
 from quorker_core.errors import ConfigurationError
-from quorker_sim.disks.crash_states import Image
+from quorker_sim.world.crash_states import Image
 from quorker_sim.disks.file_disk import REDUNDANT, FileDisk
 from quorker_sim.world.phrases import listed
 from quorker_sim.world.randomness import Stream

@@ -16,8 +16,6 @@ the two state slots, or one of two snapshots, is damaged. In a cluster of three 
 damaged identity file or the loss of both slots may prevent the start.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from copy import copy
@@ -35,11 +33,11 @@ from quorker_core.jobs.levels import NEWEST
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import DataLoss, HardState, SnapshotMeta
 from quorker_sim.cases.case import DiskKnobs
-from quorker_sim.disks.crash_states import UNLIMITED, ForgetfulFileSystem, Image
+from quorker_sim.world.crash_states import UNLIMITED, ForgetfulFileSystem, Image
 from quorker_sim.disks.record_disk import DurableLog, SimDisk, SnapshotState
 from quorker_sim.disks.storage_ledger import NO_SNAPSHOT, StorageLedger, StoredData, held_by
-from quorker_sim.stories.facts import Facts
-from quorker_sim.stories.words import format_record
+from quorker_sim.cluster.stories.facts import Facts
+from quorker_sim.cluster.stories.words import format_record
 from quorker_sim.world.kernel import Callback, SimKernel, ignore
 from quorker_sim.world.phrases import listed
 from quorker_sim.world.randomness import key, mix

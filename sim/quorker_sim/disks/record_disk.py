@@ -6,8 +6,6 @@ records may be there. The disk can be slow, stall or fail an fsync.
 `quorker_sim.disks.file_disk` has the same interface and runs the real storage on files.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from dataclasses import replace
@@ -20,7 +18,7 @@ from quorker_core.raft.config import DurableState
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import NOBODY, DataLoss, Entry, HardState, SnapshotMeta
 from quorker_sim.cases.case import DiskKnobs
-from quorker_sim.disks.crash_states import Image
+from quorker_sim.world.crash_states import Image
 from quorker_sim.disks.record_files import RecordFiles, recover_hard_state
 from quorker_sim.world.kernel import Callback, SimKernel
 from quorker_sim.world.randomness import LATENCIES, key, latency_ns, mix

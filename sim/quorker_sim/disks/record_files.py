@@ -4,8 +4,6 @@ The files exist only from a fault until the next start, which keeps all other wr
 entries and their snapshot have no contents, because only the hard state is read back.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Final
 
@@ -17,7 +15,7 @@ from quorker_core.disk.storage_open import Trust
 from quorker_core.raft.config import DurableState
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import Entry, HardState
-from quorker_sim.disks.crash_states import ForgetfulFileSystem, Image
+from quorker_sim.world.crash_states import ForgetfulFileSystem, Image
 
 OWNER: Final = Identity(b"a simulated one.", 1, b"disk of records.")
 SETTINGS: Final = StorageSettings(SEGMENT_BYTES_MIN, reserve_bytes=0)

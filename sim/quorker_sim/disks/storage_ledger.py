@@ -1,8 +1,6 @@
 """Records what a storage has acknowledged, in dictionaries that share no code with
 `quorker_core.disk`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 
 from quorker_core.disk.storage import LogStorage

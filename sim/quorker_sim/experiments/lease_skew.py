@@ -6,8 +6,6 @@ the leader compares it with its own. The worker stops by its monotonic clock, at
 the lease after its last renewal.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import ExitStack, contextmanager, nullcontext
 from dataclasses import dataclass
@@ -32,7 +30,7 @@ from quorker_sim.cases.case import (
     RaftKnobs,
     Target,
 )
-from quorker_sim.cases.subjects import JobsOnCore
+from quorker_sim.cluster.cases.subjects import JobsOnCore
 from quorker_sim.core_engine.members.member_node import MemberNode
 from quorker_sim.core_engine.members.world import SimWorld
 from quorker_sim.core_engine.network.connection import SimConnection

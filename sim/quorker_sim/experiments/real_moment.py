@@ -5,14 +5,12 @@ the run. The state is therefore taken when the clock is about to jump past the i
 copied, because the members keep changing while their tasks unwind.
 """
 
-from __future__ import annotations
-
 from unittest.mock import patch
 
 from quorker_core.jobs.store import JobStore
 from quorker_core.raft.messages import HardState, SnapshotMeta
 from quorker_sim.deployment.run import DeploymentRun
-from quorker_sim.disks.crash_states import Image
+from quorker_sim.world.crash_states import Image
 from quorker_sim.disks.record_disk import DurableLog
 from quorker_sim.experiments.views import ClusterAtInstant, NodeView, view_of_core, view_of_disk
 from quorker_sim.stack_engine.disk_contents import read_disk

@@ -5,8 +5,6 @@ function that measures must travel. cloudpickle sends it by value if it comes fr
 cell, so the processes can be new interpreters instead of forks.
 """
 
-from __future__ import annotations
-
 import sys
 import traceback
 import warnings

@@ -1,7 +1,5 @@
 """Shows the members of a simulated cluster at one instant."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Provides interactive views for Jupyter notebooks. They need the extra `notebooks`."""
 
-from __future__ import annotations
-
 import html
 from collections.abc import Callable
 from dataclasses import replace
@@ -11,12 +9,12 @@ from typing import Any, Final, TypeAlias
 from quorker_core.errors import InvalidInput
 from quorker_core.optional import installed_by
 from quorker_core.timing import TIMINGS, election_range_ms
-from quorker_sim.cases.subjects import OnStack
-from quorker_sim.scenario_files.case_keys import CaseKeys
+from quorker_sim.cluster.cases.subjects import OnStack
+from quorker_sim.cluster.files.case_keys import CaseKeys
 from quorker_sim.scenario_files.limits import check_keys
 
 with installed_by("quorker[notebooks]"):
-    from quorker_sim.cases.broken_guarantees import breach_words
+    from quorker_sim.cluster.cases.broken_guarantees import breach_words
     from quorker_sim.cases.case import (
         FOREVER_NS,
         HOUR_NS,
@@ -27,9 +25,9 @@ with installed_by("quorker[notebooks]"):
         Target,
         by_time,
     )
-    from quorker_sim.cases.deployments.faults import OF_DATA, kind_of, planned_ns, usual_side
-    from quorker_sim.cases.deployments.vocabulary import FAULTS as WORDS_OF_DEPLOYMENTS
-    from quorker_sim.cases.deployments.vocabulary import WORDS
+    from quorker_sim.cluster.cases.deployments.faults import OF_DATA, kind_of, planned_ns, usual_side
+    from quorker_sim.cluster.cases.deployments.vocabulary import FAULTS as WORDS_OF_DEPLOYMENTS
+    from quorker_sim.cluster.cases.deployments.vocabulary import WORDS
     from quorker_sim.cases.fault_table import OF_CLIENTS
     from quorker_sim.experiments.experiment import Run, recorded_run
     from quorker_sim.scenario_files.scenario import Found, Scenario, is_saved_failure

@@ -6,8 +6,6 @@ and faults in the same order, but other gaps between them, other random delays, 
 waits for a neighboring step.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import pairwise
 from typing import Final

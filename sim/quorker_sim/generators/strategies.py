@@ -4,8 +4,6 @@ A failing case shrinks to a few short faults, because each list item is independ
 powers of two, and seeds are small.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from functools import cache
@@ -26,9 +24,9 @@ from quorker_sim.cases.case import (
 )
 from quorker_sim.cases.fault_rules import DAMAGE, UNNOTICED, without_idle_faults
 from quorker_sim.cases.fault_table import On, kinds_on, rule_of
-from quorker_sim.cases.lease_situations import MOMENTS
-from quorker_sim.cases.subjects import UsersSimulation
-from quorker_sim.generators import on_stack as real_stack
+from quorker_sim.cluster.cases.lease_situations import MOMENTS
+from quorker_sim.cluster.cases.subjects import UsersSimulation
+from quorker_sim.cluster.generators import on_stack as real_stack
 from quorker_sim.world.units import MS
 
 with installed_by("quorker[sim]"):

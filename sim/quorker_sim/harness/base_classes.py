@@ -1,7 +1,5 @@
 """Defines the classes from which users derive their workloads, oracles and faults."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 
 from simpy.events import ProcessGenerator

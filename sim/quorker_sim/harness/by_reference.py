@@ -1,7 +1,5 @@
 """Runs a case that names its `Simulation`."""
 
-from __future__ import annotations
-
 from typing import Protocol, runtime_checkable
 
 from quorker_core.errors import InvalidInput

@@ -1,8 +1,6 @@
 """Runs the workloads, oracles and faults of one run as simpy processes, and turns their errors into
 violations."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Generator, Iterable, Mapping
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Fits the faults that a seed draws to the duration of its simulation."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from itertools import pairwise

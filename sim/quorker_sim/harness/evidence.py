@@ -1,7 +1,5 @@
 """Records what runs have tested, so that a pass can say what it proves."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass, field
 from typing import Final

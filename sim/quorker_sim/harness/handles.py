@@ -1,8 +1,6 @@
 """Defines what users' workloads, oracles and faults see of a run: the cluster, its clients, and the
 history of their calls."""
 
-from __future__ import annotations
-
 import sys
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
@@ -22,7 +20,7 @@ from quorker_sim.oracles.machine_journal import Journal
 from quorker_sim.stories.events import NO_TRAIT, NOTHING, RUN, Detail, EventKind, Note, Trait
 from quorker_sim.stories.foreign_text import recognized
 from quorker_sim.stories.story import Story
-from quorker_sim.stories.words import format_value
+from quorker_sim.cluster.stories.words import format_value
 from quorker_sim.world.kernel import SimKernel
 from quorker_sim.world.text import Tag, fill, tagged
 from quorker_sim.world.units import MS

@@ -1,7 +1,5 @@
 """Reads the arguments of `inject` with the reader of scenario files."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from datetime import timedelta

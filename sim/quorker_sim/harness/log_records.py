@@ -1,7 +1,5 @@
 """Turns the log records of simulated code into lines of a story, which replace their printing."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 

@@ -14,8 +14,6 @@ A shrunk failure often depends on the exact execution of the first election. So 
 the start of the run.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import replace
@@ -26,7 +24,7 @@ from simpy.events import ProcessGenerator
 from quorker_sim.cases.case import DURATION_MAX_NS, MANY, Fault, FaultKind, RunReport, by_time
 from quorker_sim.cases.fault_rules import PAUSE_ENDED, length_of
 from quorker_sim.cases.fault_table import rule_of
-from quorker_sim.cases.subjects import UsersSimulation
+from quorker_sim.cluster.cases.subjects import UsersSimulation
 from quorker_sim.cases.units import duration_text
 from quorker_sim.harness.director import Director, Part
 from quorker_sim.harness.evidence import cause_of

@@ -1,8 +1,6 @@
 """Provides two ready oracles that judge the history of a run: for linearizability, and for lost or
 repeated writes."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """Words the refusal of a host or a state machine that would reach the real machine."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorker.isolation.effects import Effect, remedy_for

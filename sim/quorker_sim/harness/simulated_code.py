@@ -1,7 +1,5 @@
 """Defines what a `Simulation` needs from the code that it tests, and draws faults for that code."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from copy import copy
@@ -14,7 +12,7 @@ from quorker_core.errors import InvalidInput
 from quorker_sim.cases.case import Case, Fault, FaultKind, NetworkKnobs, RunReport, Step, Target, by_time
 from quorker_sim.cases.fault_rules import steps_of, why_unaimed, without_idle_faults
 from quorker_sim.cases.fault_table import OF_CLIENTS, rule_of
-from quorker_sim.generators.faults import draw_fault
+from quorker_sim.cluster.generators.faults import draw_fault
 from quorker_sim.harness.director import Part
 from quorker_sim.harness.durations import within_duration
 from quorker_sim.harness.handles import SimulatedCluster

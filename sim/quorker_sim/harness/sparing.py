@@ -5,8 +5,6 @@ finished case, and leaves a correct case as it is. A fault moves to another host
 run as harsh as before. A fault that finds its target only during the run asks `StepFaults.spared`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 

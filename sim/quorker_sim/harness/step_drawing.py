@@ -1,8 +1,6 @@
 """Draws what random times seldom bring about: requests that overlap, and faults at the steps that a
 request causes. `Programs` and `Hosts` share these draws."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Final

@@ -12,8 +12,6 @@ From the first fault on, the steps of the kinds for which faults have waited are
 goes on after the duration, so that the summary knows the steps that no fault could reach.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass, replace
 from typing import Any, Final

@@ -5,8 +5,6 @@ loop has the steps of one round, and hosts that run the same code share their st
 known by a number that is the same in each process, so a search can unite the steps of its runs.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from types import FrameType
 from typing import Final, TypeAlias

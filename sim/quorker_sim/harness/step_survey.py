@@ -5,8 +5,6 @@ can have. A step belongs to the request that has begun last before it, because a
 the start of a request too. The request with the most steps stands for all.
 """
 
-from __future__ import annotations
-
 import sys
 from bdb import Bdb
 from bisect import bisect_right

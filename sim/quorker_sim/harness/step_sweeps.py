@@ -15,8 +15,6 @@ Only the number of a seed and the survey decide this, and not the seeds that hav
 result is an ordinary case, which needs no survey to be replayed or shrunk.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import replace
 from itertools import count

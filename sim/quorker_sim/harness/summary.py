@@ -1,7 +1,5 @@
 """Puts the counts of a search into a few lines that are safe to print."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Final
 

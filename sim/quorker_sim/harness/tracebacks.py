@@ -1,7 +1,5 @@
 """Formats the error of a user's code with its causes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from traceback import StackSummary, TracebackException
 from typing import Final

@@ -1,7 +1,5 @@
 """Finds the line of the user's code that a message should name."""
 
-from __future__ import annotations
-
 import os
 import sys
 import sysconfig

@@ -4,8 +4,6 @@ The jumps have a random stream of their own, and never aim at the busiest host, 
 on earlier faults. So they do not change the run of a protocol that ignores the wall clock.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import replace

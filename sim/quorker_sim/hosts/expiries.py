@@ -8,8 +8,6 @@ All clocks first jump ahead, and return when the loss begins. A timer from befor
 late for the rest of the run, and also in `check`, where a single jump would have been undone.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final

@@ -5,8 +5,6 @@ This module is the counterpart of `quorker_sim.core_engine.members.host`, which 
 quorker. The same faults strike both.
 """
 
-from __future__ import annotations
-
 import inspect
 import logging
 from abc import ABC, abstractmethod
@@ -22,22 +20,22 @@ from quorker_core.disk.filesystem import FileSystem
 from quorker_core.packing import UserValue
 from quorker_sim.cases.case import FaultKind, Point, Step
 from quorker_sim.cases.fault_rules import PAUSE_ENDED
-from quorker_sim.cases.subjects import SimulationOnCore
+from quorker_sim.cluster.cases.subjects import SimulationOnCore
 from quorker_sim.core_engine.members.world import SimWorld
-from quorker_sim.core_engine.network.links import KIND_SHIFT
-from quorker_sim.core_engine.network.recording import inbox_for
-from quorker_sim.disks.crash_states import ForgetfulFileSystem
+from quorker_sim.sans_io.links import KIND_SHIFT
+from quorker_sim.sans_io.recording import inbox_for
+from quorker_sim.world.crash_states import ForgetfulFileSystem
 from quorker_sim.disks.file_disk import Trouble
 from quorker_sim.disks.record_disk import SimDisk
 from quorker_sim.harness.log_records import note_of
 from quorker_sim.harness.step_faults import StepFaults
 from quorker_sim.harness.user_lines import class_and_line, line_of
 from quorker_sim.stories.events import NEMESIS, NOTHING, EventKind, FileChange
-from quorker_sim.stories.words import Foreign, Reply, Request
+from quorker_sim.cluster.stories.words import Foreign, Reply, Request
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.host_randomness import HostRandomness
 from quorker_sim.world.kernel import Callback
-from quorker_sim.world.message_keys import BETWEEN_MEMBERS
+from quorker_sim.core_engine.network.message_keys import BETWEEN_MEMBERS
 from quorker_sim.world.randomness import MILLION, Stream, key
 from quorker_sim.world.units import MS
 from quorker_sim.world.violation import Violation, error_repr

@@ -1,7 +1,5 @@
 """Runs a user's workloads, oracles and faults against sans-IO hosts on the fast simulator."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
@@ -34,13 +32,13 @@ from quorker_sim.cases.case import (
 from quorker_sim.cases.fault_rules import without_idle_faults
 from quorker_sim.cases.fault_table import On, kinds_on
 from quorker_sim.cases.fault_words import HOSTS
-from quorker_sim.cases.subjects import SimulationOnCore
-from quorker_sim.core_engine.faults.network import End, Strike, missed
+from quorker_sim.cluster.cases.subjects import SimulationOnCore
+from quorker_sim.sans_io.network_faults import End, Strike, missed
 from quorker_sim.core_engine.phases import HEALTHY_NETWORK, Recovery
 from quorker_sim.core_engine.report import report_of
 from quorker_sim.disks.record_disk import SimDisk
-from quorker_sim.generators.cases import Profile, raft_case
-from quorker_sim.harness.core_stage import FastStage
+from quorker_sim.cluster.generators.cases import Profile, raft_case
+from quorker_sim.harness.sans_io_stage import FastStage
 from quorker_sim.harness.director import Part
 from quorker_sim.harness.durations import with_long_run
 from quorker_sim.harness.handles import ClientCall, Done, SimulatedCluster
@@ -57,7 +55,7 @@ from quorker_sim.hosts.logs import logging_to_story
 from quorker_sim.hosts.silence import SilentHosts
 from quorker_sim.hosts.storms import with_storm
 from quorker_sim.stories.trace import Trace, What
-from quorker_sim.stories.words import Reply, Request, text_of
+from quorker_sim.cluster.stories.words import Reply, Request, text_of
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.host_randomness import HostRandomness, replacing
 from quorker_sim.world.kernel import Callback

@@ -1,8 +1,6 @@
 """Puts what a `Host` logs into the story, so that a search does not print the records of all its
 runs. Handlers that do more than write a text still get them."""
 
-from __future__ import annotations
-
 import logging
 from contextlib import ExitStack
 from typing import Final

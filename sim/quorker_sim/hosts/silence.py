@@ -12,8 +12,6 @@ a shard, or right, as in a deposed primary. Only the user knows, so it leaves th
 unless the host has set `may_stay_silent`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Sequence
 from contextlib import suppress
 from typing import Any, Final

@@ -5,8 +5,6 @@ work half done. A few short faults at random times almost never build that chain
 ordinary plan, so it is saved, told and shrunk like any other.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Final

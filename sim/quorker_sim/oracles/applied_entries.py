@@ -9,8 +9,6 @@ The reference model judges replies and notices. These checks judge the rest:
 * At the end, each acknowledged job is in the store once [C2], and no refused one is [C3].
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container
 from dataclasses import dataclass, field
 from typing import Final
@@ -43,9 +41,9 @@ from quorker_sim.oracles.schedules import Punctual, ScheduleChecks
 from quorker_sim.oracles.store_invariants import WALL_FOLLOWS, require_applied, require_invariants
 from quorker_sim.oracles.true_answers import Ages, RealTime, ReportedEnds, SimQuery
 from quorker_sim.stories.events import LOG
-from quorker_sim.stories.facts import name_of
+from quorker_sim.cluster.stories.facts import name_of
 from quorker_sim.stories.foreign_text import recognized
-from quorker_sim.stories.words import format_fields, format_record, format_reply
+from quorker_sim.cluster.stories.words import format_fields, format_record, format_reply
 from quorker_sim.world.kernel import ignore
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.text import Tag, fill, hidden, tagged

@@ -6,8 +6,6 @@
 """
 
 # pyright: reportPrivateUsage=false
-from __future__ import annotations
-
 from itertools import pairwise
 from typing import Final
 
@@ -18,7 +16,7 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.raft.core import Raft
 from quorker_core.raft.progress import REPLICATE
 from quorker_sim.stories.events import LOG
-from quorker_sim.stories.words import format_record
+from quorker_sim.cluster.stories.words import format_record
 from quorker_sim.world.violation import Violation
 
 LOOK_AHEAD_EVERY: Final = 8  # `check_deadline` checks future deadlines once in this many log entries

@@ -12,8 +12,6 @@ simulation, so this oracle counts operations: each change of a job or of a turn,
 queue entry that is removed. Runs lower the limit `piece`, so that few jobs suffice to exceed it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

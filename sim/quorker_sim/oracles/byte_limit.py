@@ -1,7 +1,5 @@
 """Checks that a store at its byte limit takes a new job only in place of ended jobs or results."""
 
-from __future__ import annotations
-
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.outcome import Reply
 from quorker_core.jobs.records.jobs import Job

@@ -1,7 +1,5 @@
 """Notes rare situations in elections, for campaign coverage. It judges nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container
 from dataclasses import dataclass, field
 

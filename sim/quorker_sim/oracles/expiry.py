@@ -6,8 +6,6 @@ maintenance that is due, and applies that to the store and to the reference mode
 anything, so sessions, leases and locks expire, too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Final
 
@@ -17,7 +15,7 @@ from quorker_core.jobs.store import JobStore
 from quorker_sim.oracles.model.eviction import all_held
 from quorker_sim.oracles.model.reference_model import ReferenceModel
 from quorker_sim.stories.events import LOG
-from quorker_sim.stories.words import format_record
+from quorker_sim.cluster.stories.words import format_record
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.violation import About, Violation
 

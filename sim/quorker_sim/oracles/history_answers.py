@@ -7,8 +7,6 @@ query is compared as soon as it is declared, unless `NOT_COMPARED` names a reaso
 A member whose history has a gap cannot count exactly, and must say so.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import pairwise

@@ -22,8 +22,6 @@ next command, but not after one that the leader already had when the member disc
 """
 
 # pyright: reportPrivateUsage=false
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Final, Protocol
@@ -44,7 +42,7 @@ from quorker_core.member.replica import Replica
 from quorker_core.raft.messages import NOBODY, Entry, EntryKind, NodeId
 from quorker_core.raft.roles import Leader
 from quorker_sim.cases.case import Case, RaftKnobs
-from quorker_sim.cases.subjects import WithClients
+from quorker_sim.cluster.cases.subjects import WithClients
 from quorker_sim.stories.events import LOG
 from quorker_sim.world.kernel import ignore
 from quorker_sim.world.phrases import format_duration, format_instant

@@ -3,8 +3,6 @@
 Clients do not learn the log time of their calls, but an oracle needs it to repeat them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 

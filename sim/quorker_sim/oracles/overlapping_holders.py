@@ -4,8 +4,6 @@ A running process stops at its local deadline, before the next holder starts. A 
 cannot stop, so an overlap with it is only counted and is no violation.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final, Protocol
 

@@ -4,8 +4,6 @@ Jobs that storage API calls moved need not end, nor those in queues without work
 for them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 from typing import Final
 

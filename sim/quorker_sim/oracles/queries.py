@@ -5,8 +5,6 @@ reference model checks the records themselves. Collections and the order of queu
 records, so they are compared with the model if the member has applied the same entries.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from fnmatch import fnmatchcase
@@ -33,7 +31,7 @@ from quorker_sim.oracles.model.reference_model import ReferenceModel
 from quorker_sim.oracles.model.state import ENDED, ModelState
 from quorker_sim.stories.events import LOG
 from quorker_sim.stories.foreign_text import JOB
-from quorker_sim.stories.words import format_record
+from quorker_sim.cluster.stories.words import format_record
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.violation import Violation
 

@@ -5,8 +5,6 @@ disks whether a commit was allowed. Each costs constant time per event. The firs
 run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, Protocol
@@ -33,7 +31,7 @@ from quorker_core.raft.messages import (
     VoteResponse,
 )
 from quorker_sim.disks.record_disk import DurableLog
-from quorker_sim.stories.words import format_configuration, format_message
+from quorker_sim.cluster.stories.words import format_configuration, format_message
 from quorker_sim.world.phrases import format_members
 from quorker_sim.world.violation import About, Violation
 

@@ -1,8 +1,6 @@
 """Takes safeguards out of production code, for `without` and for the mutants of the same bugs."""
 
 # pyright: reportPrivateUsage=false
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from functools import partial
@@ -15,7 +13,7 @@ from quorker_core.jobs.records.level import Level
 from quorker_core.member.log_time import LogClock
 from quorker_core.packing import packb, unpackb
 from quorker_core.session import ClientSession
-from quorker_sim.disks.crash_states import ForgetfulFileSystem
+from quorker_sim.world.crash_states import ForgetfulFileSystem
 from quorker_sim.world.clock import EPOCH_MS, NodeClock
 
 RAFT_CONFIG: Final = "quorker_transport.member.start.RaftConfig"

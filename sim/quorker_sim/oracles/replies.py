@@ -8,8 +8,6 @@ both engines, because each session of a client is a `CheckedSession`:
 * A command that has failed with `NotApplied` never succeeds in the log, before or afterwards.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final, NamedTuple, TypeAlias
@@ -21,7 +19,7 @@ from quorker_core.packing import Decoded, new_packer
 from quorker_core.session import ClientSession, SessionConfig, SessionState
 from quorker_core.session_terms import Resolve
 from quorker_sim.stories.foreign_text import JOB
-from quorker_sim.stories.words import format_result
+from quorker_sim.cluster.stories.words import format_result
 from quorker_sim.world.violation import Violation, call_of
 
 WRONG: Final = "answers have a place [C1]"

@@ -27,8 +27,6 @@ wrong counts as well.
 * The leader may be late by `LAG_MS`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container
 from dataclasses import dataclass, field
 from typing import Final
@@ -49,11 +47,11 @@ from quorker_core.jobs.commands.outcome import Reply
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.store import JobStore
 from quorker_core.packing import Decoded
-from quorker_sim.cases.promised_times import LATE_SECONDS
+from quorker_sim.cluster.cases.promised_times import LATE_SECONDS
 from quorker_sim.oracles.model.differences import deadline_words
 from quorker_sim.oracles.store_invariants import WALL_FOLLOWS
-from quorker_sim.stories.facts import CALL_HEADER
-from quorker_sim.stories.words import format_record
+from quorker_sim.cluster.stories.facts import CALL_HEADER
+from quorker_sim.cluster.stories.words import format_record
 from quorker_sim.world.clock import EPOCH_MS
 from quorker_sim.world.phrases import format_duration, listed
 from quorker_sim.world.randomness import MILLION

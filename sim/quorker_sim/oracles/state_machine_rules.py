@@ -7,8 +7,6 @@ machine may have caches that `restore` rebuilds. A further instance gets the sam
 saved, which shows a `snapshot` that changes the state.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from itertools import pairwise
 from reprlib import Repr

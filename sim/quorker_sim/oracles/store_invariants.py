@@ -5,8 +5,6 @@ same ones, so a missed index or leaked lease shows at its entry. The records mus
 each other.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import fields, is_dataclass
 from functools import cache, lru_cache
@@ -28,7 +26,7 @@ from quorker_core.jobs.tenants.counts import Tenant, TenantCounts
 from quorker_core.jobs.tenants.limiters import FairQueue, Limiter, Limiters, LimitQueue
 from quorker_core.jobs.tenants.turns import TurnLane, Turns
 from quorker_sim.stories.events import LOG
-from quorker_sim.stories.words import format_record
+from quorker_sim.cluster.stories.words import format_record
 from quorker_sim.world.violation import Violation, error_words
 
 WALL_FOLLOWS: Final = 4  # the first format level at which the wall time of a store may go back

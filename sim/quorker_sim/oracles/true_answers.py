@@ -7,8 +7,6 @@
 * A session that a member or client calls ended was ended by a log entry.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from dataclasses import dataclass
 from typing import Final

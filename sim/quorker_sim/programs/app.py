@@ -5,8 +5,6 @@ errors. Only its cases differ: all faults strike members and clients, and the fi
 in the process of a member.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from quorker import App

@@ -1,16 +1,14 @@
 """Draws the settings and faults of a run that has quorker's real members."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
 from quorker_sim.cases.case import Case, FaultKind, JobsKnobs, by_time
 from quorker_sim.cases.fault_rules import without_idle_faults
-from quorker_sim.cases.subjects import SimulationOnStack
-from quorker_sim.generators.cases import Profile, stack_case
-from quorker_sim.generators.on_stack import APP_FAULTS, AROUND_CLIENTS, disturbs_clients, draw_fault
+from quorker_sim.cluster.cases.subjects import SimulationOnStack
+from quorker_sim.cluster.generators.cases import Profile, stack_case
+from quorker_sim.cluster.generators.on_stack import APP_FAULTS, AROUND_CLIENTS, disturbs_clients, draw_fault
 from quorker_sim.world.randomness import Stream
 
 FAULTS_MAX: Final = 7

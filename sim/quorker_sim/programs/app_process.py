@@ -3,8 +3,6 @@
 All processes of a run share the one `App` object, so its connections are kept for each process.
 """
 
-from __future__ import annotations
-
 from collections import UserList
 from collections.abc import AsyncGenerator, Generator, Mapping
 from contextlib import ExitStack, asynccontextmanager, contextmanager, nullcontext, suppress

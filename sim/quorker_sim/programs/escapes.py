@@ -1,7 +1,5 @@
 """Lists the calls by which a program would leave the simulation. Each of them ends the run."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from functools import partial

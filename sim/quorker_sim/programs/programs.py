@@ -18,8 +18,6 @@ variables. If a program calls `gc.collect()`, older garbage of your test is fina
 simulated disk.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
@@ -50,7 +48,7 @@ from quorker_sim.cases.case import (
 )
 from quorker_sim.cases.fault_rules import CALL_STEPS, STEPS, without_idle_faults
 from quorker_sim.cases.fault_table import OF_CLIENTS, OF_SIDES, rule_of
-from quorker_sim.cases.subjects import SimulationOnStack
+from quorker_sim.cluster.cases.subjects import SimulationOnStack
 from quorker_sim.cases.units import NODES
 from quorker_sim.harness.director import Part
 from quorker_sim.harness.durations import QUIET_EVERY

@@ -4,8 +4,6 @@ The real stack runs on trio, and the parts are simpy processes. So one trio task
 events of a simpy environment when their time comes on trio's clock.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Generator, Mapping
 from contextlib import AbstractContextManager, contextmanager
@@ -25,8 +23,8 @@ from quorker_core.jobs.storage_api.notes import RANDOM_ID
 from quorker_core.jobs.store import JobStore
 from quorker_core.raft.messages import Entry
 from quorker_sim.cases.case import Case, Fault
-from quorker_sim.cases.lease_situations import CALL_SECONDS
-from quorker_sim.cases.subjects import OnStack, SimulationOnStack
+from quorker_sim.cluster.cases.lease_situations import CALL_SECONDS
+from quorker_sim.cluster.cases.subjects import OnStack, SimulationOnStack
 from quorker_sim.harness.director import Part
 from quorker_sim.harness.handles import ClientCall, Done, SimulatedCluster
 from quorker_sim.harness.phases import Resolve, Timeline

@@ -4,8 +4,6 @@ Each function becomes a `_Switch`. A module that has imported a function by its 
 `from time import monotonic`, gets the switch too. After the run, everything is put back.
 """
 
-from __future__ import annotations
-
 import random
 import shutil
 import socket

@@ -1,7 +1,5 @@
 """Matches the entries of `accept` with the places in which outcomes differ."""
 
-from __future__ import annotations
-
 import re
 from functools import lru_cache
 

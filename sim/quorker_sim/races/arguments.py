@@ -1,7 +1,5 @@
 """Checks the arguments of `Races`. Each function raises `InvalidInput`."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Waits until the programs have finished their work, so that none leaks into the next trial."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Generator, Iterable
 from typing import Any, Final, TypeAlias, TypeVar

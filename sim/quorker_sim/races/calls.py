@@ -1,7 +1,5 @@
 """Runs a user's function in a client, and turns its result or its error into an answer."""
 
-from __future__ import annotations
-
 import inspect
 import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence

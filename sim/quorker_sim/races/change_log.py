@@ -9,8 +9,6 @@ Restoring a row runs the user's code, such as a check constraint. That is done b
 superuser, so this code cannot reach real files either.
 """
 
-from __future__ import annotations
-
 import json
 from collections import defaultdict
 from decimal import Decimal

@@ -8,8 +8,6 @@ alone. No rule looks at a name or a type, and rows have no order. Each key or el
 value or an array is a column of its own.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """Finds an answer that is sent before its transaction commits, so that a crash can undo it."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from itertools import product
 from typing import Final

@@ -1,7 +1,5 @@
 """Cuts the story of a trial down to the statements that a reader needs."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Sequence
 from typing import Final
 

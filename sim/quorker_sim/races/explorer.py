@@ -1,7 +1,5 @@
 """Chooses the disturbances of each topic, and runs their trials in one start of the programs."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from itertools import permutations

@@ -5,8 +5,6 @@ of a view, function, trigger, rule or policy, and the tables that foreign keys a
 The result may be too large, which only costs trials.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final, NamedTuple

@@ -7,8 +7,6 @@ A comparison with few repetitions is strict, because it has seen few values vary
 trials run only while a trial is unexplained.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import permutations

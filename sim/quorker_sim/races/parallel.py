@@ -1,7 +1,5 @@
 """Shares the topics of a search between several processes."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable, Sequence

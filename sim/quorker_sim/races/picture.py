@@ -1,7 +1,5 @@
 """Draws the transactions of a report side by side, with the time running down."""
 
-from __future__ import annotations
-
 from itertools import cycle
 from textwrap import wrap
 from typing import Final

@@ -1,7 +1,5 @@
 """Defines what a search for races is asked to try."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from itertools import combinations

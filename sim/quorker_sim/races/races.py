@@ -1,7 +1,5 @@
 """Defines `Races`, which searches a program for races without a written check."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Defines the report of one cause, as text, data, a picture and a file."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final

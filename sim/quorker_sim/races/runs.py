@@ -1,7 +1,5 @@
 """Starts the programs for a search: once for many topics, and once more for each suspect."""
 
-from __future__ import annotations
-
 import re
 import sys
 from collections import Counter, deque
@@ -11,7 +9,7 @@ from typing import Final
 
 from quorker_core.errors import InvalidInput
 from quorker_sim.cases.case import HOUR_NS, Case, DiskKnobs, JobsKnobs, NetworkKnobs, Step
-from quorker_sim.cases.subjects import SimulationOnStack
+from quorker_sim.cluster.cases.subjects import SimulationOnStack
 from quorker_sim.harness.base_classes import Oracle
 from quorker_sim.harness.handles import SimulatedClient
 from quorker_sim.harness.summary import harmless

@@ -1,7 +1,5 @@
 """Runs and keeps the serial trials of one start, and stops a search that cannot trust them."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from itertools import pairwise
 from typing import Final

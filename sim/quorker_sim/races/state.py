@@ -1,7 +1,5 @@
 """Brings the rows, the keys of Redis and the wall clocks back to the start of all trials."""
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Callable, Iterator
 from typing import Final

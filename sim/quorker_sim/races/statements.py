@@ -1,7 +1,5 @@
 """Describes the steps that programs take at one database."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import lru_cache

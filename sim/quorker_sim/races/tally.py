@@ -1,7 +1,5 @@
 """Counts what the runs of a search have tried and found. A tally can go to another process."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, field
@@ -12,7 +10,7 @@ from quorker_sim.races.accept import accepting, entry_for
 from quorker_sim.races.comparison import Differences
 from quorker_sim.races.plan import Origin
 from quorker_sim.simulation.saved_races import Topic
-from quorker_sim.stories.words import shortened
+from quorker_sim.cluster.stories.words import shortened
 
 NAMES_MAX: Final = 8
 

@@ -6,8 +6,6 @@ a job that is enqueued before its commit, and excuse it. So each hold postpones 
 of the trial, in whichever program they run.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from collections.abc import Collection
 

@@ -1,7 +1,5 @@
 """Runs single trials in a simulation whose programs keep running."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator
 from copy import deepcopy

@@ -3,8 +3,6 @@
 That code is imported late, so that a run loads only what it uses. The playground has no trio.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING
@@ -12,7 +10,7 @@ from typing import TYPE_CHECKING
 from quorker_core import self_checks
 from quorker_core.errors import InvalidInput
 from quorker_sim.cases.case import Case, RunReport
-from quorker_sim.cases.subjects import (
+from quorker_sim.cluster.cases.subjects import (
     BareRaft,
     BuiltInApp,
     Deployment,

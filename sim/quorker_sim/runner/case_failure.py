@@ -1,7 +1,5 @@
 """Shrinks and saves the failure of any case. A `SimulationRun` does that itself."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from pathlib import Path

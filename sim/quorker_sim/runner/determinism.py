@@ -4,8 +4,6 @@ Each interpreter has its own hash seed. Runs are compared by digest, and then by
 their traces. Only the events after the last equal checkpoint are recorded.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -1,14 +1,12 @@
 """Tells a failure of quorker's own cluster: the verdict, and then the steps that led to it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
-from quorker_sim.cases.broken_guarantees import verdict_lines
+from quorker_sim.cluster.cases.broken_guarantees import verdict_lines
 from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.runner.narrated import told
 from quorker_sim.scenario_files.scenario import Scenario
-from quorker_sim.stories.narration.summary import Told
+from quorker_sim.cluster.stories.narration.summary import Told
 from quorker_sim.world.stuck import Hang
 
 

@@ -1,7 +1,5 @@
 """Finds the `Simulation` and the `Races` that the argument of `quorker sim test` names."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 

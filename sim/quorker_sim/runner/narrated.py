@@ -1,14 +1,12 @@
 """Runs a case while it records a story, and passes that story to `stories.narration`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.scenario_files.scenario import Scenario
-from quorker_sim.stories.narration.sentences import Narration
-from quorker_sim.stories.narration.summary import Narrated, Told, narrate, tell
+from quorker_sim.cluster.stories.narration.sentences import Narration
+from quorker_sim.cluster.stories.narration.summary import Narrated, Told, narrate, tell
 from quorker_sim.stories.story import Story
 
 

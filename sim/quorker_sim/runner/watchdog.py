@@ -9,8 +9,6 @@ Nothing is watched on Windows, outside the main thread, while an event loop hand
 while another timer is set, such as that of pytest-timeout.
 """
 
-from __future__ import annotations
-
 import signal
 import sys
 from collections.abc import Callable, Generator

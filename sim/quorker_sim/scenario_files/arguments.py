@@ -1,7 +1,5 @@
 """Says what the argument of a command is, and which command takes it."""
 
-from __future__ import annotations
-
 import shlex
 from enum import Enum
 from pathlib import Path

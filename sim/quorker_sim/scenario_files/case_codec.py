@@ -6,8 +6,6 @@ Default values are left out, except for the levels of the job store. Their defau
 level, which changes between versions, and a saved run must keep the rules that it had.
 """
 
-from __future__ import annotations
-
 import types
 from collections.abc import Mapping, Sequence
 from dataclasses import MISSING, Field, dataclass, fields, is_dataclass
@@ -29,7 +27,7 @@ from quorker_sim.cases.case import (
     Target,
 )
 from quorker_sim.cases.fault_table import OF_CLIENTS, OF_SIDES, advice_on_kind, rule_of
-from quorker_sim.cases.numbered_ops import FORMER_KEYS, OF_DEPLOYMENTS, op_from_number, parts_of
+from quorker_sim.cluster.cases.numbered_ops import FORMER_KEYS, OF_DEPLOYMENTS, op_from_number, parts_of
 from quorker_sim.cases.units import (
     CHANCE,
     FRACTION,

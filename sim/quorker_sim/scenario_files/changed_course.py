@@ -5,17 +5,15 @@ The run may then pass without ever reaching the bug, and a regression test would
 saved failure records its version and its digest, in the table `[found]`.
 """
 
-from __future__ import annotations
-
 import re
 import warnings
 from collections.abc import Sequence
 from typing import Final
 
 from quorker_core.version import VERSION
-from quorker_sim.cases.broken_guarantees import breach_label
+from quorker_sim.cluster.cases.broken_guarantees import breach_label
 from quorker_sim.cases.case import RunReport
-from quorker_sim.cases.oracle_names import OF_RAFT
+from quorker_sim.cluster.cases.oracle_names import OF_RAFT
 from quorker_sim.scenario_files.replay_tokens import code_hash
 from quorker_sim.scenario_files.scenario import DESCRIPTION_OF_0_4, Found, Scenario
 from quorker_sim.world.violation import plain_name

@@ -4,18 +4,16 @@ Saved files must still open, so a doubt only makes a pass "not tested". Doubts a
 a run are warnings. `limits` has the refusals.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Iterator, Sequence
 from typing import Final
 
 from quorker_sim.cases.case import Case, Fault, FaultKind, OpKind, RunReport, Target
-from quorker_sim.cases.deployments.vocabulary import OF_TASKS, WORDS
+from quorker_sim.cluster.cases.deployments.vocabulary import OF_TASKS, WORDS
 from quorker_sim.cases.fault_rules import struck_client
 from quorker_sim.cases.fault_table import OF_CLIENTS, OF_NO_MEMBER, OF_SWITCHES, UNNOTICED, Strikes, rule_of
-from quorker_sim.cases.long_work import CUT_SHORT
-from quorker_sim.cases.oracle_names import OF_JOBS, OF_RAFT
-from quorker_sim.cases.stack_times import blocking_sync_ns
+from quorker_sim.cluster.cases.long_work import CUT_SHORT
+from quorker_sim.cluster.cases.oracle_names import OF_JOBS, OF_RAFT
+from quorker_sim.cluster.cases.stack_times import blocking_sync_ns
 from quorker_sim.cases.units import duration_text
 from quorker_sim.world.phrases import counted
 from quorker_sim.world.violation import plain_name

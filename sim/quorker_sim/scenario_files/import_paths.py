@@ -5,8 +5,6 @@ its package is imported by its dotted name, as pytest would. Both also find the 
 project: in pytest's `pythonpath`, in the project's root and its `src`, and in the current folder.
 """
 
-from __future__ import annotations
-
 import ast
 import configparser
 import shlex

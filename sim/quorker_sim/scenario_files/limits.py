@@ -3,8 +3,6 @@
 Only cases that users supply are checked. A test shows that generated cases also obey the limits.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import Any, Final, SupportsIndex
@@ -28,17 +26,17 @@ from quorker_sim.cases.case import (
     OpKind,
     Trap,
 )
-from quorker_sim.cases.deployments.faults import why_impossible
-from quorker_sim.cases.deployments.safeguards import SAFEGUARDS
+from quorker_sim.cluster.cases.deployments.faults import why_impossible
+from quorker_sim.cluster.cases.deployments.safeguards import SAFEGUARDS
 from quorker_sim.cases.fault_rules import obstacle, why_idle
 from quorker_sim.cases.fault_table import rule_of
-from quorker_sim.cases.numbered_ops import OF_DEPLOYMENTS, OF_SCRIPTED_FETCH, USUAL
-from quorker_sim.cases.store_moves import COMMANDS, FEATURES, OTHER_MOVES
-from quorker_sim.cases.subjects import BareRaft
+from quorker_sim.cluster.cases.numbered_ops import OF_DEPLOYMENTS, OF_SCRIPTED_FETCH, USUAL
+from quorker_sim.cluster.cases.store_moves import COMMANDS, FEATURES, OTHER_MOVES
+from quorker_sim.cluster.cases.subjects import BareRaft
 from quorker_sim.cases.units import FRACTION, duration_text
-from quorker_sim.scenario_files import stack_limits
+from quorker_sim.cluster.files import stack_limits
 from quorker_sim.scenario_files.case_codec import slots_of
-from quorker_sim.scenario_files.case_keys import CaseKeys
+from quorker_sim.cluster.files.case_keys import CaseKeys
 from quorker_sim.world.units import MS
 
 ELECTIONS_IN_RECOVERY: Final = 5  # votes can split, and members have to catch up

@@ -4,8 +4,6 @@ profile.
 A token includes a hash of the source code, because other code may run the same case differently.
 """
 
-from __future__ import annotations
-
 import base64
 import shlex
 import zlib
@@ -19,7 +17,7 @@ from quorker_core.errors import InvalidInput
 from quorker_core.packing import UnpackException, packb, unpackb
 from quorker_sim.cases.case import Case
 from quorker_sim.scenario_files.case_codec import RAW, from_table, to_table
-from quorker_sim.scenario_files.case_keys import CaseKeys
+from quorker_sim.cluster.files.case_keys import CaseKeys
 from quorker_sim.scenario_files.limits import check_keys
 
 PREFIX: Final = "rs1:"

@@ -7,8 +7,6 @@ A failure of a `Simulation` that 0.5.0 or earlier has saved runs with `cold_star
 network is bad from the start of the run, and its times count from there, as when it was found.
 """
 
-from __future__ import annotations
-
 import re
 import tomllib
 from collections.abc import Iterator, Mapping
@@ -23,20 +21,20 @@ from quorker_core.jobs.commands.bounds import FIRST_LEVEL
 from quorker_core.optional import installed_by
 from quorker_core.text_files import decode_text
 from quorker_sim.cases.case import DURATION_MAX_NS, Case, RunReport, within
-from quorker_sim.cases.coverage import NOTED
-from quorker_sim.cases.deployments.values import advice
-from quorker_sim.cases.deployments.vocabulary import CLUSTER, SEARCH_SETTINGS
+from quorker_sim.cluster.cases.coverage import NOTED
+from quorker_sim.cluster.cases.deployments.values import advice
+from quorker_sim.cluster.cases.deployments.vocabulary import CLUSTER, SEARCH_SETTINGS
 from quorker_sim.cases.fault_table import rule_of
-from quorker_sim.cases.oracle_names import ORACLES
-from quorker_sim.cases.subjects import Deployment
+from quorker_sim.cluster.cases.oracle_names import ORACLES
+from quorker_sim.cluster.cases.subjects import Deployment
 from quorker_sim.cases.units import BadValue, Table, duration_ns, duration_text, is_list
 from quorker_sim.scenario_files.case_codec import as_toml, from_table, slots_of, to_table
-from quorker_sim.scenario_files.case_keys import CaseKeys
-from quorker_sim.scenario_files.deployments.cluster_table import ClusterTable
-from quorker_sim.scenario_files.deployments.plan_and_ops import case_of_deployment, word_of_deployments
+from quorker_sim.cluster.files.case_keys import CaseKeys
+from quorker_sim.cluster.files.deployments.cluster_table import ClusterTable
+from quorker_sim.cluster.files.deployments.plan_and_ops import case_of_deployment, word_of_deployments
 from quorker_sim.scenario_files.limits import AFTER_CHAOS_NS, check_keys
 from quorker_sim.scenario_files.simulation_files import DEFAULT_NAME, moved, reference_to
-from quorker_sim.scenario_files.timing import doubts_of_timing, fitting_budget, keep_timeouts, with_timing
+from quorker_sim.cluster.files.timing import doubts_of_timing, fitting_budget, keep_timeouts, with_timing
 from quorker_sim.world.units import MS
 from quorker_sim.world.violation import plain_name
 from quorker_sim.world.warning import warn

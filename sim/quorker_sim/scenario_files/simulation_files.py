@@ -1,7 +1,5 @@
 """Finds a user's `Simulation` by its reference: a Python file, and perhaps a colon and a name."""
 
-from __future__ import annotations
-
 import atexit
 import gc
 import importlib

@@ -4,8 +4,6 @@ A scenario that was drawn or saved has no author who could move a fault, and man
 by chance. So only its `sometimes` is demanded.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from quorker_sim.cases.case import Case, RunReport

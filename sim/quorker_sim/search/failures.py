@@ -1,12 +1,10 @@
 """Shrinks a failure and saves it as a scenario, in the same way for every command."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Protocol, Self
 
-from quorker_sim.cases.broken_guarantees import breach_words
+from quorker_sim.cluster.cases.broken_guarantees import breach_words
 from quorker_sim.cases.case import RunReport
 from quorker_sim.scenario_files.changed_course import found_in
 from quorker_sim.scenario_files.scenario import Expect, ExpectedOutcome, Scenario

@@ -1,7 +1,5 @@
 """Asks another Python interpreter, with a hash seed of its own, to run code of the simulator."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

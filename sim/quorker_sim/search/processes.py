@@ -4,8 +4,6 @@ Only the parent handles Ctrl-C. A run may hang or end its process, so the `Pool`
 and knows what a dead process was doing.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import signal

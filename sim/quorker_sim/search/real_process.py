@@ -3,8 +3,6 @@
 Such a loop lets no signal handler run, and usually no other thread. Only the system can end it.
 """
 
-from __future__ import annotations
-
 import faulthandler
 import signal
 import sys

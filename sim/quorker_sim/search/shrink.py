@@ -9,8 +9,6 @@ A run of a user's application can take seconds. Its case therefore begins with a
 each of which saves many small ones if it succeeds.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field, fields, replace

@@ -4,8 +4,6 @@ One example may have no request and no fault, so it cannot meet the demands of a
 has no hook for the end of a test, so the pytest plugin asks for the verdict.
 """
 
-from __future__ import annotations
-
 import sys
 
 from quorker.isolation.not_tested import NotTested

@@ -4,8 +4,6 @@ All simulated members share one process. Real members have different process ids
 `hash()` and the order of a set differ between them.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Sequence

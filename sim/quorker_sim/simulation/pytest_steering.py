@@ -5,8 +5,6 @@ numbered, and a saved failure has its test and that number as its name. A replay
 search, and the rest of the test runs as usual.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from dataclasses import dataclass, field

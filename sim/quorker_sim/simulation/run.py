@@ -1,7 +1,5 @@
 """Defines a finished run of a `Simulation`, which can be checked, repeated, shrunk and saved."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable
 from dataclasses import replace
@@ -14,7 +12,7 @@ from quorker.isolation.not_tested import NotTested, require_assertions
 from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.harness.handles import ClientCall
 from quorker_sim.oracles.machine_journal import Journal
-from quorker_sim.scenario_files.case_keys import CaseKeys
+from quorker_sim.cluster.files.case_keys import CaseKeys
 from quorker_sim.scenario_files.replay_tokens import file_line, replay_line, token_of
 from quorker_sim.scenario_files.scenario import Expect, save
 from quorker_sim.search.failures import saved_scenario

@@ -9,8 +9,6 @@ The file names only the calls. A fix changes their statements, so a saved positi
 at nothing. A replay tries every step that these calls have today.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeAlias, cast
 

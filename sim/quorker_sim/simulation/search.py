@@ -1,7 +1,5 @@
 """Sums up what the runs of a search have tested, and judges whether their pass proves anything."""
 
-from __future__ import annotations
-
 import logging
 import sys
 import time

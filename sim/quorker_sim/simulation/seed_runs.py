@@ -12,8 +12,6 @@ On a Dask cluster, each process has its own copy of the user's files. The first 
 and there, and any difference is an error, because a file or a variable may be missing there.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 import warnings
@@ -27,7 +25,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeGuard
 
 from quorker_core.errors import InvalidInput, QuorkerError
 from quorker_sim.cases.case import Case
-from quorker_sim.cases.subjects import BareRaft
+from quorker_sim.cluster.cases.subjects import BareRaft
 from quorker_sim.scenario_files.replay_tokens import simulation_seed_line
 from quorker_sim.search.processes import JOBS_MAX, Died, Pool, Preparation
 from quorker_sim.search.remote import SEND_MORE, Remote, Work, differs_on_a_worker

@@ -1,8 +1,6 @@
 """Defines `Simulation`, which draws cases for a user's workloads, oracles and faults, runs them,
 and shrinks a failure."""
 
-from __future__ import annotations
-
 import inspect
 import sys
 import warnings
@@ -32,7 +30,7 @@ from quorker_sim.cases.case import (
     RunReport,
     by_time,
 )
-from quorker_sim.cases.subjects import UsersSimulation
+from quorker_sim.cluster.cases.subjects import UsersSimulation
 from quorker_sim.cases.units import duration_text
 from quorker_sim.generators.nearby_schedules import SCHEDULES, nearby
 from quorker_sim.harness.base_classes import CustomFault, Workload
@@ -53,7 +51,7 @@ from quorker_sim.harness.simulated_code import SimulatedCode
 from quorker_sim.harness.step_survey import Survey, with_probes, without_breakpoints
 from quorker_sim.harness.step_sweeps import Sweeps
 from quorker_sim.harness.summary import harmless
-from quorker_sim.scenario_files.case_keys import CaseKeys
+from quorker_sim.cluster.files.case_keys import CaseKeys
 from quorker_sim.scenario_files.changed_course import (
     CourseChanged,
     lost_faults,

@@ -4,8 +4,6 @@ quorker cannot know how long a step of a user's simulation may take, so it never
 A thread watches, because the signals of `runner/watchdog.py` would disturb users' own timers.
 """
 
-from __future__ import annotations
-
 import sys
 from _thread import allocate_lock, start_new_thread  # Users' code cannot list such a thread.
 from collections.abc import Generator

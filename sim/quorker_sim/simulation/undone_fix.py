@@ -4,8 +4,6 @@ A saved failure that passes may have lost its bug, because the code now takes ot
 times. Only a run with the bug shows that the file still finds it.
 """
 
-from __future__ import annotations
-
 from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import TypeAlias

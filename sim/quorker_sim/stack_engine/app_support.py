@@ -1,7 +1,5 @@
 """Provides what any App and its worker need to run in a simulated process."""
 
-from __future__ import annotations
-
 from contextlib import AbstractAsyncContextManager
 from functools import partial
 from types import FrameType

@@ -1,7 +1,5 @@
 """Takes backups over the network, and restores a cluster from one, as an operator does."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -26,7 +24,7 @@ from quorker_core.wire.handshake import cluster_id_of
 from quorker_sim.stack_engine.devices import Process
 from quorker_sim.stack_engine.stack import DATA_DIR, Stack, address_of
 from quorker_sim.stack_engine.workload import BackupContents, TakenBackup
-from quorker_sim.stories.words import format_record
+from quorker_sim.cluster.stories.words import format_record
 from quorker_sim.world.phrases import listed
 from quorker_sim.world.process_ids import member_id
 from quorker_sim.world.randomness import Stream

@@ -10,8 +10,6 @@ trio can do the like only for an `Event`, because its locks and channels hand so
 they wake a task. After any other wait, a trio call is cancelled at its next checkpoint.
 """
 
-from __future__ import annotations
-
 import asyncio
 import types
 from collections.abc import Awaitable, Callable, Generator
@@ -23,7 +21,7 @@ import trio
 
 from quorker.client.gateway import async_library
 from quorker_core.errors import Unknown
-from quorker_sim.cases.lease_situations import Trouble
+from quorker_sim.cluster.cases.lease_situations import Trouble
 from quorker_sim.stack_engine.devices import Process
 from quorker_sim.world.kernel import ignore
 

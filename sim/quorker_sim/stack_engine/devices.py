@@ -1,7 +1,5 @@
 """Simulates the machines of real processes: clocks, TCP connections, files and threads."""
 
-from __future__ import annotations
-
 import errno
 import math
 from collections import Counter, deque
@@ -25,11 +23,11 @@ from quorker_core.history.ranges import Ranges
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.wire.instance import INSTANCE_BYTES
 from quorker_sim.cases.case import Case, DiskKnobs, NetworkKnobs
-from quorker_sim.cases.deployments.faults import Link
-from quorker_sim.cases.lease_situations import Trouble
+from quorker_sim.cluster.cases.deployments.faults import Link
+from quorker_sim.cluster.cases.lease_situations import Trouble
 from quorker_sim.cases.overlapping_faults import Overlaps
-from quorker_sim.cases.subjects import OnStack
-from quorker_sim.disks.crash_states import UNLIMITED, ForgetfulFileSystem, Image
+from quorker_sim.cluster.cases.subjects import OnStack
+from quorker_sim.world.crash_states import UNLIMITED, ForgetfulFileSystem, Image
 from quorker_sim.stack_engine.history_disk import HistoryDisk
 from quorker_sim.stack_engine.lessons import Lessons
 from quorker_sim.stack_engine.troubles import NO_TROUBLES, Troubles

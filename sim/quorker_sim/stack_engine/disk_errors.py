@@ -1,7 +1,5 @@
 """Makes the next sync or write of a process fail, for `fsync-error` and `file-error`."""
 
-from __future__ import annotations
-
 import errno
 from typing import Final
 

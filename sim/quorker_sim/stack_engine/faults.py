@@ -1,7 +1,5 @@
 """Performs the faults of a case on the machines of real processes."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Generator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
@@ -12,12 +10,12 @@ from typing import Any, Final
 import trio
 
 from quorker_sim.cases.case import Fault, FaultKind, Target
-from quorker_sim.cases.deployments.faults import Link
+from quorker_sim.cluster.cases.deployments.faults import Link
 from quorker_sim.cases.fault_rules import HARMFUL, PAUSE_ENDED, struck_client
 from quorker_sim.cases.fault_table import OF_CLIENTS, OF_NO_MEMBER, OF_PAIRS, UNNOTICED
 from quorker_sim.cases.fault_targets import draws_of, links_across, peer_of, unseen
 from quorker_sim.cases.fault_words import MEMBERS, NO_HOLDER, FaultStart, describe_fault
-from quorker_sim.disks.crash_states import UNLIMITED
+from quorker_sim.world.crash_states import UNLIMITED
 from quorker_sim.disks.damage import DAMAGE
 from quorker_sim.stack_engine.devices import Harm, Process
 from quorker_sim.stack_engine.disk_errors import fail_next

@@ -1,7 +1,5 @@
 """Performs a scripted `fetch` with the production code of the storage API, on any connection."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack, nullcontext, suppress
 from typing import Protocol
 

@@ -6,8 +6,6 @@ run that hangs, and takes away all shields. If a task ignores even that, the det
 error in the loop, so that `trio.run` abandons its tasks.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -17,7 +15,7 @@ import trio
 from trio.lowlevel import Task
 
 from quorker_sim.cases.case import DURATION_MAX_NS
-from quorker_sim.cases.long_work import waiting_ns
+from quorker_sim.cluster.cases.long_work import waiting_ns
 from quorker_sim.stack_engine.devices import Site
 from quorker_sim.world.units import SECOND
 from quorker_sim.world.violation import Violation

@@ -4,8 +4,6 @@ SQLite is deterministic as long as one thread uses it and nothing depends on the
 It cannot use the simulated file system, so its faults are injected around it.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Generator, Sequence
 from contextlib import closing, contextmanager, suppress

@@ -1,11 +1,9 @@
 """Tells the breaches that a file has asked for from those that fail its run."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from quorker_sim.cases.case import Lesson
-from quorker_sim.cases.deployments.safeguards import SAFEGUARDS, Safeguard
+from quorker_sim.cluster.cases.deployments.safeguards import SAFEGUARDS, Safeguard
 from quorker_sim.world.violation import Violation
 
 

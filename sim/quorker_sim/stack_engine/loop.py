@@ -1,7 +1,5 @@
 """Runs trio deterministically: with a seeded scheduler, and a clock that never waits."""
 
-from __future__ import annotations
-
 import logging
 import math
 import sys

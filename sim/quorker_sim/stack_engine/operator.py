@@ -1,7 +1,5 @@
 """Acts as the operator of a real cluster, who changes its members, upgrades it and restores it."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, suppress
@@ -33,7 +31,7 @@ from quorker_sim.stack_engine.violation_words import Phrase
 from quorker_sim.stack_engine.workload import TakenBackup
 from quorker_sim.stories.events import NO_TRAIT, NOTHING, EventKind, Note, Trait
 from quorker_sim.stories.foreign_text import recognized
-from quorker_sim.stories.words import format_record
+from quorker_sim.cluster.stories.words import format_record
 from quorker_sim.world.phrases import format_members, listed
 from quorker_sim.world.process_ids import ProcessId, client_id, member_id
 from quorker_sim.world.randomness import Stream

@@ -1,7 +1,5 @@
 """Leads a case on the stack engine through its phases. A `Simulation` has a timeline instead."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import trio

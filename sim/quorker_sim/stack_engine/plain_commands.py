@@ -1,7 +1,5 @@
 """Lets clients send plain commands, which the reference model judges until the first restore."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import nullcontext
 from dataclasses import replace
@@ -37,7 +35,7 @@ from quorker_sim.stack_engine.workload import BackupContents, RealWorkload, Take
 from quorker_sim.stories.calls import caller_in
 from quorker_sim.stories.events import Note, Trait
 from quorker_sim.stories.foreign_text import recognized
-from quorker_sim.stories.words import asked_about, asked_to, format_record
+from quorker_sim.cluster.stories.words import asked_about, asked_to, format_record
 from quorker_sim.world.phrases import listed
 from quorker_sim.world.text import fill
 from quorker_sim.world.violation import Violation

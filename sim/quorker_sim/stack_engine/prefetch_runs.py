@@ -4,8 +4,6 @@ The pool itself needs real processes. This stands in for it, so that the worker'
 tested: jobs leave the backlog together, succeed together, or return to it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import trio

@@ -4,8 +4,6 @@ No fault tells a member what has happened. The member or its peers must find tha
 then stops, a supervisor starts it once more, and after that an operator passes `--rejoin`.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -14,12 +12,12 @@ from typing import Final
 
 from quorker_core.disk.identity import IDENT
 from quorker_core.errors import CorruptionError, IdentityMismatch, QuorkerError
-from quorker_sim.disks.crash_states import Image
+from quorker_sim.world.crash_states import Image
 from quorker_sim.disks.damage import FilesAtRest
 from quorker_sim.disks.file_disk import REDUNDANT
 from quorker_sim.stack_engine.devices import Computer, Directory, Harm, Process, Site
 from quorker_sim.stories.events import ENDS, EventKind
-from quorker_sim.stories.words import damaged_disk, format_record
+from quorker_sim.cluster.stories.words import damaged_disk, format_record
 from quorker_sim.world.violation import Violation
 from quorker_transport.history.sqlite import FILE
 

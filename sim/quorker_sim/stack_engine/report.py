@@ -1,7 +1,5 @@
 """Runs a cluster of the stack engine to its end, and reports on it."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from quorker_sim.cases.case import RunReport

@@ -5,8 +5,6 @@ Until then the process is frozen, what it has sent since the sync is held back, 
 `perf_counter` is ahead. The member so measures the duration of its write by itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final, TypeVar
@@ -16,12 +14,12 @@ import trio
 from quorker_core.disk.filesystem import SECTOR_BYTES
 from quorker_core.disk.identity import IDENT, decode_identity
 from quorker_core.errors import CorruptionError
-from quorker_sim.cases.stack_times import blocking_sync_ns
-from quorker_sim.disks.crash_states import Image
+from quorker_sim.cluster.cases.stack_times import blocking_sync_ns
+from quorker_sim.world.crash_states import Image
 from quorker_sim.disks.damage import LOG
 from quorker_sim.stack_engine.devices import Computer, Process, Site
 from quorker_sim.stories.events import EventKind, Note
-from quorker_sim.stories.facts import sectors_of_log
+from quorker_sim.cluster.stories.facts import sectors_of_log
 from quorker_transport.machine import REAL, running_on
 
 T = TypeVar("T")

@@ -1,7 +1,5 @@
 """Starts the processes of a run with the real `open_node` and `open_client`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import nullcontext
 from functools import partial
@@ -24,9 +22,9 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.member.membership_changes import table_in
 from quorker_core.raft.messages import CONFIG_KINDS, Entry
 from quorker_sim.cases.case import ClockKnobs, FaultKind, JobsKnobs, lowest_served
-from quorker_sim.cases.deployments.faults import later_workers
-from quorker_sim.cases.lease_situations import Trouble
-from quorker_sim.cases.stack_times import lease_ms_of, member_lease_ms_of
+from quorker_sim.cluster.cases.deployments.faults import later_workers
+from quorker_sim.cluster.cases.lease_situations import Trouble
+from quorker_sim.cluster.cases.stack_times import lease_ms_of, member_lease_ms_of
 from quorker_sim.stack_engine.devices import SECRET, Computer, Harm, Process, Site
 from quorker_sim.stack_engine.oracles.conditions import Conditions
 from quorker_sim.stack_engine.oracles.leases import LeaseChecks

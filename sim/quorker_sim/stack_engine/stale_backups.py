@@ -2,8 +2,6 @@
 and of the files of a stopped member. These are never restored, because they may have entries that
 the cluster has discarded."""
 
-from __future__ import annotations
-
 import math
 import shutil
 from collections.abc import Iterable

@@ -10,8 +10,6 @@ Python frees the values of a `threading.local` after the thread's function has r
 finalizers may close sockets or write files, so a thread stays simulated until it has really ended.
 """
 
-from __future__ import annotations
-
 import ctypes
 import sys
 import threading

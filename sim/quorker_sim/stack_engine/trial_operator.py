@@ -4,8 +4,6 @@ This operator also asks for impossible changes, turns members off, starts them l
 isolates the leader. No deployment has this operator.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from itertools import permutations
 from typing import Final

@@ -4,8 +4,6 @@ They make bugs likelier, and would falsify a deployment. Each kind of run choose
 `StackRun.troubles_of`. The defaults are those of production.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterable, Mapping
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
@@ -14,8 +12,8 @@ from unittest.mock import patch
 
 from quorker_core import timing
 from quorker_sim.cases.case import HOUR_MS, Case
-from quorker_sim.cases.lease_situations import CALL_SECONDS
-from quorker_sim.cases.subjects import OnStack
+from quorker_sim.cluster.cases.lease_situations import CALL_SECONDS
+from quorker_sim.cluster.cases.subjects import OnStack
 from quorker_transport.member.config import SNAPSHOT_ENTRIES
 
 # With most seeds, a member notices that a `file-full` fault leaves it less than this, and

@@ -1,12 +1,10 @@
 """Builds the parts of violations' messages that several checks of the real stack share."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Self, Unpack
 
 from quorker_core.history.ranges import Ranges
-from quorker_sim.stories.words import format_record
+from quorker_sim.cluster.stories.words import format_record
 from quorker_sim.world.phrases import listed
 from quorker_sim.world.violation import About
 

@@ -1,7 +1,5 @@
 """Decodes the bytes of a simulated connection, so that a story can show its messages."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any, Final, TypeAlias
 
@@ -15,7 +13,7 @@ from quorker_core.wire.notices import GRANT_KINDS, grants_in
 from quorker_core.wire.records import unpack
 from quorker_sim.stories.events import Message
 from quorker_sim.stories.foreign_text import recognized
-from quorker_sim.stories.words import (
+from quorker_sim.cluster.stories.words import (
     Forwarded,
     format_read,
     format_value,

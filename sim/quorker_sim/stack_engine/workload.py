@@ -1,7 +1,5 @@
 """Defines what a run of the real stack needs from its clients and their oracles."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 from typing import NamedTuple

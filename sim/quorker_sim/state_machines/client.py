@@ -1,8 +1,6 @@
 """Simulates a client process of a user's state machine, with the calls of
 `quorker.machines.MachineConnection`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial

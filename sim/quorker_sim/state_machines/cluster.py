@@ -4,8 +4,6 @@ A subclass supplies the workload and its own checks. At the end, each member mus
 and all members must have the same state.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from simpy.events import ProcessGenerator
@@ -15,7 +13,7 @@ from quorker_core.member.state_machine import StateMachine
 from quorker_core.raft.messages import NodeId
 from quorker_core.session import SessionState
 from quorker_sim.cases.case import Case, Op
-from quorker_sim.cases.subjects import OnCore
+from quorker_sim.cluster.cases.subjects import OnCore
 from quorker_sim.core_engine.members.host import leader_of
 from quorker_sim.core_engine.members.membership import check_addresses
 from quorker_sim.core_engine.phases import Recovery

@@ -1,7 +1,5 @@
 """Runs a user's workloads, oracles and faults against a state machine on the fast simulator."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Mapping
 from dataclasses import replace
@@ -21,11 +19,11 @@ from quorker_core.member.state_machine import MachineError, StateMachine, Switch
 from quorker_core.raft.messages import NodeId
 from quorker_core.session import SessionState
 from quorker_sim.cases.case import OF_MEMBERSHIP, Case, Fault, FaultKind, RunReport
-from quorker_sim.cases.subjects import SimulationOnCore
+from quorker_sim.cluster.cases.subjects import SimulationOnCore
 from quorker_sim.core_engine.members.host import leader_of
 from quorker_sim.core_engine.report import report_of
-from quorker_sim.generators.cases import Profile, jobs_case
-from quorker_sim.harness.core_stage import FastStage
+from quorker_sim.cluster.generators.cases import Profile, jobs_case
+from quorker_sim.harness.sans_io_stage import FastStage
 from quorker_sim.harness.director import Part
 from quorker_sim.harness.handles import ClientCall, Done, SimulatedCluster
 from quorker_sim.harness.phases import Resolve, Timeline

@@ -1,7 +1,5 @@
 """Implements a simulated member that runs a user's state machine."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
@@ -28,7 +26,7 @@ from quorker_sim.disks.record_disk import SimDisk
 from quorker_sim.oracles.machine_journal import Journal, MachineCall
 from quorker_sim.oracles.state_machine_rules import CheckedMachine, call_words
 from quorker_sim.oracles.true_answers import SimQuery
-from quorker_sim.stories.words import format_machine_reply, format_value
+from quorker_sim.cluster.stories.words import format_machine_reply, format_value
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.text import Tag, fill, tagged
 

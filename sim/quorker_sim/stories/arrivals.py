@@ -4,8 +4,6 @@ A reader assumes that a message arrives right after the line that sends it. So a
 line only where that is misleading: the message was late, or it changed places with another one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Final
 

@@ -3,8 +3,6 @@
 Simulated runs and runs on real processes share these records and their words.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_left
 from collections import Counter

@@ -3,8 +3,6 @@
 This module writes and reads the data of the page. `space_time/` has its scripts and styles.
 """
 
-from __future__ import annotations
-
 import html
 import json
 import re

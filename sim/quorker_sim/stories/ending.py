@@ -1,7 +1,5 @@
 """Turns the error that ends a run into a violation, and into the end of its story."""
 
-from __future__ import annotations
-
 import gc
 import signal
 import traceback
@@ -12,10 +10,10 @@ from typing import Final
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.store import JobStore
 from quorker_core.raft.core import Raft
-from quorker_sim.cases.broken_guarantees import breach_label, verdict_lines
+from quorker_sim.cluster.cases.broken_guarantees import breach_label, verdict_lines
 from quorker_sim.cases.case import Case
-from quorker_sim.cases.deployments.task_calls import AppRefused
-from quorker_sim.cases.oracle_names import consequences_of
+from quorker_sim.cluster.cases.deployments.task_calls import AppRefused
+from quorker_sim.cluster.cases.oracle_names import consequences_of
 from quorker_sim.stories.events import RUN, is_process
 from quorker_sim.stories.foreign_text import actor_in, recognized
 from quorker_sim.stories.storage_lines import known_jobs, name_in_full

@@ -5,8 +5,6 @@ the input is folded with all that the host writes and sends in response. Only ne
 so a crash between a write and its sync keeps them apart. The story itself keeps every event.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from itertools import groupby
 from typing import Final, TypeAlias

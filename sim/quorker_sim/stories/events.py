@@ -4,8 +4,6 @@ Code that chooses or follows events reads their fields: `lane`, `kind`, `details
 and `about`. Only code that prints reads the words, so rewording an event changes nothing else.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from enum import Flag, StrEnum, auto

@@ -5,8 +5,6 @@ production code, and the strings in an answer. Each is read once, when it enters
 the simulator says itself is built with `fill` instead.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Final

@@ -1,7 +1,5 @@
 """Explains the names and phrases of an explanation, but only those that it uses."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from string import digits

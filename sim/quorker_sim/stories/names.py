@@ -1,8 +1,6 @@
 """Holds the short names that the story of a scenario gives to jobs and tokens, so that the run's
 pictures, tables and timeline can use the same names."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from dataclasses import dataclass, field

@@ -14,8 +14,6 @@ outline also leaves out what follows both the faults and the last change of thes
 `storage_lines` marks the lines about them.
 """
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence

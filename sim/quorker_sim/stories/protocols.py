@@ -5,8 +5,6 @@ violation. But it sees which steps change something: a host writes to its disk, 
 that it has not said before. Heartbeats and retries do neither, and they are most of a run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterator, Sequence
 from itertools import pairwise
 from math import ceil

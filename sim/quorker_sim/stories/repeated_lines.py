@@ -13,8 +13,6 @@ them. The renewals of a lease are always folded into the first one. `storage_lin
 of the storage API.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter, defaultdict
 from collections.abc import Hashable, Iterator, Sequence

@@ -1,8 +1,6 @@
 """Computes the lasting parts of a story: terms and roles, downtime, freezes, faults, writes and
 holds."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 

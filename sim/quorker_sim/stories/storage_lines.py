@@ -9,8 +9,6 @@ line is folded into its host's last equal one. An old read can be the cause of a
 the last reads before a commit stay, unless the violation is about other jobs.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 

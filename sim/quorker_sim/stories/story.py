@@ -5,8 +5,6 @@ scheduled, `events` defines the events, and `words` puts messages into text. Thi
 simulator, so recordings of real members become stories too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from copy import copy
 from functools import wraps
@@ -25,8 +23,8 @@ from quorker_sim.stories.events import (
     Note,
     StoryEvent,
 )
-from quorker_sim.stories.facts import Facts
-from quorker_sim.stories.holders import Ledger
+from quorker_sim.cluster.stories.facts import Facts
+from quorker_sim.cluster.stories.holders import Ledger
 from quorker_sim.stories.names import Names
 from quorker_sim.world.process_ids import ProcessId, member_id
 from quorker_sim.world.text import Tag, fill, tagged

@@ -3,8 +3,6 @@
 Equal cases have equal digests in every process.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import IntEnum
 from hashlib import blake2b

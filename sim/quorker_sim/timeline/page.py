@@ -1,7 +1,5 @@
 """Serves the fault timeline of this cluster, or of a recording that was dropped onto the page."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 

@@ -4,8 +4,6 @@ client, and one for the faults.
 Positions and widths are percentages, so the picture needs no inline styles.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final

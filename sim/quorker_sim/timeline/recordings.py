@@ -4,8 +4,6 @@ Parsing and replaying a recording can take a lot of time and memory, which must 
 member that serves the dashboard. Only the picture comes back, and its size is bounded.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Mapping, Sequence
@@ -17,7 +15,7 @@ from msgspec import msgpack
 from quorker_core.errors import CorruptionError, InvalidInput
 from quorker_core.wire.recording import MAGIC, read_recording
 from quorker_sim.stories.diagram import NoStory, read_story
-from quorker_sim.stories.recordings.story import merged, tell
+from quorker_sim.cluster.stories.recordings.story import merged, tell
 from quorker_sim.stories.story import Story
 from quorker_sim.timeline.picture import Picture, picture_of
 

@@ -1,7 +1,5 @@
 """Records which functions of the core run."""
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Collection, Generator
 from contextlib import contextmanager

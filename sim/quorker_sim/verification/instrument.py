@@ -3,8 +3,6 @@
 The function objects stay the same, so handler tables and imported names also get the new code.
 """
 
-from __future__ import annotations
-
 import ast
 import gc
 from collections.abc import Generator, Iterator, Mapping

@@ -1,7 +1,5 @@
 """Sends requests about jobs: chains, batches, limits, recurring jobs and malformed commands."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import make_dataclass, replace
 from functools import partial
@@ -13,10 +11,10 @@ from quorker_core.jobs.commands.bounds import MISFIRE, ON, UNTIL_START
 from quorker_core.jobs.commands.catalogue import Command
 from quorker_core.packing import Decoded
 from quorker_sim.cases.case import Case, FaultKind, Op, OpKind
-from quorker_sim.cases.subjects import WithClients
+from quorker_sim.cluster.cases.subjects import WithClients
 from quorker_sim.client_requests.store import K, Made, Requester, Requests, Ways
 from quorker_sim.oracles.model.malformed_commands import DURATION_MAX, EXTREME, MALFORMED
-from quorker_sim.stories.facts import EDITED
+from quorker_sim.cluster.stories.facts import EDITED
 from quorker_sim.world.randomness import Stream
 
 OF_CHAINS: Final[tuple[ON, ...]] = ("success", "any", "any", "deleted")

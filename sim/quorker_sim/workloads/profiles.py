@@ -1,13 +1,11 @@
 """Lists the profiles of quorker's own campaigns, and expands a seed of each into its case."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any, Final
 
 from quorker_sim.cases.case import Case
-from quorker_sim.generators import on_stack as real_stack
-from quorker_sim.generators.cases import (
+from quorker_sim.cluster.generators import on_stack as real_stack
+from quorker_sim.cluster.generators.cases import (
     Profile,
     drafted,
     jobs_case,

@@ -1,13 +1,11 @@
 """Says which rare situations a campaign over some profiles must reach."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterable, Mapping
 from typing import Final
 
-from quorker_sim.cases import coverage
-from quorker_sim.cases.lease_situations import OF_LEASES
-from quorker_sim.generators.cases import Profile
+from quorker_sim.cluster.cases import coverage
+from quorker_sim.cluster.cases.lease_situations import OF_LEASES
+from quorker_sim.cluster.generators.cases import Profile
 from quorker_sim.workloads.profiles import PROFILES
 from quorker_sim.world.randomness import MILLION
 

@@ -7,8 +7,6 @@ the real generator, whose state no run touches.
 All hosts share one stream for the whole run, so a restart does not repeat ids.
 """
 
-from __future__ import annotations
-
 import os
 import random
 from collections.abc import Callable

@@ -9,8 +9,6 @@ private `_queue`, `_eid`, `_now` and `_ok`, and so does looking into the queue, 
 no interface. No other module touches them, and this module refuses to load if they have changed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from heapq import heapify, heappop, heappush
 from inspect import unwrap

@@ -1,7 +1,5 @@
 """Puts lists and durations into words."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

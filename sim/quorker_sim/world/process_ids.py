@@ -1,7 +1,5 @@
 """Defines the ids of processes. No other module takes their names apart."""
 
-from __future__ import annotations
-
 import re
 from functools import cache
 from typing import Final, Self

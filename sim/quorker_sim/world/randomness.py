@@ -4,8 +4,6 @@ A new draw never changes the others, and a removed fault does not change all lat
 arithmetic is used, so a seed means the same on every Python and platform.
 """
 
-from __future__ import annotations
-
 from collections.abc import MutableSequence, Sequence
 from hashlib import blake2b
 from random import Random

@@ -1,7 +1,5 @@
 """Describes a run that is stuck inside one step. `runner/watchdog.py` detects that."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 from traceback import walk_stack

@@ -11,8 +11,6 @@ stands for a value has a `tag` and that `value`. `values_in` reads the values, a
 gives the parts other names. Plain strings in a text, such as users' names, are never changed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from enum import StrEnum
 from functools import lru_cache, partial

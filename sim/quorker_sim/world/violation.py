@@ -1,7 +1,5 @@
 """Defines the error with which any part of the simulator reports a broken guarantee."""
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,5 @@
 """Defines the warning of a simulation, for what changes no verdict."""
 
-from __future__ import annotations
-
 import sys
 import warnings
 from collections.abc import Generator

@@ -11,7 +11,7 @@ import pytest
 from quorker_core.disk.identity import Identity
 from quorker_core.disk.storage import LogStorage, StorageSettings
 from quorker_core.raft.messages import ConfState, SnapshotMeta
-from quorker_sim.disks.crash_states import ForgetfulFileSystem
+from quorker_sim.world.crash_states import ForgetfulFileSystem
 from tests.core.disk.witness import Witness
 
 Opener: TypeAlias = Callable[[ForgetfulFileSystem], LogStorage]

@@ -18,7 +18,7 @@ from quorker_core.disk.storage import LogStorage
 from quorker_core.errors import CorruptionError, StorageFailed
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import ConfState, Entry, HardState, SnapshotMeta
-from quorker_sim.disks.crash_states import ForgetfulFileSystem, Image
+from quorker_sim.world.crash_states import ForgetfulFileSystem, Image
 from quorker_sim.disks.storage_ledger import StoredData, held_by
 from tests.core.disk.witness import Witness
 

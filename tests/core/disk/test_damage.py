@@ -18,7 +18,7 @@ from quorker_core.disk.storage import LogStorage, StorageSettings
 from quorker_core.errors import EXIT_CORRUPT, CorruptionError
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import ConfState, HardState, SnapshotMeta
-from quorker_sim.disks.crash_states import ForgetfulFileSystem
+from quorker_sim.world.crash_states import ForgetfulFileSystem
 from quorker_sim.disks.storage_ledger import StorageLedger, StoredData, held_by
 from tests.core.disk.witness import Witness
 

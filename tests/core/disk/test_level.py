@@ -11,7 +11,7 @@ from quorker_core.disk.storage_open import Trust, describe_storage
 from quorker_core.errors import EXIT_USAGE, ConfigurationError
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import Entry, HardState
-from quorker_sim.disks.crash_states import ForgetfulFileSystem, Image
+from quorker_sim.world.crash_states import ForgetfulFileSystem, Image
 from tests.core.disk.witness import Witness
 
 IDENTITY = Identity(b"the cluster's id", 1, b"the directory id")

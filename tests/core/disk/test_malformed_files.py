@@ -26,7 +26,7 @@ from quorker_core.disk.wal import Truncate
 from quorker_core.errors import ConfigurationError, CorruptionError
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import DataLoss, Entry, HardState, SnapshotMeta
-from quorker_sim.disks.crash_states import ForgetfulFileSystem
+from quorker_sim.world.crash_states import ForgetfulFileSystem
 from tests.core.disk.test_recovery import NOTHING_KNOWN, OWNER, Segment, indexes, recovered, sealed
 from tests.core.disk.test_set_aside import REJOIN, flipped, opened, segments, voted
 

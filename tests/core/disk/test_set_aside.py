@@ -17,7 +17,7 @@ from quorker_core.disk.storage_open import Trust
 from quorker_core.errors import CorruptionError, IdentityMismatch
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import ConfState, DataLoss, Entry, HardState, SnapshotMeta
-from quorker_sim.disks.crash_states import ForgetfulFileSystem
+from quorker_sim.world.crash_states import ForgetfulFileSystem
 from tests.core.disk.witness import Witness
 
 pytestmark = pytest.mark.slow

@@ -19,7 +19,7 @@ from quorker_core.errors import (
 from quorker_core.raft.config import DurableState
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import ConfState, Entry, EntryKind, HardState, SnapshotMeta
-from quorker_sim.disks.crash_states import ForgetfulFileSystem
+from quorker_sim.world.crash_states import ForgetfulFileSystem
 from quorker_sim.disks.storage_ledger import held_by
 from tests.core.disk.witness import Witness
 

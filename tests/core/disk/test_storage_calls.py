@@ -12,7 +12,7 @@ from quorker_core.disk.storage import LogStorage
 from quorker_core.errors import StorageError
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import ConfState, Entry, HardState, SnapshotMeta
-from quorker_sim.disks.crash_states import UNLIMITED, ForgetfulFileSystem
+from quorker_sim.world.crash_states import UNLIMITED, ForgetfulFileSystem
 
 META = SnapshotMeta(2, 1, ConfState((1, 2, 3)))
 

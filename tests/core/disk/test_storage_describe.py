@@ -8,7 +8,7 @@ from quorker_core.disk.storage_open import describe_storage
 from quorker_core.errors import CorruptionError
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import ConfState, HardState, SnapshotMeta
-from quorker_sim.disks.crash_states import ForgetfulFileSystem
+from quorker_sim.world.crash_states import ForgetfulFileSystem
 from tests.core.disk.witness import Witness
 
 

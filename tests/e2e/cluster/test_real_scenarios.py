@@ -37,10 +37,10 @@ from quorker_jepsen_like.real.verdict import judge
 from quorker_jepsen_like.real.workers import separate_workers
 from quorker_sim.cases.case import OF_MEMBERSHIP, Case, Fault, FaultKind, JobsKnobs, Op, OpKind, RaftKnobs
 from quorker_sim.cases.fault_targets import links_across, links_cut_by
-from quorker_sim.cases.subjects import BareRaft, JobsOnCore
+from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnCore
 from quorker_sim.oracles.linearizability.histories import HistoryLine, LineKind
 from quorker_sim.scenario_files.case_codec import slots_of_op
-from quorker_sim.scenario_files.real_processes import (
+from quorker_sim.cluster.files.real_processes import (
     FAULTS,
     NOT_BUILT,
     OPS,

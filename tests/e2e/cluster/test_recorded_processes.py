@@ -10,7 +10,7 @@ import pytest
 from quorker_core.wire.recording import read_recording
 from quorker_jepsen_like.processes import ProcessCluster
 from quorker_sim.stories.events import EventKind
-from quorker_sim.stories.recordings.story import ending_of, merged, tell
+from quorker_sim.cluster.stories.recordings.story import ending_of, merged, tell
 from quorker_transport.client.client import open_client
 from tests.support.calls import count_up
 

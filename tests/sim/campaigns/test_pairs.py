@@ -13,7 +13,7 @@ from quorker_sim.campaigns.pairs import (
     possible_pairs,
 )
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, MachineKnobs, Op, OpKind, Target
-from quorker_sim.cases.subjects import JobsOnCore
+from quorker_sim.cluster.cases.subjects import JobsOnCore
 from quorker_sim.world.units import MS
 
 PAIR = ("priority", "delay_ms")

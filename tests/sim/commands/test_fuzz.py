@@ -14,7 +14,7 @@ import pytest
 from quorker.cli import main
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, EXIT_USAGE
 from quorker_core.raft.state import RaftState
-from quorker_sim.cases.lease_situations import Stake
+from quorker_sim.cluster.cases.lease_situations import Stake
 from quorker_sim.commands import fuzz
 from quorker_sim.commands.fuzz import FuzzOptions
 from quorker_sim.commands.progress import campaign_progress

@@ -14,8 +14,8 @@ from quorker.cli import main
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, EXIT_USAGE
 from quorker_core.raft.state import RaftState
 from quorker_sim.cases.case import Case
-from quorker_sim.cases.oracle_names import ORACLES
-from quorker_sim.cases.subjects import BareRaft
+from quorker_sim.cluster.cases.oracle_names import ORACLES
+from quorker_sim.cluster.cases.subjects import BareRaft
 from quorker_sim.commands.program import GROUPS
 from quorker_sim.scenario_files.replay_tokens import replay_line
 from quorker_sim.verification.mutants.catalogue import MUTANTS

@@ -12,7 +12,7 @@ from quorker.cli import main
 from quorker_core.errors import EXIT_INTERRUPTED, EXIT_OK, EXIT_REFUSED, EXIT_USAGE
 from quorker_core.raft.state import RaftState
 from quorker_sim.cases.case import Case, Fault, FaultKind
-from quorker_sim.cases.subjects import BareRaft
+from quorker_sim.cluster.cases.subjects import BareRaft
 from quorker_sim.commands.fuzz import _size_of
 from quorker_sim.scenario_files.scenario import load
 from quorker_sim.verification.guarantees.schedule import Schedule

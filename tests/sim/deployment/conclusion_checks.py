@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from typing import NamedTuple
 from unittest.mock import patch
 
-from quorker_sim.cases.deployments.faults import RETRIES_AWAITED_MS
+from quorker_sim.cluster.cases.deployments.faults import RETRIES_AWAITED_MS
 from quorker_sim.deployment.ending import Ending
 from quorker_sim.experiments.experiment import recorded_run
 from quorker_sim.scenario_files.scenario import parse

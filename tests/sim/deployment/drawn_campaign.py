@@ -13,7 +13,7 @@ from pathlib import Path
 import tomli_w
 
 from quorker_sim import SimulationWarning
-from quorker_sim.scenario_files.real_processes import obstacles
+from quorker_sim.cluster.files.real_processes import obstacles
 from quorker_sim.scenario_files.scenario import parse
 from tests.jepsen_like.drawn_deployments import try_file
 from tests.sim.deployment.conclusion_checks import checked

@@ -6,8 +6,8 @@ depends only on its number, so that a campaign can name it.
 """
 
 from quorker_core.version import VERSION
-from quorker_sim.cases.deployments.safeguards import SAFEGUARDS
-from quorker_sim.cases.deployments.vocabulary import CHANGES, FAULTS, OPS
+from quorker_sim.cluster.cases.deployments.safeguards import SAFEGUARDS
+from quorker_sim.cluster.cases.deployments.vocabulary import CHANGES, FAULTS, OPS
 from quorker_sim.world.randomness import Stream
 from tests.sim.deployment.drawn_deploys import Deploying
 

@@ -4,7 +4,7 @@ from dataclasses import replace
 from unittest.mock import patch
 
 from quorker_core.timing import CALL_SECONDS
-from quorker_sim.cases.deployments.faults import links_of
+from quorker_sim.cluster.cases.deployments.faults import links_of
 from quorker_sim.stack_engine.operator import Operator
 from quorker_sim.stack_engine.oracles.conditions import Conditions
 from quorker_sim.stack_engine.oracles.leases import Holder
@@ -12,7 +12,7 @@ from quorker_sim.world.process_ids import member_id
 
 
 def summary_hides_repeats():
-    return patch("quorker_sim.stories.job_summary._repeats", lambda _: ())
+    return patch("quorker_sim.cluster.stories.job_summary._repeats", lambda _: ())
 
 
 def each_line_is_one_failure():

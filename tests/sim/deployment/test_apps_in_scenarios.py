@@ -17,7 +17,7 @@ from quorker_sim import NotTested, run
 from quorker_sim.oracles import schedules
 from quorker_sim.scenario_files.replay_tokens import replay_line, token_of
 from quorker_sim.scenario_files.scenario import load, parse, save
-from tests.sim.scenario_files.test_deployments import file
+from tests.sim.cluster.files.test_deployments import file
 
 pytestmark = pytest.mark.slow
 

@@ -4,11 +4,11 @@ import pytest
 
 from quorker.cli import main
 from quorker_sim import NotTested, run, sweep
-from quorker_sim.cases.deployments.safeguards import SAFEGUARDS
-from quorker_sim.stories.pictures.torn_write import _recovery
+from quorker_sim.cluster.cases.deployments.safeguards import SAFEGUARDS
+from quorker_sim.cluster.stories.pictures.torn_write import _recovery
 from quorker_sim.verification.mutants.catalogue import with_bug
 from tests.sim.deployment.test_runs import WRITES, at, leases, starts
-from tests.sim.scenario_files.test_deployments import file
+from tests.sim.cluster.files.test_deployments import file
 
 pytestmark = pytest.mark.slow
 

@@ -11,7 +11,7 @@ from quorker_sim.deployment.faults import PlannedFault
 from quorker_sim.deployment.run import DeploymentRun
 from quorker_sim.stack_engine.stack import RECORD_EVERY
 from quorker_sim.world.process_ids import member_id
-from tests.sim.scenario_files.test_deployments import file
+from tests.sim.cluster.files.test_deployments import file
 
 pytestmark = pytest.mark.slow
 

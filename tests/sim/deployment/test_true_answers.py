@@ -7,13 +7,13 @@ import pytest
 from quorker_sim import run
 from quorker_sim.deployment.run import DeploymentRun
 from quorker_sim.runner import any_case as runs
-from quorker_sim.scenario_files.real_processes import obstacles
+from quorker_sim.cluster.files.real_processes import obstacles
 from quorker_sim.scenario_files.scenario import parse
 from quorker_sim.stack_engine import disk_contents
 from quorker_sim.world.text import fill, lane
 from tests.sim.deployment.conclusion_checks import checked
 from tests.sim.deployment.test_runs import at
-from tests.sim.scenario_files.test_deployments import file
+from tests.sim.cluster.files.test_deployments import file
 
 
 def test_verdict_names_what_was_not_checked(monkeypatch):

@@ -14,7 +14,7 @@ from quorker_core.disk.storage_open import Trust
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import ConfState, DataLoss, Entry, HardState, SnapshotMeta
 from quorker_sim.cases.case import DiskKnobs, Fault, FaultKind
-from quorker_sim.disks.crash_states import ForgetfulFileSystem
+from quorker_sim.world.crash_states import ForgetfulFileSystem
 from quorker_sim.disks.damage import make_stale, misdirect, proven, rot, spoil_snapshot
 from quorker_sim.disks.file_disk import FileDisk
 from quorker_sim.disks.record_disk import DurableLog

@@ -18,7 +18,7 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.raft.state import RaftState
 from quorker_sim import run
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind, Target
-from quorker_sim.cases.subjects import BareRaft, JobsOnStack, SimulationOnCore
+from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnStack, SimulationOnCore
 from quorker_sim.experiments.views import DOWN
 from quorker_sim.scenario_files.replay_tokens import case_of
 from quorker_sim.scenario_files.scenario import Expect, ExpectedOutcome, Scenario, load

@@ -14,8 +14,8 @@ from random import Random
 import pytest
 
 from quorker_sim import run
-from quorker_sim.cases.broken_guarantees import guarantee_of
-from quorker_sim.cases.oracle_names import LOSSES
+from quorker_sim.cluster.cases.broken_guarantees import guarantee_of
+from quorker_sim.cluster.cases.oracle_names import LOSSES
 from quorker_sim.commands.run import run as run_command
 from quorker_sim.experiments.playground import Playground
 from quorker_sim.experiments.playground.controls import SENTENCES

@@ -22,14 +22,14 @@ from quorker_sim.cases.case import (
     OpKind,
 )
 from quorker_sim.cases.fault_table import On, kinds_on
-from quorker_sim.cases.numbered_ops import parts_of
+from quorker_sim.cluster.cases.numbered_ops import parts_of
 from quorker_sim.disks.record_disk import DurableLog
-from quorker_sim.generators.on_stack import AROUND_CLIENTS
+from quorker_sim.cluster.generators.on_stack import AROUND_CLIENTS
 from quorker_sim.generators.strategies import bounds_of, faults, kinds_of_faults
 from quorker_sim.runner.any_case import run_case
-from quorker_sim.scenario_files.case_keys import CaseKeys
+from quorker_sim.cluster.files.case_keys import CaseKeys
 from quorker_sim.scenario_files.limits import check_case
-from quorker_sim.scenario_files.stack_limits import OF_REAL_PROCESSES
+from quorker_sim.cluster.files.stack_limits import OF_REAL_PROCESSES
 from quorker_sim.workloads.profiles import PROFILES, expand
 from tests.support.case_strategies import (
     CHANGES,

@@ -10,7 +10,7 @@ from quorker_core.errors import InvalidInput
 from quorker_sim import CustomFault, NotTested, Oracle, Simulation, Workload
 from quorker_sim.cases.case import Case, CustomStep, Fault, FaultKind, JobsKnobs, NetworkKnobs, Point, Trap
 from quorker_sim.cases.fault_table import rule_of
-from quorker_sim.cases.subjects import JobsOnCore, SimulationOnCore
+from quorker_sim.cluster.cases.subjects import JobsOnCore, SimulationOnCore
 from quorker_sim.scenario_files.limits import check_case
 from quorker_sim.scenario_files.scenario import parse
 from quorker_sim.search.shrink import shrink

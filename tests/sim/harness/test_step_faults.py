@@ -8,7 +8,7 @@ from hypothesis import Phase, find, settings
 
 from quorker_core.errors import InvalidInput
 from quorker_sim import Host, Hosts, NotTested, Simulation, Workload
-from quorker_sim.cases.subjects import SimulationOnStack
+from quorker_sim.cluster.cases.subjects import SimulationOnStack
 from quorker_sim.scenario_files.scenario import parse
 from quorker_sim.world.units import SECOND
 from tests.sim.programs.running import idle

@@ -8,7 +8,7 @@ import pytest
 from quorker_core.errors import InvalidInput
 from quorker_sim import Host, Hosts, Oracle, Simulation, Workload
 from quorker_sim.cases.case import Case, ClockKnobs, Fault, FaultKind, JobsKnobs
-from quorker_sim.cases.subjects import SimulationOnCore
+from quorker_sim.cluster.cases.subjects import SimulationOnCore
 from quorker_sim.hosts import hosts as on_hosts
 from quorker_sim.scenario_files.scenario import parse
 from quorker_sim.world.clock import EPOCH_MS

@@ -5,7 +5,7 @@ import pytest
 from quorker_core.jobs.kernel import due
 from quorker_core.jobs.kernel.job_table import Jobs
 from quorker_sim.cases.case import Case, JobsKnobs
-from quorker_sim.cases.subjects import JobsOnCore
+from quorker_sim.cluster.cases.subjects import JobsOnCore
 from quorker_sim.oracles import expiry
 from quorker_sim.stories.trace import Trace
 from quorker_sim.workloads.jobs_on_core.run import JobsCluster

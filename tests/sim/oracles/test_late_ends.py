@@ -11,7 +11,7 @@ from quorker_core.jobs.commands.batch import encode_entry, encode_group
 from quorker_core.jobs.commands.catalogue import Command, ExpireSessions, KeepAlive, encode
 from quorker_core.raft.messages import Entry
 from quorker_sim.cases.case import Case, ClockKnobs, Fault, FaultKind, JobsKnobs, RaftKnobs
-from quorker_sim.cases.subjects import BareRaft, JobsOnCore
+from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnCore
 from quorker_sim.oracles.lease_times import LateEnds, Pace, WatchedLeader, pace_of, slowest_ppm
 from quorker_sim.oracles.model.state import ModelSession
 from quorker_sim.world.units import MS

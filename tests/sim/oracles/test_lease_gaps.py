@@ -6,7 +6,7 @@ import pytest
 
 from quorker_core.jobs.commands.outcome import Reply
 from quorker_sim.cases.case import Case, ClockKnobs, Fault, FaultKind
-from quorker_sim.cases.subjects import BareRaft
+from quorker_sim.cluster.cases.subjects import BareRaft
 from quorker_sim.oracles.lease_times import LeaseGaps, fastest_ppm
 from quorker_sim.world.units import MS
 from quorker_sim.world.violation import Violation

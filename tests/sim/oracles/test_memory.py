@@ -19,7 +19,7 @@ from quorker_core.raft.messages import ConfState, Entry, HardState, SnapshotMeta
 from quorker_core.raft.roles import Leader, ReadRequest
 from quorker_core.session import ClientSession, SessionConfig
 from quorker_sim.cases.case import Case, RaftKnobs
-from quorker_sim.cases.subjects import JobsOnCore
+from quorker_sim.cluster.cases.subjects import JobsOnCore
 from quorker_sim.core_engine.members.host import leader_of
 from quorker_sim.core_engine.oracles.memory import AT_REST, LogShare, weigh, weigh_at_rest, weigh_client
 from quorker_sim.stories.trace import Trace

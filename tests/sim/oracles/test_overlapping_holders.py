@@ -7,9 +7,9 @@ from dataclasses import dataclass
 import pytest
 
 from quorker_sim.cases.case import Case, NetworkKnobs
-from quorker_sim.cases.subjects import BareRaft
+from quorker_sim.cluster.cases.subjects import BareRaft
 from quorker_sim.core_engine.members.world import SimWorld, Traps
-from quorker_sim.core_engine.network.links import Network
+from quorker_sim.sans_io.links import Network
 from quorker_sim.oracles.overlapping_holders import Beliefs
 from quorker_sim.oracles.raft_checks import Oracles
 from quorker_sim.stories.events import EventKind

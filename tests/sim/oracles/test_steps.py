@@ -6,8 +6,8 @@ import pytest
 
 from quorker_core.errors import InvalidInput
 from quorker_sim.cases.case import Case, JobsKnobs, at_level
-from quorker_sim.cases.coverage import WITH_STEPS
-from quorker_sim.cases.subjects import JobsOnCore
+from quorker_sim.cluster.cases.coverage import WITH_STEPS
+from quorker_sim.cluster.cases.subjects import JobsOnCore
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.scenario_files.limits import check_case
 from quorker_sim.verification.mutants.catalogue import MUTANTS

@@ -14,7 +14,7 @@ from quorker_sim.workloads.profiles import CHURN, JOBS, LONG, expand
 CASES: Final = {"short": expand(11), "churn": expand(12, CHURN), "jobs": expand(13, JOBS)}
 ONE: Final = {"seed 11": expand(11)}
 PLANTED: Final = """
-from quorker_sim.core_engine.network import links as network
+from quorker_sim.sans_io import links as network
 network.mix = lambda word, mix=network.mix: mix(word ^ hash("salt"))
 """
 
@@ -60,7 +60,7 @@ JobStore._apply_entry = apply_entry
 @pytest.mark.slow
 def test_difference_late_in_a_run_is_found_although_earlier_checkpoints_are_equal() -> None:
     late = """
-from quorker_sim.core_engine.network.links import Network
+from quorker_sim.sans_io.links import Network
 def schedule(self, link, delay, payload, rank, schedule=Network._schedule):
     schedule(self, link, delay + (self.sent == 1_500), payload, rank)
 Network._schedule = schedule

@@ -14,7 +14,7 @@ import trio
 from quorker_core.errors import ConfigurationError
 from quorker_core.raft.log import RaftLog
 from quorker_sim.cases.case import Case, JobsKnobs, RunReport
-from quorker_sim.cases.subjects import BareRaft, JobsOnStack
+from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnStack
 from quorker_sim.runner import watchdog
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.search import real_process

@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 
 from quorker_core.errors import InvalidInput
 from quorker_sim.cases.case import Case, FaultKind, JobsKnobs, Op, OpKind
-from quorker_sim.cases.subjects import (
+from quorker_sim.cluster.cases.subjects import (
     BareRaft,
     Deployment,
     JobsOnCore,
@@ -36,7 +36,7 @@ from quorker_sim.scenario_files.case_codec import (
     slots_of_op,
     to_table,
 )
-from quorker_sim.scenario_files.case_keys import CaseKeys
+from quorker_sim.cluster.files.case_keys import CaseKeys
 from quorker_sim.scenario_files.limits import check_case
 from quorker_sim.scenario_files.replay_tokens import CASE_BYTES_MAX, PREFIX, case_of, code_hash, token_of
 from quorker_sim.workloads.profiles import PROFILES, expand

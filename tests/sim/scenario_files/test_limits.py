@@ -23,14 +23,14 @@ from quorker_sim.cases.case import (
     RaftKnobs,
     Target,
 )
-from quorker_sim.cases.numbered_ops import op_from_number
-from quorker_sim.cases.subjects import BareRaft, JobsOnCore, JobsOnStack
-from quorker_sim.generators.cases import Profile
+from quorker_sim.cluster.cases.numbered_ops import op_from_number
+from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnCore, JobsOnStack
+from quorker_sim.cluster.generators.cases import Profile
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.scenario_files.case_codec import slots_of
-from quorker_sim.scenario_files.case_keys import CaseKeys
+from quorker_sim.cluster.files.case_keys import CaseKeys
 from quorker_sim.scenario_files.limits import ELECTIONS_IN_RECOVERY, check_case
-from quorker_sim.scenario_files.stack_limits import OF_REAL_PROCESSES
+from quorker_sim.cluster.files.stack_limits import OF_REAL_PROCESSES
 from quorker_sim.simulation.simulation import simulation_at
 from quorker_sim.workloads.profiles import PROFILES, expand
 from quorker_sim.world.units import MS

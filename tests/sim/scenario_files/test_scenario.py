@@ -11,13 +11,13 @@ import pytest
 
 from quorker_core.errors import InvalidInput
 from quorker_sim.cases.case import Case, FaultKind, JobsKnobs, OpKind
-from quorker_sim.cases.oracle_names import ORACLES
-from quorker_sim.cases.subjects import BareRaft, JobsOnCore
-from quorker_sim.generators.cases import Profile
+from quorker_sim.cluster.cases.oracle_names import ORACLES
+from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnCore
+from quorker_sim.cluster.generators.cases import Profile
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.scenario_files.case_codec import slots_of
-from quorker_sim.scenario_files.case_keys import CaseKeys
-from quorker_sim.scenario_files.key_listing import sections
+from quorker_sim.cluster.files.case_keys import CaseKeys
+from quorker_sim.cluster.files.key_listing import sections
 from quorker_sim.scenario_files.scenario import (
     Expect,
     ExpectedOutcome,

@@ -10,7 +10,7 @@ import pytest
 
 from quorker_core.errors import InvalidInput
 from quorker_sim import run
-from quorker_sim.cases.subjects import Deployment
+from quorker_sim.cluster.cases.subjects import Deployment
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.runner.narrated import told
 from quorker_sim.scenario_files.doubtful_cases import unstruck

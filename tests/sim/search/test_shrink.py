@@ -20,7 +20,7 @@ from quorker_sim.cases.case import (
     RunReport,
     Trap,
 )
-from quorker_sim.cases.subjects import BareRaft, JobsOnCore
+from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnCore
 from quorker_sim.disks.record_disk import DurableLog
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.scenario_files.scenario import parse

@@ -23,7 +23,7 @@ from quorker_sim import (
     Workload,
 )
 from quorker_sim.cases.case import Case, CustomStep
-from quorker_sim.cases.subjects import SimulationOnCore
+from quorker_sim.cluster.cases.subjects import SimulationOnCore
 from quorker_sim.harness.evidence import Evidence
 from quorker_sim.scenario_files.limits import check_case
 from quorker_sim.scenario_files.replay_tokens import token_of

@@ -10,7 +10,7 @@ import trio
 from quorker_core.errors import NotApplied, OperationError, Unknown
 from quorker_core.jobs.commands.catalogue import KeepAlive
 from quorker_sim.cases.case import Case, JobsKnobs
-from quorker_sim.cases.subjects import JobsOnStack
+from quorker_sim.cluster.cases.subjects import JobsOnStack
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.stack_engine import hangs
 from quorker_sim.stack_engine.devices import Site
@@ -104,7 +104,7 @@ def test_single_error_in_a_connection_is_a_violation_although_it_reconnects(monk
 IGNORES_CANCELLATION = """
 import trio
 from quorker_sim.cases.case import Case
-from quorker_sim.cases.subjects import JobsOnStack
+from quorker_sim.cluster.cases.subjects import JobsOnStack
 from quorker_sim.stack_engine.devices import Site
 from quorker_sim.stack_engine.loop import JumpingClock, run_loop
 from quorker_sim.stories.trace import Trace

@@ -22,7 +22,7 @@ from quorker_core.member import restore
 from quorker_core.member.state_machine import cluster_name
 from quorker_core.wire.handshake import cluster_id_of
 from quorker_sim.cases.case import Case
-from quorker_sim.cases.subjects import JobsOnStack
+from quorker_sim.cluster.cases.subjects import JobsOnStack
 from quorker_sim.stack_engine.backups import open_bytes
 from quorker_sim.stack_engine.devices import SECRET, Computer, Process, Site
 from quorker_sim.stack_engine.loop import JumpingClock, run_loop

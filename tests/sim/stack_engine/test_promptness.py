@@ -18,7 +18,7 @@ from quorker_sim.world.process_ids import client_id
 from quorker_transport.fetch_waits import FetchWaits
 from quorker_transport.lock_waits import LockWaits
 from tests.sim.deployment.test_runs import at
-from tests.sim.scenario_files.test_deployments import case_of, file
+from tests.sim.cluster.files.test_deployments import case_of, file
 from tests.support.plain_words import assert_plain
 
 pytestmark = pytest.mark.slow

@@ -5,7 +5,7 @@ import trio
 from trio.testing import MockClock
 
 from quorker_sim.cases.case import Case
-from quorker_sim.cases.subjects import JobsOnStack
+from quorker_sim.cluster.cases.subjects import JobsOnStack
 from quorker_sim.stack_engine.devices import Computer, Process, Site
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.process_ids import client_id, member_id

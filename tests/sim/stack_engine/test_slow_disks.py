@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from quorker_sim.cases.case import Case, DiskKnobs, Fault, FaultKind, JobsKnobs, Op, OpKind
-from quorker_sim.cases.subjects import JobsOnStack
+from quorker_sim.cluster.cases.subjects import JobsOnStack
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.world.units import MS
 from quorker_transport.directory.disk_thread import DiskThread

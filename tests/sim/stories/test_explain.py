@@ -23,7 +23,7 @@ from quorker_sim.stories.explain import (
 from quorker_sim.stories.foreign_text import JOB, recognized
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.violation_subjects import events_about
-from quorker_sim.stories.words import format_group, line_message
+from quorker_sim.cluster.stories.words import format_group, line_message
 from quorker_sim.verification.mutants.catalogue import MUTANTS
 from quorker_sim.verification.mutants.hunt import hunt
 from quorker_sim.verification.mutants.mutant import planted

@@ -11,9 +11,9 @@ import pytest
 from quorker_core.raft.state import RaftState
 from quorker_sim.cases.case import Case, Fault, FaultKind, RunReport, Target
 from quorker_sim.cases.fault_rules import obstacle
-from quorker_sim.core_engine.network.links import Network
-from quorker_sim.core_engine.network.recording import inbox_for
-from quorker_sim.generators.cases import Profile
+from quorker_sim.sans_io.links import Network
+from quorker_sim.sans_io.recording import inbox_for
+from quorker_sim.cluster.generators.cases import Profile
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.stories.events import NEMESIS, EventKind, StoryEvent
 from quorker_sim.stories.story import Story, line_of

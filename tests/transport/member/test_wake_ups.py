@@ -13,7 +13,7 @@ import trio
 
 from quorker_core.jobs.commands.catalogue import DeleteJob, EnqueueJobs, NewJob
 from quorker_sim.cases.case import Case
-from quorker_sim.cases.subjects import JobsOnStack
+from quorker_sim.cluster.cases.subjects import JobsOnStack
 from quorker_sim.stack_engine.devices import SECRET, Computer, Directory, Process, Site
 from quorker_sim.stack_engine.loop import JumpingClock, run_loop
 from quorker_sim.stack_engine.stack import DATA_DIR, address_of

@@ -14,9 +14,9 @@ from typing import Final, NamedTuple
 
 from quorker_jepsen_like.report import HeldLease
 from quorker_sim.cases.case import Case, FaultKind, JobsKnobs
-from quorker_sim.cases.deployments.faults import RENEWALS
-from quorker_sim.cases.deployments.vocabulary import OPS
-from quorker_sim.cases.subjects import Deployment
+from quorker_sim.cluster.cases.deployments.faults import RENEWALS
+from quorker_sim.cluster.cases.deployments.vocabulary import OPS
+from quorker_sim.cluster.cases.subjects import Deployment
 from quorker_sim.experiments.experiment import Run
 from quorker_sim.experiments.experiment import run as simulate
 from quorker_sim.scenario_files.scenario import Scenario

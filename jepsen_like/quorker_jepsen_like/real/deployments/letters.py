@@ -11,7 +11,7 @@ from typing import Final
 
 from quorker_core.jobs.schedules.commands import RECURRING_HEADER, SLOT_HEADER
 from quorker_jepsen_like.real.clients import CallLog
-from quorker_sim.stories.facts import CALL_HEADER
+from quorker_sim.cluster.stories.facts import CALL_HEADER
 from quorker_sim.stories.names import job_letter
 from quorker_sim.stories.story import Story
 

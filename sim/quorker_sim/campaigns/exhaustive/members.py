@@ -1,7 +1,5 @@
 """Numbers the states of single Raft members, and caches the steps between these states."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Hashable, Iterable
 from copy import deepcopy

@@ -1,7 +1,5 @@
 """Explores the states of a cluster breadth first, and checks Raft's safety in each of them."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -9,7 +7,7 @@ from typing import Final, NamedTuple
 
 from quorker_core.raft.messages import Entry, NodeId
 from quorker_sim.campaigns.exhaustive.members import Action, ExploredMember, MemberStates, Summary
-from quorker_sim.stories.words import format_message
+from quorker_sim.cluster.stories.words import format_message
 
 STATES_MAX: Final = 2_000_000
 

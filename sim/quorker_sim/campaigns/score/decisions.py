@@ -7,8 +7,6 @@ decides cannot show, however often its line runs and however good the oracles ar
 The conditions are the switches that `mutations` compiles for dropped conditions.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace

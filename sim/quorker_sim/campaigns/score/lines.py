@@ -5,8 +5,6 @@ Imports, definitions and the `...` of protocols do not count, and neither does w
 module is imported. Each statement gets a probe, which is several times cheaper than tracing.
 """
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass

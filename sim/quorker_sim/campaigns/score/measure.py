@@ -1,7 +1,5 @@
 """Tries generated mutants on ordinary runs, each mutant in a forked process."""
 
-from __future__ import annotations
-
 import signal
 import time
 from collections import Counter

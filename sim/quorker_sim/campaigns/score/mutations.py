@@ -11,8 +11,6 @@ once, and flatter the score. Assertions and invariants are not mutated, because 
 Calls of a logger are left out too.
 """
 
-from __future__ import annotations
-
 import ast
 import operator
 from collections import Counter

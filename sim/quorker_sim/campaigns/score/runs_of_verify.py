@@ -1,7 +1,5 @@
 """Lists the runs of `quorker sim verify`, so that the campaign `score` can try mutants on them."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 
 from quorker_sim.campaigns.score.measure import Runs

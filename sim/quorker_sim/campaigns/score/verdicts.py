@@ -5,8 +5,6 @@ detected share of the mutants that changed a run, of those that were reached, an
 sampled, each with a confidence interval.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass

@@ -9,8 +9,6 @@ On a disk of files, damage hits only bytes that the member's state file records 
 damage to later bytes may look like a torn write (docs/decisions/0004).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import partial
@@ -18,10 +16,10 @@ from functools import partial
 from quorker_core.raft.messages import DataLoss, HardState, NodeId, SnapshotMeta
 from quorker_sim.cases.case import Fault, FaultKind
 from quorker_sim.cases.fault_table import UNNOTICED
-from quorker_sim.core_engine.faults.network import End, Faults, Strike, missed
+from quorker_sim.sans_io.network_faults import End, Faults, Strike, missed
 from quorker_sim.core_engine.members.host import MemberHost
 from quorker_sim.core_engine.members.world import SimWorld
-from quorker_sim.disks.crash_states import UNLIMITED, Image
+from quorker_sim.world.crash_states import UNLIMITED, Image
 from quorker_sim.disks.damage import DAMAGE, FilesAtRest
 from quorker_sim.disks.damaged_copies import check_damaged_copy
 from quorker_sim.disks.file_disk import DiskCopy, FileDisk
@@ -29,7 +27,7 @@ from quorker_sim.disks.record_disk import DurableLog, SimDisk
 from quorker_sim.disks.record_files import RecordFiles
 from quorker_sim.oracles.raft_checks import FIRST, majorities_of
 from quorker_sim.stories.events import EventKind
-from quorker_sim.stories.words import damaged_disk
+from quorker_sim.cluster.stories.words import damaged_disk
 from quorker_sim.world.phrases import format_members
 from quorker_sim.world.randomness import Stream, mix
 from quorker_sim.world.violation import Violation

@@ -1,7 +1,5 @@
 """Performs a case's plan of faults, and ends them all before the recovery."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Final
@@ -17,7 +15,7 @@ from quorker_sim.cases.fault_targets import peer_of
 from quorker_sim.cases.fault_words import MEMBERS, NO_HOLDER, describe_fault
 from quorker_sim.cases.overlapping_faults import Overlaps
 from quorker_sim.core_engine.faults.disk_damage import FileFaults, LogDamage
-from quorker_sim.core_engine.faults.network import End, Faults, NetworkFaults, Strike, missed
+from quorker_sim.sans_io.network_faults import End, Faults, NetworkFaults, Strike, missed
 from quorker_sim.core_engine.members.host import MemberHost, leader_of
 from quorker_sim.core_engine.members.world import SimWorld
 from quorker_sim.stories.events import NEMESIS, NOTHING, EventKind

@@ -7,8 +7,6 @@ members, `member_node` members with clients. It tells its `observer` about each 
 nothing itself. It stands in for `quorker_transport.member.driver`.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
@@ -22,13 +20,13 @@ from quorker_sim.cases.case import DURABLE, PERSIST_ISSUED, RELEASED, Point, Raf
 from quorker_sim.cases.fault_rules import PAUSE_ENDED
 from quorker_sim.core_engine.members.observer import Observer
 from quorker_sim.core_engine.members.world import SimWorld
-from quorker_sim.core_engine.network.links import Delivery
-from quorker_sim.core_engine.network.recording import inbox_for
+from quorker_sim.sans_io.links import Delivery
+from quorker_sim.sans_io.recording import inbox_for
 from quorker_sim.disks.record_disk import SimDisk, SnapshotState
 from quorker_sim.stories.events import CRASHES, EventKind, Note
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.kernel import Callback, ignore
-from quorker_sim.world.message_keys import name_of
+from quorker_sim.core_engine.network.message_keys import name_of
 from quorker_sim.world.units import MS
 
 NO_TIMER: Final = 1 << 62  # later than any deadline

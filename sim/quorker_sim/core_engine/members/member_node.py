@@ -4,8 +4,6 @@ This module stands in for `node` and `request_handler` in `quorker_transport.mem
 client uses which session; the core does the rest. Snapshots are written and read as bytes.
 """
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
@@ -31,12 +29,12 @@ from quorker_core.raft.effects import ConfigChanged, LeaderChanged, Role, RoleCh
 from quorker_core.raft.messages import NodeId, SnapshotMeta
 from quorker_core.wire.requests import ProposeRefused
 from quorker_sim.cases.case import AFTER_APPLY, BEFORE_APPLY, JobsKnobs, MachineKnobs, Point
-from quorker_sim.cases.subjects import WithClients
+from quorker_sim.cluster.cases.subjects import WithClients
 from quorker_sim.core_engine.members.host import MemberHost, Performers
 from quorker_sim.core_engine.members.membership import address_of
 from quorker_sim.core_engine.members.world import SimWorld
 from quorker_sim.core_engine.network.connection import SimConnection
-from quorker_sim.core_engine.network.links import KIND_SHIFT, Delivery
+from quorker_sim.sans_io.links import KIND_SHIFT, Delivery
 from quorker_sim.core_engine.oracles.memory import LogShare, weigh
 from quorker_sim.core_engine.oracles.prompt_members import WatchedMember
 from quorker_sim.disks.record_disk import SimDisk
@@ -45,10 +43,10 @@ from quorker_sim.oracles.raft_checks import FIRST
 from quorker_sim.oracles.true_answers import SimQuery
 from quorker_sim.stories.events import STOPS, EventKind, Note, Trait
 from quorker_sim.stories.trace import What
-from quorker_sim.stories.words import Forwarded
+from quorker_sim.cluster.stories.words import Forwarded
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.kernel import ignore
-from quorker_sim.world.message_keys import BETWEEN_MEMBERS
+from quorker_sim.core_engine.network.message_keys import BETWEEN_MEMBERS
 from quorker_sim.world.randomness import Stream, key
 from quorker_sim.world.units import MS
 from quorker_sim.world.violation import Violation

@@ -1,7 +1,5 @@
 """Converts the membership operations of a case into Raft configuration changes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final
 

@@ -2,8 +2,6 @@
 each step of a simulated member. It never influences the member, so `host` can be read without
 it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
@@ -19,7 +17,7 @@ from quorker_sim.oracles.bookkeeping import check_windows
 from quorker_sim.stories.events import REJOINS, Detail, EventKind, Note, Trait
 from quorker_sim.stories.foreign_text import recognized
 from quorker_sim.stories.trace import What
-from quorker_sim.stories.words import describe_write, format_configuration, message_details
+from quorker_sim.cluster.stories.words import describe_write, format_configuration, message_details
 from quorker_sim.world.text import Tag, Text, entry, fill, member
 from quorker_sim.world.units import MS
 from quorker_sim.world.violation import Violation

@@ -1,7 +1,5 @@
 """Holds what the nodes of a run share: time, network, oracles, trace and traps."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
@@ -9,15 +7,15 @@ from dataclasses import dataclass, field
 from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.case import Case, Point, Trap
 from quorker_sim.cases.fault_words import POINTS, FaultStart
-from quorker_sim.cases.subjects import OnCore
-from quorker_sim.core_engine.network.links import Network
+from quorker_sim.cluster.cases.subjects import OnCore
+from quorker_sim.sans_io.links import Network
 from quorker_sim.oracles.election_situations import Elections
 from quorker_sim.oracles.raft_checks import Oracles
 from quorker_sim.stories.events import NEMESIS, EventKind
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import SimKernel
-from quorker_sim.world.message_keys import kind_of
+from quorker_sim.core_engine.network.message_keys import kind_of
 from quorker_sim.world.text import fill, member
 
 

@@ -5,8 +5,6 @@ It keeps the order both ways and loses nothing until it breaks. Then everything 
 and the two ends notice at different times.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Protocol, TypeAlias
@@ -15,9 +13,9 @@ from quorker_core.jobs.commands.outcome import Notice
 from quorker_core.packing import Decoded
 from quorker_core.wire.requests import ProposeRefused
 from quorker_sim.cases.case import Case
-from quorker_sim.cases.subjects import OnCore
-from quorker_sim.core_engine.network.links import Network
-from quorker_sim.core_engine.network.recording import across
+from quorker_sim.cluster.cases.subjects import OnCore
+from quorker_sim.sans_io.links import Network
+from quorker_sim.sans_io.recording import across
 from quorker_sim.oracles.true_answers import SimQuery
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import Callback, SimKernel

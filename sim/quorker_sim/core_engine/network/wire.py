@@ -4,8 +4,6 @@ In runs with `wire_bytes` the sender encodes and frames each message. It arrives
 decoded message must equal the sent one. `links` decides which messages arrive.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from hashlib import sha256
@@ -24,7 +22,7 @@ from quorker_core.wire.requests import (
     SnapshotEnd,
     decode,
 )
-from quorker_sim.stories.words import Forwarded, format_record
+from quorker_sim.cluster.stories.words import Forwarded, format_record
 from quorker_sim.world.violation import Violation
 
 LIMITS: Final = WireLimits()

@@ -8,8 +8,6 @@ queue. A client that sends faster than it is answered has no limit.
 """
 
 # pyright: reportPrivateUsage=false
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Final

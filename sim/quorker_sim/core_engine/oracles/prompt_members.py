@@ -8,8 +8,6 @@
 * A leader wakes up for its maintenance, and saves a snapshot if a follower needs one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, Unpack
 

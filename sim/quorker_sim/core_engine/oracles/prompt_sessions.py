@@ -10,8 +10,6 @@ This oracle sees the calls of a session's public methods, and checks these promi
 * A session is renewed after a third of its time to live, and is closed only when it is idle.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final

@@ -5,8 +5,6 @@ after the session, and is moved to the present when the visitor heals the fault.
 the true duration, so that an exported scenario runs the same way.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Final, NamedTuple

@@ -5,8 +5,6 @@ The visitor may also perform the actions of a step by hand, in any order or in p
 replaced by those of the lesson, so that its later texts stay true.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 
@@ -14,7 +12,7 @@ from quorker_sim.core_engine.members.host import leader_of
 from quorker_sim.experiments.playground.controls import Effect
 from quorker_sim.experiments.playground.session import Playground, VisitorAction
 from quorker_sim.experiments.views import NodeView, view_of
-from quorker_sim.stories.narration.jobs import ShownJob
+from quorker_sim.cluster.stories.narration.jobs import ShownJob
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,7 +1,5 @@
 """Defines the guided lessons. Tests play each one with and without its safeguard."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorker_sim.experiments.playground.guide import Guide, GuideStep, Lesson

@@ -1,7 +1,5 @@
 """Encodes a session of the playground for the fragment of a link."""
 
-from __future__ import annotations
-
 import base64
 import json
 import zlib

@@ -1,7 +1,5 @@
 """Describes what the page draws of a cluster at one instant, as JSON data."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import lru_cache
 from itertools import combinations, takewhile
@@ -15,11 +13,11 @@ from quorker_sim.experiments.playground.controls import SENTENCES
 from quorker_sim.experiments.views import DOWN, NodeView, view_of
 from quorker_sim.oracles.raft_checks import has_quorum
 from quorker_sim.stories.events import StoryEvent
-from quorker_sim.stories.holders import commands_in
+from quorker_sim.cluster.stories.holders import commands_in
 from quorker_sim.stories.names import Names
-from quorker_sim.stories.narration.jobs import ShownJob
-from quorker_sim.stories.narration.sentences import Narration
-from quorker_sim.stories.words import shortened
+from quorker_sim.cluster.stories.narration.jobs import ShownJob
+from quorker_sim.cluster.stories.narration.sentences import Narration
+from quorker_sim.cluster.stories.words import shortened
 from quorker_sim.workloads.jobs_on_core.node import ReplicaNode
 from quorker_sim.world.clock import EPOCH_MS
 from quorker_sim.world.process_ids import ProcessId

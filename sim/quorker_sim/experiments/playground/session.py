@@ -4,8 +4,6 @@ A session is its setup and a list of actions. The simulator is deterministic, so
 same session again, and a link needs to hold nothing else.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Generator, Iterable
 from contextlib import ExitStack, contextmanager
@@ -13,13 +11,13 @@ from typing import Final, NamedTuple
 
 from quorker_core.errors import InvalidInput
 from quorker_sim.cases.case import Case, DiskKnobs, JobsKnobs, NetworkKnobs, RaftKnobs, by_time
-from quorker_sim.cases.sizes import resized
-from quorker_sim.cases.subjects import JobsOnCore
+from quorker_sim.cluster.cases.sizes import resized
+from quorker_sim.cluster.cases.subjects import JobsOnCore
 from quorker_sim.experiments.playground.controls import SENTENCES, Controls
 from quorker_sim.experiments.playground.picture import ends_of, picture_of
 from quorker_sim.runner.any_case import build
 from quorker_sim.scenario_files.limits import check_case
-from quorker_sim.stories.narration.sentences import Narration
+from quorker_sim.cluster.stories.narration.sentences import Narration
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.trace import Trace
 from quorker_sim.verification.mutants.catalogue import mutant_named

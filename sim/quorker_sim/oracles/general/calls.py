@@ -11,8 +11,6 @@ stands for it. The checks compare what clients asked for with what workers get:
 A job that a storage API call has moved is *foreign*. Its caller decides its fate.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, TypeAlias
@@ -26,7 +24,7 @@ from quorker_core.jobs.records.jobs import number_of
 from quorker_core.jobs.records.lifecycle import DELETED, ENDED, FAILURES, QUARANTINED
 from quorker_core.jobs.store import JobStore
 from quorker_core.packing import Decoded
-from quorker_sim.stories.words import format_record
+from quorker_sim.cluster.stories.words import format_record
 from quorker_sim.world.violation import Violation, call_of
 
 ACCOUNTED: Final = "acknowledged calls are accounted for"

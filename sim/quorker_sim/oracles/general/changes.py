@@ -1,7 +1,5 @@
 """Checks that a command that is refused has changed nothing."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorker_core.jobs.capacity import has_capacity
@@ -14,7 +12,7 @@ from quorker_sim.cases.units import is_list
 from quorker_sim.oracles.bounds import MeteredStore
 from quorker_sim.oracles.general.copies import first_difference
 from quorker_sim.stories.events import LOG
-from quorker_sim.stories.words import format_record
+from quorker_sim.cluster.stories.words import format_record
 from quorker_sim.world.violation import Violation
 
 WATCHED_EVERY: Final = 3  # Refusals are checked for one of this many commands, because snapshots are slow.

@@ -1,7 +1,5 @@
 """Applies a committed log to one store, and runs the general checks on it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

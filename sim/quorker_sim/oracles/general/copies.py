@@ -23,8 +23,6 @@ An operator deletes every job and undoes every setting in a copy of the store, a
 to live passes. Whatever is left in a table has leaked.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
@@ -52,7 +50,7 @@ from quorker_sim.cases.units import is_list
 from quorker_sim.oracles.general.job_groups import JobGroups
 from quorker_sim.oracles.store_invariants import require_invariants
 from quorker_sim.stories.events import LOG
-from quorker_sim.stories.words import format_record, jobs_in
+from quorker_sim.cluster.stories.words import format_record, jobs_in
 from quorker_sim.world.violation import Violation
 
 # ---------------------------------------------------------------------- loaded from a snapshot

@@ -1,8 +1,6 @@
 """Follows the jobs of some states in groups, so that a check need not look at each job of a backlog
 after each entry."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterable
 from itertools import chain
 from operator import attrgetter

@@ -5,8 +5,6 @@ The check knows only the calls, the ids with which they were answered, and the g
 matter whether the job is new or a duplicate, nor which parent the store has recorded for it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterator
 from typing import Final
 

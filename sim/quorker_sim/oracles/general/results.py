@@ -4,8 +4,6 @@ From level 10 on, a result may leave early only if results filled more than half
 older result stays, and the operator gets a finding.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 

@@ -8,8 +8,6 @@ is the last thing that an entry does, so a job that is free after an entry was f
 grants.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Container, Iterator
 from operator import attrgetter

@@ -5,8 +5,6 @@ with what the public queries say about the job. `workloads/an_app/workflows.py` 
 see.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Container
 from dataclasses import dataclass, field
@@ -21,7 +19,7 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.packing import Decoded, unpackb
 from quorker_core.replay import RECEIVE_AGAIN, UNDO, branch_of
 from quorker_sim.oracles.general.calls import Accepted, enqueued_by
-from quorker_sim.stories.words import format_record
+from quorker_sim.cluster.stories.words import format_record
 from quorker_sim.world.violation import Violation
 
 RECORDED: Final = "recorded steps stay [W1]"

@@ -4,8 +4,6 @@ Includes readers for the histories of other test harnesses: Jepsen's log of a re
 texts in EDN lines.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Hashable, Iterable, Iterator, Mapping

@@ -5,8 +5,6 @@ the longest valid order is repeated without some writes, until that call fits. A
 write, or all writes since some moment, as a crash does.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Hashable
 from contextlib import suppress
 from typing import Any, Final, Protocol

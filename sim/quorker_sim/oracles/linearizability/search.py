@@ -8,8 +8,6 @@ separately (Horn and Kroening). `state_uses` says which orders need not be tried
 are bits of an integer.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Hashable, Iterator, Sequence
 from dataclasses import dataclass

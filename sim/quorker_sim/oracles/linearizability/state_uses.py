@@ -6,8 +6,6 @@ need it take effect. Two such stretches cannot overlap (Gibbons and Korach, "Tes
 memories", 1997).
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Hashable, Iterator, Sequence
 from enum import Enum, auto

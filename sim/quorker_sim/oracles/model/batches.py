@@ -1,7 +1,5 @@
 """Models batches. The model keeps no counters, so each check looks at all jobs of the batch."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from quorker_core.jobs.commands.catalogue import NewJob

@@ -3,8 +3,6 @@
 Counters keep their past values, to judge reads from members that were behind.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime

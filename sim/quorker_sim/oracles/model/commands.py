@@ -3,8 +3,6 @@
 `promise` names the guarantee that a different answer breaks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from itertools import chain
@@ -60,7 +58,7 @@ from quorker_sim.oracles.model.recurring import ModelRecurring
 from quorker_sim.oracles.model.state import ModelBatch, ModelJob, ModelLock, ModelSession, ModelState
 from quorker_sim.oracles.model.storage_api import STORAGE_CALLS, perform_call
 from quorker_sim.stories.events import LOG
-from quorker_sim.stories.words import format_record, format_result
+from quorker_sim.cluster.stories.words import format_record, format_result
 from quorker_sim.world.violation import About, Violation, call_of
 
 ANY_ANSWER: Final = "witness [C1]"

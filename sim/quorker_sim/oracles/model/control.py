@@ -1,7 +1,5 @@
 """Models the changes that operators make to existing jobs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Models which session gets which job."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Container, Iterator
 

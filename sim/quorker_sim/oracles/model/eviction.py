@@ -5,8 +5,6 @@ read its result, its minimum retention was over, and no other candidate would ha
 From level 5 on, failed jobs go last, only down to half of the store, and from the queue with most.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Collection
 from operator import length_hint

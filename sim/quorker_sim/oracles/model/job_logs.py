@@ -1,7 +1,5 @@
 """Models job logs: a job keeps all lines that it wrote, and the newest are compared."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorker_core.jobs.commands.catalogue import WriteJournal

@@ -1,8 +1,6 @@
 """Models how a lease ends: it is reported, released, revoked, or lost with its session. When the
 lease of a lock ends, the lock passes to its next waiter."""
 
-from __future__ import annotations
-
 from hashlib import blake2b
 
 from quorker_core.jobs.commands import catalogue as c

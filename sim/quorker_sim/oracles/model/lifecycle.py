@@ -1,7 +1,5 @@
 """Models the state changes of jobs, their queue entries and their continuations."""
 
-from __future__ import annotations
-
 from bisect import insort
 
 from quorker_core.jobs.commands.catalogue import RetentionByEnd

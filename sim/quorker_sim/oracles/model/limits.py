@@ -8,8 +8,6 @@ may start, if no other tenant runs fewer jobs for its weight. It also counts how
 tenant passes a tenant that runs nothing [F1].
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from functools import cached_property

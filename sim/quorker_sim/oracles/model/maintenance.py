@@ -1,7 +1,5 @@
 """Models the maintenance that leaders propose. Each function returns how much it did."""
 
-from __future__ import annotations
-
 from quorker_sim.oracles.model.eviction import all_held, archive, drop, is_kept_failure, stays_in_history
 from quorker_sim.oracles.model.leases import lose_fetched, revoke, spend_attempt
 from quorker_sim.oracles.model.lifecycle import delete_children, enqueue, expire_if_late, resolve

@@ -5,8 +5,6 @@ refused as `bad_command`. `EXTREME` ones are valid, with numbers at their bounds
 overflow 64 bits.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorker_core.jobs.commands import catalogue as c

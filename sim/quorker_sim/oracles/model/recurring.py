@@ -3,8 +3,6 @@
 `oracles.schedules` judges which slots exist.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Container
 from dataclasses import dataclass, field, replace

@@ -12,8 +12,6 @@ names, or else `witness [C1]`. Beyond single replies the model judges:
 * tenants take turns, keys keep their order, and debounce and changed rules apply [F1 to F5].
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable
 from dataclasses import replace
@@ -45,7 +43,7 @@ from quorker_sim.oracles.model.eviction import begin_evicting, check_no_more_evi
 from quorker_sim.oracles.model.limits import holders_of, open_keys
 from quorker_sim.oracles.model.recurring import actual_rows
 from quorker_sim.oracles.model.state import CLOCK_ERROR_MS, DAY_MS, LOST_MAX, PENDING
-from quorker_sim.stories.words import format_record
+from quorker_sim.cluster.stories.words import format_record
 from quorker_sim.world.kernel import ignore
 from quorker_sim.world.violation import About, Violation
 

@@ -1,7 +1,5 @@
 """Holds the model's jobs, sessions, batches and locks in lists that are scanned and sorted."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator

@@ -4,8 +4,6 @@ These calls follow no table of states. Their jobs, queues and locks are the same
 store's own lifecycle, and either side may move them.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Models rules that change at run time, quotas of tenants, and debounce."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from functools import partial

@@ -5,8 +5,6 @@ and outlives the crashes of the host. The engine sees each connection as a `Sess
 buffers, so it never waits for the network.
 """
 
-from __future__ import annotations
-
 import math
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence

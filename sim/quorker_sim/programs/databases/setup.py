@@ -1,14 +1,12 @@
 """Describes the setup of a service, such as its migrations, as a run without faults. Like every
 simulated program, a setup can therefore reach no real database and change no real file."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
 from quorker_sim.cases.case import Case, JobsKnobs, NetworkKnobs
-from quorker_sim.cases.subjects import SimulationOnStack
+from quorker_sim.cluster.cases.subjects import SimulationOnStack
 from quorker_sim.programs.databases.service import SETUP_LEAD_MS, Service
 from quorker_sim.programs.processes.hosts import Installation
 from quorker_sim.programs.processes.named_programs import Main

@@ -1,7 +1,5 @@
 """Implements `flock` and `lockf` for the threads and processes of one host."""
 
-from __future__ import annotations
-
 import errno
 import math
 from dataclasses import dataclass, replace

@@ -7,8 +7,6 @@ Other threads may run before each call. A buffered file lets them run before it 
 which is in C, and which another thread could not wait for in simulated time.
 """
 
-from __future__ import annotations
-
 import dbm.dumb
 import errno
 import io

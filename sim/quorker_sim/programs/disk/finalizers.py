@@ -4,8 +4,6 @@ Two facts are certain. The code in a process's own copy of a module belongs to t
 object whose constructor has opened a simulated file knows a disk that ends with the run.
 """
 
-from __future__ import annotations
-
 import io
 import sys
 from collections.abc import Callable, Iterable

@@ -7,8 +7,6 @@ afterwards, then garbage referred to it, and it is held until the run ends, as i
 any collection.
 """
 
-from __future__ import annotations
-
 import gc
 import inspect
 import sys

@@ -5,8 +5,6 @@ caller is a program, or the cleanup of what a program has left behind. It also h
 Sending and starting a thread raise no audit event, so their replacements call `CHECKS`.
 """
 
-from __future__ import annotations
-
 import atexit
 import os
 import sys

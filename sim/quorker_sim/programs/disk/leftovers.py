@@ -10,8 +10,6 @@ A full collection takes longer than most runs. But automatic collection is off d
 before it leaves the youngest generation to the objects that are made meanwhile.
 """
 
-from __future__ import annotations
-
 import errno
 import gc
 import logging

@@ -12,8 +12,6 @@ The mark of an adopted path is a hidden, durable entry on the disk itself. So a 
 hidden after a crash, and what a dead process still adopts does not reach the next one.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import posixpath

@@ -1,7 +1,5 @@
 """Reports the real paths at which a program looks, because `os.stat` has no audit event."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

@@ -12,8 +12,6 @@ SQLite itself must never wait for a lock, because the thread that holds it could
 So its timeout is 0, and a statement that finds the database busy is repeated in simulated time.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import sqlite3
@@ -31,7 +29,7 @@ from weakref import WeakSet, ref
 from quorker.isolation.effects import Effect
 from quorker.isolation.immutable_types import replaced_methods
 from quorker_sim.cases.case import Step
-from quorker_sim.cases.subjects import SimulationOnStack
+from quorker_sim.cluster.cases.subjects import SimulationOnStack
 from quorker_sim.programs.disk import files, guard, overlay
 from quorker_sim.programs.disk.sqlite_attach import EXPLAINS_ATTACH, Authorizer, authorize, with_literals
 from quorker_sim.programs.disk.sqlite_syncs import FULL, SUFFIXES, UnsyncedCommits

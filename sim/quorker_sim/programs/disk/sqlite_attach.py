@@ -6,8 +6,6 @@ compiled statement can run again with other values. So that a program can still 
 parameter, SQLite first writes the parameters of an `ATTACH` into its text.
 """
 
-from __future__ import annotations
-
 import re
 import sqlite3
 from collections.abc import Callable

@@ -15,8 +15,6 @@ with the chance 1/n, so each state is equally likely, and few copies are made. N
 happens until a connection lowers `synchronous`.
 """
 
-from __future__ import annotations
-
 import os
 import sqlite3
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Lets `tempfile` use the simulated disk, with names that follow the seed."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 from collections.abc import Callable, Generator

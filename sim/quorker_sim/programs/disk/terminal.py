@@ -4,8 +4,6 @@ Otherwise a program would print colours, ask questions or change the terminal's 
 a person starts the test, and its run would differ from the same run in CI.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

@@ -1,7 +1,5 @@
 """Knows which program has the turn, even if its code runs in an empty `contextvars.Context`."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Generator
 from contextlib import contextmanager

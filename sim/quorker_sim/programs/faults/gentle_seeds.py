@@ -10,8 +10,6 @@ search from any multiple of 1,000 begins gently. After the opening, most seeds a
 only they draw the rare kinds of fault.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from enum import Enum, auto

@@ -10,8 +10,6 @@ that. The seed decides what asyncio leaves open: the order of ready sockets, of 
 in the same millisecond, and of the tasks in a set.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import selectors

@@ -4,8 +4,6 @@ UDP may lose each datagram, so a sender that expects no answer cannot tell the d
 program can receive a datagram, and none is really sent, not even to a server in `allow_real`.
 """
 
-from __future__ import annotations
-
 import errno
 import socket
 from collections.abc import Iterable

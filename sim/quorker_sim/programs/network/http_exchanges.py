@@ -1,7 +1,5 @@
 """Records the HTTP/1 requests of one function with their statuses, whatever library sends them."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Hashable
 from contextvars import ContextVar

@@ -5,8 +5,6 @@ that is never finished says so. A part has a line of its own only if a fault hol
 comes much later, as in a stream. The events keep their texts with the raw bytes.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any, Final
 from weakref import WeakKeyDictionary

@@ -1,7 +1,5 @@
 """Describes the bytes of a message for a story: as text, by their size, or as decoded."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, TypeAlias
 

@@ -1,7 +1,5 @@
 """Lets the modules `select` and `selectors` wait for simulated sockets and pipes."""
 
-from __future__ import annotations
-
 import errno
 import math
 import select

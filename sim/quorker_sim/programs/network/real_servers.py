@@ -5,8 +5,6 @@ socket. Simulated time would jump past every timeout while a real server thinks.
 faster than real time while the server owes an answer, and for a moment after its last bytes.
 """
 
-from __future__ import annotations
-
 import math
 import socket
 from contextlib import suppress

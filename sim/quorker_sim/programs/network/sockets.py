@@ -3,8 +3,6 @@
 Each host and client has a name and the IPv4 address 10.0.0.N. These sockets are for TCP.
 """
 
-from __future__ import annotations
-
 import errno
 import math
 import socket

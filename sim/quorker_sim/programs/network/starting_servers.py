@@ -5,14 +5,12 @@ connects to it. So the run does not wait for hosts. Instead, a client's connecti
 port, and a host to which no client connects delays nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 import trio
 
-from quorker_sim.cases.subjects import SimulationOnStack
+from quorker_sim.cluster.cases.subjects import SimulationOnStack
 from quorker_sim.harness.handles import SimulatedCluster
 from quorker_sim.programs.verdict.before_faults import START_SECONDS
 from quorker_sim.stories.events import EventKind

@@ -5,8 +5,6 @@ As on Linux, a broken connection reports its error to one call. After that, a re
 the stream, and a write finds a broken pipe.
 """
 
-from __future__ import annotations
-
 import errno
 import math
 import os

@@ -6,8 +6,6 @@ socket as its base, and OpenSSL works on memory buffers, as it does for asyncio.
 the bytes between the two. So certificates and host names are verified as in production.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import ssl

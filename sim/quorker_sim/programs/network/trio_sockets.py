@@ -1,7 +1,5 @@
 """Gives trio simulated sockets, through its public hook for socket factories."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable
 from contextlib import suppress

@@ -4,8 +4,6 @@ Supervisors do the same. Here it also keeps a long outage cheap, because a start
 of real time.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Final
 

@@ -4,8 +4,6 @@ A process with its own memory imports its own copy of the App. That copy gets th
 process too, and a worker on such a host runs the tasks of the copy.
 """
 
-from __future__ import annotations
-
 import importlib
 import signal
 from collections.abc import AsyncGenerator, Awaitable, Callable

@@ -1,7 +1,5 @@
 """Performs the calls of a workload in the process of a client, and says how each one ended."""
 
-from __future__ import annotations
-
 import inspect
 from collections import Counter
 from collections.abc import Awaitable, Callable

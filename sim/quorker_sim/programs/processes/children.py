@@ -6,8 +6,6 @@ or SIGTERM on. A child has everything else for itself: its modules, threads, des
 handlers. So one child can end, and release its locks, while another still shuts down.
 """
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Awaitable, Callable, Sequence
 from contextvars import Context

@@ -5,8 +5,6 @@ write no bytecode. A code object is immutable, and is reused only for the same s
 cannot affect the next through it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from importlib.machinery import SourceFileLoader
 from types import CodeType

@@ -10,8 +10,6 @@ while there are breakpoints, all threads get a trace function. Only pdb's backen
 that.
 """
 
-from __future__ import annotations
-
 import bdb
 import pdb  # noqa: T100
 import sys

@@ -5,8 +5,6 @@ has declared, and refuses the others by name. No process is started.
 then, the output is in the pipe and the exit code is known, so no call waits.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Starts the programs of a run on named hosts."""
 
-from __future__ import annotations
-
 import inspect
 import os
 import tempfile

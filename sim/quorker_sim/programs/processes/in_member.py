@@ -7,8 +7,6 @@ freeze, stop and die together. The guest has a separate disk, which faults of th
 leave alone.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextvars import Context
 from functools import partial

@@ -6,8 +6,6 @@ that blames the user's code. The error may also be a real bug of a restart, so t
 adds to the message, and changes no verdict.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable
 from importlib.machinery import EXTENSION_SUFFIXES

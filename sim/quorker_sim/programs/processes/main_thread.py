@@ -1,7 +1,5 @@
 """Runs signal handlers in the thread that they interrupt, as Python does in its main thread."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from typing import TypeVar

@@ -13,8 +13,6 @@ simulated Redis keep their broker in variables, so they are imported anew too. `
 refuses a validator whose name it has seen, so each process has its own set of names.
 """
 
-from __future__ import annotations
-
 import importlib
 import io
 import os

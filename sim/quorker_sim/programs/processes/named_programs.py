@@ -1,7 +1,5 @@
 """Runs programs that are named by a file, a module or a console script, in their own `Memory`."""
 
-from __future__ import annotations
-
 import importlib
 import inspect
 import logging

@@ -5,8 +5,6 @@ ended. A table is empty once a relay has found no row in it after that moment. O
 because the relay of another may wait forever on a dead connection.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from importlib import import_module

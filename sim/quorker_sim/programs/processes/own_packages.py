@@ -1,7 +1,5 @@
 """Treats installed packages as the user's own code, which each start of a program imports anew."""
 
-from __future__ import annotations
-
 import re
 import sys
 import tomllib

@@ -1,8 +1,6 @@
 """Simulates the pipes of `os.pipe`, with which the threads and the signal handlers of a process
 wake its `select` or its event loop. A pipe never leaves its process, so no fault strikes it."""
 
-from __future__ import annotations
-
 import errno
 import io
 import math

@@ -4,8 +4,6 @@ Python cannot kill a task, and cancelling it would run `finally` blocks that a c
 a dead process stays frozen until the run has its verdict, and only then are its tasks cancelled.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import signal
@@ -29,7 +27,7 @@ from quorker.isolation.effects import NOTHING_REAL
 from quorker.isolation.error_rule import leaves_of
 from quorker.isolation.timed_uuids import TimedUuids
 from quorker_sim.cases.case import Fault, Step
-from quorker_sim.disks.crash_states import Image
+from quorker_sim.world.crash_states import Image
 from quorker_sim.harness.step_faults import OF_DISKS, StepFaults
 from quorker_sim.harness.summary import harmless
 from quorker_sim.harness.user_lines import place_of_call, this_thread

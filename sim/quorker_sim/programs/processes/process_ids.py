@@ -8,8 +8,6 @@ processes share that module, each turn of another process would look like a fork
 drop the locks or threads of the first. No program can fork, so these modules get the real id.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import sys

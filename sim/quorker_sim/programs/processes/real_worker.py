@@ -4,8 +4,6 @@ Only the worker processes are missing: sync tasks run in threads, and the hooks 
 once for all those threads.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import Counter
 from collections.abc import AsyncGenerator, Callable, Coroutine

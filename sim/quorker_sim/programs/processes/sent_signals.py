@@ -1,8 +1,6 @@
 """Delivers the signals that a program sends to itself, or to another process of its host. None
 reaches a real process."""
 
-from __future__ import annotations
-
 import errno
 import operator
 import os

@@ -5,8 +5,6 @@ alarm, and pytest uses the watchdog of `faulthandler`. A timer is a task of its 
 late while the process is paused, and it dies with the process.
 """
 
-from __future__ import annotations
-
 import errno
 import math
 import operator

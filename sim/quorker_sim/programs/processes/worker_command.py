@@ -4,8 +4,6 @@ The real command reads its options and loads the App. It then gets the connectio
 and leaves the settings and the signals of the real Python process alone.
 """
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Callable, Mapping
 from contextlib import AbstractAsyncContextManager

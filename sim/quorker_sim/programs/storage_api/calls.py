@@ -8,8 +8,6 @@ up the steps of a fault. The queries with which the API itself waits for a job o
 no calls.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextvars import Context
 from functools import partial

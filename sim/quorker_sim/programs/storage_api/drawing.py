@@ -4,13 +4,11 @@ A case is drawn before its programs run, so all programs beside a cluster get th
 come from a stream of their own, and a fault that waits in vain changes nothing in a run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 
 from quorker_sim.cases.case import Case, Fault, FaultKind, Step, Target
-from quorker_sim.cases.subjects import WithClients
+from quorker_sim.cluster.cases.subjects import WithClients
 from quorker_sim.harness.step_drawing import request_times, with_added
 from quorker_sim.programs.faults.gentle_seeds import Mix, mix_of
 from quorker_sim.world.randomness import Stream

@@ -11,8 +11,6 @@ server is neither stuck nor done, so a run that ends with it is "not tested". So
 that has come out of reach of all servers too late to be judged.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from enum import Enum, auto
 from typing import Final, NamedTuple

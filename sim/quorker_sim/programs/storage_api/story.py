@@ -8,8 +8,6 @@ The short story leaves out fetches that find nothing, and folds all renewals of 
 first one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import Any, NamedTuple

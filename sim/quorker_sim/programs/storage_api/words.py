@@ -1,15 +1,13 @@
 """Puts the commands and reads of the storage API into words. What a user has chosen, such as a key
 or the name of a state, stays a plain string, so nothing in it is taken for an id."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.storage_api.notes import RANDOM_ID
 from quorker_core.packing import Decoded
-from quorker_sim.stories.words import format_value
+from quorker_sim.cluster.stories.words import format_value
 from quorker_sim.world.phrases import counted
 from quorker_sim.world.text import Tag, Text, fill, hidden, joined
 

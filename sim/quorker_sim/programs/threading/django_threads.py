@@ -5,8 +5,6 @@ address, so two runs of one seed would send different statements. A process has 
 Django, and there the two modules that make these names see the threads numbered from 1.
 """
 
-from __future__ import annotations
-
 import sys
 import threading
 from itertools import count

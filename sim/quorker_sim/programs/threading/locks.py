@@ -9,8 +9,6 @@ Hosts may share a lock through a library or a variable, which real hosts cannot.
 process releases the locks that it holds.
 """
 
-from __future__ import annotations
-
 import sys
 import threading
 from collections.abc import Callable, Generator

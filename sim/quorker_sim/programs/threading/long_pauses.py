@@ -16,8 +16,6 @@ points are no steps:
 Nothing is watched until such a fault waits and a process has started a second thread.
 """
 
-from __future__ import annotations
-
 import io
 import sys
 import threading

@@ -6,8 +6,6 @@ requests have had time to end. The pauses join the other faults of a seed instea
 them, so a program with one thread loses no seed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final

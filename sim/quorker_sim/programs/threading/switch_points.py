@@ -19,8 +19,6 @@ Only the start of a function is watched everywhere, and only until it proves to 
 libraries keep their speed.
 """
 
-from __future__ import annotations
-
 import dis
 import inspect
 import sys

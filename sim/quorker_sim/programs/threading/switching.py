@@ -9,8 +9,6 @@ The locks of libraries are no points for a pause. Many of them guard a cache tha
 fills, so that two runs of a seed would differ.
 """
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Callable, Generator
 from contextlib import contextmanager

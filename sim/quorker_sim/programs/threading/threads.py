@@ -1,7 +1,5 @@
 """Lets programs start threads and use thread pools. `switching` decides their order."""
 
-from __future__ import annotations
-
 import sys
 import threading
 from collections.abc import Awaitable, Callable

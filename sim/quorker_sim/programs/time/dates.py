@@ -1,7 +1,5 @@
 """Gives programs and their libraries the clocks of their host."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Generator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Tells which clocks are wrong, and sets them right after the faults, as a time server would."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 

@@ -9,8 +9,6 @@ Other work is not counted. A thread that uses files, databases or its own locks 
 time, which also restarts the counts. The limits are far above what honest work does in one instant.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Final
 

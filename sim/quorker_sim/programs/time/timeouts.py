@@ -5,8 +5,6 @@ A host's clocks show whole milliseconds, as floats. So the remainder `deadline -
 around the wait would never reach its deadline. No real wait is that short either.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import sys

@@ -10,8 +10,6 @@ answer is excused if its hosts answer another call. An error counts as a failure
 of the workload have failed in a row after the last fault, and the user does not expect the error.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Final, NamedTuple

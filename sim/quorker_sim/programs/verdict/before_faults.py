@@ -9,8 +9,6 @@ will. And the user's own checks come first, so a bug that also logs an error is 
 check that it breaks, and a saved failure still reaches that check.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection, Iterator
 from typing import Final, NamedTuple

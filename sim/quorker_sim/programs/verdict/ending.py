@@ -1,7 +1,5 @@
 """Gives the verdicts that come after the user's checks."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import trio

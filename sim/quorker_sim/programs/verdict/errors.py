@@ -13,8 +13,6 @@ A class is often expected because the program handles it. So an expected error t
 program without a fault is an incident too, unless the user expects that exit.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import re

@@ -1,7 +1,5 @@
 """Says where the tasks of a program wait, for the story of a call that hangs."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator, Sequence
 from types import FrameType

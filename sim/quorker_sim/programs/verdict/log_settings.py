@@ -1,7 +1,5 @@
 """Undoes, after a run, how its programs have configured logging. Servers do that at each start."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Generator
 from contextlib import contextmanager

@@ -3,8 +3,6 @@
 Servers catch what their handlers raise, so the log is the only place where such an error appears.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 from collections.abc import Callable

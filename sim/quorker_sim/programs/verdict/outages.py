@@ -5,8 +5,6 @@ copy of Django's classes. The class alone is not enough: for psycopg, a deadlock
 `OperationalError` too. An error that PostgreSQL has sent is therefore judged by its SQLSTATE.
 """
 
-from __future__ import annotations
-
 import re
 from traceback import walk_tb
 from typing import Any, Final

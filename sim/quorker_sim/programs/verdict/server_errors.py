@@ -13,8 +13,6 @@ makes a program raise an error that the run has not seen before. And if nothing 
 request would fail too, the run is only not tested.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial

@@ -1,7 +1,5 @@
 """Shows the judge and the story what a program sends over TLS, before it is encrypted."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

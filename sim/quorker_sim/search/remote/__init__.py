@@ -9,8 +9,6 @@ or ends its process.
 This module has only the options, so that a local search imports none of the others.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping

@@ -8,8 +8,6 @@ Dask may give a slice only to the `workers` that were usable when it was submitt
 join or leave, each slice that no worker has in hand is submitted again.
 """
 
-from __future__ import annotations
-
 import math
 import sys
 import time

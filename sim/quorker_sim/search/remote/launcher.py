@@ -3,8 +3,6 @@
 Dask cannot interrupt a task, so the launcher looks itself whether its search has stopped or gone.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

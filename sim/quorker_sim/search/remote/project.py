@@ -1,7 +1,5 @@
 """Packs the current folder for the Dask workers, and lets a slice import from its copy."""
 
-from __future__ import annotations
-
 import io
 import os
 import sys

@@ -4,8 +4,6 @@ The process and its launcher share the files of one folder. Each answer is writt
 answers before a run that hangs or ends the process are kept, and their number names that run.
 """
 
-from __future__ import annotations
-
 import io
 import pickle
 import sys

@@ -3,8 +3,6 @@
 All installed packages count, because nobody knows which of them a later seed will import.
 """
 
-from __future__ import annotations
-
 import platform
 import re
 import sys

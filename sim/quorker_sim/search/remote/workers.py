@@ -4,8 +4,6 @@ A worker that cannot load a task shuts down, and it may belong to somebody else.
 no task until it has told its versions, and Dask asks for those outside of any task.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping
 from typing import Any, Final

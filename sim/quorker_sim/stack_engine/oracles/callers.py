@@ -1,7 +1,5 @@
 """Shows the oracle `Replies` what the callers in real processes are told."""
 
-from __future__ import annotations
-
 from contextlib import AbstractContextManager
 from functools import partial
 from unittest.mock import patch

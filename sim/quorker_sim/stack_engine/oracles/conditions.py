@@ -6,8 +6,6 @@ only at the simulated machines, at the members' configuration and at the faults 
 and never at the plan.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection, Iterator
 from itertools import combinations
@@ -16,7 +14,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from quorker_core.raft.quorum import is_quorum
 from quorker_core.raft.roles import Candidate
 from quorker_sim.cases.case import DiskKnobs, FaultKind, NetworkKnobs
-from quorker_sim.cases.deployments.faults import Link
+from quorker_sim.cluster.cases.deployments.faults import Link
 from quorker_sim.stack_engine.devices import Process
 from quorker_sim.world.process_ids import ProcessId, member_id
 from quorker_sim.world.randomness import LATENCIES

@@ -1,7 +1,5 @@
 """Passes the log of a real cluster, and what its clients were told, to the oracles of jobs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 
@@ -12,14 +10,14 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import Entry
 from quorker_sim.cases.case import RaftKnobs
-from quorker_sim.cases.promised_times import MAINTENANCE_MS
+from quorker_sim.cluster.cases.promised_times import MAINTENANCE_MS
 from quorker_sim.oracles.applied_entries import JobOracles, Order
 from quorker_sim.oracles.lease_times import fastest_ppm, pace_of
 from quorker_sim.oracles.raft_checks import Oracles
 from quorker_sim.stack_engine.loop import JumpingClock
 from quorker_sim.stack_engine.oracles.leases import Holder
 from quorker_sim.stack_engine.stack import Stack
-from quorker_sim.stories.words import format_record
+from quorker_sim.cluster.stories.words import format_record
 from quorker_sim.world.violation import Violation
 
 LOST: Final = "acknowledged is not lost"

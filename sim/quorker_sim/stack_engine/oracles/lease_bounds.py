@@ -5,8 +5,6 @@ checks run at that moment, and ask whether a holder or the leader is about to sl
 They need no rival that takes the lease, and no further entry in the log.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Generator, Iterable
 from typing import TYPE_CHECKING, Final
@@ -17,11 +15,11 @@ from quorker_core.member.replica import Replica
 from quorker_core.raft.messages import NOBODY
 from quorker_core.raft.roles import Leader
 from quorker_sim.cases.case import FaultKind
-from quorker_sim.cases.promised_times import BURST_MS, LOCAL_SHARE, MAINTENANCE_MS
+from quorker_sim.cluster.cases.promised_times import BURST_MS, LOCAL_SHARE, MAINTENANCE_MS
 from quorker_sim.oracles.lease_times import ROUNDING_MS, fastest_ppm
 from quorker_sim.stack_engine.devices import Site
 from quorker_sim.stack_engine.violation_words import Phrase
-from quorker_sim.stories.holders import fetch_of
+from quorker_sim.cluster.stories.holders import fetch_of
 from quorker_sim.world.phrases import format_instant
 from quorker_sim.world.randomness import MILLION
 from quorker_sim.world.units import SECOND

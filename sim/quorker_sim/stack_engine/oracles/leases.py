@@ -5,8 +5,6 @@ holders with each other, and with the leases that the committed log has ended. N
 overlap asks the product how long it believes that a lease lasts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 from typing import Final, Unpack
@@ -18,8 +16,8 @@ from quorker_core.jobs.records.sessions import Session
 from quorker_core.jobs.store import JobStore
 from quorker_core.timing import TIMINGS
 from quorker_sim.cases.case import Case, FaultKind
-from quorker_sim.cases.lease_situations import DISTURBING, Stake
-from quorker_sim.cases.subjects import OnStack
+from quorker_sim.cluster.cases.lease_situations import DISTURBING, Stake
+from quorker_sim.cluster.cases.subjects import OnStack
 from quorker_sim.oracles.overlapping_holders import TIMED_OUT, Beliefs
 from quorker_sim.stack_engine.devices import Process, Site
 from quorker_sim.stack_engine.oracles.conditions import Conditions

@@ -10,8 +10,6 @@ one token or ticket of its lock, or one fetch from its queue.
 A worker must also forget each job whose lease has ended, or its shutdown would wait for that job.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Generator, Iterable, Mapping
 from contextlib import contextmanager
@@ -22,7 +20,7 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.session import SessionConfig
 from quorker_core.timing import stuck_ms
 from quorker_sim.cases.case import Case
-from quorker_sim.cases.subjects import OnStack
+from quorker_sim.cluster.cases.subjects import OnStack
 from quorker_sim.stack_engine.devices import Site
 from quorker_sim.stack_engine.oracles.situations import Situations
 from quorker_sim.stack_engine.violation_words import Phrase

@@ -1,7 +1,5 @@
 """Follows the log that real members commit, and checks that they agree on it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Final, TypeAlias
 
@@ -17,8 +15,8 @@ from quorker_sim.oracles.replies import Replies
 from quorker_sim.oracles.store_invariants import require_applied, require_invariants
 from quorker_sim.stack_engine.devices import Site
 from quorker_sim.stories.events import EventKind, Note, Trait
-from quorker_sim.stories.facts import IN_SNAPSHOT
-from quorker_sim.stories.words import format_configuration, format_entry
+from quorker_sim.cluster.stories.facts import IN_SNAPSHOT
+from quorker_sim.cluster.stories.words import format_configuration, format_entry
 from quorker_sim.world.process_ids import ProcessId, member_id
 from quorker_sim.world.text import fill
 from quorker_sim.world.violation import Violation

@@ -11,8 +11,6 @@ members are not narrow, and that nothing else has happened except resets of conn
 The times follow from the sizes in the committed log, and not from the product's windows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Final
 
@@ -20,7 +18,7 @@ from quorker_core.jobs.records.lifecycle import DELETED
 from quorker_core.jobs.records.sessions import BUSY_KINDS
 from quorker_core.timing import TIMINGS
 from quorker_sim.cases.case import FaultKind
-from quorker_sim.cases.promised_times import NARROW_EXTRA_SECONDS, NARROW_FACTOR, NARROWEST
+from quorker_sim.cluster.cases.promised_times import NARROW_EXTRA_SECONDS, NARROW_FACTOR, NARROWEST
 from quorker_sim.stack_engine.devices import Socket
 from quorker_sim.stack_engine.plain_commands import RealClient
 from quorker_sim.stack_engine.stack import Stack

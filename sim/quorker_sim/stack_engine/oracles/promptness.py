@@ -9,8 +9,6 @@ it. A backlog is no violation nevertheless, because a queued job waits only as l
 same slot stays idle, and a fetch only from when it is the oldest of its process.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterator, Mapping
 from typing import Final, TypeAlias
 
@@ -21,8 +19,8 @@ from quorker_core.jobs.records.lifecycle import ENQUEUED
 from quorker_core.jobs.records.sessions import BUSY_KINDS, Lease, LeaseKind
 from quorker_core.jobs.store import JobStore
 from quorker_sim.cases.case import OpKind
-from quorker_sim.cases.coverage import LATE_WORK
-from quorker_sim.cases.promised_times import FAST_SECONDS, SETTLE_SECONDS, SILENT_SETTLE_SECONDS, WAIT_SECONDS
+from quorker_sim.cluster.cases.coverage import LATE_WORK
+from quorker_sim.cluster.cases.promised_times import FAST_SECONDS, SETTLE_SECONDS, SILENT_SETTLE_SECONDS, WAIT_SECONDS
 from quorker_sim.client_requests.scripts import OFFERED, resource_of
 from quorker_sim.stack_engine.plain_commands import RealClient
 from quorker_sim.stack_engine.stack import Stack

@@ -1,7 +1,5 @@
 """Notes which holders really meet which trouble, whatever the case has planned."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
@@ -9,7 +7,7 @@ from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.jobs.commands.outcome import ApplyResult, Cancellation
 from quorker_core.jobs.store import JobStore
 from quorker_sim.cases.case import FaultKind
-from quorker_sim.cases.lease_situations import Held, Stake, Trouble, name_of
+from quorker_sim.cluster.cases.lease_situations import Held, Stake, Trouble, name_of
 from quorker_sim.oracles.overlapping_holders import TIMED_OUT
 
 if TYPE_CHECKING:

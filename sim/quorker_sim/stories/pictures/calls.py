@@ -1,8 +1,6 @@
 """Draws the calls of a run's clients over time, one in each row, between the faults and the
 lines that the workload has logged."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

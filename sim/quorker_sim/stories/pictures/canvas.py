@@ -1,8 +1,6 @@
 """Provides what all pictures share: the figure, the colors, and text that is never read as
 markup."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace

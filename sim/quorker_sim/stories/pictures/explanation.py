@@ -2,8 +2,6 @@
 and for each session of a database, and a row for each event. The rows are in order, but not to
 scale, so no two labels collide."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from itertools import cycle

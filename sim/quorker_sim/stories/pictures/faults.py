@@ -1,7 +1,5 @@
 """Draws the faults of a run as labelled bands, in rows at the top of a picture."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Draws the roles and terms of the members over time, below the faults."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -12,8 +12,6 @@ not run yet gets one run, and each guarantee that has not been exercised yet get
 The costs come from `costs.toml` and not from a clock, so the rounds are the same on every machine.
 """
 
-from __future__ import annotations
-
 import math
 import tomllib
 from collections import Counter

@@ -4,8 +4,6 @@ A campaign runs chunks of neighboring seeds. It records each finished seed, so i
 and continue later. Each failure becomes a scenario.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys
@@ -22,7 +20,7 @@ from tempfile import TemporaryFile
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from quorker_core.errors import InvalidInput, QuorkerError
-from quorker_sim.cases.broken_guarantees import breach_words
+from quorker_sim.cluster.cases.broken_guarantees import breach_words
 from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.runner.case_failure import CaseFailure

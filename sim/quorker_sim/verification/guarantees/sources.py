@@ -8,8 +8,6 @@
 A profile keeps its own name, and the others are called `scenario NAME` and `case NAME`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum

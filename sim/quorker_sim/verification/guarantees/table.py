@@ -4,14 +4,12 @@
 this table.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
 from quorker_core.errors import InvalidInput
-from quorker_sim.cases.broken_guarantees import table_entries
+from quorker_sim.cluster.cases.broken_guarantees import table_entries
 from quorker_sim.cases.case import RunReport
 from quorker_sim.verification.mutants.mutant import Mutant
 from quorker_sim.world.violation import plain_name

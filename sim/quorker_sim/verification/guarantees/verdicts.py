@@ -1,12 +1,10 @@
 """Gives the verdict of `quorker sim verify` on each guarantee."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 
-from quorker_sim.cases.broken_guarantees import guarantee_of
+from quorker_sim.cluster.cases.broken_guarantees import guarantee_of
 from quorker_sim.verification.guarantees.seed_campaign import Totals
 from quorker_sim.verification.guarantees.table import GUARANTEES, Guarantee
 

@@ -1,7 +1,5 @@
 """Defines mutants that drop an acknowledged signal or result, and tell nobody."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Final
 
@@ -10,7 +8,7 @@ from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.steps import handlers as steps
 from quorker_core.jobs.tables import Tables
 from quorker_sim.cases.case import DRAW_MAX, Case, Move, StoreKnobs
-from quorker_sim.cases.subjects import StoreAlone
+from quorker_sim.cluster.cases.subjects import StoreAlone
 from quorker_sim.oracles.general.results import KEPT
 from quorker_sim.oracles.general.steps import RECEIVED
 from quorker_sim.verification.mutants.application import of_enqueues

@@ -1,8 +1,6 @@
 """Plants bugs in the history, in backups, in durable jobs and in the code of the App. Ordinary
 seeds of the profiles `product`, `workflows`, `history`, `store` and `steps` must find them."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
 from importlib import import_module
@@ -27,7 +25,7 @@ from quorker_core.jobs.steps.table import Steps
 from quorker_core.jobs.tables import Tables
 from quorker_core.member import membership_changes
 from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind
-from quorker_sim.cases.subjects import BuiltInApp, JobsOnCore
+from quorker_sim.cluster.cases.subjects import BuiltInApp, JobsOnCore
 from quorker_sim.oracles.general.steps import CANCELLED, RECEIVED, RECORDED, UNDONE, WOKEN
 from quorker_sim.verification.mutants.cases import store_alone
 from quorker_sim.verification.mutants.mutant import Argument, Original, always, around, before, bug, instead

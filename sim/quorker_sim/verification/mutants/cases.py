@@ -5,8 +5,6 @@ length of a lease. Without a mutant, these cases break no guarantee, so `quorker
 runs them too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from itertools import count
@@ -35,9 +33,9 @@ from quorker_sim.cases.case import (
 )
 from quorker_sim.cases.fault_rules import mask_of_all, obstacle, why_idle
 from quorker_sim.cases.fault_table import HOUR_MS, YEAR_MS
-from quorker_sim.cases.numbered_ops import op_from_number
-from quorker_sim.cases.subjects import BareRaft, JobsOnCore, OnCore, StoreAlone
-from quorker_sim.generators.cases import Profile
+from quorker_sim.cluster.cases.numbered_ops import op_from_number
+from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnCore, OnCore, StoreAlone
+from quorker_sim.cluster.generators.cases import Profile
 from quorker_sim.workloads.profiles import (
     CHURN,
     DAMAGE,

@@ -1,7 +1,5 @@
 """Lists all mutants, and those that the tests look for."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace

@@ -1,8 +1,6 @@
 """Plants a bug in the simulator itself, which would falsify its deployments. It breaks no
 guarantee of quorker, so `verify` does not run its case."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Final
 

@@ -5,8 +5,6 @@ Bugs of the storage code need runs whose disks are files.
 """
 
 # pyright: reportPrivateUsage=false
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Plants bugs that make the answer to a query depend on whether its jobs are in the history."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Final
 

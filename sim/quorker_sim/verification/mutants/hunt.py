@@ -4,8 +4,6 @@ The first violation decides. If an unexpected oracle reports it, the bug is not 
 luck, or the bug breaks something else.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Callable, Mapping, Sequence
@@ -13,7 +11,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 from quorker_sim.cases.case import Case, RunReport
-from quorker_sim.cases.oracle_names import ORACLES
+from quorker_sim.cluster.cases.oracle_names import ORACLES
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.scenario_files.scenario import Scenario
 from quorker_sim.search.interpreter import Interpreter, ask

@@ -1,8 +1,6 @@
 """Defines mutants of the job store: jobs, sessions, locks, batches, schedules, limits and job
 logs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from operator import itemgetter

@@ -4,8 +4,6 @@ An oracle usually reports a bug before it does harm. A lesson must show the harm
 bugs also switch off the oracle that would object first.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
@@ -18,7 +16,7 @@ from quorker_core.member.log_time import LogClock
 from quorker_core.packing import Decoded
 from quorker_core.raft import quorum
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind
-from quorker_sim.cases.subjects import JobsOnCore
+from quorker_sim.cluster.cases.subjects import JobsOnCore
 from quorker_sim.disks.record_disk import SimDisk
 from quorker_sim.oracles.applied_entries import JobOracles
 from quorker_sim.oracles.raft_checks import Oracles

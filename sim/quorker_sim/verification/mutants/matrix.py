@@ -1,8 +1,6 @@
 """Builds the matrix of mutants: the oracle that found each, the number of runs and the CPU
 time."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor

@@ -6,8 +6,6 @@ A bug patches the core or a simulated driver at the spot where a programmer woul
 The patched code has no hooks for this.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Hashable
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Plants bugs that make work on a narrow link endless, for `trials/narrow_links.py` to find."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorker_core.wire.grant_flow import NoticeReceiver, NoticeSender

@@ -2,8 +2,6 @@
 cases of their own."""
 
 # pyright: reportPrivateUsage=false
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from typing import Final
@@ -51,8 +49,8 @@ from quorker_core.session import ClientSession
 from quorker_sim.cases.case import Case, Fault, FaultKind, MachineKnobs, with_jobs
 from quorker_sim.core_engine.oracles.prompt_members import ANSWERS
 from quorker_sim.core_engine.oracles.prompt_sessions import RETRIES
-from quorker_sim.generators.clients import after_warm_up
-from quorker_sim.generators.settings import compared
+from quorker_sim.cluster.generators.clients import after_warm_up
+from quorker_sim.cluster.generators.settings import compared
 from quorker_sim.oracles.bounds import BOUNDED, MEMORY, WORK
 from quorker_sim.oracles.expiry import EXPIRES
 from quorker_sim.oracles.general.calls import ACCOUNTED, IN_ORDER

@@ -1,8 +1,6 @@
 """Plants bugs that break a promise to callers or operators, and that a reference model can share
 with the store. Their case runs without the model, so only the oracles of the promises find them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterable
 from dataclasses import replace
 from typing import Final
@@ -13,7 +11,7 @@ from quorker_core.jobs.options import continuations, enqueue
 from quorker_core.jobs.steps import children
 from quorker_core.jobs.tables import Tables
 from quorker_sim.cases.case import DRAW_MAX, Case, Move, StoreKnobs
-from quorker_sim.cases.subjects import StoreAlone
+from quorker_sim.cluster.cases.subjects import StoreAlone
 from quorker_sim.oracles.general.parents import PARENTS_FIRST
 from quorker_sim.verification.mutants.mutant import Argument, always, around, bug, instead
 from quorker_sim.workloads.store_alone.removals.second_callers import SPARED

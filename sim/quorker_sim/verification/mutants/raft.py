@@ -1,8 +1,6 @@
 """Defines mutants of Raft: elections, replication, commits, membership, snapshots, reads and
 rejoins."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Final

@@ -1,8 +1,6 @@
 """Plants bugs in real clients and holders, for the cases of `trials/clients.py` to find."""
 
 # pyright: reportPrivateUsage=false
-from __future__ import annotations
-
 from pkgutil import resolve_name
 from typing import Final
 

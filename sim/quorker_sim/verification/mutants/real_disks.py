@@ -1,8 +1,6 @@
 """Plants bugs in how a real member treats its log, its snapshots and its directory."""
 
 # pyright: reportPrivateUsage=false
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import replace
 from typing import Final

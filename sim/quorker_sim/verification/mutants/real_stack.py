@@ -1,8 +1,6 @@
 """Plants bugs in the real driver, client, worker and backup, for `real` and `leases` to find."""
 
 # pyright: reportPrivateUsage=false
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from contextvars import copy_context
@@ -20,8 +18,8 @@ from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import InstallSnapshot
 from quorker_core.session import ClientSession, SessionState
 from quorker_sim.cases.case import Case, Fault, FaultKind, MachineKnobs
-from quorker_sim.cases.lease_situations import ROUND, Held, Trouble, situation_of
-from quorker_sim.disks.crash_states import ForgetfulFileSystem
+from quorker_sim.cluster.cases.lease_situations import ROUND, Held, Trouble, situation_of
+from quorker_sim.world.crash_states import ForgetfulFileSystem
 from quorker_sim.oracles.removed_safeguards import write_without_sync
 from quorker_sim.verification.mutants.drivers import WRONG_ANSWER, repeat_former_answer
 from quorker_sim.verification.mutants.mutant import (

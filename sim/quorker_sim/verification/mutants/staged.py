@@ -4,8 +4,6 @@ except for a few random draws.
 Unlike the cases in `cases`, they do not start from a profile, and are as small as possible.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorker_sim.cases.case import (
@@ -19,7 +17,7 @@ from quorker_sim.cases.case import (
     RaftKnobs,
     by_time,
 )
-from quorker_sim.cases.subjects import BareRaft
+from quorker_sim.cluster.cases.subjects import BareRaft
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.units import MS
 

@@ -1,8 +1,6 @@
 """Defines mutants of upgrades: when the level rises, and who may still read the log."""
 
 # pyright: reportPrivateUsage=false
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 from typing import Final
@@ -27,8 +25,8 @@ from quorker_sim.cases.case import (
     by_time,
     with_jobs,
 )
-from quorker_sim.cases.subjects import JobsOnCore, OnCore
-from quorker_sim.generators.faults import with_crashes_at_first_start
+from quorker_sim.cluster.cases.subjects import JobsOnCore, OnCore
+from quorker_sim.cluster.generators.faults import with_crashes_at_first_start
 from quorker_sim.verification.mutants.mutant import (
     Original,
     after,

@@ -1,8 +1,6 @@
 """Plants bugs that leave a healthy worker waiting, for the cases of `trials/waits.py` to find."""
 
 # pyright: reportPrivateUsage=false
-from __future__ import annotations
-
 from typing import Final
 
 from quorker_core.member import deliveries

@@ -1,7 +1,5 @@
 """Uses the App as applications and operators do. Each method is an `action` of the case."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -20,7 +18,7 @@ from quorker.values.payload import decode_result
 from quorker_core.jobs.records.lifecycle import DELETED, FAILED, QUARANTINED, SUCCEEDED
 from quorker_core.replay import RECEIVE_AGAIN, has_name
 from quorker_sim.cases.case import QUEUES
-from quorker_sim.cases.lease_situations import Trouble
+from quorker_sim.cluster.cases.lease_situations import Trouble
 from quorker_sim.stack_engine.threads import run_in_thread
 from quorker_sim.workloads.an_app import audit
 from quorker_sim.workloads.an_app.api_user import UNDONE_BY, ApiUser

@@ -3,8 +3,6 @@
 An expected answer is plain data, in which `Having` stands for an object with these attributes.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import UTC, datetime, timedelta

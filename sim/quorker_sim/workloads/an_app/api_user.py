@@ -5,8 +5,6 @@ log entry, and a read is judged only if that answer has stayed the same. A wait 
 its job or batch has finished meanwhile.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Generator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial

@@ -5,8 +5,6 @@ come from pools of two or three, so that calls meet each other. Jobs and batches
 calls of any process. Durations are written as numbers, as timedeltas or as text.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime

@@ -4,8 +4,6 @@ The same checks apply to a job in memory and to one on disk, at every member, be
 restore.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping
 from datetime import UTC, datetime, timedelta

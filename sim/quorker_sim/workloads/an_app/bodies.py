@@ -4,8 +4,6 @@ Each line of a body returns its outcome as text. Steps return something else eac
 a replay that repeats a step or confuses two records sees another outcome than the run before it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from contextvars import Context, ContextVar

@@ -4,8 +4,6 @@ Half of these callers cancel a call that takes too long. The others wait for the
 `stack_engine/oracles/leftovers.py` judges what they leave in the store.
 """
 
-from __future__ import annotations
-
 import math
 from contextlib import nullcontext
 from functools import partial
@@ -13,7 +11,7 @@ from typing import Final
 
 import trio
 
-from quorker_sim.cases.lease_situations import BRIEF_HOLDS_MS
+from quorker_sim.cluster.cases.lease_situations import BRIEF_HOLDS_MS
 from quorker_sim.workloads.an_app.program import Program, Work
 from quorker_sim.workloads.an_app.storage_api import offer_job, settle_fetch
 from quorker_sim.workloads.an_app.timeline import ON_TIME, require

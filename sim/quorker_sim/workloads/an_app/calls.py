@@ -3,8 +3,6 @@
 Each seed turns some options on, and each call gets a random combination of those.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """Draws the cases in which an App and an operator use a real cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final
@@ -21,10 +19,10 @@ from quorker_sim.cases.case import (
     by_time,
 )
 from quorker_sim.cases.fault_rules import without_idle_faults
-from quorker_sim.cases.lease_situations import DISTURBING
-from quorker_sim.cases.subjects import BareRaft, BuiltInApp
-from quorker_sim.generators.on_stack import APP_FAULTS, READY_NS, draw_fault, moment, with_changes_of_members
-from quorker_sim.generators.on_stack import drawn as drawn_for_commands
+from quorker_sim.cluster.cases.lease_situations import DISTURBING
+from quorker_sim.cluster.cases.subjects import BareRaft, BuiltInApp
+from quorker_sim.cluster.generators.on_stack import APP_FAULTS, READY_NS, draw_fault, moment, with_changes_of_members
+from quorker_sim.cluster.generators.on_stack import drawn as drawn_for_commands
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.units import MS
 

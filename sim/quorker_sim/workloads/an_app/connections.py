@@ -1,7 +1,5 @@
 """Uses further connections: for broadcasts, through a slow member, and with wrong settings."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import replace
 from typing import Final
@@ -16,7 +14,7 @@ from quorker_core.wire.requests import DiallerRole
 from quorker_sim.stack_engine.devices import SECRET
 from quorker_sim.stack_engine.stack import address_of
 from quorker_sim.stack_engine.violation_words import mismatch
-from quorker_sim.stories.words import format_record
+from quorker_sim.cluster.stories.words import format_record
 from quorker_sim.workloads.an_app.program import Program
 from quorker_sim.workloads.an_app.timeline import AS_SENT, RIGHT, require
 from quorker_sim.world.randomness import Stream

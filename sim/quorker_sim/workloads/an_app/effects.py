@@ -5,8 +5,6 @@ has replied. The store's own oracles judge what the command does. An operation o
 take only jobs that match, and each job that matches and does not change meanwhile.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
@@ -23,7 +21,7 @@ from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import DELETED, ENDED
 from quorker_core.jobs.schedules import commands as schedules
 from quorker_core.jobs.tenants.commands import SetRule
-from quorker_sim.stories.words import format_record
+from quorker_sim.cluster.stories.words import format_record
 from quorker_sim.workloads.an_app.answers import Having, disagreement, stored_job, summary_of
 from quorker_sim.workloads.an_app.calls import ms_of, states_of, with_handles, wt_of
 from quorker_sim.workloads.an_app.timeline import AS_ASKED, KEPT, RIGHT, difference, require

@@ -4,8 +4,6 @@ A process with the same name replaces the session, or its connection is closed. 
 neither, so these holders have a connection of their own, and do not report to a `Holder`.
 """
 
-from __future__ import annotations
-
 from contextlib import AbstractAsyncContextManager, suppress
 from typing import Any, Final
 

@@ -4,8 +4,6 @@ A failed job leaves only by a rule that somebody has set, by a command, or with 
 checks here use only the answers of members, and know nothing of records or of the order of removal.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from contextlib import suppress
 from functools import partial

@@ -3,8 +3,6 @@
 They must share their polls, and each caller that stays must get one of the jobs that then arrive.
 """
 
-from __future__ import annotations
-
 import math
 from contextlib import suppress
 from typing import Any, Final, cast

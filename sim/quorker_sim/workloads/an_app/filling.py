@@ -4,8 +4,6 @@ The jobs wait in a queue that no worker serves, because running them would take 
 Once deleted, they fill the chunks of histories, snapshots and backups.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from quorker import Call

@@ -5,8 +5,6 @@ must answer as those of a store that has all these jobs in memory. A size limit 
 oldest jobs, and no more than it needs to. `failed_jobs` checks what it does to failed jobs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final
 

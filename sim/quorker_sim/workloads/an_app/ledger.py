@@ -1,7 +1,5 @@
 """Collects what the processes of a run have asked for and seen, and what the log has done."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Container, Generator, Sequence
 from contextlib import contextmanager
@@ -18,7 +16,7 @@ from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import ENQUEUED, FAILED, PROCESSING
 from quorker_core.jobs.store import JobStore
 from quorker_sim.cases.case import OpKind
-from quorker_sim.cases.lease_situations import DISTURBING
+from quorker_sim.cluster.cases.lease_situations import DISTURBING
 from quorker_sim.stack_engine.devices import Process, Site
 from quorker_sim.workloads.an_app.calls import Features
 from quorker_sim.workloads.an_app.timeline import (

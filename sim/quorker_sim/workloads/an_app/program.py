@@ -1,7 +1,5 @@
 """Holds the App of one process, and what its tasks and callers need to report to the ledger."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager

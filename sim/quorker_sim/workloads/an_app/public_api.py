@@ -1,7 +1,5 @@
 """Finds the public operations of an App and of the objects that it hands out, by introspection."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple

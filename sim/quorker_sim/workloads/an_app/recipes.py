@@ -4,8 +4,6 @@ They have what drawn bodies lack: sync code in threads, mistakes that must quara
 second version of their code for `quorker job check`. They have no call, so the timeline skips them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress

@@ -1,13 +1,11 @@
 """Runs the built-in App and its operator."""
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from contextlib import contextmanager
 from dataclasses import replace
 
 from quorker_sim.cases.case import Case
-from quorker_sim.cases.subjects import OnStack
+from quorker_sim.cluster.cases.subjects import OnStack
 from quorker_sim.stack_engine.oracles.callers import checked_sessions
 from quorker_sim.stack_engine.trial_operator import TrialOperator
 from quorker_sim.stack_engine.troubles import Troubles

@@ -2,8 +2,6 @@
 parts or commands. A run has too few jobs to reach the real sizes. None of them may change what a
 caller is told."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorker_sim.world.randomness import Stream

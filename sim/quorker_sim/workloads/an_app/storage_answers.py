@@ -5,8 +5,6 @@ answer comes from the code of the storage API, whose bugs would then be on both 
 stands beside the command that it means, and the reference model applies that command.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import nullcontext, suppress
 from typing import Final, TypeAlias

@@ -1,7 +1,5 @@
 """Holds fetches and locks of the storage API in competition with other callers."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final
@@ -12,9 +10,9 @@ from quorker.admin import changes
 from quorker.admin.reads import run
 from quorker_core.errors import Rejected
 from quorker_core.jobs.commands.catalogue import RequeueFetched
-from quorker_sim.cases.lease_situations import FETCH_EVENTS
+from quorker_sim.cluster.cases.lease_situations import FETCH_EVENTS
 from quorker_sim.stack_engine.oracles.leases import Holder
-from quorker_sim.stories.holders import fetch_of, lock_on
+from quorker_sim.cluster.stories.holders import fetch_of, lock_on
 from quorker_sim.workloads.an_app.program import Planned, Program
 from quorker_sim.workloads.an_app.timeline import TOLD_OF_LOSS, must_raise, require
 from quorker_sim.world.phrases import listed

@@ -1,7 +1,5 @@
 """Defines the App of the simulated processes: its tasks, filters and schedule, and its worker."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Generator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace

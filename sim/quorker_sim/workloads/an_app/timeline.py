@@ -4,8 +4,6 @@ A timeline learns only from the facts that its methods are given. So the timelin
 cluster can be rebuilt from the facts up to its backup.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter, defaultdict
 from collections.abc import Generator, Iterator, Mapping, Sequence
@@ -26,7 +24,7 @@ from quorker_core.jobs.queries.jobs import last_error
 from quorker_core.jobs.records.finished import Record
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import DELETED, FAILED, PROCESSING, QUARANTINED, SUCCEEDED
-from quorker_sim.stories.words import format_record
+from quorker_sim.cluster.stories.words import format_record
 from quorker_sim.workloads.an_app.calls import SHARED, TaskCall, ms_of
 from quorker_sim.workloads.an_app.workflows import UNDONE, Workflow
 from quorker_sim.world.phrases import listed

@@ -1,7 +1,5 @@
 """Describes one drawn call of the public API, and records the commands that it sends."""
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple

@@ -3,8 +3,6 @@
 A *path* names a line of a body, such as `0.3.1.2`. The lines of one branch differ in its last part.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple

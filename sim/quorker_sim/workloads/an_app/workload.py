@@ -1,7 +1,5 @@
 """Implements `RealWorkload` with an App in each client process."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Generator, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, ExitStack, contextmanager, suppress
@@ -40,7 +38,7 @@ from quorker_sim.stack_engine.trial_operator import TrialOperator
 from quorker_sim.stack_engine.violation_words import Phrase, gaps_words
 from quorker_sim.stack_engine.worker import RESTART_SECONDS
 from quorker_sim.stack_engine.workload import BackupContents, RealWorkload, TakenBackup
-from quorker_sim.stories.holders import fetch_of
+from quorker_sim.cluster.stories.holders import fetch_of
 from quorker_sim.workloads.an_app import audit, failed_jobs, histories
 from quorker_sim.workloads.an_app.actions import ACTOR, STORE_LIMITS, Actions
 from quorker_sim.workloads.an_app.bodies import APPROVAL

@@ -3,8 +3,6 @@
 Such a caller does not retry. A proposal is acknowledged when the process that took it applies it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterable
 from functools import partial
 

@@ -3,8 +3,6 @@
 It stands in for `quorker_transport.member.node` as far as Raft goes. `member_node` adds clients.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial

@@ -19,8 +19,6 @@ A member does what it is asked to do, or gives a true reason why it cannot.
 * A membership change gives each node that it names the requested role.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Sequence
 from typing import Final, TypeVar
 
@@ -33,7 +31,7 @@ from quorker_core.raft.log import ENTRY_OVERHEAD_BYTES
 from quorker_core.raft.messages import CONFIG_KINDS, NOBODY, NORMAL, ConfState, EntryKind, Message, NodeId
 from quorker_core.raft.roles import Candidate, Follower, Leader, PreCandidate
 from quorker_sim.oracles.raft_checks import has_quorum
-from quorker_sim.stories.words import format_change, format_configuration, format_record
+from quorker_sim.cluster.stories.words import format_change, format_configuration, format_record
 from quorker_sim.world.violation import Violation
 
 M = TypeVar("M")

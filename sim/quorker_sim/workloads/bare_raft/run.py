@@ -5,8 +5,6 @@ cannot commit looks healthy, too. A new entry could hide that problem by committ
 each member must first answer a read, and only then gets a proposal.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 

@@ -4,8 +4,6 @@ Each payload starts with its own number, so that oracles can tell which proposal
 from.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 
@@ -19,7 +17,7 @@ from quorker_sim.core_engine.members.membership import CHANGES, drawn_change
 from quorker_sim.core_engine.members.world import SimWorld
 from quorker_sim.stories.events import NO_TRAIT, EventKind, Note, Trait
 from quorker_sim.stories.trace import What
-from quorker_sim.stories.words import format_change
+from quorker_sim.cluster.stories.words import format_change
 from quorker_sim.workloads.bare_raft.calls import RaftCalls
 from quorker_sim.workloads.bare_raft.node import SimNode
 from quorker_sim.world.randomness import Stream

@@ -5,8 +5,6 @@ expires. So these clients look at the oracles' store and at the uncommitted log 
 real client can see. They send only commands that a real client could have sent by chance.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 from typing import Final
@@ -17,7 +15,7 @@ from quorker_core.jobs.store import JobStore
 from quorker_sim.cases.case import Op, OpKind
 from quorker_sim.client_requests.store import K, Ways
 from quorker_sim.oracles.queries import SURVEY
-from quorker_sim.stories.facts import name_in
+from quorker_sim.cluster.stories.facts import name_in
 from quorker_sim.workloads.drawn_requests import DrawnRequests
 from quorker_sim.world.randomness import Stream
 

@@ -4,8 +4,6 @@ Without `jobs.reliable`, some of its jobs report an outcome after they were stop
 a frozen process would. The client tells the oracle `Beliefs` what it believes that it holds.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Final
@@ -21,8 +19,8 @@ from quorker_core.running_jobs import RunningJobs
 from quorker_core.session import SessionState
 from quorker_core.session_terms import Resolve
 from quorker_sim.cases.case import QUEUES, Op, OpKind
-from quorker_sim.cases.long_work import CUT_SHORT
-from quorker_sim.cases.subjects import JobsOnCore
+from quorker_sim.cluster.cases.long_work import CUT_SHORT
+from quorker_sim.cluster.cases.subjects import JobsOnCore
 from quorker_sim.client_requests.enqueues import PLAIN, POISON, EnqueuingClient, is_cut_short
 from quorker_sim.client_requests.recorder import CallRecorder
 from quorker_sim.client_requests.scripts import disturbs_fetches
@@ -36,9 +34,9 @@ from quorker_sim.oracles.replies import Answer
 from quorker_sim.oracles.true_answers import SimQuery
 from quorker_sim.stories.calls import NEEDLESS
 from quorker_sim.stories.events import EventKind
-from quorker_sim.stories.holders import lock_on
+from quorker_sim.cluster.stories.holders import lock_on
 from quorker_sim.stories.trace import What
-from quorker_sim.stories.words import asked_to
+from quorker_sim.cluster.stories.words import asked_to
 from quorker_sim.workloads.job_requests import JobRequests
 from quorker_sim.workloads.jobs_on_core.aimed_requests import AimedRequests
 from quorker_sim.workloads.jobs_on_core.scripted_fetch import ScriptedFetch

@@ -6,8 +6,6 @@ other drawn commands, its records depend on the oracles' store, and include some
 refuse.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 from typing import Any, Final
@@ -19,7 +17,7 @@ from quorker_core.replay import UNDO
 from quorker_core.session_terms import Resolve
 from quorker_sim.cases.case import QUEUES, Op, OpKind
 from quorker_sim.client_requests.store import OUTCOME_MS, PATIENCE_MS
-from quorker_sim.stories.facts import EDITED, name_in
+from quorker_sim.cluster.stories.facts import EDITED, name_in
 from quorker_sim.workloads.jobs_on_core.client import SimClient
 from quorker_sim.workloads.store_alone.fitting import skipping_if_possible
 from quorker_sim.workloads.store_alone.values import DURABLE

@@ -1,8 +1,6 @@
 """Checks that members of different builds can apply what they get, and agree on their level and
 on the cluster's identity."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from quorker_core.jobs.kernel.state import IDENTITY_BYTES

@@ -1,7 +1,5 @@
 """Implements a member with a job store, whose every step the oracles of jobs check."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 
@@ -24,7 +22,7 @@ from quorker_sim.oracles.lease_times import WatchedLeader
 from quorker_sim.oracles.queries import SURVEY, Survey
 from quorker_sim.oracles.true_answers import SimQuery
 from quorker_sim.stories.trace import What
-from quorker_sim.stories.words import Forwarded
+from quorker_sim.cluster.stories.words import Forwarded
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.kernel import ignore
 from quorker_sim.world.randomness import Stream

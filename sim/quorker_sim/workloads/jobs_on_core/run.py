@@ -3,8 +3,6 @@
 At the end each member must serve a client, all jobs must end, and all stores must be equal.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Mapping
 from typing import Final
 
@@ -18,8 +16,8 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.member.log_time import batch_in, founding_in, level_in
 from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.case import FASTEST_PPM, FaultKind, Op
-from quorker_sim.cases.subjects import JobsOnCore
-from quorker_sim.core_engine.faults.network import Strike
+from quorker_sim.cluster.cases.subjects import JobsOnCore
+from quorker_sim.sans_io.network_faults import Strike
 from quorker_sim.core_engine.members.host import leader_of
 from quorker_sim.core_engine.members.member_node import MAINTENANCE_MS
 from quorker_sim.core_engine.members.membership import check_addresses

@@ -3,8 +3,6 @@
 `quorker_sim.stack_engine.fetches` does the same with the production code.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from math import ceil
 from typing import TYPE_CHECKING
@@ -19,7 +17,7 @@ from quorker_sim.cases.case import JobsKnobs, Op
 from quorker_sim.client_requests.scripts import OFFERED, POLL_MS, settlement
 from quorker_sim.client_requests.store import OUTCOME_MS
 from quorker_sim.oracles.overlapping_holders import Beliefs
-from quorker_sim.stories.holders import fetch_of
+from quorker_sim.cluster.stories.holders import fetch_of
 from quorker_sim.world.units import MS
 
 if TYPE_CHECKING:

@@ -1,12 +1,10 @@
 """Runs real clients that send every kind of plain command."""
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from contextlib import contextmanager
 
 from quorker_sim.cases.case import Case
-from quorker_sim.cases.subjects import OnStack
+from quorker_sim.cluster.cases.subjects import OnStack
 from quorker_sim.client_requests.storage_api import StorageApiRequests
 from quorker_sim.stack_engine.oracles.callers import checked_sessions
 from quorker_sim.stack_engine.phases import PhasedRun

@@ -3,8 +3,6 @@
 Each limit is divided and not replaced, so that the product's own values still matter.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from contextlib import ExitStack, contextmanager
 from functools import partial, partialmethod

@@ -1,10 +1,8 @@
 """Lowers the fixed caps of the job store, which a short run would never reach.
 
-Unlike the constants in `cases/sizes.py`, these caps decide replies. So they are not lowered in runs
+Unlike the constants in `cluster/cases/sizes.py`, these caps decide replies. So they are not lowered in runs
 with the reference model, or in logs that released versions replay.
 """
-
-from __future__ import annotations
 
 import sys
 from collections.abc import Generator, Sequence

@@ -8,8 +8,6 @@ seeds have a *focus*: one feature gets up to half of the moves, and few other fe
 bugs lie between two features, so half of these seeds also have a *partner*, which is always on.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import cache
 from typing import Final, get_type_hints
@@ -17,9 +15,9 @@ from typing import Final, get_type_hints
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.levels import LEVELS, NEWEST
 from quorker_sim.cases.case import DRAW_MAX, Case, Move, StoreKnobs
-from quorker_sim.cases.store_moves import COMMANDS, FEATURE_OF, FEATURES, OTHER_MOVES
-from quorker_sim.cases.subjects import StoreAlone
-from quorker_sim.generators.settings import small_sizes
+from quorker_sim.cluster.cases.store_moves import COMMANDS, FEATURE_OF, FEATURES, OTHER_MOVES
+from quorker_sim.cluster.cases.subjects import StoreAlone
+from quorker_sim.cluster.generators.settings import small_sizes
 from quorker_sim.world.randomness import MILLION, Stream
 
 MOVES_OF: Final = {

@@ -5,8 +5,6 @@ whether the drawn fields fit together. If they do not, the command is drawn agai
 options. Special code is needed only where a handler would refuse nearly every random command.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import cache, partial

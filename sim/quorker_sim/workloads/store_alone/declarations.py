@@ -4,8 +4,6 @@ An *option* is a field that has a default. The options of a nested record have d
 `start.tenant`. Nothing here names a field, so a new option is found as soon as it is declared.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator
 from dataclasses import MISSING, fields
 from functools import cache

@@ -1,7 +1,5 @@
 """Says which drawn options and values fit together."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

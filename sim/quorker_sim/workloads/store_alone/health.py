@@ -4,8 +4,6 @@ A member reads its whole store for these checks, so they must work in any state.
 the same kinds of problems on every member, including one that has loaded a snapshot.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorker_core.jobs.store import JobStore

@@ -1,7 +1,5 @@
 """Moves some jobs of a copy of the store to a history, and checks that no query notices."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable, Sequence
 from contextlib import closing
@@ -15,7 +13,7 @@ from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import FINISHED
 from quorker_core.jobs.store import JobStore
 from quorker_sim.cases.case import SizeKnobs
-from quorker_sim.cases.sizes import resized
+from quorker_sim.cluster.cases.sizes import resized
 from quorker_sim.oracles.general.copies import MovingStore, copy_miscounts
 from quorker_sim.oracles.history_answers import check_answers, check_inexact_counts
 from quorker_sim.world.randomness import Stream

@@ -5,8 +5,6 @@ any query with any arguments: it raises only `QueryError`, its answer can be sen
 nothing, and a store that was loaded from a snapshot gives the same answer.
 """
 
-from __future__ import annotations
-
 from functools import cache
 from typing import Final, get_type_hints
 

@@ -4,8 +4,6 @@ Random commands seldom end a batch, its continuations and the holder of a unique
 the answers about these jobs depend on other jobs, which may be stored elsewhere.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from quorker_core.jobs.commands import catalogue as c

@@ -1,9 +1,7 @@
 """Runs a job store alone, and reports on it."""
 
-from __future__ import annotations
-
 from quorker_sim.cases.case import Case, RunReport
-from quorker_sim.cases.subjects import StoreAlone
+from quorker_sim.cluster.cases.subjects import StoreAlone
 from quorker_sim.stories.ending import violation_in
 from quorker_sim.stories.trace import Trace
 from quorker_sim.workloads.store_alone.run import StoreRun

@@ -1,7 +1,5 @@
 """Applies the log of a case to one job store, under the oracles, and tells the story of the run."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import Final
@@ -17,8 +15,8 @@ from quorker_core.member.job_counts import JobCounts
 from quorker_core.packing import Decoded
 from quorker_core.raft.messages import LEVEL, NORMAL, Entry
 from quorker_sim.cases.case import DRAW_MAX, Case
-from quorker_sim.cases.sizes import resized
-from quorker_sim.cases.subjects import StoreAlone
+from quorker_sim.cluster.cases.sizes import resized
+from quorker_sim.cluster.cases.subjects import StoreAlone
 from quorker_sim.oracles.bookkeeping import check_deadline, check_size
 from quorker_sim.oracles.expiry import check_nothing_is_overdue, expire_all
 from quorker_sim.oracles.general.changes import WatchedStore
@@ -30,9 +28,9 @@ from quorker_sim.oracles.queries import Survey
 from quorker_sim.oracles.schedules import ScheduleChecks
 from quorker_sim.oracles.store_invariants import WALL_FOLLOWS, require_applied
 from quorker_sim.stories.events import LOG, EventKind
-from quorker_sim.stories.facts import CommittedEntry
+from quorker_sim.cluster.stories.facts import CommittedEntry
 from quorker_sim.stories.trace import Trace, What
-from quorker_sim.stories.words import format_record, format_result
+from quorker_sim.cluster.stories.words import format_record, format_result
 from quorker_sim.workloads.store_alone.caps import OF_RULES, lowered
 from quorker_sim.workloads.store_alone.commands import DrawnCommands
 from quorker_sim.workloads.store_alone.health import check_findings

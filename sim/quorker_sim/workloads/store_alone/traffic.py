@@ -1,7 +1,5 @@
 """Turns the moves of a case into log entries, in place of clients, workers and the leader."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
@@ -23,8 +21,8 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.member.founding import draw_founding
 from quorker_core.packing import Decoded
 from quorker_sim.cases.case import Case, Move
-from quorker_sim.cases.store_moves import COMMANDS, FEATURE_OF
-from quorker_sim.cases.subjects import StoreAlone
+from quorker_sim.cluster.cases.store_moves import COMMANDS, FEATURE_OF
+from quorker_sim.cluster.cases.subjects import StoreAlone
 from quorker_sim.oracles.model.reference_model import ReferenceModel
 from quorker_sim.workloads.store_alone import relatives
 from quorker_sim.workloads.store_alone.cases import weight_of

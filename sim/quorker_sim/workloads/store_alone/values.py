@@ -7,8 +7,6 @@ keep the name that it had last.
 A new field needs an entry here only if neither its name nor its type says which values make sense.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import fields

@@ -4,8 +4,6 @@ The trials of `trials/leases.py` keep a few leases through one long trouble. So 
 change hands, their calls seldom time out, and the checks that need a healthy cluster are off.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 from typing import Any, Final
@@ -25,9 +23,9 @@ from quorker_sim.cases.case import (
     by_time,
 )
 from quorker_sim.cases.fault_table import OF_CLIENTS
-from quorker_sim.cases.lease_situations import FETCH_EVENTS
-from quorker_sim.cases.subjects import BuiltInApp, JobsOnStack
-from quorker_sim.generators.on_stack import CALM_NS
+from quorker_sim.cluster.cases.lease_situations import FETCH_EVENTS
+from quorker_sim.cluster.cases.subjects import BuiltInApp, JobsOnStack
+from quorker_sim.cluster.generators.on_stack import CALM_NS
 from quorker_sim.world.randomness import MILLION, Stream
 from quorker_sim.world.units import MS
 

@@ -4,8 +4,6 @@ Consecutive seeds go through `TROUBLES`, and draw only the details. Member 1 usu
 client keeps sending jobs. The run continues after the trouble, so that neglected work is seen.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, Final
@@ -23,7 +21,7 @@ from quorker_sim.cases.case import (
     by_time,
 )
 from quorker_sim.cases.fault_table import UNNOTICED, WORD, rule_of
-from quorker_sim.cases.subjects import JobsOnStack
+from quorker_sim.cluster.cases.subjects import JobsOnStack
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.units import MS, SECOND
 

@@ -9,8 +9,6 @@ A fault at a random time seldom meets a busy holder. So each trial arranges one 
 4. The run continues, so that a holder which should have stopped is seen.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any, Final
 
@@ -32,7 +30,7 @@ from quorker_sim.cases.case import (
 )
 from quorker_sim.cases.fault_rules import without_idle_faults
 from quorker_sim.cases.fault_table import OF_CLIENTS
-from quorker_sim.cases.lease_situations import (
+from quorker_sim.cluster.cases.lease_situations import (
     BRIEF_HOLDS_MS,
     CALL_SECONDS,
     MOMENTS,
@@ -40,8 +38,8 @@ from quorker_sim.cases.lease_situations import (
     Trouble,
     situation_of,
 )
-from quorker_sim.cases.subjects import BuiltInApp, JobsOnStack
-from quorker_sim.generators.on_stack import draw_fault
+from quorker_sim.cluster.cases.subjects import BuiltInApp, JobsOnStack
+from quorker_sim.cluster.generators.on_stack import draw_fault
 from quorker_sim.world.randomness import MILLION, Stream
 from quorker_sim.world.units import MS, SECOND
 

@@ -5,8 +5,6 @@ lease, and the time for which a member's write may stall. `stack_engine/oracles/
 judges the runs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 from typing import Any, Final
@@ -23,9 +21,9 @@ from quorker_sim.cases.case import (
     Target,
     by_time,
 )
-from quorker_sim.cases.promised_times import NARROWEST
-from quorker_sim.cases.subjects import JobsOnStack
-from quorker_sim.generators.on_stack import CALM_NS
+from quorker_sim.cluster.cases.promised_times import NARROWEST
+from quorker_sim.cluster.cases.subjects import JobsOnStack
+from quorker_sim.cluster.generators.on_stack import CALM_NS
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.units import MS
 

@@ -12,8 +12,6 @@ notice. These runs have leases of minutes, for which `troubles.py` also stretche
 `trial` draws all of that. The other cases each arrange one situation, for `quorker sim verify`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, Final
@@ -33,9 +31,9 @@ from quorker_sim.cases.case import (
 )
 from quorker_sim.cases.fault_rules import without_idle_faults
 from quorker_sim.cases.fault_table import OF_CLIENTS
-from quorker_sim.cases.promised_times import SETTLE_SECONDS, SILENT_SETTLE_SECONDS
-from quorker_sim.cases.subjects import JobsOnStack
-from quorker_sim.generators.on_stack import CALM_NS
+from quorker_sim.cluster.cases.promised_times import SETTLE_SECONDS, SILENT_SETTLE_SECONDS
+from quorker_sim.cluster.cases.subjects import JobsOnStack
+from quorker_sim.cluster.generators.on_stack import CALM_NS
 from quorker_sim.world.randomness import MILLION, Stream
 from quorker_sim.world.units import MS
 

@@ -13,7 +13,7 @@ from functools import partial
 from itertools import permutations
 
 from quorker_sim import Host, Hosts
-from quorker_sim.disks.crash_states import UNLIMITED
+from quorker_sim.world.crash_states import UNLIMITED
 from quorker_sim.programs.processes.process import here
 from quorker_sim.stack_engine.devices import Harm
 from quorker_sim.world.units import MS

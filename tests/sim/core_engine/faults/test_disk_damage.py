@@ -20,10 +20,10 @@ from quorker_core.raft.messages import (
 from quorker_sim.cases.case import Case, DiskKnobs, Fault, FaultKind, Op, OpKind, RaftKnobs, Target
 from quorker_sim.cases.fault_rules import DAMAGE_OF_LOGS
 from quorker_sim.cases.fault_table import UNNOTICED
-from quorker_sim.cases.subjects import BareRaft
+from quorker_sim.cluster.cases.subjects import BareRaft
 from quorker_sim.disks.record_disk import DurableLog
 from quorker_sim.disks.record_files import RecordFiles, recover_hard_state
-from quorker_sim.generators.cases import Profile
+from quorker_sim.cluster.generators.cases import Profile
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.scenario_files.replay_tokens import seed_line
 from quorker_sim.stories.trace import Trace

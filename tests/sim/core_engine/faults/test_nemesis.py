@@ -13,9 +13,9 @@ from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import RequestVote, VoteResponse
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind, Point, Target, Trap
 from quorker_sim.cases.fault_table import rule_of
-from quorker_sim.cases.subjects import BareRaft, JobsOnCore
-from quorker_sim.generators.cases import Profile
-from quorker_sim.generators.faults import OF_CLIENTS, OF_HOSTS
+from quorker_sim.cluster.cases.subjects import BareRaft, JobsOnCore
+from quorker_sim.cluster.generators.cases import Profile
+from quorker_sim.cluster.generators.faults import OF_CLIENTS, OF_HOSTS
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.stories.trace import Trace
 from quorker_sim.workloads.bare_raft.run import Cluster

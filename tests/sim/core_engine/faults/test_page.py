@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from quorker_sim.cases.deployments.safeguards import SAFEGUARDS
-from quorker_sim.cases.deployments.vocabulary import CHANGES, FAULTS
+from quorker_sim.cluster.cases.deployments.safeguards import SAFEGUARDS
+from quorker_sim.cluster.cases.deployments.vocabulary import CHANGES, FAULTS
 from quorker_sim.cases.fault_table import KINDS, RULES, On
 from quorker_sim.cases.units import WHOLE
 

@@ -19,8 +19,8 @@ from itertools import count, cycle, takewhile
 
 import tomli_w
 
-from quorker_sim.cases.broken_guarantees import TABLE
-from quorker_sim.cases.subjects import BuiltInApp
+from quorker_sim.cluster.cases.broken_guarantees import TABLE
+from quorker_sim.cluster.cases.subjects import BuiltInApp
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.verification.guarantees.schedule import COSTS
 from quorker_sim.verification.guarantees.sources import SourceKind, all_sources, source_named

@@ -21,8 +21,8 @@ from quorker_sim.cases.case import (
     Op,
     OpKind,
 )
-from quorker_sim.cases.lease_situations import ROUND
-from quorker_sim.generators.on_stack import with_troubled_clients
+from quorker_sim.cluster.cases.lease_situations import ROUND
+from quorker_sim.cluster.generators.on_stack import with_troubled_clients
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.scenario_files.replay_tokens import case_of, token_of
 from quorker_sim.scenario_files.scenario import Scenario, dump, parse

@@ -7,7 +7,7 @@ import pytest
 
 from quorker.recurring import TimingOptions
 from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind
-from quorker_sim.cases.subjects import BuiltInApp
+from quorker_sim.cluster.cases.subjects import BuiltInApp
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.workloads.an_app.answers import ANSWERS, Having, InAnyOrder, disagreement
 from quorker_sim.workloads.an_app.effects import CHECKS

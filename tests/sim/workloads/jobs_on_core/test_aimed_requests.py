@@ -5,7 +5,7 @@ import pytest
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
 from quorker_core.jobs.queries.catalogue import QUERIES
 from quorker_core.jobs.store import JobStore
-from quorker_sim.cases.coverage import AIMED_AT
+from quorker_sim.cluster.cases.coverage import AIMED_AT
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.workloads.jobs_on_core.client import SimClient
 from quorker_sim.workloads.profiles import AIMED, expand

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from quorker_core.jobs.commands.new_job import NewJob, StartOptions
-from quorker_sim.cases.coverage import SITUATIONS
+from quorker_sim.cluster.cases.coverage import SITUATIONS
 from quorker_sim.oracles.applied_entries import COMBINATIONS, combinations_of
 from quorker_sim.oracles.model.state import ModelJob
 

@@ -9,7 +9,7 @@ from typing import Final
 import pytest
 
 from quorker_sim.cases.case import OF_MEMBERSHIP, FaultKind, OpKind
-from quorker_sim.generators.clients import OF_LEADERS
+from quorker_sim.cluster.generators.clients import OF_LEADERS
 from quorker_sim.oracles.general.steps import WOKEN
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.scenario_files.limits import OF_BARE_MEMBERS

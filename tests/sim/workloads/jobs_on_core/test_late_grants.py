@@ -3,7 +3,7 @@
 import pytest
 
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind
-from quorker_sim.cases.subjects import JobsOnCore
+from quorker_sim.cluster.cases.subjects import JobsOnCore
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.world.units import MS
 

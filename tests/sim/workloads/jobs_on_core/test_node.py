@@ -9,7 +9,7 @@ import pytest
 from quorker_core.member.member import Member
 from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind, RaftKnobs, Target, at_level
-from quorker_sim.cases.subjects import JobsOnCore
+from quorker_sim.cluster.cases.subjects import JobsOnCore
 from quorker_sim.core_engine.members.host import leader_of
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.scenario_files.limits import check_case

@@ -10,8 +10,8 @@ from quorker_core.jobs.commands.bounds import FIRST_LEVEL
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.store import JobStore
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind, Point, RaftKnobs, Trap
-from quorker_sim.cases.subjects import JobsOnCore
-from quorker_sim.generators.faults import OF_FIRST_STARTS
+from quorker_sim.cluster.cases.subjects import JobsOnCore
+from quorker_sim.cluster.generators.faults import OF_FIRST_STARTS
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.scenario_files.limits import check_case
 from quorker_sim.stories.trace import Trace

@@ -15,7 +15,7 @@ from quorker_core.jobs.levels import LEVELS, NEWEST
 from quorker_core.jobs.steps.table import Signal
 from quorker_core.jobs.store import JobStore
 from quorker_sim.cases.case import Case, Move, StoreKnobs
-from quorker_sim.cases.subjects import StoreAlone
+from quorker_sim.cluster.cases.subjects import StoreAlone
 from quorker_sim.runner.any_case import run_case
 from quorker_sim.scenario_files.replay_tokens import case_of, token_of
 from quorker_sim.scenario_files.scenario import Scenario, dump, parse

@@ -4,8 +4,6 @@ A copy is a ZIP file whose name has the hash of its bytes, so damage always show
 when it is complete, and never changes. Only files with such names are ever deleted.
 """
 
-from __future__ import annotations
-
 import hashlib
 import io
 import json

@@ -1,7 +1,5 @@
 """Names the things on which a setup can depend, and finds their current values."""
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import os

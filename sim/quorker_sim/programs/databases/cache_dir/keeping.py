@@ -1,7 +1,5 @@
 """Reuses a prepared database or prepares it anew, and says on stderr which it does."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import sys

@@ -1,7 +1,5 @@
 """Finds the files of the code that runs, and notices if they no longer hold that code."""
 
-from __future__ import annotations
-
 import os
 import struct
 import sys

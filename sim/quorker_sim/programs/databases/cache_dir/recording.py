@@ -5,8 +5,6 @@ Python caches the folders in which it looks for modules, so a finder notes each 
 for. A shared module may have been imported long before, so all shared modules count.
 """
 
-from __future__ import annotations
-
 import importlib
 import os
 import sys

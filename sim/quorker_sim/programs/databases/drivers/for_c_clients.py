@@ -1,7 +1,5 @@
 """Keeps programs from the real network that pycurl and pyzmq reach in C, without an audit event."""
 
-from __future__ import annotations
-
 import os
 from typing import Any, Final
 

@@ -1,8 +1,6 @@
 """Refuses the monkey patches of gevent and eventlet before they change anything. They would replace
 the simulator's own threads, and give programs real sockets."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any, Final
 

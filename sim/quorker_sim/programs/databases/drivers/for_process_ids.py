@@ -1,7 +1,5 @@
 """Lets two libraries that check and break stale locks see the simulated processes and files."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from quorker_sim.programs.databases.drivers.patches import Patches

@@ -4,8 +4,6 @@ The registry refuses a name that it has seen, and each start defines the program
 Importing the library anew would also need new copies of all packages that can export metrics.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from quorker_sim.programs.databases.drivers.patches import Patches

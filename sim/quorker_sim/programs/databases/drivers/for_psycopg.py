@@ -5,8 +5,6 @@ subclasses, pools and stored aliases of `connect`. A probe shows that the instal
 takes this way. psycopg can wait in C or in Python, and programs get the functions in Python.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 import weakref

@@ -5,8 +5,6 @@ there. psycopg2 waits in Python if it has a *wait callback*. But it sends a stat
 calls that, so each method that can send checks first whose connection it has.
 """
 
-from __future__ import annotations
-
 import select
 from collections.abc import Callable, Generator
 from contextlib import contextmanager

@@ -5,8 +5,6 @@ from before the run: the statement would stay in a buffer, and go out with the t
 the check is on the attribute through which the driver reaches its buffer.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import count
 from typing import Any

@@ -5,8 +5,6 @@ runs, so the run removes it. An engine in a shared module would hand a process t
 the test or of another process, so each process gets a pool of its own.
 """
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

@@ -1,8 +1,6 @@
 """Patches the drivers and a few other libraries for one run. A library that nobody has imported yet
 is patched at the end of its import, so a simulation does not pay for those that it never uses."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Replaces attributes of a driver for programs. The test and its threads get the real ones."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial, wraps

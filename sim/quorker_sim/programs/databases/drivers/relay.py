@@ -13,8 +13,6 @@ simulated connection from a real one. A relay does not refer to the driver's obj
 connection closes when the program drops it.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import select

@@ -4,8 +4,6 @@ libpq takes a setting from the environment or from a service file only if the co
 lacks it. So a string that has `host`, `hostaddr` and `port` decides the address.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from itertools import zip_longest

@@ -5,8 +5,6 @@ visits all objects of the process, and is therefore made only for runs that have
 of psycopg 3 refers to its function, so reference counts usually prove that there is none to find.
 """
 
-from __future__ import annotations
-
 import gc
 import sys
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Talks to one backend, which is the server's process for one connection, in real time."""
 
-from __future__ import annotations
-
 import os
 import select
 import signal

@@ -16,8 +16,6 @@ tested", in a run in which a real server would have acted differently: an unlogg
 or a timeout that is not enforced at a wait.
 """
 
-from __future__ import annotations
-
 import math
 import re
 import signal

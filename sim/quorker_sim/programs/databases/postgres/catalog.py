@@ -8,8 +8,6 @@ Programs connect as the owner of the database, who is no superuser. PostgreSQL i
 keeps their SQL from real files, programs and servers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 

@@ -7,8 +7,6 @@ Owners and privileges are kept, because they decide what a program may do. The s
 owner of the database, so it cannot do more than a program can.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Final, NamedTuple

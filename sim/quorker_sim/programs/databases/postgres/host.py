@@ -1,7 +1,5 @@
 """Describes a host with PostgreSQL, and prepares the files that each of its runs starts from."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable, Mapping, Sequence

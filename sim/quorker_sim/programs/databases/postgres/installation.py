@@ -1,7 +1,5 @@
 """Finds PostgreSQL's programs, and chooses the accounts under which root runs them."""
 
-from __future__ import annotations
-
 import os
 import re
 import sys

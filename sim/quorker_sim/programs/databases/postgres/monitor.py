@@ -1,7 +1,5 @@
 """Asks the server who waits for a lock, and whether a transaction has committed."""
 
-from __future__ import annotations
-
 import signal
 import time
 from collections.abc import Iterable

@@ -4,8 +4,6 @@ Each run gets a new server on a copy of the same files. A new database on a shar
 cheaper, but its object ids and transaction ids would differ from run to run.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import selectors

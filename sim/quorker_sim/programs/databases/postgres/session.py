@@ -1,7 +1,5 @@
 """Holds what the bridge knows of one simulated connection: its requests, statements and times."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Final

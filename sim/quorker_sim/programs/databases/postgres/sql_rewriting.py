@@ -6,8 +6,6 @@ PostgreSQL's manual finds the words, and their neighbours decide. Strings, comme
 never change. The dollar-quoted body of a function or of `DO` is code, and has the same rules.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass, field

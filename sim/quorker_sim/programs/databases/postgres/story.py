@@ -4,8 +4,6 @@ The outline of a story leaves out what drivers ask by themselves, and transactio
 nothing else. That is a guess, so it never hides an error, a wait or a committed change.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator, Sequence

@@ -5,8 +5,6 @@ name, `quorker.lock_timeout`, where it has no effect. PostgreSQL still decides w
 for example after `SET LOCAL` and a rollback, and the bridge asks for it.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Converts parameters and rows of the common types, for the story and for a workload's queries."""
 
-from __future__ import annotations
-
 import json
 import struct
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Says on which installed software a prepared database depends, apart from Python's modules."""
 
-from __future__ import annotations
-
 import os
 import platform
 import sys

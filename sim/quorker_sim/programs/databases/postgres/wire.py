@@ -1,7 +1,5 @@
 """Reads and writes messages, by "Frontend/Backend Protocol" in PostgreSQL's manual."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple

@@ -4,8 +4,6 @@ After each command, the blocked ones are tried again, the oldest first. So a pus
 the client that has waited longest, before any other command can take it, as in Redis.
 """
 
-from __future__ import annotations
-
 import math
 import signal
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Describes a host with Redis. This module can be imported without fakeredis."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from importlib.metadata import PackageNotFoundError, version
 from typing import Any, Final

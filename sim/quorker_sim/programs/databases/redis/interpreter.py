@@ -4,8 +4,6 @@ fakeredis lets a thread wait inside a blocking command, such as BLPOP. Here the 
 `WouldBlock` instead, and the engine repeats it whenever something may have changed.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Reads commands and writes replies in RESP, the protocol of Redis, in its versions 2 and 3."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from dataclasses import dataclass

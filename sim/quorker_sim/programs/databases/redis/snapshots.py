@@ -7,8 +7,6 @@ of 1 / (n + 1). This makes each earlier state equally likely, and copies the key
 log(n) times.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 from typing import Final

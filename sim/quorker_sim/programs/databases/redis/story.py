@@ -5,8 +5,6 @@ drivers test a connection, and with which Celery and RQ keep track of their work
 command fails. A job of these queues is shown as its function and arguments.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable, Iterator, Sequence

@@ -6,8 +6,6 @@ connection to a copy of the store. The effects are the differences between the j
 after the change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, replace

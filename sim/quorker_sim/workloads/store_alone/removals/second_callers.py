@@ -5,8 +5,6 @@ copy it ends through the storage API, which leaves its children alone. Then all 
 If the shared job can run in the second copy, it must be able to run in the first one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final

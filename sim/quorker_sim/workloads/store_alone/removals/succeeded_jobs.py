@@ -1,7 +1,5 @@
 """Checks that removing a succeeded job changes the outcome of no other job or batch [D8]."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -1,8 +1,6 @@
 """Applies commands to a copy of a store, one in each entry. Time stands still in the copy, and no
 job leaves it, so each change is an effect of these commands."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from itertools import count

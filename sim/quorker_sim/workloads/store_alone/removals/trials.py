@@ -1,14 +1,12 @@
 """Chooses the moments and the jobs for the checks of this package."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final
 
 from quorker_core.jobs.levels import OLDEST_SERVED
 from quorker_core.jobs.records.lifecycle import ENDED, FINISHED, SUCCEEDED
 from quorker_sim.cases.case import Case
-from quorker_sim.cases.subjects import StoreAlone
+from quorker_sim.cluster.cases.subjects import StoreAlone
 from quorker_sim.oracles.general.checks import GeneralChecks
 from quorker_sim.workloads.store_alone.removals import second_callers, succeeded_jobs
 from quorker_sim.world.randomness import Stream
